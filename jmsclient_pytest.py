@@ -1,7 +1,7 @@
-"""The pytest plugin: fixture `jms` and option `--jms-url`.
+"""The pytest plugin, which provides the `jms` fixture and the `--jms-url` option.
 
-pytest loads it in every session of an environment that has jmsclient, so it is a module of its own: to import any part of the
-package imports all of it, and that is left to the first test that asks for the fixture.
+pytest loads this module in every environment that has jmsclient installed. It is outside the package because importing any part of
+the package imports all of it. That import is deferred until a test requests the fixture.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 @pytest.fixture
 def jms(request: pytest.FixtureRequest) -> Iterator[Jms]:
-    """Workers and their handlers on a broker, a history and a clock of this test's own: jms.run, send, receive, settled, …"""
+    """Run workers against a broker, a history and a clock that are private to this test. See `jmsclient.testing.Jms`."""
     from jmsclient.testing import Jms
 
     if "transactional_db" in request.fixturenames:  # pytest-django must flush its database after the workers have stopped

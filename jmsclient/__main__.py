@@ -1,4 +1,4 @@
-"""`python -m jmsclient`: the same as the console script."""
+"""Runs the command line as `python -m jmsclient`."""
 
 import sys
 

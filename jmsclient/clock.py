@@ -1,8 +1,8 @@
-"""Time, and waiting for it, as something that can be handed in.
+"""Provides the clock and the wakeup signal that the library uses, so that tests can replace them.
 
-Durations and deadlines use `monotonic`, delivery time and expiry `wall` (IF-2, IF-3). A `Wakeup` is how a thread waits here: a
-bare lock, because a `Condition` breaks when a signal handler raises inside it (IF-40), and because ringing is one C call.
-`jmsclient.testing.ManualClock` is the same face moved by hand.
+Durations and deadlines use `monotonic`. Delivery times and expiry use `wall` (IF-2, IF-3). Threads wait on a `Wakeup`, which is a
+bare lock: a `Condition` breaks if a signal handler raises inside it (IF-40), and releasing a lock takes a single C call.
+`jmsclient.testing.ManualClock` implements the same interface for tests.
 """
 
 from __future__ import annotations
@@ -17,51 +17,57 @@ from jmsclient.deprecated import forward_deprecated_members, forward_deprecated_
 
 MAX_WAIT = min(threading.TIMEOUT_MAX, 9_223_372_036.0)
 SIGNAL_INTERVAL = 1.0
-"""Seconds that the main thread waits at most without looking for signals."""
+"""The maximum number of seconds that the main thread blocks before it checks for pending signals."""
 
 
 @forward_deprecated_members
 class Wakeup(ABC):
-    """Lets any thread wake one waiter. A `wake` before the wait is remembered; several count as one."""
+    """Lets any thread wake one waiting thread. A `wake` before the wait is remembered, and repeated calls count as one."""
 
     @abstractmethod
     def wake(self) -> None:
-        """Wake the waiter, or let its next wait return at once. Any thread, signal handlers included; never blocks."""
+        """Wake the waiting thread, or make its next wait return at once.
+
+        This never blocks, and may be called from any thread or signal handler.
+        """
 
     @abstractmethod
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until rung: True. False when `timeout` seconds passed (None: for ever; 0 or less: only look)."""
+        """Wait for a call to `wake`. Return False if `timeout` seconds pass first.
+
+        A timeout of None waits indefinitely, and 0 or less does not block.
+        """
 
 
 @forward_deprecated_members
 class Clock(ABC):
-    """Where the time comes from. Thread-safe."""
+    """A source of time. Thread-safe."""
 
     @abstractmethod
     def monotonic(self) -> float:
-        """Seconds that only rise, from an arbitrary start."""
+        """Return the seconds since an arbitrary start. The value never decreases."""
 
     @abstractmethod
     def wall(self) -> float:
-        """Seconds since 1970, as people set them; may jump."""
+        """Return the Unix time in seconds. The value jumps if the system time is changed."""
 
     @abstractmethod
     def wakeup(self) -> Wakeup:
-        """A new bell whose `wait` measures its timeout on this clock."""
+        """Return a new wakeup whose `wait` measures its timeout on this clock."""
 
     def deadline(self, timeout: float | None) -> float | None:
-        """The monotonic time `timeout` seconds from now, or None for 'no deadline' (IF-1)."""
+        """Return the monotonic time `timeout` seconds from now, or None if there is no time limit (IF-1)."""
         if timeout is None or timeout > MAX_WAIT:
             return None
         return self.monotonic() + timeout
 
     def remaining(self, deadline: float | None) -> float | None:
-        """Seconds left until a deadline (0.0 when it has passed), or None where there is none."""
+        """Return the seconds until a deadline: 0.0 if it has passed, and None if there is no deadline."""
         return None if deadline is None else max(0.0, deadline - self.monotonic())
 
 
 class SystemWakeup(Wakeup):
-    """A lock that is held while nobody has rung."""
+    """A wakeup based on a lock, which `wake` releases and `wait` acquires."""
 
     __slots__ = ("_lock",)
 
@@ -70,10 +76,11 @@ class SystemWakeup(Wakeup):
         self._lock.acquire()
 
     def wake(self) -> None:
-        if self._lock.locked():  # else it is rung already, and that ring serves; to look costs a tenth of the error below
+        # An unlocked lock means that a wakeup is already pending. This check costs a tenth as much as catching the error.
+        if self._lock.locked():
             try:
                 self._lock.release()
-            except RuntimeError:  # somebody rang in between
+            except RuntimeError:  # another thread released the lock after the check
                 pass
 
     def wait(self, timeout: float | None = None) -> bool:
@@ -84,8 +91,11 @@ class SystemWakeup(Wakeup):
         return self._lock.acquire(timeout=timeout) if timeout > 0 else self._lock.acquire(blocking=False)
 
     def _wait_hearing_signals(self, timeout: float | None) -> bool:
-        """A signal that arrives after the interpreter last looked for one and before the lock waits does not interrupt the wait, so
-        its handler would run only when somebody rings. Looking again each second bounds that."""
+        """Wait on the main thread in short intervals, so that signal handlers run promptly.
+
+        A signal that arrives after the interpreter's last check but before the lock blocks does not interrupt the wait. Without the
+        intervals, its handler would not run until the next wakeup.
+        """
         end = None if timeout is None else time.monotonic() + timeout
         while True:
             left = SIGNAL_INTERVAL if end is None else min(SIGNAL_INTERVAL, end - time.monotonic())
@@ -105,7 +115,8 @@ class SystemClock(Clock):
         return time.time()
 
     def deadline(self, timeout: float | None) -> float | None:
-        return None if timeout is None or timeout > MAX_WAIT else time.monotonic() + timeout  # once a send: no second call
+        # Every send calls this method, so it avoids the extra call to `self.monotonic`.
+        return None if timeout is None or timeout > MAX_WAIT else time.monotonic() + timeout
 
     def wakeup(self) -> Wakeup:
         return SystemWakeup()
@@ -115,20 +126,20 @@ SYSTEM_CLOCK = SystemClock()
 
 
 def earlier(one: float | None, other: float | None) -> float | None:
-    """The earlier of two deadlines; None is none."""
+    """Return the earlier of two deadlines. None means no deadline."""
     return one if other is None else other if one is None else min(one, other)
 
 
 def checked_timeout(value: float | None, name: str = "timeout") -> float | None:
-    """A timeout as the public calls take it: None for ever, 0 no wait, seconds otherwise (IF-1).
+    """Validate the timeout argument of a public call, and return it as seconds or None (IF-1).
 
-    Raises ValueError, naming what was given, for negative numbers, NaN and what is no number, before anything else happened.
+    None means no limit, and 0 means no waiting. Raises ValueError for a negative number, NaN or a value that is not a number.
     """
-    if value is None or (type(value) is float and 0.0 <= value <= MAX_WAIT):  # nearly every call ends here
+    if value is None or (type(value) is float and 0.0 <= value <= MAX_WAIT):  # fast path for the common case
         return value
     if isinstance(value, bool) or not isinstance(value, int | float):
         raise ValueError(f"{name}={value!r}: expected seconds as a number >= 0, or None for no limit")
-    if value > MAX_WAIT:  # before isnan, which cannot take an int of any size
+    if value > MAX_WAIT:  # checked first, because `isnan` overflows on a huge int
         return None
     if math.isnan(value) or value < 0:
         raise ValueError(f"{name}={value!r}: expected seconds >= 0, or None for no limit")

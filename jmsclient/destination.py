@@ -1,7 +1,7 @@
-"""Destinations and their URI, with the read-ahead flags of IBM MQ (RA-1, RA-2).
+"""Defines destinations and their URIs, including the read ahead flags of IBM MQ (RA-1, RA-2).
 
-`queue:///orders?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_CURRENT`, `topic:///prices`, or a bare name, which is a queue.
-A destination is a value: frozen, hashable, and `str()` gives back a URI that parses to an equal one.
+A destination is written as `queue:///orders?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_CURRENT`, as `topic:///prices`, or as
+a bare queue name. Destinations are immutable and hashable, and `str()` returns a URI that parses to an equal destination.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from jmsclient.errors import InvalidDestinationError
 from jmsclient.url_parameters import parse_boolean, parse_integer, parse_keyword
 
 EXCHANGE_PREFIXES = ("/exchanges/", "/exchange/")
-"""How a name begins that stands for a RabbitMQ exchange: `/exchanges/NAME[/KEY]`."""
+"""The prefixes of names that refer to a RabbitMQ exchange, as in `/exchanges/NAME[/KEY]`."""
 
 
 class ReadAheadAllowed(IntEnum):
@@ -35,7 +35,7 @@ class ReadAheadAllowed(IntEnum):
 
 
 class ReadAheadClosePolicy(IntEnum):
-    """What closing does with a listener's read ahead messages, like IBM MQ's READAHEADCLOSEPOLICY."""
+    """The handling of a listener's read ahead messages when its consumer closes, like IBM MQ's READAHEADCLOSEPOLICY."""
 
     DELIVER_CURRENT = 1
     """Finish the current listener call and discard the remaining taken messages."""
@@ -89,7 +89,10 @@ _IBM_MQ_PROPERTIES = (
     "brokerCCDurSubQueue",
 )  # fmt: skip
 _UNPREFIXED = _VENDOR_PROPERTIES | {name.lower(): name for name in _IBM_MQ_PROPERTIES}
-"""The vendor properties that a URI may give without the prefix. `route` writes IBM's with it, as stored routes have it."""
+"""The vendor properties that a URI may give without the `vendor.` prefix.
+
+`route` still writes the prefix for `_IBM_MQ_PROPERTIES`, to match the routes that are already stored.
+"""
 
 
 def _as_text(value: object) -> str:
@@ -100,10 +103,10 @@ def _as_text(value: object) -> str:
 
 
 def _parse(value: object, name: str, words: dict[str, E_]) -> E_:
-    """One property value by word or number; the error names the property and what it may be."""
+    """Parse a property value given as a keyword or a number. Raises InvalidDestinationError, which lists the valid values."""
     for member in words.values():
         if isinstance(value, bool) or (isinstance(value, IntEnum) and type(value) is not type(member)):
-            break  # equal to a number here, and yet another thing
+            break  # a bool or another enum's member would compare equal to a number
         if value == member or _as_text(value).strip() == str(int(member)):
             return member
     keyword = parse_keyword(str(value), words) if isinstance(value, str) else None
@@ -114,7 +117,7 @@ def _parse(value: object, name: str, words: dict[str, E_]) -> E_:
 
 
 def is_valid_name(text: str) -> bool:
-    """Whether a text can be, or be part of, a name: no control characters, no surrogates."""
+    """Return whether `text` may appear in a name, which excludes control characters and surrogates."""
     return not any(ord(char) < 32 or 0xD800 <= ord(char) <= 0xDFFF for char in text)
 
 
@@ -141,7 +144,7 @@ def _parse_offset(offset: int | str | datetime) -> int | str:
 
 @lru_cache(maxsize=1024)
 def _address(scheme: str, name: str) -> str:
-    """Cached, for it is asked for once a message sent."""
+    """Return the URI of a destination without options. The result is cached because every send needs it."""
     return f"{scheme}:///{quote(name, safe='/:.-_~$')}"
 
 
@@ -157,9 +160,9 @@ class Destination:
     read_ahead_allowed: ReadAheadAllowed = ReadAheadAllowed.AS_DEST
     """Whether consumers may read non-persistent messages ahead."""
     read_ahead_close_policy: ReadAheadClosePolicy = ReadAheadClosePolicy.DELIVER_ALL
-    """What happens to a listener's read ahead messages when its consumer closes."""
+    """The handling of a listener's read ahead messages when its consumer closes."""
     persistence: Persistence = Persistence.APP
-    """The persistence of messages sent here. The default, APP, leaves it to the application."""
+    """The persistence of messages sent to this destination. The default, APP, leaves it to the application."""
     queue_manager: str | None = field(default=None, compare=False, repr=False)
     """The IBM MQ queue manager that hosts the queue. Other brokers ignore it, and so does `==`: compare `route` instead."""
     jndi: bool = field(default=False, repr=False)
@@ -167,9 +170,9 @@ class Destination:
     properties: tuple[tuple[str, str], ...] = field(default=(), repr=False)
     """Properties of the vendor's Java destination, such as `targetClient`, sorted by name."""
     bindings: tuple[str, ...] = field(default=(), repr=False)
-    """`EXCHANGE/KEY` for each binding that a consumer declares on RabbitMQ 4; `bind` in a URI."""
+    """The bindings that a consumer declares on RabbitMQ 4, each as `EXCHANGE/KEY`. The URI parameter is `bind`."""
     offset: int | str | None = field(default=None, repr=False)
-    """Where a consumer starts in a RabbitMQ stream: `first`, `last`, `next`, a number or an ISO 8601 time."""
+    """The position at which a consumer starts in a RabbitMQ stream: `first`, `last`, `next`, a number or an ISO 8601 time."""
 
     scheme = "queue"
 
@@ -257,25 +260,26 @@ class Topic(Destination):
 
 
 class _Maker(Protocol):
-    """The connection of a temporary destination, as far as it is needed here."""
+    """The part of a connection that a temporary destination needs to delete itself."""
 
     def delete_temporary(self, destination: Destination) -> None: ...
 
 
 def _nobody() -> None:
-    """The connection of one that was made by hand."""
+    """Return None, as the default for a temporary destination that no connection created."""
 
 
 @forward_deprecated_members
 class _Temporary:
-    """What the two temporary kinds share."""
+    """The common methods of temporary queues and topics."""
 
     __slots__ = ()
     _connection: Callable[[], _Maker | None]
 
     def is_owned_by(self, connection: object) -> bool:
-        """Whether this connection made the destination, and may consume from it."""
-        return self._connection() is getattr(connection, "_core", connection)  # a public connection wraps the creator
+        """Return whether `connection` created this destination, and therefore may consume from it."""
+        # The owner is a connection core, which the public `Connection` wraps.
+        return self._connection() is getattr(connection, "_core", connection)
 
     def delete(self) -> None:
         """Delete the destination and its messages. Idempotent and thread-safe.

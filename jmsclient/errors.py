@@ -13,7 +13,7 @@ class JmsClientError(Exception):
     """The base class of the library's exceptions."""
 
 
-# -- asked for something impossible -----------------------------------------------------------------------------------
+# -- invalid requests -------------------------------------------------------------------------------------------------
 
 
 class ConfigurationError(JmsClientError, ValueError):
@@ -85,7 +85,7 @@ class SendError(JmsClientError):
         return f"{self.args[0]} ({counts})"
 
 
-# -- links and time ---------------------------------------------------------------------------------------------------
+# -- connections and timeouts -----------------------------------------------------------------------------------------
 
 
 class ConnectionLostError(JmsClientError):
@@ -185,7 +185,7 @@ class TransientError(JmsClientError):
         retry_after: Seconds before the retry, instead of the policy's delay.
     """
 
-    retry_after: float | None = None  # of an application's own kind that does not call this constructor
+    retry_after: float | None = None  # the default for subclasses that do not call this constructor
 
     def __init__(self, text: str = "", retry_after: float | None = None) -> None:
         super().__init__(text, retry_after)
@@ -195,14 +195,14 @@ class TransientError(JmsClientError):
         return str(self.args[0]) if self.args else ""
 
 
-# -- in words ---------------------------------------------------------------------------------------------------------
+# -- helpers for error messages ---------------------------------------------------------------------------------------
 
 MAX_TEXT_LENGTH = 2000
 
 
 @contextmanager
 def importing_extra(flag: str, extra: str) -> Iterator[None]:
-    """Around the imports that only `flag` needs: raises ConfigurationError that says what to install."""
+    """Turn a failed import in the block into a ConfigurationError that names the extra which `flag` needs."""
     try:
         yield
     except ModuleNotFoundError as error:
@@ -211,11 +211,13 @@ def importing_extra(flag: str, extra: str) -> Iterator[None]:
 
 
 def describe_error(error: BaseException, max_length: int = MAX_TEXT_LENGTH) -> str:
-    """What an application's exception says, as one line that any log and any header can carry; cut after so many characters. Never
-    raises, whatever its `__str__` does."""
+    """Return an exception's message as one printable line of at most `max_length` characters, safe for logs and headers.
+
+    This never raises, even if the exception's `__str__` does.
+    """
     try:
         text = str(error)
-    except BaseException as failure:  # noqa: BLE001  the application's own code, and its exception has to be told all the same
+    except BaseException as failure:  # noqa: BLE001  # `__str__` is application code, and the original error must still be reported
         text = f"(no text: its __str__ raised {type(failure).__name__})"
     if isinstance(error, BaseExceptionGroup):
         text += ": " + "; ".join(f"{type(one).__name__}: {describe_error(one, max_length)}" for one in error.exceptions[:10])
@@ -223,8 +225,7 @@ def describe_error(error: BaseException, max_length: int = MAX_TEXT_LENGTH) -> s
 
 
 def printable(text: str, max_length: int | None = None) -> str:
-    """The text with everything escaped that could steer a terminal or begin a new line, for it may have come from others; cut after
-    so many characters."""
+    """Escape line breaks and control characters in untrusted text, and truncate it to `max_length` characters."""
     if max_length is not None and len(text) > max_length:
         text = text[: max_length - 1] + "…"
     if text.isprintable():

@@ -1,7 +1,8 @@
-"""Things worth telling: one line to `logging` and one record to whoever listens.
+"""Emits structured events to `logging` and to subscribed listeners.
 
-An event has a name that never changes, a sentence for people, and fields for machines. Never a body, never a secret; one event
-a fault however long it lasts. Listeners (a journal, a test) get every event, whatever the log level.
+An event has a stable name, a human-readable text and machine-readable fields. It never contains a message body or a secret. A
+failure produces one event, however long it lasts. Listeners, such as a journal or a test, receive every event regardless of the log
+level.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ class Event:
     area: str
     """The component that emitted the event."""
     text: str
-    """A description for people."""
+    """A human-readable description."""
     level: int = logging.INFO
     """The `logging` level."""
     fields: dict[str, Any] = field(default_factory=dict)
@@ -37,20 +38,20 @@ class Event:
 
 
 MAX_LINE_LENGTH = 12_000
-"""Characters that one event says at most: room for as many ids as are named together."""
+"""The maximum length of an event's text. It leaves room for `MAX_IDS_PER_EVENT` message ids."""
 MAX_ID_LENGTH = 200
 MAX_WARNING_LENGTH = 240
 MAX_IDS_PER_EVENT = 50
-"""Messages that one event names at most: their ids fit into a line that every log takes whole."""
+"""The maximum number of message ids in one event, chosen so that log systems do not truncate the line."""
 MAX_FRAMES = 5
 _HERE = os.path.join(os.path.dirname(__file__), "")
 DEPRECATED_NAMES = {"order_waits": "serial_waits"}
 """The former names of renamed events. Listeners receive such an event under both names; logs and journals use the current one."""
 Listener = Callable[[Event], None]
-_changing = threading.Lock()  # held only while the tuple is replaced
-_listeners: tuple[Listener, ...] = ()  # replaced whole, so that emitting needs no lock
-_loggers: dict[str, logging.Logger] = {}  # `getLogger` takes a lock each time
-_warnings: dict[str, tuple[float, str]] = {}  # when the last event of each name came, and its text
+_changing = threading.Lock()  # held only while `_listeners` is replaced
+_listeners: tuple[Listener, ...] = ()  # immutable, so that `emit` needs no lock
+_loggers: dict[str, logging.Logger] = {}  # a cache, because `getLogger` takes a lock on every call
+_warnings: dict[str, tuple[float, str]] = {}  # the time and text of the latest warning or error, by event name
 
 
 def subscribe(listener: Listener) -> Callable[[], None]:
@@ -81,11 +82,13 @@ def subscribe(listener: Listener) -> Callable[[], None]:
 
 
 class _OneLine(logging.Filter):
-    """What is logged names ids, properties and what a broker said, which are others': none of them may look like a line of its
-    own or steer the terminal that shows it, and none fills the log."""
+    """Escapes and truncates log records, because they contain untrusted ids, properties and broker responses.
+
+    Such text could otherwise forge a log line, control the reader's terminal or flood the log.
+    """
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if not hasattr(record, "event"):  # `emit` has escaped its text, and its template must stay
+        if not hasattr(record, "event"):  # `emit` escapes its own text, and its constant template must be kept
             record.msg, record.args = printable(record.getMessage(), MAX_LINE_LENGTH), None
         for name, value in vars(record).items():
             if name.startswith("jms_") and isinstance(value, str):
@@ -102,7 +105,7 @@ def omits_traceback(record: logging.LogRecord) -> bool:
 
 
 def _traceback(error: BaseException) -> str:
-    """A traceback as Python writes it, but what each exception says stays one line."""
+    """Format a traceback as Python does, but with each exception's message escaped onto one line."""
     lines: list[str] = []
     for part in traceback.format_exception(error):
         if part.startswith("  "):  # files, lines and code
@@ -113,20 +116,22 @@ def _traceback(error: BaseException) -> str:
 
 
 def frames_of(error: BaseException) -> list[str]:
-    """Where the error was raised, by file, line and function, the place itself last; no values and no code. Files of this library
-    are left out where others are there."""
+    """Return the innermost frames of an error's traceback as `file:line function`, without values or source code.
+
+    The library's own frames are omitted if the traceback has any others.
+    """
     found = [(frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in traceback.walk_tb(error.__traceback__)]
     found = [one for one in found if not one[0].startswith(_HERE)] or found
     return [f"{os.path.basename(file)}:{line} {function}" for file, line, function in found[-MAX_FRAMES:]]
 
 
 def is_library_only(error: BaseException) -> bool:
-    """Whether the error has passed through no code but this library's."""
+    """Return whether every frame of the error's traceback belongs to this library."""
     return all(frame.f_code.co_filename.startswith(_HERE) for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 def as_json(line: dict[str, Any]) -> str:
-    """An object as one line of JSON that people can read: only what could steer a terminal is escaped."""
+    """Return a dict as one line of JSON. Only unprintable characters are escaped, so that the line stays readable."""
     text = json.dumps(line, ensure_ascii=False, default=str)
     return text if text.isprintable() else "".join(one if one.isprintable() else json.dumps(one)[1:-1] for one in text)
 
@@ -135,9 +140,9 @@ _one_line = _OneLine()
 
 
 def logger_of(area: str) -> logging.Logger:
-    """The logger `jmsclient.<area>`; for what is no event. All that the library logs is logged by one of these."""
+    """Return the logger `jmsclient.<area>`, which escapes its records. All of the library's logging uses these loggers."""
     logger = logging.getLogger(f"jmsclient.{area}")
-    logger.addFilter(_one_line)  # once, however often it is asked for
+    logger.addFilter(_one_line)  # adding the same filter again has no effect
     return logger
 
 
@@ -151,8 +156,17 @@ def emit(
     exception: BaseException | None = None,
     **fields: Any,
 ) -> None:
-    """Tell of an event: a record of logger `jmsclient.<area>` with the fields as `extra`, and a call to each listener. The log gets
-    the traceback of an error besides, where one is given. `exception` is attached to the record without printing its traceback."""
+    """Log an event and pass it to every listener.
+
+    Args:
+        area: The component. The record goes to the logger `jmsclient.<area>`.
+        name: The event's stable name.
+        text: A human-readable description.
+        level: The `logging` level.
+        traceback_of: An error whose traceback is logged.
+        exception: An error to attach to the record without printing its traceback.
+        **fields: The event's fields. The log record has each as an attribute with the prefix `jms_`.
+    """
     logger = _loggers.get(area) or _logger(area)
     text = printable(text, MAX_LINE_LENGTH)
     if level >= logging.WARNING:
@@ -161,7 +175,7 @@ def emit(
         extra = {"event": name, **{f"jms_{key}": value for key, value in fields.items()}}
         if traceback_of is None and exception is not None:
             traceback_of, extra["omit_traceback"] = exception, True
-        # Error trackers group records by their template, so each event has a constant one of its own.
+        # Error trackers group records by their template, so each event name has its own constant template.
         logger.log(level, f"%({name})s", {name: text}, exc_info=traceback_of, extra=extra)
     if _listeners:
         _notify(Event(name=name, area=area, text=text, level=level, fields=fields), logger)
@@ -187,9 +201,12 @@ def emit_messages(
     is_final: bool = True,
     **fields: Any,
 ) -> None:
-    """Name each of these messages: one event for NAMED_TOGETHER of them, whose text is their number, `text` and their ids. So what
-    becomes of 100,000 messages at once is 2,000 lines, in each of which people and `grep` find the ids. Listeners
-    take the field `message_ids` for messages that are `gone`, so the ids of others are in `ids`."""
+    """Emit events that list these message ids, with at most `MAX_IDS_PER_EVENT` ids in each.
+
+    Each event's text consists of the count, `text` and the ids, so that `grep` finds any id. 100,000 messages take 2,000 lines.
+    Listeners treat the messages in the field `message_ids` as no longer deliverable, so the ids go into the field `ids` unless
+    `is_final` is set.
+    """
     if not is_event_enabled(area, level):
         return
     for start in range(0, len(message_ids), MAX_IDS_PER_EVENT):
@@ -201,13 +218,15 @@ def emit_messages(
 
 
 def latest_warnings() -> list[tuple[float, str]]:
-    """The age in seconds and the text of the last warning or error of each name, the newest first. A listener could gather these
-    too, but would have every message pay for its events."""
+    """Return the age in seconds and the text of the latest warning or error of each name, newest first.
+
+    A listener could collect the same data, but any listener makes the library build the events of every message.
+    """
     return sorted((time.monotonic() - at, printable(text, MAX_WARNING_LENGTH)) for at, text in _warnings.copy().values())
 
 
 def is_event_enabled(area: str, level: int) -> bool:
-    """Whether anybody would hear an event: asked first where making its text costs something once a message."""
+    """Return whether a listener or the logger would receive an event. Check this before formatting a per-message event."""
     return bool(_listeners) or (_loggers.get(area) or _logger(area)).isEnabledFor(level)
 
 

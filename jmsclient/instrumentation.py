@@ -1,7 +1,7 @@
-"""What watches single messages in this process: a tracer, and the context of log records. Both are off at first.
+"""Defines the process-wide hooks for per-message tracing and log context (TR-74). Both are disabled by default.
 
-Events tell afterwards what has happened; a span and a log context have to surround the call itself. Must not know OpenTelemetry,
-which `exporters.tracing` brings. Rule TR-74.
+Events report a fact afterwards, whereas a span or a log context has to surround the call itself. `exporters.tracing` implements the
+tracer with OpenTelemetry.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from jmsclient.transport.contract import Arrival, Outcome, Peer
 
 
 class OpenSpan(ABC):
-    """A span that has begun. A `with` block ends it with what the block raises."""
+    """A started span. As a context manager, it ends the span and records any exception from the block."""
 
     @abstractmethod
     def end(self, error: BaseException | None) -> None:
-        """End the span, as failed where there is an `error`."""
+        """End the span, and mark it as failed if `error` is given."""
 
     def __enter__(self) -> Self:
         return self
@@ -39,25 +39,28 @@ class SendSpan(OpenSpan):
 
 
 class MessageTracer(Protocol):
-    """Makes spans. Neither a tracer nor its spans raise: a fault of tracing must not decide what becomes of a message."""
+    """Creates spans. Tracers and their spans never raise, because a tracing failure must not change a message's outcome."""
 
     def sending(self, peer: Peer, destination: Destination) -> SendSpan:
-        """Begin a send, below the caller's current span."""
+        """Start the span of a send, as a child of the caller's current span."""
 
     def processing(
         self, peer: Peer, destination: Destination, arrivals: Sequence[Arrival], trigger: str | None = None, attempt: int = 1
     ) -> OpenSpan:
-        """Begin the call of a listener, or of a `trigger`'s handler. The span is current until the same thread or task ends it."""
+        """Start the span of a listener call or a trigger's handler call. It stays current until the same thread or task ends it."""
 
     def received(self, peer: Peer, destination: Destination, arrival: Arrival) -> None:
-        """Mark the moment at which a receive or a loop is given a message."""
+        """Record that a receive call or an iteration returned a message to the application."""
 
     def settling(self, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        """Mark the moment at which these get their outcome, unless they are settled already. None: the destination is not known."""
+        """Record the outcome of the arrivals that are not yet settled. `destination` is None if it is unknown."""
 
 
 class Instruments:
-    """What is switched on. A send or acknowledge looks here once, a trigger once a group, and a consumer when it is made."""
+    """The instrumentation that is enabled in this process.
+
+    It is read once per send or acknowledgement, once per group of messages in a trigger, and once when a consumer is created.
+    """
 
     __slots__ = ("log_context", "meters", "span_tracer", "tracer")
 

@@ -1,6 +1,7 @@
-"""Settings with their unit, default and reason. The keyword arguments of the public calls are the common ones; these are the rest.
+"""Defines the less common settings of connections, consumers, triggers and workers.
 
-All are frozen, keyword-only and checked when made: a wrong value raises ConfigurationError naming the setting.
+The common settings are keyword arguments of the public calls. Option objects are immutable and are validated on creation: an
+invalid value raises a ConfigurationError that names the setting.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class AcknowledgeMode(Enum):
-    """When a session acknowledges the messages that it delivers."""
+    """The point at which a session acknowledges the messages that it delivers."""
 
     AUTO = "auto"
     """When `receive` returns, or when the listener or loop body has finished."""
@@ -51,7 +52,7 @@ Choice = TypeVar("Choice", bound=str)
 
 
 def check_seconds(name: str, value: float | None, *, minimum: float = 0.0, allow_none: bool = False) -> None:
-    """Check a duration in seconds."""
+    """Raise ConfigurationError unless `value` is a number of seconds of at least `minimum`."""
     if value is None and allow_none:
         return
     if isinstance(value, bool) or not isinstance(value, int | float) or not value >= minimum:
@@ -59,7 +60,7 @@ def check_seconds(name: str, value: float | None, *, minimum: float = 0.0, allow
 
 
 def check_count(name: str, value: int | None, *, minimum: int = 0, allow_none: bool = False) -> None:
-    """Check a whole number."""
+    """Raise ConfigurationError unless `value` is an integer of at least `minimum`."""
     if value is None and allow_none:
         return
     if isinstance(value, bool) or not isinstance(value, int) or value < minimum:
@@ -67,7 +68,7 @@ def check_count(name: str, value: int | None, *, minimum: int = 0, allow_none: b
 
 
 def check_key_part(name: str, value: object) -> None:
-    """What is part of a history's keys: a text that every store can hold."""
+    """Raise ConfigurationError unless `value` is a string that every history store can use in a key."""
     if not isinstance(value, str):
         raise ConfigurationError(f"{name}={value!r}: expected a string, because it is part of the history keys")
     try:
@@ -77,7 +78,7 @@ def check_key_part(name: str, value: object) -> None:
 
 
 def check_choice(name: str, value: Choice, allowed: tuple[Choice, ...]) -> None:
-    """Check one word out of several."""
+    """Raise ConfigurationError unless `value` is one of `allowed`."""
     if value not in allowed:
         raise ConfigurationError(f"{name}={value!r}: expected one of {', '.join(allowed)}")
 
@@ -95,9 +96,9 @@ class ConsumerOptions:
     """The settings of a consumer's buffer."""
 
     read_ahead_messages: int = 1000
-    """The most messages to buffer while read ahead is on. 0 disables read ahead."""
+    """The maximum number of messages to buffer while read ahead is on. 0 disables read ahead."""
     buffer_bytes: int = 8 * 1024 * 1024
-    """The most bytes to buffer, with or without read ahead. A single larger message is still delivered."""
+    """The maximum number of bytes to buffer, with or without read ahead. A single larger message is still delivered."""
     read_ahead_refill: int | Literal["empty"] = 75
     """Fetch more when the buffer falls to this percentage of its size, or only when it is "empty"."""
     purge_after: float = 0.0
@@ -105,8 +106,9 @@ class ConsumerOptions:
     idle_timeout: float = 30.0
     """Seconds without a receive after which fetching stops and kept messages are released. 0 disables this."""
     close_in_listener: Literal["deliver", "raise"] = "deliver"
-    """What `close` does in the consumer's own listener under DELIVER_ALL. "deliver" delivers the remaining messages after the
-    listener returns, and "raise" raises IllegalStateError."""
+    """The behavior of `close` inside the consumer's own listener under DELIVER_ALL. "deliver" delivers the remaining messages after
+    the listener returns, and "raise" raises IllegalStateError.
+    """
 
     def __post_init__(self) -> None:
         check_count("read_ahead_messages", self.read_ahead_messages)
@@ -131,7 +133,7 @@ OnMaxDeliveries = Literal["dead_letter", "acknowledge"]
 
 
 TRANSIENT_ERRORS = (TransientError, ConnectionError, TimeoutError)
-"""What a handler raises for a fault that may be over soon. A time-out may come after the effect."""
+"""The handler exceptions that are retried by default. After a timeout, the operation may already have taken effect."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -139,7 +141,7 @@ class Retry:
     """A policy for retrying a failed handler, with exponential backoff, before its message is settled."""
 
     times: int
-    """The most retries after the first attempt. The history keeps the count across restarts."""
+    """The maximum number of retries after the first attempt. The history keeps the count across restarts."""
     on: tuple[type[Exception], ...] = TRANSIENT_ERRORS
     """The exception types to retry. Errors that report an unknown outcome are never retried."""
     first: float = 1.0
@@ -190,7 +192,7 @@ class TriggerOptions:
     on_max_deliveries: OnMaxDeliveries = "dead_letter"
     """Whether to dead-letter or acknowledge a New message that exceeds `max_deliveries`. It does not run."""
     max_abandoned_threads: int = 10
-    """The liveness check fails while more handler threads than this run on after their `timeout`."""
+    """The liveness check fails while more than this number of handler threads are still running after their `timeout`."""
     max_run_time: float | None = None
     """Seconds after which a running handler's lease is no longer renewed, or None for no limit."""
     operation_timeout: float = 2.0
@@ -198,11 +200,11 @@ class TriggerOptions:
     resolver_timeout: float = 30.0
     """The time limit of a resolver call in seconds."""
     in_progress_delay: float = 5.0
-    """The most seconds before a copy of a running message is checked again."""
+    """The maximum number of seconds before a duplicate of a message that is being handled is checked again."""
     monitor_interval: float = 60.0
     """Seconds between calls to a suspended trigger's monitor."""
     monitor_tries: int | None = None
-    """The most monitor calls per suspension, or None for no limit."""
+    """The maximum number of monitor calls per suspension, or None for no limit."""
     strict: bool = False
     """Instead of warning, refuse to start if the history store may evict entries, and dead-letter messages without an id as
     `no_id`."""
@@ -252,7 +254,7 @@ class WorkerOptions:
             if value is not None and (not isinstance(value, str | Path) or not str(value)):
                 raise ConfigurationError(f"{name}={value!r}: expected the path of a file, or None")
 
-    def __repr__(self) -> str:  # no secret in any repr
+    def __repr__(self) -> str:  # omits the password
         shown = f"username={self.username!r}, client_id={self.client_id!r}, request_timeout={self.request_timeout}"
         return f"WorkerOptions({shown}, journal={_path(self.journal)}, control={_path(self.control)})"
 

@@ -1,8 +1,8 @@
-"""What may be set from outside a program, and where each value comes from: argument, then environment, then file, then default.
+"""Reads the settings that can be given outside the program (OP-4).
 
-Owns the table of these settings, their variables, the settings file, and the `_FILE` form of secrets. A value is read and checked
-when somebody asks for it, so a secret that a command does not need does not have to be readable. Must not know what a setting does.
-No secret enters an error. Source: rule OP-4.
+An argument takes precedence over the environment, then the settings file, then the default. A secret can also be read from the file
+that its `_FILE` variant names. Each value is read and validated on access, so a secret that a command does not use need not be
+readable. Error messages never contain a secret.
 """
 
 from __future__ import annotations
@@ -23,10 +23,12 @@ from jmsclient.system.text_files import as_text
 PREFIX = "JMSCLIENT_"
 CONFIG_VARIABLE = "JMSCLIENT_CONFIG"
 TEST_CONFIG_VARIABLE = "_JMSCLIENT_TEST_CONFIG"
-"""Set by the `jms` fixture to the settings file that it hides."""
+"""The variable in which the `jms` fixture records the settings file that it hides during a test."""
 TEST_HISTORY_URL = "memory://"
-"""Takes the place of a history that the settings name. Any worker can open it; `Jms.run` knows it by this spelling, and stands in
-for it as for one that outlives the process."""
+"""The URL that replaces a configured history during a test.
+
+Any worker can open it. `Jms.run` recognizes this exact spelling, and substitutes a history that behaves as a durable history does.
+"""
 TABLES = ("destinations", "triggers")
 TABLE_PREFIXES = tuple(f"{PREFIX}{section.upper()}__" for section in TABLES)
 LOG_LEVELS = ("debug", "info", "warning", "error", "critical")
@@ -57,12 +59,12 @@ def _one_of(*words: str) -> Callable[[str], str]:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class SettingDefinition:
-    """How the text of one setting is read."""
+    """The parser and the default of one setting."""
 
     parse: Callable[[str], object] = str
     default: object = None
     secret: bool = False
-    """The value is a secret or may contain one, so `NAME_file` may name a file that holds it."""
+    """Whether the value may contain a secret. If so, `NAME_file` may name a file that holds the value."""
 
 
 SETTINGS = {
@@ -89,29 +91,29 @@ VARIABLES = {key: PREFIX + key.upper() for key in KEYS}
 
 @dataclass(frozen=True, slots=True)
 class SettingsSource:
-    """One place that gives values, by the names of `KEYS`. Texts are parsed; any other value is taken as it is."""
+    """One source of settings, such as the environment, keyed by `KEYS`. Strings are parsed, and other values are used unchanged."""
 
     values: Mapping[str, object] = field(repr=False)
     origin: Callable[[str], str]
-    """What people call the place of a key, such as the name of its variable."""
+    """A function that describes a key's location for error messages, such as the name of its variable."""
 
 
 class LayeredSettings:
-    """Several sources, of which the first that has a setting gives its value. Immutable, so any thread may ask."""
+    """An ordered list of sources, in which the first source that has a setting wins. Immutable and thread-safe."""
 
     def __init__(self, *sources: SettingsSource) -> None:
         self._sources = sources
 
     def overridden_by(self, source: SettingsSource) -> LayeredSettings:
-        """The settings that hold where `source` wins over all others."""
+        """Return new settings in which `source` takes precedence over the existing sources."""
         return LayeredSettings(source, *self._sources)
 
     def __contains__(self, name: str) -> bool:
-        """Whether any source gives the setting. No secret's file is read for this."""
+        """Return whether any source has the setting, without reading a secret's file."""
         return any(name in source.values or f"{name}_file" in source.values for source in self._sources)
 
     def __getitem__(self, name: str) -> Any:
-        """The value that holds. Raises ConfigurationError, which names where the wrong one stands."""
+        """Return a setting's effective value. Raises ConfigurationError, which names the source of an invalid value."""
         source, key = self._find(name)
         value = source.values[key]
         if key != name:
@@ -122,7 +124,7 @@ class LayeredSettings:
             raise ConfigurationError(f"{source.origin(key)} is {value!r}: {error}") from None
 
     def origin(self, name: str) -> str:
-        """Where the value comes from, for people."""
+        """Return a human-readable description of the source of a setting's value."""
         source, key = self._find(name)
         return source.origin(key) if key == name else f"{source.origin(key)} ({source.values[key]})"
 
@@ -132,7 +134,7 @@ class LayeredSettings:
         return [(one.values.get(name), one.origin(key)) for one in self._sources for key in keys if key in one.values][1:]
 
     def secret_file(self, name: str) -> Path | None:
-        """The file that holds the value, where the setting is given in its `_FILE` form."""
+        """Return the file that holds a setting's value, or None if the setting is not given in its `_FILE` form."""
         source, key = self._find(name)
         return None if key == name else Path(str(source.values[key]))
 
@@ -147,8 +149,10 @@ class LayeredSettings:
 
 
 def read_settings(environment: Mapping[str, str] = os.environ) -> LayeredSettings:
-    """What the environment and the settings file say now; an empty value counts as none. Raises ConfigurationError for a file that
-    cannot be read or has a setting that does not exist."""
+    """Read the settings from the environment and the settings file. An empty value counts as unset.
+
+    Raises ConfigurationError if the file cannot be read or contains an unknown setting.
+    """
     values = {key: value for key, variable in VARIABLES.items() if (value := environment.get(variable))}
     variables = SettingsSource(values, VARIABLES.__getitem__)
     path = settings_file(environment)
@@ -158,8 +162,11 @@ def read_settings(environment: Mapping[str, str] = os.environ) -> LayeredSetting
 
 
 def settings_file(environment: Mapping[str, str] = os.environ) -> Path | None:
-    """The one file that counts: that of JMSCLIENT_CONFIG, else `jmsclient.toml` in the current folder, else a `pyproject.toml`
-    there that has `[tool.jmsclient]`. Raises ConfigurationError."""
+    """Return the path of the settings file, or None if there is none. Raises ConfigurationError.
+
+    The first of these is used: the file that JMSCLIENT_CONFIG names, `jmsclient.toml` in the current folder, or `pyproject.toml` in
+    the current folder if it has `[tool.jmsclient]`.
+    """
     if named := environment.get(CONFIG_VARIABLE):
         return Path(named)
     own, project = Path("jmsclient.toml"), Path("pyproject.toml")
@@ -175,7 +182,10 @@ def _has_our_table(project: Path) -> bool:
 
 
 def _trusted(path: Path) -> Path:
-    """Refuse a file that a stranger has left in a folder such as /tmp: it could have our secrets sent to the stranger's broker."""
+    """Return `path`, or raise ConfigurationError if another user may have planted the file in a shared folder such as /tmp.
+
+    Such a file could make the program send its credentials to that user's broker.
+    """
     if may_be_planted(path):
         raise ConfigurationError(
             f"{path.absolute()} belongs to another user and is in a world-writable folder; "
@@ -186,7 +196,7 @@ def _trusted(path: Path) -> Path:
 
 def read_file(path: Path) -> dict[str, Any]:
     """Return the unchecked contents of a settings file. Raises ConfigurationError."""
-    import tomllib  # only programs that have a settings file pay for it
+    import tomllib  # imported lazily, because many programs have no settings file
 
     text = _read_text(path, "the settings file")
     try:

@@ -12,9 +12,12 @@ F = TypeVar("F", bound=Callable[..., Awaitable[object]])
 
 
 def coroutine_function(function: F) -> F:
-    """Have `asyncio.iscoroutinefunction` say yes. Otherwise FastAPI, for one, would call a background task on a thread."""
+    """Mark `function` so that `asyncio.iscoroutinefunction` returns True for it.
+
+    Without the mark, FastAPI would run such a function on a thread when it is used as a background task.
+    """
     if sys.version_info >= (3, 12):
         inspect.markcoroutinefunction(function)
-    else:  # the same mark, before it was public
+    else:  # Python 3.11 has only this private marker
         vars(function)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
     return function

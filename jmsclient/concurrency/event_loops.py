@@ -15,7 +15,7 @@ CLEANUP_TIMEOUT = 1.0
 
 
 class ApplicationLoop:
-    """The loop that runs where this object is made, with the context variables that are set there. Thread-safe."""
+    """The event loop that is running when this object is created, with the context variables of that moment. Thread-safe."""
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -23,7 +23,7 @@ class ApplicationLoop:
         self.thread = threading.current_thread()
 
     def call_soon(self, call: Callable[[], object]) -> None:
-        """Have the loop make this call. Raises IllegalStateError where the loop is closed."""
+        """Schedule `call` on the loop. Raises IllegalStateError if the loop is closed."""
         try:
             self._loop.call_soon_threadsafe(call, context=self._context)
         except RuntimeError as error:
@@ -31,7 +31,10 @@ class ApplicationLoop:
 
 
 class PrivateLoop:
-    """A loop on a thread of its own. When the loop stops, those of `tasks` that are left have a last moment. Thread-safe."""
+    """An event loop on its own thread. Thread-safe.
+
+    When the loop stops, unfinished `tasks` get `CLEANUP_TIMEOUT` seconds to finish.
+    """
 
     def __init__(self, name: str, tasks: Collection[asyncio.Task[None]]) -> None:
         self._loop = asyncio.new_event_loop()
@@ -39,14 +42,14 @@ class PrivateLoop:
         self.thread = threading.Thread(target=self._run, name=f"jmsclient-{name}-loop", daemon=True)
 
     def call_soon(self, call: Callable[[], object]) -> None:
-        """Have the loop make this call. Raises IllegalStateError where the loop is closed."""
+        """Schedule `call` on the loop. Raises IllegalStateError if the loop is closed."""
         try:
             self._loop.call_soon_threadsafe(call)
         except RuntimeError as error:
             raise IllegalStateError("the trigger's event loop is closed: no handler may stop it") from error
 
     def stop(self, timeout: float | None) -> None:
-        """End the loop, and wait `timeout` seconds for its thread."""
+        """Stop the loop, and wait up to `timeout` seconds for its thread to exit."""
         with suppress(IllegalStateError):
             self.call_soon(self._loop.stop)
         if self.thread.ident is not None:
@@ -55,7 +58,7 @@ class PrivateLoop:
     def _run(self) -> None:
         try:
             self._loop.run_forever()
-            if left := tuple(self._tasks):  # one that has ended may leave the collection before it is waited for
+            if left := tuple(self._tasks):  # a copy, because finished tasks remove themselves from the collection
                 self._loop.run_until_complete(asyncio.wait(left, timeout=CLEANUP_TIMEOUT))
             self._loop.run_until_complete(self._loop.shutdown_asyncgens())
         finally:

@@ -15,7 +15,10 @@ T = TypeVar("T")
 
 
 class SignalSafeFuture(Generic[T]):
-    """A result for one waiter. Any thread may complete it, and the first result wins. `wakeup` may be shared with other events."""
+    """A result for one waiting thread. Any thread may complete it, and the first result wins.
+
+    `wakeup` may be shared with other events.
+    """
 
     __slots__ = ("_clock", "_error", "_value", "done", "wakeup")
 
@@ -25,17 +28,17 @@ class SignalSafeFuture(Generic[T]):
         self._value: T | None = None
         self._error: BaseException | None = None
         self.done = False
-        """The answer is there, or the error; stored last, so that whoever sees it finds them."""
+        """Whether the future is complete. It is set last, so a thread that sees True also sees the value or the error."""
 
     def set_result(self, value: T | None = None) -> None:
-        """Answer it. Never blocks."""
+        """Complete the future with a value, unless it is already done. Never blocks."""
         if not self.done:
             self._value = value
             self.done = True
             self._wake()
 
     def fail(self, error: BaseException) -> None:
-        """Answer it with an error, which the waiter raises."""
+        """Complete the future with an error, which `wait` raises."""
         if not self.done:
             self._error = error
             self.set_result()
@@ -45,20 +48,23 @@ class SignalSafeFuture(Generic[T]):
 
     @waits
     def wait_until(self, deadline: float | None) -> WaitSteps[bool]:
-        """Wait for it, at most until `deadline` (monotonic; None: no limit); whether it is answered."""
+        """Wait until the future is done or the monotonic `deadline` passes, and return whether it is done."""
         while not self.done:
             if not (yield WaitForWakeup(self, self._clock.remaining(deadline))) and not self.done:
                 return False
         return True
 
     def wait(self, deadline: float | None, what: str = "") -> T:
-        """Wait for it. Raises what it failed with, or past `deadline` RequestTimeoutError, which names `what` was asked for."""
+        """Wait for the result and return it, or raise the future's error.
+
+        Raises RequestTimeoutError at the deadline. `description` names the request in that error.
+        """
         if not self.done:
             self.wait_until(deadline)
         return self._result(what)
 
     def wait_in_steps(self, deadline: float | None, what: str = "") -> WaitSteps[T]:
-        """As `wait`, for a call under `@waits`."""
+        """Yield the steps of `wait`, for use inside a `@waits` generator."""
         if not self.done:
             yield from as_steps(self.wait_until, deadline)
         return self._result(what)

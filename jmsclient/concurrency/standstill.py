@@ -19,7 +19,7 @@ class Standstill:
 
     @property
     def seconds(self) -> float:
-        """How long it has lasted."""
+        """The number of seconds since the wait began."""
         return self._clock.monotonic() - self._since
 
 

@@ -13,29 +13,29 @@ from collections.abc import Callable
 from jmsclient.events import logger_of
 
 MAX_THREADS = 32
-"""Calls that may wait at the same time; more wait for their turn."""
+"""The default limit on concurrent calls. Further calls are queued."""
 IDLE_TIMEOUT = 5.0
 _logger = logger_of("background")
 
 
 class ThreadPool:
-    """Makes calls on threads of its own, whose names begin with `name`. Thread-safe."""
+    """Runs calls on daemon threads whose names begin with `name`. Thread-safe."""
 
     def __init__(self, name: str, max_threads: float = MAX_THREADS) -> None:
         self._name = name
         self._max_threads = max_threads
         self._queue: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
-        self._lock = threading.Lock()  # guards the three below
+        self._lock = threading.Lock()  # guards the next three attributes
         self._unfinished = 0
         self._made = 0
         self._threads: set[threading.Thread] = set()
 
     def __len__(self) -> int:
-        """How many calls run or wait for their turn."""
+        """Return the number of running and queued calls."""
         return self._unfinished
 
     def submit(self, call: Callable[[], None]) -> None:
-        """Have a call made soon, on another thread."""
+        """Queue `call` to run on a pool thread, and start a thread if none is free."""
         with self._lock:
             self._unfinished += 1
             if len(self._threads) < min(self._unfinished, self._max_threads):
@@ -46,7 +46,10 @@ class ThreadPool:
         self._queue.put(call)
 
     def shutdown(self, timeout: float) -> None:
-        """Make what was asked for, then end the threads; one that still waits after `timeout` seconds ends when it has waited."""
+        """Let the threads finish the queued calls and exit, and wait up to `timeout` seconds for them.
+
+        A thread that is still busy after the timeout exits when its work is done.
+        """
         with self._lock:
             threads = list(self._threads)
         limit = time.monotonic() + timeout
@@ -68,14 +71,18 @@ class ThreadPool:
                 continue
             try:
                 call()
-            except Exception:  # a call answers what it raises; this is a fault of ours, and the others go on
+            # Calls report their own errors, so this is a bug in the library. Keep the thread alive for the other calls.
+            except Exception:
                 _logger.exception("a call on %s failed", self._name)
-            del call  # it would keep alive what it names
+            del call  # an idle thread must not keep the call's objects alive
             with self._lock:
                 self._unfinished -= 1
 
     def _leave(self) -> bool:
-        """Whether the calls there are need this thread no more."""
+        """Remove the current thread from the pool if there are more threads than unfinished calls.
+
+        Return whether it was removed.
+        """
         with self._lock:
             spare = self._unfinished < len(self._threads)
             if spare:

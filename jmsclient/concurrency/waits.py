@@ -1,11 +1,14 @@
-"""Blocking calls, written once for threads and event loops.
+"""Lets blocking calls be written once for both threads and event loops.
 
-A generator under `@waits` blocks when called normally. `as_steps(call, …)` returns its steps instead, for another such generator
-or for `jmsclient.aio`. Write `yield WaitForWakeup(holder, timeout)` for `holder.wakeup.wait(timeout)`, and
-`yield from as_steps(call, …)` for other blocking calls. An event loop runs a call without `@waits` on a thread.
-Methods that return `WaitSteps` (`…_in_steps`) need no `as_steps`, which saves half a microsecond.
+Such a call is a generator that yields a *step*, which is a callable, each time it has to block. Under `@waits`, the generator
+becomes a normal blocking method. `as_steps(call, …)` returns the generator instead, for another such generator or for
+`jmsclient.aio`.
 
-Coroutines would warn "never awaited" if a signal handler raised before their first step (IF-40).
+Write `yield WaitForWakeup(holder, timeout)` in place of `holder.wakeup.wait(timeout)`, and `yield from as_steps(call, …)` for other
+blocking calls. An event loop runs a call that lacks `@waits` on a thread. Methods that return `WaitSteps` (`…_in_steps`) need no
+`as_steps`, which saves half a microsecond.
+
+Coroutines are not used, because they warn "never awaited" if a signal handler raises before their first step (IF-40).
 """
 
 from __future__ import annotations
@@ -21,9 +24,10 @@ P = ParamSpec("P")
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 WaitSteps: TypeAlias = Generator[Callable[[], Any], Any, T]
-"""The steps of a call that waits and then returns a T."""
+"""A generator that yields the blocking steps of a call and returns the call's result."""
 
-_steps_of: dict[object, Callable[..., WaitSteps[Any]]] = {}  # by the function: one that wraps or overrides it has none
+# Keyed by the function object, so a wrapper or an override does not inherit the original's steps.
+_steps_of: dict[object, Callable[..., WaitSteps[Any]]] = {}
 
 
 class WakeupHolder(Protocol):
@@ -33,9 +37,11 @@ class WakeupHolder(Protocol):
 
 
 class WaitForWakeup:
-    """The step that waits for a bell, for `timeout` seconds at most (None: for ever); False comes back where they have passed.
+    """A step that waits for the holder's wakeup. Its result is False if `timeout` seconds pass first.
 
-    A loop first puts a bell of its own into the holder and says True at once. So always look again whether the wait is over."""
+    The first time, an event loop replaces the holder's wakeup with its own and returns True at once. So always check the awaited
+    condition again after this step.
+    """
 
     __slots__ = ("holder", "timeout")
 
@@ -57,18 +63,21 @@ class WaitForWakeup:
 
 
 def on_event_loop() -> bool:
-    """The step that asks who takes the steps: a thread calls it, and a loop says True instead."""
+    """Return False. An event loop returns True for this step instead, so a generator can yield it to learn how it is being run."""
     return False
 
 
 def run_blocking(steps: WaitSteps[T]) -> T:
-    """Take all steps on this thread. An exception from a signal handler is raised where they wait, or else closes them."""
+    """Run all steps on the current thread and return the generator's result.
+
+    An exception from a signal handler during a step is thrown into the generator. Between steps, it closes the generator.
+    """
     try:
         step = next(steps)
         while True:
             try:
                 result = step()
-            except BaseException as error:  # noqa: BLE001  the steps know what to leave behind
+            except BaseException as error:  # noqa: BLE001  # the generator does its own cleanup
                 step = steps.throw(error)
             else:
                 step = steps.send(result)
@@ -80,7 +89,7 @@ def run_blocking(steps: WaitSteps[T]) -> T:
 
 
 def waits(steps: Callable[P, WaitSteps[T]]) -> Callable[P, T]:
-    """Make a method of a generator; see the module."""
+    """Turn a generator of steps into a blocking method, and register the generator for `as_steps`."""
 
     @wraps(steps)
     def method(*arguments: P.args, **named: P.kwargs) -> T:
@@ -91,7 +100,10 @@ def waits(steps: Callable[P, WaitSteps[T]]) -> Callable[P, T]:
 
 
 def steps_of(method: Callable[..., object]) -> Callable[[F], F]:
-    """Name the steps of a plain method, which has a way without any wait that is too hot for a generator."""
+    """Register the decorated generator as the steps of a plain method.
+
+    Use this instead of `@waits` if the method has a non-blocking fast path for which a generator would be too slow.
+    """
 
     def register(steps: F) -> F:
         _steps_of[method] = steps
@@ -101,7 +113,7 @@ def steps_of(method: Callable[..., object]) -> Callable[[F], F]:
 
 
 def as_steps(call: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> WaitSteps[T]:
-    """The steps of a call; nothing happens before the first is taken."""
+    """Return the steps of a call without starting it. A call that has no registered steps becomes a single step."""
     if isinstance(call, MethodType) and (steps := _steps_of.get(call.__func__)) is not None:
         return steps(call.__self__, *arguments, **named)
     return _one_step(partial(call, *arguments, **named))
@@ -113,7 +125,10 @@ def _one_step(call: Callable[[], T]) -> WaitSteps[T]:
 
 
 def run_uninterrupted(executor: Callable[[Callable[[], T]], T], steps: WaitSteps[T]) -> WaitSteps[T]:
-    """Steps that nothing may interrupt: a thread leaves them to `executor`, and a loop takes them itself, always to their end."""
+    """Run steps that must not be interrupted.
+
+    A thread passes them to `executor`. An event loop runs them itself, because it always runs steps to completion.
+    """
     if (yield on_event_loop):
         return (yield from steps)
     return executor(partial(run_blocking, steps))

@@ -1,8 +1,8 @@
-"""The content of a message as backends carry it, and the allowed body types.
+"""Defines the content of a message as backends carry it, and the allowed body types.
 
-`Content` decodes properties and body on first access (IF-19). Producers create `PlainContent`, which the embedded broker keeps
-in memory. Content is frozen once sent. Times are seconds since 1970 (JMS: milliseconds). Jakarta Messaging 3.1 sections 3.4 to
-3.12.
+`Content` decodes the properties and the body on first access (IF-19). Producers create `PlainContent`, which the embedded broker
+keeps in memory. Content must not change after it is sent. Times are Unix seconds, whereas JMS uses milliseconds. See Jakarta
+Messaging 3.1 sections 3.4 to 3.12.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ class MessageKind(Enum):
     """No body."""
 
 
-_TEXT = MessageKind.TEXT  # an enum's attribute costs ten times a global's
+_TEXT = MessageKind.TEXT  # reading an enum attribute takes ten times as long as reading a global
 
 
 class Content(ABC):
-    """The lazy decoder of one message, as a backend hands it up."""
+    """A message as a backend delivers it. Its parts are decoded on first access."""
 
     __slots__ = ()
 
@@ -57,20 +57,23 @@ class Content(ABC):
 
     @abstractmethod
     def header(self, name: str) -> Any:
-        """A header by its Python name (correlation_id, reply_to, type, destination, timestamp, priority, expiration,
-        delivery_time, persistent, content_type); None where the message has none. Destinations are URIs as text. The content type
-        is that of a TEXT whose sender says that it is JSON; None for any other."""
+        """Return a header by its Python name, or None if the message lacks it.
+
+        The names are correlation_id, reply_to, type, destination, timestamp, priority, expiration, delivery_time, persistent and
+        content_type. Destinations are returned as URI strings. content_type is set only for a TEXT message that its sender marked
+        as JSON.
+        """
 
     @abstractmethod
     def properties(self) -> Mapping[str, PropertyValue]:
-        """The application properties, decoded on first call."""
+        """Return the application properties, which are decoded on the first call."""
 
     @abstractmethod
     def body(self) -> Body:
-        """The body by kind, decoded on first call, the caller's own copy. Raises MessageFormatError (IF-19)."""
+        """Return the body, which is decoded on the first call. The caller may modify it. Raises MessageFormatError (IF-19)."""
 
     def encoded(self) -> bytes | None:
-        """The message as it came, to be kept where it cannot be read; None where the backend has it in no such form."""
+        """Return the message's original bytes, or None if the backend has none. They preserve a message that cannot be decoded."""
         return None
 
     def wire_details(self) -> WireDetails | None:
@@ -79,7 +82,7 @@ class Content(ABC):
 
 
 class PlainContent(Content):
-    """A whole message in memory. Nothing changes it after it was sent; `sequence` belongs to the backend that it was handed to."""
+    """A fully decoded message in memory. After it is sent, only `sequence` changes, which the backend may assign."""
 
     __slots__ = (
         "_body",
@@ -116,7 +119,7 @@ class PlainContent(Content):
         delivery_time: float | None = None,
         correlation_id: str | None = None,
         reply_to: str | None = None,
-        type: str | None = None,  # noqa: A002  the JMS header is called so
+        type: str | None = None,  # noqa: A002  # named after the JMS header
         content_type: str | None = None,
         wire: WireDetails | None = None,
         size: int | None = None,
@@ -164,7 +167,7 @@ class PlainContent(Content):
             self.wire = WireDetails(content_type=content_type, content_encoding=content_encoding)
 
     def add_properties(self, checked: Mapping[str, PropertyValue]) -> None:
-        """Add those of these properties that the message does not have; only before it is sent."""
+        """Add the properties that the message does not have yet. Call this only before the message is sent."""
         own = self.properties()
         added = {name: value for name, value in checked.items() if name not in own}
         self._properties = {**own, **added}
@@ -172,7 +175,8 @@ class PlainContent(Content):
 
     def body(self) -> Body:
         body = self._body
-        if type(body) is dict or type(body) is list:  # of JSON only while whoever makes the message changes it in place
+        # A JSON body is stored as a dict or list only while the application edits it in place.
+        if type(body) is dict or type(body) is list:
             return copy_body(body) if self.content_type is None else to_json(body)
         return body
 
@@ -182,18 +186,19 @@ _CONTAINERS = frozenset((dict, list))
 
 
 def copy_body(body: dict[str, Any] | list[Any]) -> Body:
-    """Return an independent copy of a map or stream. Those of other clients may be nested."""
+    """Return an independent copy of a map or stream body. Bodies from other clients may be nested."""
     is_flat = _CONTAINERS.isdisjoint(map(type, body.values() if isinstance(body, dict) else body))
     return body.copy() if is_flat else deepcopy(body)
 
 
 @forward_deprecated_members
 class Texts(Sequence[PlainContent]):
-    """TEXT messages that were sent at once, alike but for body and id; `size` is the bytes of all. They are made when somebody
-    looks at them: those that wait are a few objects to the garbage collector, not one each. One thread at a time.
+    """A batch of TEXT messages that differ only in body and id. Not thread-safe.
 
-    `first` belongs to the backend that they were handed to, as `PlainContent.sequence` does: the number of the first; the others
-    follow."""
+    `PlainContent` objects are created on demand, so a queued batch costs the garbage collector a few objects instead of one per
+    message. `size` is the total size in bytes. The backend sets `first` to the sequence number of the first message, and the others
+    are numbered consecutively.
+    """
 
     __slots__ = ("_made", "_taken", "bodies", "destination", "first", "ids", "persistent", "priority", "size", "timestamp")
 
@@ -225,40 +230,46 @@ class Texts(Sequence[PlainContent]):
         return iter(self.contents())
 
     def contents(self) -> list[PlainContent]:
-        """All messages as contents; further calls return the same objects."""
+        """Return all messages as `PlainContent` objects. Later calls return the same objects."""
         if self._made is None:
             self._made = self._make(0, len(self.bodies), 0)
         return self._made
 
     @property
     def untouched(self) -> bool:
-        """Nobody has looked at them yet, and none was taken."""
+        """Whether no message has been accessed or taken yet."""
         return self._made is None and not self._taken
 
     @property
     def remaining(self) -> int:
-        """How many `take` would give at most."""
+        """The number of messages that have not been taken."""
         return len(self.bodies) - self._taken
 
     @property
     def sequence(self) -> int:
-        """The number of the last."""
+        """The sequence number of the last message."""
         return self.first + len(self.bodies) - 1
 
     def take(self, most: int) -> list[PlainContent]:
-        """Up to `most` of those that were not taken yet, in order and numbered; for whoever had them `untouched`."""
+        """Remove and return up to `most` messages, in order and with sequence numbers.
+
+        The batch must have been `untouched` before the first call.
+        """
         start = self._taken
         self._taken = end = min(start + most, len(self.bodies))
         made = self._make(start, end, 1)
-        self.bodies[start:end] = [""] * (end - start)  # a body lives no longer than its message
+        self.bodies[start:end] = [""] * (end - start)  # free each body together with its message
         return made
 
     def peek(self, sequence: int) -> PlainContent:
-        """A copy of the message with this number, which was not taken yet and stays here."""
+        """Return a copy of the message with this sequence number, without taking it. The message must not have been taken."""
         return self._make(sequence - self.first, sequence - self.first + 1, 1)[0]
 
     def _make(self, start: int, end: int, step: int) -> list[PlainContent]:
-        """Hot path: plain stores, for a call with fourteen keywords costs five times as much."""
+        """Create the messages from `start` to `end`, with sequence numbers that increase by `step`.
+
+        This hot path sets the attributes directly, because a constructor call with fourteen keywords takes five times as long.
+        """
         made: list[PlainContent] = []
         new = PlainContent.__new__
         destination, persistent, priority, timestamp = self.destination, self.persistent, self.priority, self.timestamp
@@ -282,7 +293,7 @@ class Texts(Sequence[PlainContent]):
 
 
 def body_size(body: Body | PropertyValue) -> int:
-    """Bytes of a body as statistics and limits count them; containers by the text of their parts."""
+    """Return the size of a body in bytes, as statistics and limits count it. A map or stream is the sum of its parts."""
     if isinstance(body, str):
         return len(body) if body.isascii() else len(body.encode("utf-8", "surrogatepass"))
     if isinstance(body, bytes):
@@ -295,7 +306,7 @@ def body_size(body: Body | PropertyValue) -> int:
 
 
 def properties_size(properties: Mapping[str, PropertyValue] | None) -> int:
-    """Bytes of the properties, counted as those of a map."""
+    """Return the size of the properties in bytes, counted like a map body."""
     size = 0
     for name, value in properties.items() if properties else ():
         size += len(name) if name.isascii() else body_size(name)
@@ -314,7 +325,7 @@ def metadata_size(
 
 
 def kind_of(body: object) -> MessageKind:
-    """The kind that a Python value makes: bytes BYTES, None MESSAGE, all else TEXT, where need be as JSON."""
+    """Return the message kind for a Python value: BYTES for bytes, MESSAGE for None, and TEXT for strings and JSON values."""
     if isinstance(body, str) or _is_json(body):
         return MessageKind.TEXT
     if isinstance(body, bytes | bytearray | memoryview):
@@ -340,10 +351,14 @@ _TYPES_OF_KIND: dict[MessageKind, tuple[type, ...]] = {
 
 
 def checked_body(body: object, kind: MessageKind | None = None, *, nested: bool = False) -> tuple[MessageKind, Body, str | None]:
-    """A body as it may be sent, copied where it could change later; its kind, and its content type where it is JSON text.
+    """Validate a body for sending, and return its kind, the body and its content type.
 
-    Raises MessageFormatError for a body of another type than `kind` allows, a value that JSON has no form for, a map key that is no
-    text, or a value in a map or stream that JMS has no type for. `nested` allows maps and lists as values.
+    A mutable body is copied. The content type is None unless the body was converted to JSON. `nested` allows maps and lists as
+    elements.
+
+    Raises:
+        MessageFormatError: The body's type does not match `kind`, JSON cannot represent a value, a map key is not a string, or a
+            map or stream element has no JMS type.
     """
     kind = kind or kind_of(body)
     if kind is _TEXT and _is_json(body):
@@ -370,7 +385,7 @@ def checked_body(body: object, kind: MessageKind | None = None, *, nested: bool 
 
 
 _SAFE = frozenset((str, float, bool, bytes, type(None)))
-"""Types of elements that need no look at their value."""
+"""The element types that are valid whatever their value."""
 
 
 def _checked_element(value: object, where: str, nested: bool) -> Body | PropertyValue:

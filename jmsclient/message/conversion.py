@@ -31,7 +31,7 @@ def _checked_whole(value: int, bits: int, name: str) -> int:
 
 
 class _Whole(int):
-    """What the narrower whole numbers share. Raises MessageFormatError for one that does not fit."""
+    """The base class of the integer types that are narrower than a Java long. A value out of range raises MessageFormatError."""
 
     __slots__ = ()
     bits: ClassVar[int]
@@ -96,25 +96,28 @@ WIDTHS: dict[str, type[Byte] | type[Short] | type[Int] | type[Float]] = {
     "int": Int,
     "float": Float,
 }
-"""The Java names of the types that JSON would lose."""
+"""The narrow number types by their Java names. JSON cannot distinguish them from `int` and `float`."""
 WIDTH_NAMES: Mapping[type, str] = {kind: name for name, kind in WIDTHS.items()}
 _AS_THEY_ARE = frozenset((bool, int, float, str, type(None), *WIDTHS.values()))
 
 
-# -- what may be a property or an element -------------------------------------------------------------------------------
+# -- validating properties and elements ---------------------------------------------------------------------------------
 
 _HEADERS = re.compile(
     "JMS(MessageID|Timestamp|CorrelationID|ReplyTo|Destination|DeliveryMode|Redelivered|Type|Expiration|DeliveryTime|Priority)"
 )
 DELIVERY_COUNT = "JMSXDeliveryCount"
-"""The property that only whoever delivers a message can know: what a sender writes under this name counts nowhere (IF-11)."""
+"""The property that holds the delivery count. The delivering side sets it, and a sender's value is ignored (IF-11)."""
 
 
 def checked_scalar(value: object, where: str) -> PropertyValue:
-    """A value as it may be sent: of exactly one of our types, a whole number of at most 64 bits. Raises MessageFormatError."""
+    """Return a value converted to exactly one of the JMS value types. `where` names the value in errors.
+
+    Raises MessageFormatError for an unsupported type or an integer of more than 64 bits.
+    """
     kind = type(value)
     if kind not in _AS_THEY_ARE:
-        if isinstance(value, int):  # an enumeration, a number of another library
+        if isinstance(value, int):  # such as an IntEnum or another library's integer subclass
             value = int(value)
         elif isinstance(value, float):
             value = float(value)
@@ -130,7 +133,7 @@ def checked_scalar(value: object, where: str) -> PropertyValue:
 
 
 def checked_property(name: object, value: object) -> PropertyValue:
-    """Return the value as it is sent under that name. Raises MessageFormatError."""
+    """Validate a property's name and value, and return the value to send. Raises MessageFormatError."""
     if not isinstance(name, str) or not name or not name.isprintable():
         raise MessageFormatError(f"property name {name!r}: expected a non-empty string of printable characters")
     if name.startswith("JMS") and _HEADERS.fullmatch(name):
@@ -141,8 +144,10 @@ def checked_property(name: object, value: object) -> PropertyValue:
 
 
 def checked_properties(properties: Mapping[str, PropertyValue] | None) -> dict[str, PropertyValue] | None:
-    """A copy of properties as they may be sent; None where there are none. The delivery count is left out: those of a received
-    message have it, and may be sent on as they are."""
+    """Return a validated copy of the properties, or None if there are none.
+
+    The delivery count is dropped, so that the properties of a received message can be passed to a send unchanged.
+    """
     if not properties:
         return None
     return {name: checked_property(name, value) for name, value in properties.items() if name != DELIVERY_COUNT}
@@ -160,16 +165,23 @@ _READABLE_AS: Mapping[type, tuple[type, ...]] = {
     float: (float, str),
     str: (bool, Byte, Short, Int, int, Float, float, str),
 }
-"""The table of JM 3.5.4: what was set as the key can be read as each of the values."""
+"""The types that each property type can be read as (Jakarta Messaging 3.1 section 3.5.4)."""
 _WHOLE = re.compile(r"[+-]?[0-9]+")
 _APPROXIMATE = re.compile(r"\s*([+-]?(?:NaN|Infinity|(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?))[fFdD]?\s*")
 
 
 def convert(value: PropertyValue, wanted: type[V], where: str = "the value") -> V | None:
-    """A value read as `wanted`: bool, Byte, Short, Int, int (long), Float, float (double) or str. None stays None.
+    """Convert a value to the type `wanted` by the JMS rules (Jakarta Messaging 3.1 section 3.5.4). None stays None.
 
-    Raises MessageFormatError where the table of JM 3.5.4 has no such conversion, and for a text that is no such number; TypeError
-    for any other `wanted`."""
+    Args:
+        value: The value to convert.
+        wanted: bool, Byte, Short, Int, int (Java long), Float, float (Java double) or str.
+        where: The value's name in error messages.
+
+    Raises:
+        MessageFormatError: JMS does not allow the conversion, or a string is not a valid number of that type.
+        TypeError: `wanted` is not one of these types.
+    """
     if wanted not in _READABLE_AS:
         raise TypeError(f"{where} as {wanted!r}: expected bool, Byte, Short, Int, int, Float, float or str")
     if value is None:
@@ -178,7 +190,7 @@ def convert(value: PropertyValue, wanted: type[V], where: str = "the value") -> 
     if wanted not in _READABLE_AS.get(given, ()):
         raise MessageFormatError(f"{where} was set as {_java(given)} and cannot be read as {_java(wanted)}")
     if given is wanted:
-        return value  # type: ignore[return-value]  # the same type
+        return value  # type: ignore[return-value]  # the value already has the requested type
     if given is str:
         return _from_text(str(value), wanted, where)
     return to_text(value) if wanted is str else wanted(value)
@@ -210,7 +222,7 @@ def to_text(value: bool | int | float | str) -> str:
 
 
 def _approximate_text(value: float) -> str:
-    """The shortest digits that read back as the same number; with an exponent below 10**-3 and from 10**7 on."""
+    """Format a float as Java does, with the fewest digits that round-trip and an exponent outside 10**-3 to 10**7."""
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):
@@ -228,9 +240,9 @@ def _approximate_text(value: float) -> str:
 
 
 def _shortest(value: float) -> tuple[str, int]:
-    """The digits without trailing zeros, and the power of ten of the first."""
+    """Return a float's significant digits without trailing zeros, and the decimal exponent of the first digit."""
     _, digits, exponent = Decimal(_shortest_text(value)).as_tuple()
-    if len(digits) == 1:  # Java writes two at least, and then the nearest two
+    if len(digits) == 1:  # Java writes at least two digits, and chooses the two that are closest
         _, digits, exponent = Decimal(f"{float(value):.1e}").as_tuple()
     assert isinstance(exponent, int)
     return "".join(map(str, digits)).rstrip("0") or "0", len(digits) - 1 + exponent
@@ -243,7 +255,7 @@ def _shortest_text(value: float) -> str:
             try:
                 if _FLOAT.unpack(_FLOAT.pack(float(text)))[0] == value:
                     return text
-            except OverflowError:  # rounded up beyond the largest
+            except OverflowError:  # rounding exceeded the largest 32-bit float
                 pass
         return f"{float(value):.9g}"
     return float.__repr__(value)
@@ -254,5 +266,5 @@ def _java(kind: type) -> str:
 
 
 def plain(value: Any) -> Any:
-    """A value without its Java width, as JSON would have it."""
+    """Convert a `Byte`, `Short`, `Int` or `Float` to a plain `int` or `float`. Return other values unchanged."""
     return float(value) if isinstance(value, Float) else int(value) if type(value) in WIDTH_NAMES else value

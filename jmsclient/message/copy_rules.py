@@ -1,8 +1,9 @@
-"""Decides which properties and annotations survive when a received message is sent again, on every backend.
+"""Decides which properties and annotations are kept when a received message is sent again, on every backend.
 
-A *copy* (a dead letter, or a requeued or moved message) is the same message in another place, and keeps its identity. A *forward*
-is a new message that an application makes from a received one. Both keep the producer's data, and drop what steered or recorded
-the first journey. A parked message has not left its delivery, so the rules apply when it is sent.
+A *copy* (a dead letter, or a requeued or moved message) is the same message on another destination, and keeps its identity. A
+*forward* is a new message that an application creates from a received message. Both keep the producer's data, and drop the *transit
+metadata* that controlled or recorded the first delivery. Parking does not send a message, so these rules apply only when a parked
+message is sent.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
 ORIGINAL_ID: Final = "JMS_jmsclient_original_id"
 """The first JMSMessageID of a copy on a provider that assigns a new id to every sent message."""
 ROUNDS: Final = "JMS_jmsclient_rounds"
-"""How often a trigger has dead-lettered a message that kept coming back."""
+"""The number of times that a trigger has dead-lettered a message that was then returned to it."""
 LARGE_SIZE: Final = "_AMQ_LARGE_SIZE"
 LARGE_COMPRESSED: Final = "_AMQ_LARGE_COMPRESSED"
 FULL_SIZE: Final = "JMS_jmsclient_LARGE_SIZE"
@@ -35,7 +36,7 @@ _JOURNEY: Final = {
         "AMQ_SCHEDULED_*", "AMQ_SCHEDULER_ACTION", "scheduledJobId", "redeliveryDelay", "originalExpiration",
         "dlqDeliveryFailureCause", "JMSActiveMQBroker*", "JMSXGroupFirstForConsumer",
     ),
-    "RabbitMQ": (  # it discards a message whose deaths look like a cycle
+    "RabbitMQ": (  # RabbitMQ discards a message whose dead-letter history looks like a cycle
         "x-exchange", "x-routing-key", "x-cc", "x-death", "x-opt-deaths", "x-first-death-*", "x-last-death-*", "x-delivery-count",
         "x-acquired-count", "x-stream-offset", "x-opt-rabbitmq-received-time", "x-basic-expiration", "x-delay",
         "x-deduplication-header", "x-received-from", "x-shovelled*", "x-opt-shovel*",
@@ -45,7 +46,7 @@ _JOURNEY: Final = {
         "x-opt-locked-until", "x-opt-lock-token", "x-opt-scheduled-enqueue-time", "x-opt-enqueued-time", "x-opt-sequence-number",
         "x-opt-enqueue-sequence-number", "x-opt-message-state", "x-opt-deadletter-source",
     ),
-    "IBM MQ": (  # the report options that request no report, Pass_Msg_ID and Pass_Correl_ID, are the producer's
+    "IBM MQ": (  # Pass_Msg_ID and Pass_Correl_ID are kept, because they are the producer's data and request no report.
         *(f"JMS_IBM_Report_{one}" for one in ("COA", "COD", "Exception", "Expiration", "PAN", "NAN", "Discard_Msg")),
         "JMS_IBM_MQMD_Report", "JMS_IBM_MQMD_Expiry", "JMS_IBM_MQMD_BackoutCount", "JMS_IBM_Retain",
         "JMS_IBM_MQMD_Format", "JMS_IBM_MQMD_CodedCharSetId", "JMS_IBM_MQMD_Encoding",  # they would hide a copy's MQRFH2 header
@@ -55,7 +56,7 @@ _JOURNEY: Final = {
     "TIBCO EMS": ("JMS_TIBCO_COMPRESS", "JMS_TIBCO_IMPORTED", "JMS_TIBCO_CM_*"),
     "SQS": ("JMS_SQS_DeduplicationId", "JMS_SQS_SequenceNumber"),
 }  # fmt: skip
-"""The names that steer or record one journey, by who defines them. A name that ends in `*` is a prefix."""
+"""The names of transit metadata, by the product that defines them. A name that ends in `*` is a prefix."""
 _NAMES: Final = frozenset(name for names in _JOURNEY.values() for name in names)
 _PREFIXES: Final = tuple(name[:-1] for name in _NAMES if name.endswith("*"))
 _AS_PROPERTY: Final = "JMS_AMQP_MA_"
@@ -66,7 +67,7 @@ _IDS: Final = (ORIGINAL_ID, "NATIVE_MESSAGE_ID")
 _OF_THE_SENDER: Final = frozenset(
     (*_IDS, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
 )
-"""Properties that identify one send. A forward is another."""
+"""The properties that identify one send. A forward is a new send, so it drops them."""
 _OURS: Final = "JMS_jmsclient_"
 _ORIGIN: Final = "JMS_jmsclient_original_destination"
 
@@ -74,7 +75,7 @@ Value = TypeVar("Value")
 
 
 def describes_journey(name: str) -> bool:
-    """Return whether a property or annotation steers or records one journey of a message."""
+    """Return whether a property or annotation controls or records a single delivery, and so must not be sent again."""
     name = name.removeprefix(_AS_PROPERTY)
     return name in _NAMES or name.startswith(_PREFIXES)
 
@@ -87,7 +88,7 @@ def kept_by_copy(entries: Mapping[str, Value]) -> dict[str, Value]:
 def kept_by_forward(
     properties: Mapping[str, PropertyValue], message_id: str | None, sent_to: str | None
 ) -> dict[str, PropertyValue]:
-    """Return the properties that a forward keeps of a message with this id, which was sent to the address `sent_to`.
+    """Return the properties that a forward keeps. `message_id` and `sent_to` are the received message's id and address.
 
     A dead letter keeps the record of its failure until it is back at its origin, so forwarding can archive or requeue it (TR-70).
     """

@@ -1,10 +1,12 @@
-"""A whole message as bytes: for stores, parked copies and anything that outlives the process.
+"""Serializes a whole message to bytes, for stores, parked copies and other data that outlives the process.
 
-Layout: `JM`, format version (1 byte), header length (4 bytes, big endian), header (JSON, UTF-8), body. TEXT and BYTES bodies are
-the bytes themselves; MAP and STREAM are JSON in which bytes are `{"$bytes": base64}` and a narrow number names its Java type, as in
-`{"$byte": 5}`. The header does so in `types`, by property. The body stays bytes until someone reads it.
+The layout is `JM`, the format version (1 byte), the header length (4 bytes, big endian), the header (JSON in UTF-8) and the body.
+TEXT and BYTES bodies are stored as they are. MAP and STREAM bodies are JSON with tagged values: bytes are `{"$bytes": base64}`, a
+narrow number names its Java type as in `{"$byte": 5}`, and a nested map is `{"$map": {...}}`. The body is decoded only when it is
+read.
 
-A nested map is `{"$map": {...}}`. The optional header key `wire` holds the `WireDetails`; earlier releases ignore it.
+The header key `types` names the Java types of narrow properties. The optional key `wire` holds the `WireDetails`, which earlier
+releases ignore.
 """
 
 from __future__ import annotations
@@ -14,7 +16,7 @@ import json
 import struct
 from collections.abc import Mapping
 from functools import lru_cache
-from json.encoder import encode_basestring as _quoted  # a text as JSON that need not be ASCII
+from json.encoder import encode_basestring as _quoted  # quotes a string as JSON without escaping non-ASCII characters
 from typing import Any
 
 from jmsclient.errors import MessageFormatError
@@ -26,8 +28,9 @@ from jmsclient.message.wire import WireDetails
 FORMAT = 1
 _PREFIX = struct.Struct(">2sBI")
 _MAGIC = b"JM"
-_header_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode  # made once: json.dumps makes one a call
-_NO_TIME = 1e300  # beyond it, and for NaN, JSON has words of its own
+# Reused, because `json.dumps` creates an encoder per call.
+_header_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
+_NO_TIME = 1e300  # the range check excludes infinity and NaN, which `repr` and JSON spell differently
 _HEADERS = (
     "content_type",
     "destination",
@@ -99,7 +102,7 @@ def _wire_to_json(wire: WireDetails, body: bytes) -> dict[str, Any]:
 def _wire_from_json(fields: dict[str, Any], body: memoryview) -> WireDetails:
     original = fields.get(
         "forwarded", fields.get("original")
-    )  # two keys, so that earlier releases do not take a forward for a copy
+    )  # two keys, so that earlier releases do not mistake a forward for a copy
     if original is not None:
         original = base64.b64decode(original, validate=True) + (body if fields["ends_with_body"] else b"")
     try:
@@ -117,7 +120,7 @@ def _wire_from_json(fields: dict[str, Any], body: memoryview) -> WireDetails:
 
 
 def _is_common(content: PlainContent) -> bool:
-    """A body of text or bytes, only text properties, and no header beyond those that every sent message has."""
+    """Return whether `_encode_common` applies: a text or bytes body, only string properties, and no optional headers."""
     return (
         (content.kind is MessageKind.TEXT or content.kind is MessageKind.BYTES)
         and content._body is not None
@@ -133,10 +136,10 @@ def _is_common(content: PlainContent) -> bool:
 
 
 def _encode_common(content: PlainContent) -> bytes:
-    """Encode a common message to the same bytes as `_encode_any` in a third of the time: the JSON of what a sender repeats is kept,
-    the rest is put around it.
+    """Encode a common message to the same bytes as `_encode_any`, in a third of the time.
 
-    Every stored message pays this once."""
+    Every stored message is encoded once, so the JSON of the headers that a sender repeats is cached.
+    """
     middle = _repeated(content.kind, content.destination, content.persistent, content.priority, content.content_type)
     properties = ""
     if content._properties:
@@ -177,7 +180,7 @@ def decode(data: bytes) -> EnvelopeContent:
 
 
 def encode_body(body: Body) -> bytes:
-    """A body as bytes; what `decode_body` reads back given the kind."""
+    """Encode a body to the bytes that `decode_body` reads. Raises MessageFormatError."""
     if body is None:
         return b""
     if isinstance(body, bytes):
@@ -193,7 +196,7 @@ def encode_body(body: Body) -> bytes:
 
 
 def decode_body(kind: MessageKind, data: bytes) -> Body:
-    """The body from its bytes. Raises MessageFormatError."""
+    """Decode a body of the given kind. Raises MessageFormatError."""
     try:
         if kind is MessageKind.TEXT:
             return data.decode("utf-8", "surrogatepass")
@@ -252,7 +255,7 @@ class EnvelopeContent(Content):
 
     @property
     def envelope(self) -> bytes:
-        """The bytes it was read from."""
+        """The envelope that this content was read from."""
         return self._data
 
     def wire_details(self) -> WireDetails | None:
@@ -278,7 +281,7 @@ class EnvelopeContent(Content):
 
     @property
     def size(self) -> int:
-        """Bytes of the body, the properties and the sender's headers."""
+        """The size in bytes of the body, the properties and the sender's headers."""
         header = self._header["headers"].get
         metadata = metadata_size(self._header["properties"], header("correlation_id"), header("reply_to"), header("type"))
         return len(self._data) - self._start + metadata

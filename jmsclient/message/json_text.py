@@ -23,10 +23,10 @@ from jmsclient.message.limits import MessageLimitError
 from jmsclient.message.text_codec import BOM
 
 JSON: Final = "application/json"
-"""The content type that says that a text is JSON."""
+"""The content type that marks a text body as JSON."""
 MAX_JSON_VALUES: Final = 5_000_000
 MAX_JSON_CONTAINERS: Final = 1_000_000
-"""A parsed object or array takes up to 200 bytes of memory, although its text may take two."""
+"""The limit on objects and arrays in a body. Each takes up to 200 bytes of memory, although its text may be only two bytes."""
 _CHUNK: Final = 1 << 16
 _BYTES: Final = (bytes, bytearray, memoryview)
 _EXPECTED: Final = (
@@ -36,18 +36,18 @@ _EXPECTED: Final = (
 
 @lru_cache(maxsize=256)
 def json_type(content_type: str) -> str | None:
-    """The media type in `content_type`, without its parameters, if it is one of JSON; else None."""
+    """Return the media type of `content_type` without parameters if it is a JSON type, and otherwise None."""
     name = content_type.partition(";")[0].strip().lower()
     return name if name == JSON or (name.endswith("+json") and name.isascii()) else None
 
 
 def has_fields(value: object) -> bool:
-    """Whether a value is an object that goes as JSON text: a dataclass, a pydantic model or a msgspec Struct."""
+    """Return whether a value is a dataclass instance, a pydantic model or a msgspec Struct. These are sent as JSON text."""
     return (dataclasses.is_dataclass(value) and not isinstance(value, type)) or _is_model(value) or _is_struct(value)
 
 
 def to_json(value: object) -> str:
-    """The JSON text of a value. Raises MessageFormatError that names the field which JSON has no form for, and not its value."""
+    """Serialize a value to JSON. Raises MessageFormatError, which names the unsupported field but does not show its value."""
     try:
         return _encode(value)
     except (TypeError, ValueError, RecursionError) as error:
@@ -55,7 +55,7 @@ def to_json(value: object) -> str:
 
 
 def from_json(text: str) -> Any:
-    """The dict or list that a JSON text holds; a text that holds neither is returned as it is. Raises MessageFormatError."""
+    """Parse a JSON object or array. Return the text unchanged if it holds another JSON value. Raises MessageFormatError."""
     try:
         value = parse_json(text)
     except ValueError as error:
@@ -102,11 +102,11 @@ def _outside_strings(text: str) -> Iterator[str]:
         inside = (inside + len(pieces) - 1) % 2
 
 
-# -- what JSON has no type for -----------------------------------------------------------------------------------------
+# -- types that JSON lacks ---------------------------------------------------------------------------------------------
 
 
 def _plainer(value: object) -> Any:
-    """A value of a type that JSON lacks, as one that is nearer to what it has. Raises TypeError where there is none."""
+    """Convert a value that JSON does not support one step closer to a JSON type. Raises TypeError if that is impossible."""
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, date | time):
@@ -127,8 +127,11 @@ def _plainer(value: object) -> Any:
 
 
 def _of_model(model: Any) -> Any:
-    """A pydantic model as its author has it in JSON. Where bytes are in it, only the fields with these: pydantic would write them
-    as if they were text, and so they are refused by name."""
+    """Convert a pydantic model with its own JSON serialization.
+
+    pydantic would write bytes as if they were text. So if any fields contain bytes, return only those fields, which makes the
+    encoder refuse them by name.
+    """
     with_bytes = {name: one for name, one in model.model_dump(by_alias=True).items() if _has_bytes(one)}
     return with_bytes or model.model_dump(mode="json", by_alias=True)
 
@@ -140,7 +143,7 @@ def _has_bytes(value: object) -> bool:
 
 
 def _is_struct(value: object) -> bool:
-    msgspec = sys.modules.get("msgspec")  # a Struct can only exist where msgspec was imported
+    msgspec = sys.modules.get("msgspec")  # a Struct can exist only if msgspec is already imported
     return msgspec is not None and isinstance(value, msgspec.Struct)
 
 
@@ -152,7 +155,7 @@ def _is_model(value: object) -> bool:
 _encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=_plainer).encode
 
 
-# -- which field it was: looked for only when the encoder has refused ----------------------------------------------------
+# -- finding the unsupported field after the encoder has failed ---------------------------------------------------------
 
 
 def _why_not(value: object) -> str | None:
@@ -163,7 +166,7 @@ def _why_not(value: object) -> str | None:
 
 
 def _misfit(value: object, path: str) -> str | None:
-    """What is wrong with the first value that JSON has no form for; `path` is where `value` is."""
+    """Describe the first value that JSON cannot represent, or return None. `path` is the position of `value` in the body."""
     where = f"field {path!r}" if path else "the body"
     if isinstance(value, _BYTES):
         return f"{where} is bytes, which JSON cannot represent: encode them as text (base64), or send a MAP or STREAM (kind=)"

@@ -1,7 +1,7 @@
-"""`Message`: headers, properties and a body. A received message is read-only until cleared. Not thread-safe.
+"""Defines `Message`, which has headers, properties and a body.
 
-Content is decoded on first access (IF-19), and copied before a change because other messages may share it. Times are seconds
-since 1970 (JMS: milliseconds). Jakarta Messaging 3.1 sections 3.4 to 3.12.
+Content is decoded on first access (IF-19). It is copied before a change, because other messages may share it. Times are Unix
+seconds, whereas JMS uses milliseconds. See Jakarta Messaging 3.1 sections 3.4 to 3.12.
 """
 
 from __future__ import annotations
@@ -50,11 +50,15 @@ __all__ = [
 
 B = TypeVar("B", str, bytes, dict[str, Any], list[Any])
 _UNREAD: Any = object()
-_new = object.__new__  # looked up once, not once a message
-_SHARED, _BODY, _PROPERTIES = 1, 2, 4  # what may not be written: the content (others read it), the body, the properties
+_new = object.__new__  # saves an attribute lookup per message
+# Flags for the read-only parts of a message: content that other messages share, the body, and the properties.
+_SHARED, _BODY, _PROPERTIES = 1, 2, 4
 _RECEIVED = _SHARED | _BODY | _PROPERTIES
 _MAY_BE_JSON = frozenset("{[ \t\r\n\ufeff")
-"""How the text of a JSON object or array begins: only then the content type is looked up, which some providers decode for it."""
+"""The characters that can begin a JSON object or array.
+
+The content type is read only for such text, because some providers have to decode it first.
+"""
 _CLEARED: dict[MessageKind, Callable[[], Body]] = {MessageKind.BYTES: bytes, MessageKind.MAP: dict, MessageKind.STREAM: list}
 
 
@@ -88,7 +92,7 @@ class Message:
         properties: Mapping[str, PropertyValue] | None = None,
         correlation_id: str | None = None,
         reply_to: str | Destination | None = None,
-        type: str | None = None,  # noqa: A002  the JMS header is called so
+        type: str | None = None,  # noqa: A002  # named after the JMS header
         content_type: str | None = None,
         content_encoding: str | None = None,
     ) -> None:
@@ -105,7 +109,7 @@ class Message:
         if content_type is not None or content_encoding is not None:
             own.set_content_headers(content_type, content_encoding)
         self._content: Content = own
-        self._body: Body = content  # as the content has it: of JSON, the text
+        self._body: Body = content  # a JSON body is stored as its text
         self._locked = 0
         self._acknowledge: Callable[[Message], None] | None = None
         self.arrival: Any = None
@@ -120,7 +124,7 @@ class Message:
         acknowledge: Callable[[Message], None] | None = None,
         arrival: Any = None,
     ) -> Message:
-        """A received message around its content (for the rooms that hand over; not for applications)."""
+        """Create a read-only message from received content. For internal use by consumers and triggers."""
         self = _new(cls)
         self._content = content
         self._body = _UNREAD
@@ -134,7 +138,7 @@ class Message:
 
     @property
     def content(self) -> Content:
-        """The content below, for stores and backends."""
+        """The underlying content. For internal use by stores and backends."""
         return self._content
 
     @property
@@ -160,8 +164,12 @@ class Message:
 
     @body.setter
     def body(self, body: object) -> None:
-        """Raises MessageNotWriteableError on a received message that was not cleared, MessageFormatError for what this kind cannot
-        carry."""
+        """Replace the body.
+
+        Raises:
+            MessageNotWriteableError: The message was received, and `clear_body` has not been called.
+            MessageFormatError: This kind of message cannot carry the body.
+        """
         if self._locked & _BODY:
             raise MessageNotWriteableError("a received message is read-only; call clear_body() first, or create a new Message")
         own = self._own()
@@ -191,7 +199,7 @@ class Message:
         return body
 
     def _unparsed(self) -> Body:
-        """The body as the content has it: of JSON, the text."""
+        """Return the body without parsing it, so that a JSON body is returned as text."""
         body = self._body
         if body is _UNREAD:
             body = self._body = self._content.body()
@@ -199,13 +207,13 @@ class Message:
         return self._content.body() if is_parsed else body
 
     def _parsed(self, text: str) -> Body:
-        """What a JSON text holds. Where the body may be written, changes of it count: the content has it from now on."""
+        """Parse a JSON body. If the body is writable, store the result, so that in-place changes to it are sent."""
         value: Body = from_json(text)
         if not self._locked & _BODY:
             self._body = self._own()._body = value
         return value
 
-    def get_body(self, type: builtins.type[B]) -> B:  # noqa: A002  JMS calls it so
+    def get_body(self, type: builtins.type[B]) -> B:  # noqa: A002  # matches the argument of JMS's `getBody`
         """Read the body as a given type.
 
         Args:
@@ -221,7 +229,7 @@ class Message:
         if isinstance(body, str) and type in (dict, list):
             body = from_json(body)
         elif not isinstance(body, str):
-            body = self.body  # a copy
+            body = self.body  # copies a read-only map or stream
         if isinstance(body, type):
             return body
         raise MessageFormatError(f"the body is {self.kind.name}, not {type.__name__}")
@@ -235,7 +243,7 @@ class Message:
 
     @property
     def timestamp(self) -> float | None:
-        """When the message was sent, in Unix seconds, or None."""
+        """The time at which the message was sent, in Unix seconds, or None."""
         return self._content.header("timestamp")  # type: ignore[no-any-return]
 
     @property
@@ -259,7 +267,7 @@ class Message:
 
     @property
     def destination(self) -> Destination | None:
-        """Where the message was sent, or None."""
+        """The destination to which the message was sent, or None."""
         uri = self._content.header("destination")
         return None if uri is None else parse_destination(uri)
 
@@ -268,7 +276,7 @@ class Message:
         """The JMSType header, or None."""
         return self._content.header("type")  # type: ignore[no-any-return]
 
-    @type.setter  # noqa: A003  the JMS header is called so
+    @type.setter  # noqa: A003  # named after the JMS header
     def type(self, value: str | None) -> None:
         self._own().type = value
 
@@ -285,7 +293,7 @@ class Message:
 
     @property
     def expiration(self) -> float | None:
-        """When the message expires, in Unix seconds, or None for never."""
+        """The time at which the message expires, in Unix seconds, or None if it never expires."""
         return self._content.header("expiration")  # type: ignore[no-any-return]
 
     @property
@@ -352,7 +360,8 @@ class Message:
         It includes `JMSXDeliveryCount` if the broker counts deliveries. A sender's value for that name is ignored.
         """
         properties = dict(self._content.properties())
-        for name in (DELIVERY_COUNT, LARGE_COMPRESSED, LARGE_SIZE):  # passed on with another body, Artemis's marks would corrupt it
+        # Artemis's large-message properties would corrupt a message that has them with a different body.
+        for name in (DELIVERY_COUNT, LARGE_COMPRESSED, LARGE_SIZE):
             properties.pop(name, None)
         count = self._counted()
         if count is not None:
@@ -368,11 +377,12 @@ class Message:
         return kept_by_forward(properties, source.message_id, source.header("destination")) if properties else {}
 
     def _counted(self) -> Int | None:
-        """`JMSXDeliveryCount`: None for a message that was not received, or whose properties were cleared, or whose provider does
-        not count."""
+        """Return `JMSXDeliveryCount`, or None if the message was not received, its properties were cleared, or the count is
+        unknown.
+        """
         return Int(self.delivery_count) if self._locked & _PROPERTIES and self.delivery_count > 0 else None
 
-    def get_property(self, name: str, type: builtins.type[V]) -> V | None:  # noqa: A002  JMS has one call for each
+    def get_property(self, name: str, type: builtins.type[V]) -> V | None:  # noqa: A002  # named like the argument of `get_body`
         """Read a property with the JMS type conversions.
 
         A number converts to a wider type of its kind, any value converts to str, and a str is parsed.
@@ -419,11 +429,14 @@ class Message:
 
     @property
     def shares_content(self) -> bool:
-        """Others read this message's content too, so it must not be written (not for applications)."""
+        """Whether other messages share this message's content, which must then not be modified. For internal use."""
         return bool(self._locked & _SHARED)
 
     def _own(self) -> PlainContent:
-        """The content, to be written: a copy where others read it too. Raises MessageFormatError for a body that is none."""
+        """Return content that may be modified, copying it first if it is shared.
+
+        Raises MessageFormatError if the body cannot be decoded.
+        """
         if self._locked & _SHARED:
             old = self._received = self._content
             self._content = PlainContent(
@@ -458,4 +471,4 @@ _COPIED = ("content_type", "destination", "timestamp", "expiration", "delivery_t
 
 
 def _nothing() -> None:
-    """The body of a new message of the other kinds."""
+    """Return None, which is the cleared body of a TEXT, OBJECT or MESSAGE message."""

@@ -54,7 +54,7 @@ def decode_text(data: bytes, content_type: str | None, content_encoding: str | N
     try:
         text = decode_utf8(data) if charset == "utf-8" else data.decode(charset)
         if charset == "utf-7":
-            text.encode()  # this codec lets lone surrogates through, which cannot be sent on
+            text.encode()  # UTF-7 can decode to lone surrogates, which could not be sent again
     except ValueError as error:
         raise MessageFormatError(f"the text of this message is not {charset}: {error}") from error
     return text.removeprefix(BOM)
@@ -75,7 +75,10 @@ def as_bytes(text: str) -> bytes:
 
 
 def as_declared(text: str) -> tuple[str, str]:
-    """Return a text and the charset in which it is valid as bytes. XML that does not fit its declared encoding gets another."""
+    """Return the text and the charset in which to encode it.
+
+    XML that cannot be encoded as it declares gets a UTF-8 declaration instead.
+    """
     declared = xml_text.encoding_of_text(text)
     if declared is None:
         return text, "utf-8"
@@ -162,7 +165,10 @@ def _encode(text: str, charset: str) -> bytes:
 
 
 def _decompress(data: bytes, compressions: list[str]) -> bytes:
-    """Undo the compressions, last first. Compressed data shrinks little, so only the first one applied may expand fully."""
+    """Undo the compressions in reverse order.
+
+    Compressing compressed data gains little, so only the innermost layer may expand to the full size limit.
+    """
     for layer, compression in reversed(list(enumerate(compressions))):
         limit = min(MAX_DECOMPRESSED_BYTES, MAX_INNER_LAYER_BYTES + 2 * len(data)) if layer else MAX_DECOMPRESSED_BYTES
         parts, size = [], 0

@@ -17,7 +17,7 @@ from jmsclient.message.copy_rules import FULL_SIZE, LARGE_SIZE
 from jmsclient.message.envelope import encode
 
 UNREADABLE = "JMS_jmsclient_unreadable"
-"""The property that says why."""
+"""The property that holds the decoding error."""
 MAX_ERROR_LENGTH = 500
 
 HEADERS = ("destination", "persistent", "priority", "timestamp", "correlation_id", "reply_to", "type")
@@ -40,7 +40,7 @@ def readable(content: Content) -> Content:
 
 
 def envelope_of(content: Content) -> bytes:
-    """The envelope of `content`, or of what stands for it."""
+    """Encode `content` as an envelope, or encode its substitute if it cannot be decoded."""
     try:
         return encode(content)
     except MessageFormatError as error:

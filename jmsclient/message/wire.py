@@ -17,10 +17,10 @@ ORIGINAL_ROUTING_KEY: Final = "JMS_jmsclient_routing_key"
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class WireDetails:
-    """Content type and encoding as the sender gave them, and what else a received message had.
+    """The sender's content type and content encoding, and the protocol-specific parts of a received message.
 
-    `original` is the whole AMQP message, from which copies are made. `body_replaced` is set when its body no longer applies.
-    If the message is `forwarded`, it has headers of its own, and takes only the producer's encodings from `original`.
+    `original` is the whole AMQP message, from which copies are built. `body_replaced` is set if the body in `original` no longer
+    applies. A `forwarded` message has its own headers, and takes only the producer's encodings from `original`.
     """
 
     content_type: str | None = None

@@ -8,7 +8,7 @@ _DECLARATION = re.compile(r"""\ufeff?<\?xml\s+version\s*=\s*["'][^"']*["']\s+enc
 _LONGEST_DECLARATION = 256
 _WIDE = {"<?".encode(name)[:4]: name for name in ("utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be")}
 _FAMILIES = {b"<?xm": "latin-1", "<?xm".encode("cp037"): "cp037"}
-"""How a declaration begins in ASCII and in EBCDIC, and a charset that can read it."""
+"""The first bytes of a declaration in ASCII and in EBCDIC, each with a charset that can decode the declaration."""
 
 
 def encoding_of_text(text: str) -> str | None:

@@ -1,9 +1,12 @@
-"""Message selectors (Jakarta Messaging 3.1 section 3.8). Read `compiled.py` first.
+"""Implements message selectors (Jakarta Messaging 3.1 section 3.8). Read `compiled.py` first.
 
-Where the specification leaves room: an exact number is a Java long, whether it is a literal or a property, and wraps at 64 bits;
-a division by zero is unknown; values of unlike types are neither equal nor unequal, so `size <> 'big'` is false where size is a
-number; what is no text is LIKE nothing, and whether it is IN a list is unknown. Conditions may stand inside one another a
-hundred deep.
+Points that the specification leaves open are decided as follows:
+
+- An exact number, whether a literal or a property, is a Java long and wraps at 64 bits.
+- The result of a division by zero is unknown.
+- Values of different types are neither equal nor unequal, so `size <> 'big'` is false if size is a number.
+- For a value that is not a string, LIKE is false and IN is unknown.
+- Conditions may be nested 100 levels deep.
 """
 
 from jmsclient.selector.compiled import Selector, compile_selector

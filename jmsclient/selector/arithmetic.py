@@ -1,9 +1,10 @@
-"""Owns arithmetic and comparison as Java does them, on values that may be anything or nothing.
+"""Implements Java's arithmetic and comparisons for selector values, which may be missing or of any type.
 
-An exact number is a Java long: sums and products wrap at 64 bits, division cuts towards zero. An approximate one is a Java double.
-Where the two meet, the long becomes a double first. No operation raises: an operand that is no number, and a division by zero of
-either kind, make the result unknown (None). Values of unlike types are neither equal nor unequal: their comparison is false.
-Source: Jakarta Messaging 3.1 sections 3.8.1.1 and 3.8.1.2; rules.md, "Points that specifications leave open".
+An exact number is a Java long: sums and products wrap at 64 bits, and division truncates towards zero. An approximate number is a
+Java double. In a mixed operation, the long is converted to a double first.
+
+No operation raises. A non-numeric operand or a division by zero makes the result unknown (None). Every comparison between values of
+different types is false. See Jakarta Messaging 3.1 sections 3.8.1.1 and 3.8.1.2, and docs/reference/selectors.md.
 """
 
 from __future__ import annotations
@@ -25,24 +26,24 @@ COMPARISONS: dict[str, Callable[[Any, Any], bool]] = {
 
 
 def number(value: Any) -> Number | None:
-    """The value as a plain number; None where it is none. A boolean is none."""
+    """Return the value as a plain int or float, or None if it is not a number. A boolean is not a number."""
     kind = type(value)
     if kind is int or kind is float:
         return value  # type: ignore[no-any-return]
     if kind is bool or value is None:
         return None
-    if isinstance(value, int):  # a number with a type name of its own, as protocol libraries make them
+    if isinstance(value, int):  # a subclass, such as a protocol library's typed integer
         return int(value)
     return float(value) if isinstance(value, float) else None
 
 
 def wrap(value: int) -> int:
-    """What a Java long keeps of a number."""
+    """Wrap an integer to the range of a Java long."""
     return value if LONG_MIN <= value <= LONG_MAX else ((value - LONG_MIN) & (2**64 - 1)) + LONG_MIN
 
 
 def double(value: Number) -> float:
-    """As a Java double; what no double can hold is infinite."""
+    """Convert a number to a Java double. A value that is too large becomes infinite."""
     try:
         return float(value)
     except OverflowError:
@@ -50,7 +51,7 @@ def double(value: Number) -> float:
 
 
 def negate(value: Any) -> Number | None:
-    """`-value`."""
+    """Return `-value`, or None if the value is not a number."""
     given = number(value)
     if given is None or isinstance(given, float):
         return None if given is None else -given
@@ -84,7 +85,7 @@ OPERATIONS: dict[str, Callable[[Number, Number], Number | None]] = {
 
 
 def compare(symbol: str, left: Any, right: Any) -> bool | None:
-    """`left symbol right`: True, False, or None where one of them is unknown."""
+    """Compare two values with the operator `symbol`. Return None if either value is unknown."""
     if left is None or right is None:
         return None
     compared = COMPARISONS[symbol]

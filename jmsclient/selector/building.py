@@ -1,6 +1,7 @@
-"""Owns the checks that the grammar cannot make, and the nodes they are made for: the parser calls a method here for each rule.
+"""Builds the syntax tree of a selector, and makes the checks that the grammar cannot express.
 
-It must not know of the parser's library: tokens are texts with a position. Source: Jakarta Messaging 3.1 section 3.8.1.1.
+The parser calls one `NodeBuilder` method per grammar rule. Tokens are used only as strings with a type and a position, so this
+module does not import `lark`. See Jakarta Messaging 3.1 section 3.8.1.1.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ from jmsclient.selector.nodes import (
 from jmsclient.selector.pattern import PatternError, compile_pattern
 
 MAX_DEPTH = 100
-"""Conditions inside one another: far more than a person writes, and few enough for Python's stack."""
+"""The maximum nesting depth of conditions. It is far above practical use, and safely below Python's recursion limit."""
 
 _WORDS: dict[Kind, str] = {"condition": "a condition", "number": "a number", "text": "a string", "any": "an identifier"}
 
 
 class SelectorSyntaxError(Exception):
-    """What is wrong with a selector, and the column where, counted from 1."""
+    """An error in a selector, with its column counted from 1."""
 
     def __init__(self, text: str, column: int) -> None:
         super().__init__(text, column)
@@ -43,7 +44,7 @@ class SelectorSyntaxError(Exception):
 
 
 class Builder:
-    """One method a rule of selector.lark. Holds nothing, so it serves all threads. Each may raise FaultError."""
+    """Builds nodes, with one method per rule of selector.lark. Stateless and thread-safe. Methods raise SelectorSyntaxError."""
 
     def start(self, children: list[Any]) -> Node:
         (node,) = children
@@ -108,7 +109,7 @@ class Builder:
         try:
             compile_pattern(pattern, escape)
         except PatternError as error:
-            quotes = pattern[: error.offset].count("'")  # each stands there twice
+            quotes = pattern[: error.offset].count("'")  # each quote is doubled in the selector's text
             raise SelectorSyntaxError(
                 f"{error}: write it before _, % or itself only", pattern_token.start_pos + 2 + error.offset + quotes
             ) from None
@@ -142,7 +143,7 @@ class Builder:
         if signs:
             _number(node, f"{signs[-1]} is for numbers only")
         if isinstance(node, Constant) and node is not operand and node.kind == "number":  # the sign of a literal is part of it
-            value = -node.value if negative else node.value  # type: ignore[operator]  # a number, as its kind says
+            value = -node.value if negative else node.value  # type: ignore[operator]  # `kind` guarantees a number
             if isinstance(value, int) and value > LONG_MAX:
                 raise _too_large(node.column)
             return Constant(value=value, column=column)
@@ -191,7 +192,10 @@ def _unquoted(token: Any) -> str:
 
 
 def _integer(token: Any) -> int:
-    """A Java integer literal. One more than the largest long passes here: its negative is a long, and `signed` sees the sign."""
+    """Parse a Java integer literal.
+
+    `LONG_MAX + 1` is accepted because its negation is a valid long. `signed` rejects it if it has no minus sign.
+    """
     digits, base = token.rstrip("lL"), 10
     if digits[:2] in ("0x", "0X"):
         base = 16
@@ -204,7 +208,7 @@ def _integer(token: Any) -> int:
             raise SelectorSyntaxError(
                 "a number that begins with 0 is octal: expected digits from 0 to 7", token.start_pos + 1
             ) from None
-        raise _too_large(token.start_pos + 1) from None  # more digits than Python reads
+        raise _too_large(token.start_pos + 1) from None  # exceeds Python's limit on the digits of an int
     if value > LONG_MAX + 1:
         raise _too_large(token.start_pos + 1)
     return value

@@ -1,6 +1,6 @@
-"""Owns the compiled selector: a text that was checked once, and may be asked of any message.
+"""Compiles a selector once, so that it can be applied to any number of messages.
 
-Source: Jakarta Messaging 3.1 section 3.8.1: a message is selected where its selector is true, not where it is false or unknown.
+A message is selected only if the selector is true, not if it is false or unknown (Jakarta Messaging 3.1 section 3.8.1).
 """
 
 from __future__ import annotations
@@ -17,13 +17,13 @@ from jmsclient.selector.nodes import Identifier, Node
 from jmsclient.selector.parsing import parse
 
 MAX_LENGTH = 65_536
-"""Characters of a selector."""
+"""The maximum length of a selector in characters."""
 
 
 class Selector:
-    """A selector, ready to be asked: `selector(content)`. Immutable, so safe from any thread.
+    """A compiled selector, which is called as `selector(content)`. Immutable and thread-safe.
 
-    `text` is what it was made from, `identifiers` the properties and header fields that it names.
+    `text` is its source, and `identifiers` holds the properties and header fields that it refers to.
     """
 
     __slots__ = ("_names_headers", "_test", "identifiers", "text")
@@ -35,8 +35,10 @@ class Selector:
         self._names_headers = not self.identifiers.isdisjoint((*HEADERS, DELIVERY_COUNT))
 
     def __call__(self, content: Content, delivery_count: int | None = None) -> bool:
-        """Whether it selects this message. `delivery_count` is what JMSXDeliveryCount means here (1 at the first delivery);
-        None: nobody knows it. Raises only what reading the properties raises."""
+        """Return whether the selector matches a message. Raises only if the properties cannot be read.
+
+        `delivery_count` is the value of JMSXDeliveryCount: 1 for the first delivery, or None if it is unknown.
+        """
         read: Reader = content.properties().get
         if self._names_headers:
             read = reader(content, read, delivery_count)
@@ -47,11 +49,17 @@ class Selector:
 
 
 def compile_selector(text: str | None, *, max_length: int | None = MAX_LENGTH) -> Selector | None:
-    """Check a selector and compile it. None, an empty and a blank text are no selector: the answer is None.
+    """Validate and compile a selector. Thread-safe.
 
-    A text of more than `max_length` characters is refused before it is parsed; None allows any length.
+    Args:
+        text: The selector.
+        max_length: The maximum number of characters, which is checked before parsing. None allows any length.
 
-    Raises InvalidSelectorError, whose one line has the column, what was found and what was expected. Safe from any thread.
+    Returns:
+        The compiled selector, or None if `text` is None or blank.
+
+    Raises:
+        InvalidSelectorError: The selector is invalid. The message gives the column, and the text found and expected there.
     """
     if text is None:
         return None
@@ -66,7 +74,7 @@ def compile_selector(text: str | None, *, max_length: int | None = MAX_LENGTH) -
 
 
 def _identifiers(node: Node) -> Iterator[str]:
-    """The names that a node and all below it use."""
+    """Yield the identifier names in a node and its descendants."""
     waiting: list[object] = [node]
     while waiting:
         one = waiting.pop()

@@ -1,8 +1,8 @@
-"""Owns what a selector does: its nodes become closures once, and a closure asks a reader for each identifier it needs.
+"""Compiles the nodes of a selector to closures, which get the values of identifiers from a `Reader`.
 
-A closure answers True, False or None, which is unknown (Jakarta Messaging 3.1 section 3.8.1.2). It never raises by itself.
-Source: section 3.8.1; rules.md, "Points that specifications leave open". The shapes that most selectors have (an identifier
-compared with a literal) have closures of their own: they run for each message.
+A condition's closure returns True, False, or None for unknown (Jakarta Messaging 3.1 section 3.8.1.2). It raises only if the reader
+does. The closures run for every message, so the common comparison of an identifier with a literal has specialized versions. See
+also docs/reference/selectors.md.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from jmsclient.selector.nodes import (
 from jmsclient.selector.pattern import compile_pattern
 
 Reader: TypeAlias = Callable[[str], Any]
-"""The value of an identifier in one message; None where it has none."""
+"""A function that returns an identifier's value in one message, or None if the message lacks it."""
 Test: TypeAlias = Callable[[Reader], bool | None]
 Value: TypeAlias = Callable[[Reader], Any]
 
@@ -40,7 +40,7 @@ _MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 @functools.singledispatch
 def condition(node: Node) -> Test:
-    """A closure for a node where a condition stands: what is neither boolean nor unknown is false."""
+    """Compile a node that is used as a condition. A value that is neither boolean nor unknown counts as false."""
     read = value(node)
 
     def test(reader: Reader) -> bool | None:
@@ -52,7 +52,7 @@ def condition(node: Node) -> Test:
 
 @functools.singledispatch
 def value(node: Node) -> Value:
-    """A closure for a node where a value stands."""
+    """Compile a node that is used as a value."""
     return condition(node)
 
 
@@ -154,7 +154,7 @@ def _(node: Comparison) -> Test:
 
 
 def _compare_with(name: str, symbol: str, constant: bool | int | float | str) -> Test:
-    """An identifier and a literal: the shape that is worth a closure for each type."""
+    """Compile the comparison of an identifier with a literal. This case is common, so each literal type has its own closure."""
     compared = COMPARISONS[symbol]
     if isinstance(constant, str):
 
@@ -181,7 +181,7 @@ def _compare_with(name: str, symbol: str, constant: bool | int | float | str) ->
 
 @condition.register
 def _(node: Between) -> Test:
-    """`a >= b AND a <= c`; with NOT `a < b OR a > c`."""
+    """Compile BETWEEN as `a >= b AND a <= c`, and NOT BETWEEN as `a < b OR a > c`."""
     operand, low, high = value(node.operand), value(node.low), value(node.high)
     below, above, decisive = ("<", ">", True) if node.negated else (">=", "<=", False)
 
@@ -198,12 +198,12 @@ def _(node: Between) -> Test:
     return test
 
 
-# -- what only texts can be ------------------------------------------------------------------------------------------------
+# -- IN, LIKE and IS NULL ------------------------------------------------------------------------------------------------
 
 
 @condition.register
 def _(node: OneOf) -> Test:
-    """A value that is no text cannot be looked for among texts: the answer is unknown, and so is its negation."""
+    """Compile IN. For a value that is not a string, both IN and NOT IN are unknown."""
     name, texts, negated = node.identifier.name, node.texts, node.negated
 
     def test(reader: Reader) -> bool | None:
@@ -215,7 +215,7 @@ def _(node: OneOf) -> Test:
 
 @condition.register
 def _(node: Like) -> Test:
-    """A value that is no text is like no pattern, so that NOT LIKE is true of it."""
+    """Compile LIKE. A value that is not a string matches no pattern, so NOT LIKE is true for it."""
     name, matches, negated = node.identifier.name, compile_pattern(node.pattern, node.escape), node.negated
 
     def test(reader: Reader) -> bool | None:

@@ -1,7 +1,7 @@
-"""Owns which header fields a selector can name, and what their values are there.
+"""Defines the header fields that a selector can use, and reads their values.
 
-Source: Jakarta Messaging 3.1 sections 3.4, 3.5.9 and 3.8.1.1: six header fields, and JMSXDeliveryCount, which whoever delivers
-knows and no content holds. Times are milliseconds here, as JMS has them, and modes are words.
+Selectors can use six header fields and JMSXDeliveryCount, which the caller supplies because it is not part of the content. As in
+JMS, times are milliseconds and delivery modes are strings. See Jakarta Messaging 3.1 sections 3.4, 3.5.9 and 3.8.1.1.
 """
 
 from __future__ import annotations
@@ -38,13 +38,15 @@ HEADERS: dict[str, Callable[[Content], Any]] = {
 
 
 def is_reserved(name: str) -> bool:
-    """Whether a name is JMS's own and none that a selector can use."""
+    """Return whether JMS reserves a name and does not allow it in a selector."""
     return name.startswith("JMS") and not name.startswith(("JMSX", "JMS_")) and name not in HEADERS
 
 
 def reader(content: Content, properties: Callable[[str], Any], delivery_count: int | None) -> Callable[[str], Any]:
-    """How to read any identifier of one message: a header field first, then a property. The delivery count is never read from the
-    properties, where a sender could have written it."""
+    """Return a function that reads any identifier of one message. Header fields take precedence over properties.
+
+    The delivery count is never read from the properties, because a sender could have set it.
+    """
 
     def read(name: str) -> Any:
         if name in HEADERS:

@@ -1,7 +1,6 @@
-"""Owns the nodes of a parsed selector. They are values: who makes them checks them (building.py), who runs them compiles them.
+"""Defines the immutable nodes of a parsed selector. `building.py` validates them, and `evaluation.py` compiles them.
 
-Source: Jakarta Messaging 3.1 section 3.8.1.1. `column` is where a node begins in the text, counted from 1; `depth` how many nodes
-lie below each other.
+See Jakarta Messaging 3.1 section 3.8.1.1.
 """
 
 from __future__ import annotations
@@ -11,12 +10,12 @@ from typing import Literal as Choice
 from typing import TypeAlias
 
 Kind: TypeAlias = Choice["condition", "number", "text", "any"]
-"""What a node can be, as far as the text says; an identifier can be anything."""
+"""The static type of a node. An identifier's type is "any", because it depends on the message."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Node:
-    """What all nodes have."""
+    """The base class of all nodes. `column` is the node's position in the text, from 1, and `depth` is its subtree's height."""
 
     column: int
     depth: int = 1
@@ -28,7 +27,7 @@ class Node:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Constant(Node):
-    """A literal: a text, an exact number (int, in the range of a Java long), an approximate one (float), TRUE or FALSE."""
+    """A literal: a string, an exact number (an int in the range of a Java long), an approximate number (a float), TRUE or FALSE."""
 
     value: bool | int | float | str
 
@@ -52,7 +51,7 @@ class Identifier(Node):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Signed(Node):
-    """`-operand`, or `+operand`, which is the operand where that is a number."""
+    """The expression `-operand` or `+operand`. Its value is unknown if the operand is not a number."""
 
     negative: bool
     operand: Node
@@ -64,7 +63,7 @@ class Signed(Node):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Arithmetic(Node):
-    """`first`, then one operator (`+`, `-`, `*` or `/`) and operand after the other, from left to right."""
+    """An operand followed by pairs of an operator (`+`, `-`, `*` or `/`) and an operand, evaluated from left to right."""
 
     first: Node
     rest: tuple[tuple[str, Node], ...]
@@ -76,7 +75,7 @@ class Arithmetic(Node):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Comparison(Node):
-    """`left operator right`, the operator being `=`, `<>`, `<`, `<=`, `>` or `>=`."""
+    """The condition `left operator right`, with one of the operators `=`, `<>`, `<`, `<=`, `>` and `>=`."""
 
     operator: str
     left: Node
@@ -85,7 +84,7 @@ class Comparison(Node):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Between(Node):
-    """`operand [NOT] BETWEEN low AND high`."""
+    """The condition `operand [NOT] BETWEEN low AND high`."""
 
     operand: Node
     low: Node
@@ -95,7 +94,7 @@ class Between(Node):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class OneOf(Node):
-    """`identifier [NOT] IN ('a', 'b')`."""
+    """The condition `identifier [NOT] IN ('a', 'b')`."""
 
     identifier: Identifier
     texts: frozenset[str]
@@ -104,7 +103,7 @@ class OneOf(Node):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Like(Node):
-    """`identifier [NOT] LIKE 'pattern' [ESCAPE 'c']`."""
+    """The condition `identifier [NOT] LIKE 'pattern' [ESCAPE 'c']`."""
 
     identifier: Identifier
     pattern: str
@@ -114,7 +113,7 @@ class Like(Node):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class IsNull(Node):
-    """`identifier IS [NOT] NULL`."""
+    """The condition `identifier IS [NOT] NULL`."""
 
     identifier: Identifier
     negated: bool
@@ -122,20 +121,20 @@ class IsNull(Node):
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Not(Node):
-    """`NOT operand`."""
+    """The condition `NOT operand`."""
 
     operand: Node
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class And(Node):
-    """True where all its conditions are."""
+    """A condition that is true if all of its operands are true."""
 
     operands: tuple[Node, ...]
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Or(Node):
-    """True where any of its conditions is."""
+    """A condition that is true if any of its operands is true."""
 
     operands: tuple[Node, ...]

@@ -1,6 +1,6 @@
-"""Owns the way from text to nodes: the only module that knows `lark`, imported when the first selector is parsed.
+"""Parses the text of a selector into nodes, with the grammar in selector.lark (Jakarta Messaging 3.1 section 3.8.1.1).
 
-Source: Jakarta Messaging 3.1 section 3.8.1.1; the grammar is selector.lark. Safe from any thread: the parser holds no state.
+Only this module uses `lark`, which it imports when the first selector is parsed. The parser is stateless and thread-safe.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _KEYWORDS = {
     "OR": "_OR",
     "TRUE": "TRUE",
 }
-_EXPECTED = {  # in this order; a phrase stands once
+_EXPECTED = {  # the phrase for each expected token, in the order in which errors list them
     "IDENTIFIER": "a value",
     "TEXT": "a string in single quotes",
     "COMPARISON": "a comparison",
@@ -59,14 +59,14 @@ _HINTS = {
     "=": "use a single = for equality",
 }
 _AROUND = 30
-"""Characters shown on each side of a fault."""
+"""The number of characters shown on each side of a syntax error."""
 
 
 def parse(text: str) -> Node:
-    """The nodes of a selector that is not blank. Raises InvalidSelectorError, which says where and what was expected."""
+    """Parse a selector that is not blank. Raises InvalidSelectorError with the position and the expected tokens."""
     parser, unexpected = _parser()
     try:
-        return parser.parse(text)  # type: ignore[return-value]  # the builder's start makes it a node
+        return parser.parse(text)  # type: ignore[return-value]  # `NodeBuilder.start` returns a node
     except unexpected as error:
         fault = _unexpected(error, text)
     except SelectorSyntaxError as found:
@@ -81,15 +81,16 @@ def _parser() -> tuple[Lark, type[UnexpectedToken]]:
     from lark import Lark, UnexpectedToken
 
     grammar = files(__package__).joinpath("selector.lark").read_text(encoding="utf-8")
-    builder: Any = Builder()  # called for each rule at once: no tree is made, and no library class inherited
+    # Lark calls the builder while it parses, so there is no parse tree and no need to subclass `Transformer`.
+    builder: Any = Builder()
     return Lark(grammar, parser="lalr", lexer="basic", transformer=builder, postlex=_Words()), UnexpectedToken
 
 
 class _Words:
-    """Between lexer and parser: an identifier that is a keyword in any case becomes that keyword."""
+    """A post-lexer that turns identifiers into keywords, ignoring case."""
 
     always_accept = ("UNCLOSED", "MALFORMED", "OTHER")
-    """Kept although no rule uses them: the parser refuses them, and knows what it expected instead."""
+    """The terminals that Lark must keep although no rule uses them. The parser rejects them and reports the expected tokens."""
 
     def process(self, stream: Iterator[Token]) -> Iterable[Token]:
         for token in stream:
@@ -129,7 +130,7 @@ def _listed(wanted: Iterable[str]) -> str:
 
 
 def _pointed(text: str, fault: SelectorSyntaxError) -> str:
-    """One line: the column, the text around it with an arrow where it is wrong, and what is wrong."""
+    """Format an error as one line, with its column, its message and an excerpt in which `>>>` marks the position."""
     at = fault.column - 1
     before, after = text[max(at - _AROUND, 0) : at], text[at : at + _AROUND]
     left, right = "…" if at > _AROUND else "", "…" if len(text) > at + _AROUND else ""

@@ -1,8 +1,8 @@
-"""Owns LIKE: a pattern, read once, and a matcher that goes through a value once.
+"""Compiles LIKE patterns to matchers that do not backtrack (Jakarta Messaging 3.1 section 3.8.1.1).
 
-A pattern is cut at its percent signs into pieces of fixed length. The first piece stands at the beginning, the last at the end, and
-each one between them at the first place after its forerunner: if any placing works, that one does, so nothing is ever tried
-again. Source: Jakarta Messaging 3.1 section 3.8.1.1. `_` stands for one character, counted as Python counts them.
+A pattern is split at its percent signs into pieces of fixed length. The first piece must match at the start of the value, and the
+last piece at the end. Each other piece is matched at the earliest position after the previous piece. If any placement works, the
+earliest placement does too, so no backtracking is needed. `_` matches one Unicode code point.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _ONE, _MANY = object(), object()
 
 
 class PatternError(ValueError):
-    """A pattern that is none. `offset` is where in the pattern, counted from 0."""
+    """An invalid LIKE pattern. `offset` is the position of the error in the pattern, counted from 0."""
 
     def __init__(self, text: str, offset: int) -> None:
         super().__init__(text, offset)
@@ -25,8 +25,10 @@ class PatternError(ValueError):
 
 
 def compile_pattern(pattern: str, escape: str | None = None) -> Callable[[str], bool]:
-    """Whether a whole value matches `pattern`. `escape` is one character or None. Raises PatternError where the escape
-    character comes at the end or before a character that needs none."""
+    """Return a function that tests whether a whole string matches `pattern`. `escape` is one character or None.
+
+    Raises PatternError if the escape character ends the pattern, or precedes a character that needs no escaping.
+    """
     pieces = [_Piece(marks) for marks in _cut(_read(pattern, escape))]
     first, last = pieces[0], pieces[-1]
     if len(pieces) == 1:
@@ -51,7 +53,7 @@ def compile_pattern(pattern: str, escape: str | None = None) -> Callable[[str], 
 
 
 def _read(pattern: str, escape: str | None) -> list[object]:
-    """The characters of a pattern, the special ones as marks."""
+    """Split a pattern into literal characters and wildcard markers, and resolve its escapes."""
     marks: list[object] = []
     characters = iter(enumerate(pattern))
     for offset, character in characters:
@@ -71,14 +73,14 @@ def _read(pattern: str, escape: str | None) -> list[object]:
 
 
 def _cut(marks: list[object]) -> list[list[object]]:
-    """The pieces between the percent signs; inner ones that are empty are left out."""
+    """Split the tokens at the `%` wildcards. Empty pieces are dropped, except for the first and the last."""
     cuts = [-1, *(index for index, mark in enumerate(marks) if mark is _MANY), len(marks)]
     pieces = [marks[before + 1 : after] for before, after in pairwise(cuts)]
     return [pieces[0], *(piece for piece in pieces[1:-1] if piece), pieces[-1]] if len(pieces) > 1 else pieces
 
 
 class _Piece:
-    """A part of fixed length: runs of plain text, each with its offset; what lies between them are `_`."""
+    """A fixed-length part of a pattern. `runs` holds its literal strings with their offsets, and the gaps are `_` wildcards."""
 
     __slots__ = ("length", "runs", "text")
 
@@ -94,14 +96,14 @@ class _Piece:
                 run = []
         whole = "".join(text for _, text in self.runs)
         self.text = whole if len(whole) == self.length else None
-        """The piece itself, where it has no `_`."""
+        """The text of the piece if it has no `_` wildcard, and otherwise None."""
 
     def at(self, value: str, start: int) -> bool:
-        """Whether this part of the pattern stands at `start`; the caller has made sure that there is room."""
+        """Return whether the piece matches at `start`. The caller must ensure that `value` is long enough."""
         return all(value.startswith(text, start + offset) for offset, text in self.runs)
 
     def find(self, value: str, start: int, end: int) -> int:
-        """The first place at or after `start` where it stands and ends by `end`; -1 if there is none."""
+        """Return the index of the first match within `value[start:end]`, or -1 if there is none."""
         if self.text is not None:
             return value.find(self.text, start, end)
         if not self.runs:

@@ -11,20 +11,20 @@ from jmsclient.system.precise_time import wall_time
 
 
 class BootClock:
-    """The machine's time since its start, and which start that was."""
+    """The time since the machine booted, with an id that distinguishes one boot from another."""
 
     def __init__(self) -> None:
-        self.boot_id = ""  # a system that does not tell its boots apart: one wall clock for all of them
+        self.boot_id = ""  # without a boot id, `now` returns the wall clock time
         if sys.platform == "linux":
             with suppress(OSError):
                 self.boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
 
     def now(self) -> float:
-        """Seconds since the boot."""
+        """Return the seconds since the boot, or the Unix time if the system has no boot id."""
         if sys.platform == "linux" and self.boot_id:
             return time.clock_gettime(time.CLOCK_BOOTTIME)
         return wall_time()
 
     def wall(self) -> float:
-        """Seconds since 1970; asked once a boot."""
+        """Return the Unix time in seconds. Callers read it once per boot."""
         return time.time()

@@ -1,7 +1,7 @@
 """Creates files that only their owner can read.
 
-Any reader could also lock a file and block its users. Existing files keep their mode, since a group may share them. Symbolic
-links are refused, because another user could point one at a file of ours.
+Any user who can read a file could also lock it and block the library. Existing files keep their mode, because a group may share
+them. Symbolic links are refused, because another user could point a link at one of this user's files.
 """
 
 from __future__ import annotations
@@ -23,16 +23,18 @@ if sys.platform == "win32":
 MODE = 0o600
 HAS_MODES = CAN_REMOVE_OPEN_FILES = sys.platform != "win32"
 _told: set[tuple[int, int]] = set()
-"""Files, by device and number, whose mode this process has warned of."""
+"""The device and inode numbers of the files whose permissions this process has already warned about."""
 
 
 def open_privately(path: Path, flags: int) -> int:
-    """The descriptor of a regular file, made with mode 0600 where `flags` say that it may be made. Raises OSError, also for a
-    symbolic link and for whatever else is no file."""
+    """Open a regular file and return its descriptor. If `flags` create the file, it gets mode 0600.
+
+    Raises OSError, also if the path is a symbolic link or is not a regular file.
+    """
     if sys.platform == "win32":
         file = windows.open_file(path, flags)
     else:
-        file = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, MODE)  # a pipe would be waited for
+        file = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, MODE)  # without O_NONBLOCK, opening a named pipe would block
     if not stat.S_ISREG(os.fstat(file).st_mode):
         os.close(file)
         raise OSError(errno.EINVAL, "not a regular file", str(path))
@@ -40,21 +42,27 @@ def open_privately(path: Path, flags: int) -> int:
 
 
 def create_privately(path: Path) -> None:
-    """Make an empty file, where there is none. It is not opened: closing it would drop the locks of an SQLite in this process
-    that has opened it since."""
+    """Create an empty file with mode 0600, unless it exists.
+
+    The file is not opened if that can be avoided. Another thread may open it with SQLite at the same time, and closing any
+    descriptor of the file would drop that connection's locks.
+    """
     with contextlib.suppress(FileExistsError):
-        if sys.platform == "win32":  # locks belong to a handle there, so closing this one drops none
+        if sys.platform == "win32":  # on Windows, locks belong to a handle, so closing this handle is safe
             os.close(windows.open_file(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL))
         else:
             try:
                 os.mknod(path, MODE | stat.S_IFREG)
-            except PermissionError:  # macOS lets nobody but root make it so; and where nobody may write, this says so too
+            # On macOS, only root may call `mknod`. If the folder is not writable, `os.open` raises the same error.
+            except PermissionError:
                 os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, MODE))
 
 
 def warn_if_world_accessible(path: Path, area: str, what: str) -> None:
-    """Say once that a file is open to every user of the machine, and how that ends. One that is open to its group only is taken
-    to be so on purpose."""
+    """Warn once if every user of the machine can access a file, and explain how to restrict it.
+
+    Access for the file's group is assumed to be intentional.
+    """
     if not HAS_MODES:
         return
     found = path.stat()

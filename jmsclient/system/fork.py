@@ -1,8 +1,8 @@
-"""Fork hooks, and containment of children that application code forks.
+"""Provides fork hooks, and terminates child processes that application code forks.
 
-A child that returned from a handler would process messages twice on its parent's connections. So it exits there, without
-cleanup or `atexit`: with code 0 after a return, or 1 and a traceback after an exception. Call application code through
-`contained` or `awaited`; hot paths compare `forks.number` themselves.
+A child that returned from a handler would process messages a second time on its parent's connections. So the child exits at that
+point, without cleanup or `atexit`: with code 0 after a return, or with code 1 and a traceback after an exception. Call application
+code through `call_contained` or `await_contained`. Hot paths compare `forks.number` themselves.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class ForkCounter:
-    """`number`: how many forks lie between the process that imported this and the present one."""
+    """Counts in `number` the forks between the process that imported this module and the current process."""
 
     __slots__ = ("number",)
 
@@ -37,20 +37,22 @@ forks = ForkCounter()
 
 
 def exit_child(error: BaseException | None = None) -> NoReturn:
-    """End this process: the application code that forked it has returned, or raised `error`. `sys.exit` in it has its usual
-    code."""
+    """Exit a forked child after the application code that forked it has returned or raised `error`.
+
+    A SystemExit keeps its exit code.
+    """
     code = 0 if error is None else 1
     if isinstance(error, SystemExit) and (error.code is None or isinstance(error.code, int)):
         code = (error.code or 0) & 0xFF
     elif error is not None:
-        # Not by sys.stderr: what another thread of the parent's was writing there is still held, and would come twice.
+        # Bypass sys.stderr. Its buffer may hold text that another of the parent's threads was writing, which would appear twice.
         with contextlib.suppress(BaseException):
             os.write(2, "".join(traceback.format_exception(error)).encode("utf-8", "backslashreplace"))
     os._exit(code)
 
 
 def call_contained(call: Callable[..., T], *arguments: Any) -> T:
-    """What `call` returns or raises; in a child that it forked, the end of that."""
+    """Call application code and return its result. If the call forks, exit the child when the call ends."""
     before = forks.number
     try:
         returned = call(*arguments)
@@ -65,8 +67,10 @@ def call_contained(call: Callable[..., T], *arguments: Any) -> T:
 
 @coroutine
 def await_contained(called: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
-    """What a coroutine returns or raises, to be awaited; in a child that it forked, the end of that. A child that awaits has come
-    back to the event loop, where the parent's other tasks are about to go on: it ends there, with an error."""
+    """Await an application coroutine and return its result. If the coroutine forks, exit the child when the coroutine ends.
+
+    A child that suspends would return to the event loop and run the parent's other tasks, so it exits with an error instead.
+    """
     before = forks.number
     go_on, value = called.send, None
     while True:
@@ -85,7 +89,7 @@ def await_contained(called: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
             try:
                 value = yield waiting
                 go_on = called.send
-            except BaseException as error:  # noqa: BLE001  a cancellation, for what is awaited
+            except BaseException as error:  # noqa: BLE001  # forward a cancellation to the coroutine
                 go_on, value = called.throw, error
         if forks.number != before:
             exit_child(RuntimeError("a forked child cannot await: the event loop and its tasks belong to the parent process"))

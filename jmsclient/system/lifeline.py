@@ -64,7 +64,8 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], **options: A
     """Start a process with these `Popen` options, and return it with the parent's end of its lifeline. Raises OSError."""
     theirs, ours = os.pipe()
     try:
-        process = subprocess.Popen(arguments, **(_inheriting(theirs, arguments[0], environment) | options))  # noqa: S603  our own program
+        # Runs jmsclient itself.
+        process = subprocess.Popen(arguments, **(_inheriting(theirs, arguments[0], environment) | options))  # noqa: S603
     except OSError:
         os.close(ours)
         raise
@@ -80,7 +81,7 @@ class StoppableProcess:
         if sys.platform == "win32":
             self.process, self._lifeline = spawn(arguments, environment, **options)
         else:
-            self.process = subprocess.Popen(arguments, env=environment, **options)  # noqa: S603  our own program
+            self.process = subprocess.Popen(arguments, env=environment, **options)  # noqa: S603  # runs jmsclient itself
 
     def stop(self, timeout: float, *, kill: bool = False) -> int:
         """Stop or kill the process, and return its exit code. Raises subprocess.TimeoutExpired."""

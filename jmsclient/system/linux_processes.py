@@ -13,7 +13,7 @@ ZOMBIES = ("Z", "X", "x")
 def has_exited(pid: int, started: str) -> bool:
     """Return whether the process with this ID and start time is known to have exited."""
     try:
-        os.kill(pid, 0)  # first: of another user's process the rest may be hidden
+        os.kill(pid, 0)  # checked first, because /proc may hide another user's processes
     except ProcessLookupError:
         return True
     except (OSError, OverflowError):
@@ -32,7 +32,7 @@ def start_time(pid: int) -> str:
 
 
 def process_stat(pid: int) -> tuple[str, int, str] | None:
-    """State, number of threads, and start in ticks since the boot."""
+    """Return a process's state, thread count and start time in ticks since the boot, or None if they cannot be read."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_text(encoding="utf-8", errors="replace").rpartition(")")[2].split()
         return fields[0], int(fields[17]), fields[19]
@@ -42,8 +42,10 @@ def process_stat(pid: int) -> tuple[str, int, str] | None:
 
 @lru_cache(maxsize=1)
 def pid_scope(pid: int) -> str:
-    """The boot, and the namespaces in which processes have their numbers and starts, of this process; empty where the system does
-    not tell, or where /proc shows the processes of another namespace."""
+    """Return a hash of the boot id and this process's PID and time namespaces, within which IDs and start times are comparable.
+
+    Return an empty string if they cannot be read, or if /proc belongs to another PID namespace.
+    """
     try:
         if os.readlink("/proc/self") != str(pid):
             return ""

@@ -22,5 +22,5 @@ def lock_exclusive(file: int) -> None:
 
 def lock_range_shared(file: int, start: int, length: int) -> None:
     """Take a read lock on a byte range, as SQLite does. Closing any descriptor of the file in this process releases it."""
-    if sys.platform != "win32":  # only a forked child needs it
+    if sys.platform != "win32":  # only forked children need this lock, and Windows cannot fork
         fcntl.lockf(file, fcntl.LOCK_SH | fcntl.LOCK_NB, length, start)

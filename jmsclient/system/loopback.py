@@ -20,7 +20,7 @@ from jmsclient.system.processes import has_exited, start_time
 HOST = "127.0.0.1"
 KEY_BYTES = 32
 MAX_PENDING = 64
-"""Connections that have not sent their key yet. One more closes the oldest."""
+"""The maximum number of connections that have not sent their key yet. A further connection closes the oldest."""
 _MAGIC = b"JMSSOCK1"
 _FORMAT = struct.Struct(f">8sH{KEY_BYTES}s{KEY_BYTES}sQ32p")
 
@@ -145,7 +145,7 @@ def _write_address(path: Path, address: LoopbackAddress) -> None:
                 raise OSError(f"the drive of {str(path)!r} cannot keep a file private; use a folder on an NTFS drive")
             file.write(_FORMAT.pack(_MAGIC, *address))
             file.flush()
-            os.fsync(file.fileno())  # a file left empty by a power loss would not be recognized as ours
+            os.fsync(file.fileno())  # a file left empty by a power loss would not be recognized as an address file
         path.unlink(missing_ok=True)  # Windows can delete a file that a client is reading, but not replace it
         temporary.replace(path)
     finally:

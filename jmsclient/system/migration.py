@@ -12,7 +12,7 @@ from typing import Literal
 FileKind = Literal["store", "history"]
 
 _exempt: list[tuple[FileKind, ...]] = []
-"""One item per open block. It is process-wide because connections are opened on background threads."""
+"""The file kinds of each active `without_migration` block. It is process-wide because background threads open connections."""
 
 
 @contextmanager

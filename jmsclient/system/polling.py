@@ -1,4 +1,4 @@
-"""Waiting for descriptors. Uses `poll`, because `select` cannot watch descriptors above 1,023."""
+"""Waits for descriptors with `poll`, because `select` cannot watch descriptors above 1,023."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ if sys.platform == "win32":
     READABLE, WRITABLE = 1, 4
 
     class SelectPoller:
-        """The interface of `select.poll`, which Windows lacks. Its `select` takes only sockets, but of any number."""
+        """Emulates `select.poll` on Windows. There, `select` accepts only sockets, but has no limit on descriptor values."""
 
         def __init__(self) -> None:
             self._events: dict[int, int] = {}

@@ -29,7 +29,7 @@ def wall_time() -> float:
     if sys.platform == "win32":
         import ctypes
 
-        ticks = ctypes.c_uint64()  # of 100 ns, since 1601
+        ticks = ctypes.c_uint64()  # in units of 100 ns since 1601
         ctypes.windll.kernel32.GetSystemTimePreciseAsFileTime(ctypes.byref(ticks))
         return (ticks.value - 116_444_736_000_000_000) / 1e7
     else:

@@ -18,14 +18,15 @@ else:
     from jmsclient.system import unix_sockets as local
 
 ACCEPT_RETRY_DELAY = 1.0
-"""Seconds until whoever could not be let in is tried again: the system says at once, and without an end, that they wait."""
+"""The seconds to wait after a failed `accept`. The connection stays pending, so an immediate retry would spin."""
 
 
 class PrivateListener:
-    """`run` on a thread of its own, `stop` from any other. `trouble` is called with why nobody can be let in, once however long
-    it lasts.
+    """Accepts connections on a socket that only its owner can reach. Call `run` on a dedicated thread and `stop` from any other.
 
-    Raises OSError where something else is at `path`, or no such socket can be made."""
+    `on_error` is called once per series of failures to accept a connection. The constructor raises OSError if another file exists
+    at `path`, or if the socket cannot be created.
+    """
 
     def __init__(self, path: Path, backlog: int, trouble: Callable[[Exception], None]) -> None:
         self._path = path
@@ -41,7 +42,10 @@ class PrivateListener:
         disown_after_fork(self)
 
     def run(self, admit: Callable[[socket.socket], None], due: Callable[[], float | None] = lambda: None) -> None:
-        """Until `stop`: call `admit` with each that comes, and `due` before each wait, which lasts as many seconds at most."""
+        """Accept connections until `stop` is called, and pass each to `admit`.
+
+        `next_timeout` is called before each wait, and returns that wait's maximum duration in seconds.
+        """
         told = False
         try:
             while not self._ending:
@@ -50,7 +54,7 @@ class PrivateListener:
                     if connected is not None:
                         admit(connected)
                         told = False
-                except (OSError, RuntimeError) as error:  # there is no free descriptor, or no free thread
+                except (OSError, RuntimeError) as error:  # the process is out of descriptors or threads
                     if not told:
                         self._trouble(error)
                     told = True
@@ -59,21 +63,23 @@ class PrivateListener:
             self.disown()
 
     def stop(self) -> None:
-        """Remove the file and have `run` return. Idempotent."""
+        """Remove the socket file and make `run` return. Idempotent."""
         if not self._ending:
             self._ending = True
             self._path.unlink(missing_ok=True)
-            with contextlib.suppress(OSError):  # it has returned by itself
+            with contextlib.suppress(OSError):  # `run` has already returned and closed the socket pair
                 self._wake_write.send(b".")
 
     def disown(self) -> None:
-        """Close what this process has of the socket; in the child of a fork the file is the parent's, which would seem to live
-        on."""
+        """Close this process's descriptors, but keep the socket file.
+
+        A forked child must do this, or the parent would still appear to be listening after it exits.
+        """
         for one in (self._acceptor, self._wake_read, self._wake_write):
             one.close()
 
     def _next(self, timeout: float | None) -> socket.socket | None:
-        """None: nobody in time, or who came has left again."""
+        """Return the next connection, or None after a timeout, a stop request or an aborted connection."""
         if not _readable(timeout, *self._acceptor.sockets(), self._wake_read) or self._ending:
             return None
         try:
@@ -90,7 +96,7 @@ def connect_privately(path: Path, timeout: float) -> socket.socket:
 
 
 def _readable(timeout: float | None, *sockets: socket.socket) -> bool:
-    """Whether one of them can be read in time. Not by `select`, which knows the first 1,024 files of a process only."""
+    """Return whether any socket becomes readable within `timeout` seconds. Uses `poll`, which has no descriptor limit."""
     poll = poller()
     for one in sockets:
         poll.register(one, READABLE)
@@ -105,13 +111,13 @@ def is_listening(path: Path, timeout: float) -> bool:
         local.connect(path, timeout).close()
     except (ConnectionRefusedError, FileNotFoundError):
         return False
-    except OSError:  # it is busy, or another user's
+    except OSError:  # the listener is busy or belongs to another user
         return True
     return True
 
 
 def reserve_port(listener: socket.socket) -> None:
-    """Before `bind`: let a restarted server have its port again at once, but never share it with a running one."""
+    """Let a restarted server bind its port again at once, but never share it with a running server. Call this before `bind`."""
     if sys.platform == "win32":  # SO_REUSEADDR would take the port from a running server
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
     else:

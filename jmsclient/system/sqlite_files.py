@@ -21,15 +21,15 @@ HEADER_SIZE = 100
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DatabaseKind:
-    """One kind of our files: its `name` in errors, and what the header of one says of itself."""
+    """A type of SQLite file that the library creates: its `name` in error messages, and the values that identify its header."""
 
     name: str
     application_id: int
     format: int
-    """The newest that is known here."""
+    """The newest format version that this release supports."""
 
     def check_file(self, path: Path) -> None:
-        """Refuse what cannot be a file of this kind, looking only. Raises StoreError or StoreFormatError."""
+        """Check that `path` can hold a file of this kind, without modifying it. Raises StoreError or StoreFormatError."""
         shown = f"{self.name} {str(path)!r}"
         folder = path.parent
         if not folder.is_dir():
@@ -62,16 +62,17 @@ class DatabaseKind:
         return StoreError(f"{shown} cannot be opened: {error}; keep its files, fix the cause and try again")
 
     def check_name(self, connection: sqlite3.Connection, path: Path) -> None:
-        """Refuse a file whose write-ahead log lies beside another name that it had when it was used last.
+        """Raise StoreError if the file was last used under another name and left a write-ahead log there.
 
-        SQLite looks for the log by name. Where a process was killed, what it confirmed last is in that log only: by a hard link, or
-        after the file alone was renamed, it would be gone without a word. Raises StoreError.
+        SQLite finds the log by the file's name. After a process is killed, its last commits exist only in that log. They would be
+        lost silently if the file were opened through a hard link, or were renamed without its log.
         """
         if not connection.execute("SELECT count(*) FROM sqlite_master WHERE name = 'last_name'").fetchone()[0]:
             return
         for name, inode in connection.execute("SELECT path, inode FROM last_name").fetchall():
             other = Path(os.fsdecode(name))
-            if inode == _inode(path) and _left_its_log(other, path):  # a copy has another number, and no log to look for
+            # A copy of the file has another inode, and does not need the original's log.
+            if inode == _inode(path) and _left_its_log(other, path):
                 raise StoreError(
                     f"{self.name} {str(path)!r} was previously opened as {str(other)!r}, and its latest writes are "
                     f"in {str(wal_path(other))!r}: open it by that name, renaming it back if necessary"
@@ -106,7 +107,7 @@ def _read_header(path: Path) -> tuple[int, int]:
 
 
 def record_name(connection: sqlite3.Connection, path: Path) -> None:
-    """Write down under which name the file is used from now on, for `check_name`. Not within a transaction."""
+    """Record the name under which the file is now used, for `check_name`. Call this outside a transaction."""
     connection.execute("CREATE TABLE IF NOT EXISTS last_name (path BLOB NOT NULL, inode TEXT NOT NULL)")
     name = os.fsencode(path), _inode(path)
     if connection.execute("SELECT path, inode FROM last_name").fetchall() == [name]:
@@ -115,7 +116,8 @@ def record_name(connection: sqlite3.Connection, path: Path) -> None:
     connection.execute("DELETE FROM last_name")
     connection.execute("INSERT INTO last_name VALUES (?, ?)", name)
     connection.execute("COMMIT")
-    connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")  # into the file itself: whoever comes by another name reads only that
+    # Write the name to the main file, because a process that uses another name does not see this log.
+    connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 
 def make_durable(connection: sqlite3.Connection) -> None:
@@ -126,29 +128,34 @@ def make_durable(connection: sqlite3.Connection) -> None:
 
 
 def wal_path(path: Path) -> Path:
-    """Where SQLite keeps the write-ahead log of this file."""
+    """Return the path of a database's write-ahead log."""
     return path.with_name(f"{path.name}-wal")
 
 
 class ReplacementDetector:
-    """Which files had these names when they were opened. One that was deleted, or whose place another has taken, still takes what
-    is written to it, and nobody ever reads that again."""
+    """Detects that open files have been deleted or replaced.
+
+    Writes to such a file still succeed, but the data is lost when the file is closed.
+    """
 
     def __init__(self, *paths: Path) -> None:
         self._opened = [(path, _identity(path)) for path in paths]
 
     def missing(self) -> Path | None:
-        """The first that is not in its place any more, or None. One call to the system for each: ask once a transaction."""
+        """Return the first path that no longer refers to the opened file, or None.
+
+        This makes one system call per file, so call it once per transaction.
+        """
         return next((path for path, opened in self._opened if opened is None or _identity(path) != opened), None)
 
 
 def _left_its_log(other: Path, path: Path) -> bool:
-    """Whether there is a log beside the other name, which is no file's but ours, and is not the one that is found by our name."""
+    """Return whether the name `other` has a write-ahead log that belongs to `path` but would not be found through `path`."""
     return _identity(wal_path(other)) not in (None, _identity(wal_path(path))) and _identity(other) in (None, _identity(path))
 
 
 def _inode(path: Path) -> str:
-    return str(path.stat().st_ino)  # as a text: it may be too large for an integer of SQLite's
+    return str(path.stat().st_ino)  # stored as text, because an inode number may exceed SQLite's integer range
 
 
 def _identity(path: Path) -> tuple[int, int] | None:
@@ -160,10 +167,11 @@ def _identity(path: Path) -> tuple[int, int] | None:
 
 
 def never_close(connection: sqlite3.Connection) -> None:
-    """In the child of a fork, for a connection of the parent's that holds the file for itself: have it outlive the child.
+    """Leak a parent's exclusive connection in a forked child, so that the child never closes it.
 
-    SQLite takes the child's copy for the holder of the lock. Closed with the child, or collected before, it would carry the log
-    over into the file and remove it, under the parent or under whoever has the file by then."""
-    import ctypes  # for those few, and some builds of Python have none
+    SQLite assumes that the child's copy holds the lock. Closing or collecting that copy would checkpoint and delete the write-ahead
+    log while the parent or another process is using the file.
+    """
+    import ctypes  # imported lazily, because it is rarely needed and some Python builds lack it
 
     ctypes.pythonapi.Py_IncRef(ctypes.py_object(connection))

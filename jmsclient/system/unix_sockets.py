@@ -42,8 +42,10 @@ def is_socket(path: Path) -> bool:
 
 
 def connect(path: Path, timeout: float) -> socket.socket:
-    """A connection to whoever listens at `path`, who must be of this user, or root: others may have put a socket of theirs there.
-    Raises OSError."""
+    """Connect to the socket at `path`. Raises OSError.
+
+    On Linux, the listener must belong to this user or root, because another user could have put a socket at that path.
+    """
     connected = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         connected.settimeout(timeout)
@@ -59,7 +61,7 @@ def connect(path: Path, timeout: float) -> socket.socket:
 
 
 def _listen(path: Path, backlog: int) -> socket.socket:
-    """Mode 0600, in the place of a socket that may be there."""
+    """Create a listening socket with mode 0600, replacing any existing socket at `path`."""
     if os.path.lexists(path) and not stat.S_ISSOCK(path.lstat().st_mode):
         raise OSError(f"{str(path)!r} exists and is not a socket; move or remove it")
     ears = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -75,7 +77,10 @@ def _listen(path: Path, backlog: int) -> socket.socket:
 
 
 def _bind(ears: socket.socket, path: Path) -> None:
-    """Linux gives the file the mode of the socket; elsewhere the umask has to do, which is the whole process's for that moment."""
+    """Bind the socket so that its file has mode 0600.
+
+    On Linux, the file inherits the socket's mode. Other systems need the umask, which briefly affects the whole process.
+    """
     try:
         os.fchmod(ears.fileno(), 0o600)
     except OSError:

@@ -15,12 +15,15 @@ from jmsclient.clock import Clock, SystemClock, Wakeup
 from jmsclient.system.polling import READABLE, poller
 
 _ENDLESS = 1e6
-"""Seconds from which on a wait need not end: `poll` counts milliseconds in 32 bits."""
+"""The timeout in seconds from which a wait is treated as unlimited, because `poll` takes milliseconds as a 32-bit integer."""
 _local = threading.local()
 
 
 class EventfdWakeup(Wakeup):
-    """One waiter, any number of ringers, never the main thread. Raises OSError when made where there are too many open files."""
+    """A wakeup for one waiting thread, which must not be the main thread. Any thread may call `wake`.
+
+    The constructor raises OSError if the process has too many open files.
+    """
 
     __slots__ = ("_file", "_poll", "_woken")
 
@@ -30,18 +33,20 @@ class EventfdWakeup(Wakeup):
             self._file = os.eventfd(0)
         self._poll = poller()
         self._poll.register(self._file, READABLE)
-        self._woken = False  # and nobody has heard it yet: no need to ring again
+        self._woken = False  # True while a wakeup is pending, so that `wake` can skip the system call
 
     def wake(self) -> None:
         if not self._woken:
             self._woken = True
-            os.eventfd_write(self._file, 1)  # type: ignore[attr-defined,unused-ignore]  # Linux
+            os.eventfd_write(self._file, 1)  # type: ignore[attr-defined,unused-ignore]  # Linux only
 
     def wait(self, timeout: float | None = None) -> bool:
         if timeout is not None and timeout < _ENDLESS and not self._poll.poll(max(0.0, timeout) * 1000.0):
             return False
-        os.eventfd_read(self._file)  # type: ignore[attr-defined,unused-ignore]  # Linux
-        self._woken = False  # whoever rings before this is seen by the waiter, which looks only now
+        os.eventfd_read(self._file)  # type: ignore[attr-defined,unused-ignore]  # Linux only
+        # A `wake` between the read and this line writes nothing. It is not lost, because the caller checks its condition
+        # afterwards.
+        self._woken = False
         return True
 
     def __del__(self) -> None:
@@ -50,7 +55,7 @@ class EventfdWakeup(Wakeup):
 
 
 def new_wakeup(clock: Clock) -> Wakeup:
-    """A bell for a thread that waits by this clock, and is not the main one."""
+    """Return the fastest available wakeup for `clock`. It must not be used to wait on the main thread."""
     if type(clock) is SystemClock and hasattr(os, "eventfd"):
         with contextlib.suppress(OSError):
             return EventfdWakeup()
@@ -58,8 +63,10 @@ def new_wakeup(clock: Clock) -> Wakeup:
 
 
 def thread_wakeup(clock: Clock) -> Wakeup:
-    """A bell for the calling thread, the same each time where that is possible: it may have been rung for something else, so
-    whoever waits looks whether what it waits for is there, and goes on waiting."""
+    """Return a wakeup for the calling thread, reusing the same object if possible.
+
+    A reused wakeup may have been woken for an earlier wait, so the caller must check its condition in a loop.
+    """
     if type(clock) is not SystemClock or threading.get_ident() == threading.main_thread().ident:
         return clock.wakeup()
     wakeup: Wakeup | None = getattr(_local, "wakeup", None)

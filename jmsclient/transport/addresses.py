@@ -13,9 +13,9 @@ from jmsclient.destination import Destination, Topic, parse_destination
 from jmsclient.errors import InvalidDestinationError
 
 _LONGEST_NAME: Final = 1024
-"""Characters. A broker ends the connection over a name that does not fit into a frame."""
+"""The maximum length of a name in characters. A broker closes the connection if a name does not fit in a frame."""
 _REPLY_PROPERTIES: Final = ("targetClient", "CCSID", "encoding")
-"""How an IBM MQ requester needs its reply to be encoded."""
+"""The properties with which an IBM MQ requester specifies the encoding of its reply."""
 _MANAGEMENT: Final = re.compile(
     r"""
     (activemq|hornetq)\.(management|notifications)                              # Artemis, WildFly
@@ -28,7 +28,7 @@ _MANAGEMENT: Final = re.compile(
 )
 _KIND_PREFIX: Final = re.compile(r"((temp-)?(queue|topic)|anycast|multicast|temporary_destination)://")  # the last is OpenMQ's
 _URL: Final = re.compile(r"://|(^|/)[\s\"']*(ldaps?|rmi|dns|iiop|iiopname|corbaname|corbaloc|ior|file|ejb):", re.IGNORECASE)
-"""Some Java providers look every name up in JNDI, which follows a URL to any server."""
+"""Matches names that are URLs. Some Java providers look up every name in JNDI, which follows a URL to any server."""
 _FOREIGN_JNDI_NAME: Final = re.compile(r":|(^|[/\\])\.\.([/\\]|$)")
 _LIST_OR_OPTIONS: Final = re.compile(r",|\?.*=")
 
@@ -68,7 +68,8 @@ def _problem(destination: Destination, *, for_reply: bool) -> str | None:
         name = name[prefix.end() :]
     allowed = _REPLY_PROPERTIES if for_reply else ()
     has_options = str(destination) != destination.route or any(key not in allowed for key, _ in destination.properties)
-    if destination.queue_manager and not for_reply and not isinstance(destination, Topic):  # for a topic, it is the first level
+    # In a topic URI, that part is the first level of the topic's name.
+    if destination.queue_manager and not for_reply and not isinstance(destination, Topic):
         return "names a queue manager"
     if has_options or _LIST_OR_OPTIONS.search(name):
         return "has options or lists several destinations"

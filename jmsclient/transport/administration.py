@@ -1,10 +1,9 @@
-"""The contract of administration: what a provider that offers it can be asked and told about its destinations.
+"""Defines the management API that `Connection.administration` returns (IF-7, IF-15, IF-31 to IF-35).
 
-What `connection.administration` gives. Every call names a destination as consumers do (a URI, a bare name, a Queue or Topic), may
-wait for the provider, is thread-safe, and changes nothing when it raises. Errors: InvalidDestinationError for a destination that
-is not there, ConfigurationError for a value that cannot work, IllegalStateError for a wrong state, UnsupportedFeatureError for
-what the provider does not offer, ConnectionLostError. Source: rules "The three pauses", IF-7, IF-15, IF-31
-to IF-35.
+Calls accept a destination as a URI, a bare name, a Queue or a Topic. They are thread-safe, may block, and change nothing if they
+raise. They raise InvalidDestinationError for a missing destination, ConfigurationError for an invalid value, IllegalStateError if
+the current state forbids the call, UnsupportedFeatureError if the broker lacks the feature, and ConnectionLostError. For the
+pauses, see "Pauses" in docs/reference/in-flight.md.
 """
 
 from __future__ import annotations
@@ -107,16 +106,16 @@ class MessageHolder:
     client: str | None = None
     """The connection's client id, or else its name."""
     address: str | None = None
-    """Where the holder connects from."""
+    """The network address from which the client connects."""
     host: str | None = None
     """The client's host. This and `process` are known for jmsclient connections without a client id."""
     process: int | None = None
     since: float | None = None
     """The time of the last delivery to the client, in Unix seconds."""
     outcomes: tuple[str, ...] = ()
-    """The outcomes that `recover_stuck` supports for this client, the usual one first."""
+    """The outcomes that `recover_stuck` supports for this client, starting with the usual outcome."""
     ends: Literal["nothing", "consumer", "connection"] = "nothing"
-    """What `recover_stuck` closes to recover the messages."""
+    """The object that `recover_stuck` closes to recover the messages."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -132,7 +131,7 @@ class ManagementResult:
 
 
 def oldest_first(holders: Iterable[MessageHolder]) -> list[MessageHolder]:
-    """Sort holders as `Administration.holders` returns them."""
+    """Sort holders by their last delivery, oldest first, as `Administration.holders` returns them."""
     return sorted(holders, key=lambda one: (math.inf if one.since is None else one.since, -one.messages, one.owner))
 
 
@@ -142,7 +141,7 @@ class Administration(ABC):
     Any call raises UnsupportedFeatureError if the broker does not offer it.
     """
 
-    # -- looking ----------------------------------------------------------------------------------------------------
+    # -- inspecting -------------------------------------------------------------------------------------------------
 
     @abstractmethod
     def destinations(self) -> list[Destination]:
@@ -330,7 +329,7 @@ class Administration(ABC):
             The number of settled messages.
         """
 
-    # -- making -----------------------------------------------------------------------------------------------------
+    # -- creating and deleting destinations -------------------------------------------------------------------------
 
     def create_queue(
         self,
@@ -439,7 +438,10 @@ class Administration(ABC):
         self._define(Topic(name), _settings_among(locals()))
 
     def _define(self, where: Queue | Topic, settings: dict[str, Any]) -> None:
-        """What a provider overrides for the two calls above. `settings` are all their keyword arguments, unchecked."""
+        """Create or reconfigure a destination. Backends override this method to implement `create_queue` and `create_topic`.
+
+        `settings` holds all keyword arguments of those calls, which have not been validated.
+        """
         raise UnsupportedFeatureError(f"{where.address}: this broker does not support creating destinations")
 
     @abstractmethod
@@ -466,11 +468,11 @@ class Administration(ABC):
 
 
 CALLS = frozenset(name for name in vars(Administration) if not name.startswith("_"))
-"""The names of all calls of the contract."""
+"""The names of the public methods of `Administration`."""
 
 
 def checked_ids(message_ids: Sequence[str] | None) -> tuple[str, ...] | None:
-    """Each once, in order. Raises ConfigurationError for what is no list of ids."""
+    """Return the ids in order and without duplicates. Raises ConfigurationError unless the value is None or a list of strings."""
     if message_ids is None:
         return None
     named = isinstance(message_ids, Iterable) and not isinstance(message_ids, str)
@@ -480,8 +482,10 @@ def checked_ids(message_ids: Sequence[str] | None) -> tuple[str, ...] | None:
 
 
 def checked_target(source: Destination, target: str | Destination) -> Queue:
-    """Where messages of `source` can be moved. Raises InvalidDestinationError for a topic, ConfigurationError for `source`
-    itself."""
+    """Parse and validate the target of a move.
+
+    Raises InvalidDestinationError if the target is a topic, and ConfigurationError if it is the same as `source`.
+    """
     into = parse_destination(target)
     if not isinstance(into, Queue):
         raise InvalidDestinationError(f"{into.address}: the target of a move must be a queue")

@@ -1,4 +1,7 @@
-"""What a connected backend can do, decided once after the handshake. A missing capability is refused at the call that needs it."""
+"""Describes the features of a connected broker, which are determined once after the handshake.
+
+A call that needs a missing feature raises an error.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +33,9 @@ class Capabilities:
     count_after_loss: Literal["raised", "not_raised", "unspecified"] = "unspecified"
     """Whether a lost connection raises the delivery count of its unsettled messages."""
     reject: Literal["dead_letter", "until_limit", "discard", "requeue"] = "discard"
-    """What the broker does with a rejected message."""
+    """The broker's handling of a rejected message."""
     close_returns_unsettled: Literal["at_close", "at_session_end"] = "at_session_end"
-    """When a closed receiver's unsettled messages are requeued."""
+    """The point at which a closed receiver's unsettled messages are requeued."""
     order_of_mixed_persistence: bool = True
     """Persistent and non-persistent messages keep their relative order."""
     drain: Literal["yes", "may_miss", "no"] = "no"
@@ -59,7 +62,7 @@ class Capabilities:
     """A commit consumes every message delivered to the session, accepted or not, as in JMS. Transacted sessions then fetch on
     demand only, and the backend refuses to commit while a delivered message is not accepted."""
     max_unsettled: int | None = None
-    """How many individually settled messages one receiver can hold; None: no limit."""
+    """The maximum number of individually settled messages that one receiver can hold, or None for no limit."""
     prefetch_by_default: bool = True
     """If False, consumers and triggers fetch only the messages that they can process at once, unless `prefetch` is given."""
     assigns_message_ids: bool = False
@@ -71,7 +74,7 @@ class Capabilities:
     move_marker: str | None = None
     """A property that the broker sets on a message that it moves, and that only selectors can see."""
     reply_rule: ReplyRule = "jms"
-    """How the provider's requesters recognise their replies; the default `rule` of `Delivery.reply`."""
+    """The convention by which the provider's requesters recognize their replies. It is the default `rule` of `Delivery.reply`."""
     refusal_ends_send: bool = True
     """A refused message ends its send. If False, the broker may accept later messages of the same send, which then overtake it."""
 

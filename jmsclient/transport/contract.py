@@ -125,14 +125,14 @@ class TransportSession(ABC):
         """
         return True
 
-    def enlist(self, arrival: Arrival) -> None:  # noqa: B027  a backend sees the accept itself
+    def enlist(self, arrival: Arrival) -> None:  # noqa: B027  # optional, because a backend receives the accept itself
         """Note that the core is about to accept a delivery in the open transaction.
 
         Args:
             arrival: The delivery.
         """
 
-    def flush(self, deadline: float | None) -> None:  # noqa: B027  a default that is right for most backends
+    def flush(self, deadline: float | None) -> None:  # noqa: B027  # most backends need no override
         """Wait until all earlier settlements are as durable as the broker makes them.
 
         Args:
@@ -293,14 +293,14 @@ class Transport(ABC):
         """
 
     def delivery_limit(self, destination: Destination, deadline: float | None) -> int | None:
-        """Ask after how many deliveries the provider removes a message, like IBM MQ's BOTHRESH.
+        """Return the number of deliveries after which the provider removes a message, like IBM MQ's BOTHRESH.
 
         Args:
             destination: The queue.
             deadline: The monotonic time at which to stop waiting.
 
         Returns:
-            The limit, or None if there is none or the backend cannot tell.
+            The limit, or None if there is none or the backend cannot determine it.
         """
         return None
 
@@ -317,16 +317,18 @@ class Transport(ABC):
 
     @waits
     def ready(self, deadline: float | None) -> WaitSteps[None]:
-        """Wait for the end of an outage. Raises ConnectionLostError where that does not come in time."""
-        yield from ()  # a backend has a link until it is lost
+        """Wait for the end of an outage. Raises ConnectionLostError if the connection is not restored by the deadline."""
+        yield from ()  # only the reconnecting wrapper has outages to wait for
 
     def reconnect_failure(self) -> str | None:
         """Return why reconnecting keeps failing, or None. Backends do not reconnect."""
         return None
 
     def missing_receivers(self) -> list[str]:
-        """The addresses whose receivers the provider has closed while the link lives, and that are not open again yet. A backend
-        has none: it tells the sink."""
+        """Return the addresses of receivers that the broker closed on a live connection and that have not been reopened yet.
+
+        Backends return an empty list, because they report a closed receiver to its sink instead.
+        """
         return []
 
     def unreceivable_messages(self) -> list[str]:
@@ -337,8 +339,8 @@ class Transport(ABC):
         """
         return []
 
-    def closing(self) -> None:  # noqa: B027  a backend has no outages
-        """The connection is about to be closed: nobody waits for a lost link any longer. Returns at once."""
+    def closing(self) -> None:  # noqa: B027  # only the reconnecting wrapper needs it
+        """Stop all waits for a reconnect, because the connection is about to be closed. Does not block."""
 
     @abstractmethod
     def close(self, deadline: float | None) -> None:

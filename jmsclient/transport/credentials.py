@@ -37,7 +37,7 @@ def with_current_password(endpoint: Endpoint, deadline: float | None) -> Endpoin
     function = endpoint.password_function
     if function is None:
         return endpoint
-    # On its own thread, because a secret store that hangs must not end the reconnect attempts.
+    # Use a separate thread, so that a secret store that hangs cannot block further reconnect attempts.
     result: SignalSafeFuture[str] = SignalSafeFuture(SYSTEM_CLOCK)
     call_on_daemon("jmsclient-password", lambda: _call(function), result.set_result, result.fail)
     if not result.wait_until(SYSTEM_CLOCK.deadline(endpoint.clock.remaining(deadline))):

@@ -1,8 +1,7 @@
-"""Owns what a consumer's default outcome means: what becomes of messages that it has the provider settle (QPID-8345).
+"""Interprets a consumer's `default_outcome`, which applies to pre-settled deliveries (DO-1, DO-3; QPID-8345).
 
-Pure. Must not know of queues or links. A symbol is given in short (`modified`) or in full (`amqp:modified:list`); `modified` takes
-its flags in brackets: `modified(failed)`, `modified(failed, undeliverable-here)`. Source: rules DO-1, DO-3; AMQP 1.0 sections 3.4
-and 4.5: which types are outcomes at all.
+The symbol may be short (`modified`) or full (`amqp:modified:list`). `modified` takes flags in parentheses, as in `modified(failed)`
+or `modified(failed, undeliverable-here)`. AMQP 1.0 sections 3.4 and 4.5 define the valid outcomes.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from jmsclient.errors import InvalidFieldError, JmsClientError, NotImplementedOu
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome
 
 _OUTCOMES_ELSEWHERE = frozenset(("declared",))
-"""Outcomes of the specification that no delivery of ours can have."""
+"""The valid AMQP outcomes that do not apply to a message delivery."""
 _MODIFIED = "modified"
 FAILED = "failed"
 ELSEWHERE = "undeliverable-here"
@@ -22,8 +21,10 @@ _FLAGS = frozenset((FAILED, ELSEWHERE))
 
 @dataclass(frozen=True, slots=True)
 class DefaultOutcome:
-    """What becomes of a message: `outcome`, or, where there is none, `error` for the consumer. `flags` are those of modified,
-    None for another outcome."""
+    """A parsed default outcome: either the `outcome` to apply, or an `error` for the consumer.
+
+    `flags` holds the flags of `modified`, and is None for other outcomes.
+    """
 
     outcome: Outcome | None
     error: JmsClientError | None = None
@@ -34,7 +35,7 @@ ACCEPTED = DefaultOutcome(ACCEPT)
 
 
 def default_outcome(symbol: str | None) -> DefaultOutcome:
-    """What `symbol` (None: nothing was said) asks for."""
+    """Parse a default outcome symbol. None means `accepted`."""
     if symbol is None:
         return ACCEPTED
     name, flags = _parts(symbol)
@@ -61,7 +62,7 @@ def default_outcome(symbol: str | None) -> DefaultOutcome:
 
 
 def _parts(symbol: str) -> tuple[str, frozenset[str] | None]:
-    """The short name and the flags; flags None: they are not understood."""
+    """Split a symbol into its short name and its flags. The flags are None if they are invalid."""
     name = symbol.strip()
     if name.startswith("amqp:") and name.endswith(":list"):
         name = name.removeprefix("amqp:").removesuffix(":list")

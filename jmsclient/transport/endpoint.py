@@ -19,12 +19,12 @@ class Endpoint:
     username: str | None = None
     password: str | None = field(default=None, repr=False)
     password_function: Callable[[], str] | None = field(default=None, repr=False)
-    """Sets `password` before each connection attempt. Backends ignore it."""
+    """A function that supplies `password` before each connection attempt. Backends ignore it."""
     client_id: str | None = None
     clock: Clock = SYSTEM_CLOCK
 
     def __str__(self) -> str:
-        """The endpoint for logs and errors: scheme and address, no user information."""
+        """Return the scheme and address without credentials, for logs and errors."""
         url = f"{self.scheme}:{self.address}"
         return redact(url) if self.address else url
 

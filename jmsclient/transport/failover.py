@@ -1,6 +1,6 @@
-"""Where a connection may go and how hard it tries: taking `failover:(url,url)?parameters` apart, and the pauses between tries.
+"""Parses `failover:(url,url)?parameters` URLs, and calculates the delays between reconnect attempts.
 
-Must not know how places are reached; `reconnecting.py` does. Pure: chance is handed in.
+This module is pure logic, so callers pass in the source of random numbers. `jmsclient.transport.reconnect` makes the connections.
 """
 
 from __future__ import annotations
@@ -21,18 +21,18 @@ MAX_DELAY = "max_reconnect_delay"
 RECONNECT = "reconnect"
 NAMES = (RECONNECT, ATTEMPTS, INITIAL_DELAY, MAX_DELAY)
 MIN_STABLE_TIME = 10.0
-"""Seconds that a link has to live at least for its loss to be a fault of its own."""
+"""The minimum number of seconds that a connection must stay up for its loss to count as a new outage."""
 _LIMIT = 1e9
 _AFTER_NONE = 0.1
-"""Seconds of the pause that follows one of none."""
+"""The delay in seconds that follows a delay of zero, which doubling would never increase."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ReconnectPolicy:
     """The reconnect schedule. Each attempt tries all brokers.
 
-    The delay starts at `first` seconds and doubles up to `longest`. The defaults last about an hour, the outage that a history's
-    retention covers (TR-54).
+    The delay starts at `initial_delay` seconds and doubles up to `max_delay`. With the defaults, the attempts last about an hour,
+    which is the outage that a history's retention covers (TR-54).
     """
 
     attempts: int = 720
@@ -40,18 +40,20 @@ class ReconnectPolicy:
     max_delay: float = 5.0
 
     def delays(self, chance: Callable[[], float]) -> Iterator[float]:
-        """Seconds to wait before each try of one outage."""
+        """Yield the seconds to wait before each attempt of one outage."""
         pauses = Backoff(self, chance)
         for _ in range(self.attempts):
             yield pauses.next()
 
 
 class Backoff:
-    """The delays between attempts to open one connection or receiver, over its lifetime. Each delay doubles; `chance` (0 to 1)
-    spreads it over its upper half, so that clients do not all reconnect at once.
+    """Calculates the delays between attempts to open one connection or receiver, over its whole lifetime. Not thread-safe.
 
-    What is lost again soon after it was opened is the same fault, and the pauses go on growing. They begin anew where it had
-    lasted: for LASTED seconds, and for longer than the last pause. One thread at a time.
+    The delay doubles after each attempt. `random` returns a number from 0 to 1, which shortens each delay by up to half so that
+    clients do not all reconnect at once.
+
+    If the connection is lost again soon after it was opened, the outage continues and the delays keep growing. They are reset only
+    if it stayed up for `MIN_STABLE_TIME` seconds and for longer than the last delay.
     """
 
     def __init__(self, tries: ReconnectPolicy, chance: Callable[[], float]) -> None:
@@ -63,11 +65,11 @@ class Backoff:
         self._faulty = False
 
     def opened(self, now: float) -> None:
-        """The link or receiver is open, since `now` (monotonic)."""
+        """Record that the connection or receiver was opened at the monotonic time `now`."""
         self._opened = now
 
     def lost(self, now: float) -> bool:
-        """The link or receiver is lost. True where that is a new fault; False where the last fault goes on."""
+        """Record a loss. Return True if it starts a new outage, or False if the previous outage continues."""
         lived = 0.0 if self._opened is None else now - self._opened
         self._opened = None
         if self._faulty and not (lived >= MIN_STABLE_TIME and lived > self._last):
@@ -77,11 +79,11 @@ class Backoff:
 
     @property
     def lasting(self) -> float:
-        """Seconds after which what is open has lasted."""
+        """The number of seconds for which the connection or receiver must stay open to count as stable."""
         return max(MIN_STABLE_TIME, self._last)
 
     def next(self) -> float:
-        """Seconds to wait before the next try."""
+        """Return the seconds to wait before the next attempt, and increase the delay."""
         self._last = pause = self._next * (0.5 + self._chance() / 2)
         self._next = next_delay(self._next, _AFTER_NONE, self._tries.max_delay)
         return pause
@@ -89,7 +91,7 @@ class Backoff:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class FailoverUrls:
-    """The brokers that a connection URL names. If `tries` is None, the client does not reconnect."""
+    """The brokers that a connection URL names. If `policy` is None, the client does not reconnect."""
 
     endpoints: tuple[Endpoint, ...]
     policy: ReconnectPolicy | None
@@ -104,23 +106,25 @@ class FailoverUrls:
 
     @property
     def name(self) -> str:
-        """What the names of threads say of the connection."""
+        """The label for this connection in thread names."""
         return self.endpoints[0].scheme if len(self.endpoints) == 1 else SCHEME
 
     def __str__(self) -> str:
-        """The places for logs and errors: no user information."""
+        """Return the broker URLs without credentials, for logs and errors."""
         texts = [str(one) for one in self.endpoints]
         return texts[0] if len(texts) == 1 else f"{SCHEME}:({','.join(texts)})"
 
 
 def is_failover(url: object) -> bool:
-    """Whether this is a list of URLs rather than one."""
+    """Return whether `url` is a `failover:` URL."""
     return isinstance(url, str) and url.strip().lower().startswith(f"{SCHEME}:")
 
 
 def split_failover(url: str) -> tuple[list[str], str]:
-    """The URLs and the text of the parameters behind `?`. Raises ConfigurationError, which repeats nothing of the URL: a password
-    may be in it."""
+    """Split a failover URL into its broker URLs and its query string.
+
+    Raises ConfigurationError, whose message does not quote the URL because it may contain a password.
+    """
     rest = url.strip()[len(SCHEME) + 1 :].removeprefix("//")
     inside, closed, query = rest.rpartition(")")
     if not rest.startswith("(") or not closed or (query and not query.startswith("?")):
@@ -134,7 +138,10 @@ def split_failover(url: str) -> tuple[list[str], str]:
 
 
 def parse_reconnect_policy(parameters: Mapping[str, str], *, on: bool) -> ReconnectPolicy | None:
-    """What a URL says about trying again; `on`: where it says nothing, it is tried. Raises ConfigurationError."""
+    """Return the reconnect policy that a URL's parameters specify, or None if reconnecting is disabled.
+
+    `enabled_by_default` applies if the URL has no reconnect parameters. Raises ConfigurationError.
+    """
     typed, default = UrlParameters(parameters), ReconnectPolicy()
     reconnects = typed.boolean(RECONNECT, default=on or any(name in parameters for name in NAMES))
     attempts = typed.integer(ATTEMPTS, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _LIMIT)

@@ -1,9 +1,12 @@
-"""What is to be opened where a provider ends the whole link, with an error, rather than open one thing that it does not want.
+"""Finds the consumer or producer that a broker refused by closing the whole connection.
 
-A backend tells by what the calls to open something raise. Where one was unanswered, it raises what the provider's error stands for,
-from the ConnectionLostError: opened again, it would end the next link too. Where several were, each raises OpeningLostError, and on
-the next links they are opened one by one, so that it shows which one it is. A link that merely broke is a ConnectionLostError to
-all. It must not know what is opened, nor how links are made.
+A backend reports such a close through the errors of the pending open calls:
+
+- If one call was pending, it raises the error that matches the broker's reason, with the ConnectionLostError as its cause. It must
+  not be retried, because that would close the next connection too.
+- If several calls were pending, each raises OpeningLostError. Later connections then open one object at a time, which reveals the
+  refused object.
+- If the connection simply broke, every call raises ConnectionLostError.
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from jmsclient.errors import ConnectionLostError, RequestTimeoutError, ResourceA
 
 
 class OpeningLostError(ConnectionLostError):
-    """The provider ended the link with an error while it had several things to open; one of them may be why."""
+    """The broker closed the connection with an error while several open calls were pending. Any of them may be the cause."""
 
 
 class QueueUnavailableError(ResourceAllocationError):
@@ -25,25 +28,30 @@ class QueueUnavailableError(ResourceAllocationError):
 
 
 def caused_disconnect(error: BaseException) -> bool:
-    """Whether the provider ended the link because of the call that raised this."""
+    """Return whether the broker closed the connection because of the call that raised `error`."""
     return isinstance(error.__cause__, ConnectionLostError) and not isinstance(error, ConnectionLostError)
 
 
 @forward_deprecated_members
 class OpeningGate:
-    """How links of one connection are opened: any number at once, until a provider has ended a link without showing which one it
-    did not want; from then on one at a time. `wait(condition, deadline)` and `changed()` are the connection's way to wait.
-    Thread-safe."""
+    """Limits how many sessions, receivers and senders one connection opens at a time. Thread-safe.
+
+    There is no limit until a call raises OpeningLostError. From then on, only one call runs at a time. `wait(condition, deadline)`
+    blocks until a condition holds, and `changed()` wakes the waiting threads.
+    """
 
     def __init__(self, wait: Callable[[Callable[[], object], float | None], bool], changed: Callable[[], None]) -> None:
         self._wait = wait
         self._changed = changed
         self._one_by_one = False
-        self._free = [True]  # popped by whoever opens something: one atomic call, no lock
+        self._free = [True]  # a token that the opening thread pops, which is atomic and needs no lock
 
     @contextmanager
     def enter(self, deadline: float | None) -> Iterator[None]:
-        """A context to be in while something is opened. Waits on the caller's thread. Raises RequestTimeoutError."""
+        """Return a context manager to hold while opening an object.
+
+        It may block, and raises RequestTimeoutError at the deadline.
+        """
         alone = self._one_by_one
         if alone and not self._wait(self._take, deadline):
             raise RequestTimeoutError(

@@ -28,7 +28,7 @@ _ARTEMIS_RECORDS: Final = (
 _MULTICAST, _ANYCAST = 0, 1
 _RABBITMQ_RECORD: Final = "x-last-death-queue"
 _NAMELESS_RECORDS: Final = ("dlqDeliveryFailureCause", "originalExpiration", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
-"""How ActiveMQ Classic, OpenMQ and WebLogic mark a message that they moved, without naming its queue."""
+"""The properties with which ActiveMQ Classic, OpenMQ and WebLogic mark a moved message without naming its queue."""
 _SUBQUEUE: Final = "/$deadletterqueue"
 """Service Bus keeps the dead letters of each queue under this suffix."""
 
@@ -41,7 +41,7 @@ def original_id(content: Content) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The source of a dead letter. Its other failure properties can be believed only if it was written `by_worker`."""
+    """The source of a dead letter. Its other failure properties can be trusted only if `by_worker` is set."""
 
     destination: Destination
     by_worker: bool
@@ -49,7 +49,7 @@ class Origin:
 
 @dataclass(frozen=True, slots=True)
 class _Move:
-    """A broker's record: the queue to return to, if there is one, and the names by which a consumer may know it."""
+    """A broker's record of a move: the source queue if messages can be sent to it, and that queue's alternative names."""
 
     queue: str | None = None
     aliases: tuple[str, ...] = ()
@@ -94,7 +94,7 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
 
 
 def unproven_properties(content: Content, queue: Destination | None = None, **evidence: bool) -> tuple[str, ...]:
-    """Return the properties to remove when a dead letter is moved, or its copy would pass for a worker's."""
+    """Return the properties to remove when a dead letter is moved, so that its copy is not mistaken for a worker's dead letter."""
     try:
         by_worker = origin_of(content, queue, **evidence).by_worker
     except JmsClientError:
@@ -117,7 +117,10 @@ def _moves(content: Content) -> Iterator[_Move]:
 
 
 def _artemis_move(address: object, queue: object, routing_type: object) -> _Move:
-    """Only an anycast queue can be sent to; a subscription's message would reach all subscribers or none."""
+    """Interpret Artemis's record of a move.
+
+    Only an anycast queue is a usable source. A message sent back to a subscription would reach all subscribers or none.
+    """
     if not isinstance(address, str) or not isinstance(queue, str) or routing_type == _MULTICAST:
         return _Move()
     full_name = f"{address}::{queue}"
@@ -127,6 +130,6 @@ def _artemis_move(address: object, queue: object, routing_type: object) -> _Move
 
 
 def _was_sent_to(content: Content, queue: Destination) -> bool:
-    """A worker addresses its copy to the dead letter queue, and removes the expiry."""
+    """Return whether the message looks like a worker's copy, which is addressed to the dead letter queue and has no expiry."""
     address = content.header("destination") or ""
     return address.rpartition("/")[2] == queue.address.rpartition("/")[2] and content.header("expiration") is None

@@ -1,7 +1,4 @@
-"""What a backend tells that measured its provider: what was seen, beside what the library takes for granted about it.
-
-Source: the command `jmsclient probe`.
-"""
+"""Defines the request and the report of `jmsclient probe`, which compares a broker's behavior with the library's assumptions."""
 
 from __future__ import annotations
 
@@ -20,14 +17,19 @@ _CAREFUL: Mapping[str, Value] = {
     "forgets_what_it_sent": True,
     "no_prefetch": False,
 }
-"""The answers that rely on nothing."""
+"""The most conservative value of each finding, which is safe to assume for any broker."""
 
 
 @forward_deprecated_members
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ProbeRequest:
-    """`queue`: an empty one to use, where clients can make none; None: one is made. `error_queue`: where the provider puts what was
-    rejected, to be looked into for our own messages only. `tell` hears what is measured now."""
+    """The settings of a probe.
+
+    Attributes:
+        queue: An empty queue to use if clients cannot create queues. With None, the probe creates a queue.
+        error_queue: The broker's dead letter queue. The probe searches it only for its own messages.
+        on_progress: Called with a description of each measurement as it starts.
+    """
 
     queue: str | None = None
     error_queue: str | None = None
@@ -37,8 +39,11 @@ class ProbeRequest:
 @forward_deprecated_members
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Finding:
-    """One habit of a provider. `measured` is None where it could not be measured, and `seen` says why; `assumed` is what a
-    connection goes by without a file."""
+    """One measured aspect of a broker's behavior.
+
+    `measured` is None if the measurement was impossible, in which case `observation` gives the reason. `assumed` is the value that
+    a connection uses without a capabilities file.
+    """
 
     name: str
     question: str
@@ -48,20 +53,23 @@ class Finding:
 
     @property
     def is_conservative(self) -> bool:
-        """The library relies on less than what was seen: some tries do not show that something never happens."""
+        """Whether the library deliberately assumes less than was measured, because a few trials cannot prove a guarantee."""
         return self.measured != self.assumed and _CAREFUL.get(self.name) == self.assumed
 
     @property
     def differs(self) -> bool:
-        """The library goes by something else than what was seen."""
+        """Whether the measured value contradicts the library's assumption."""
         return self.measured is not None and self.measured != self.assumed and not self.is_conservative
 
 
 @forward_deprecated_members
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ProbeReport:
-    """Everything that was found, and `left`: what had to be left at the provider. `document` is what the file says that makes a
-    connection go by what was measured."""
+    """The results of a probe.
+
+    `leftovers` describes the queues and messages that could not be removed from the broker. `document` is the content of a
+    capabilities file that makes connections use the measured values.
+    """
 
     peer: Peer
     findings: tuple[Finding, ...]

@@ -46,9 +46,9 @@ class Arrival:
         "tag",
     )
     order_key: str | None
-    """Unset until a trigger caches the result of its `order_by` function here."""
+    """The cached result of a trigger's `order_by` function. The attribute is unset until the trigger calls that function."""
     exceeded_limit: str
-    """Unset unless that function met a limit, which this describes."""
+    """A description of the limit that the `order_by` function exceeded. The attribute is unset if there was none."""
 
     def __init__(
         self,
@@ -75,8 +75,9 @@ class Arrival:
         self.expires_at = expires_at
         self.locked_until = locked_until
         self.handed_over = False
-        """Set by the core before the application sees the message. If it stays unsettled, the delivery counts only if this is
-        set."""
+        """Whether the application has seen the message. The core sets it just before. An unsettled delivery increments the delivery
+        count only if this is set.
+        """
 
     def __repr__(self) -> str:
         return f"<Arrival {self.content.message_id} count={self.delivery_count}{' settled' if self.settled else ''}>"
@@ -201,7 +202,7 @@ class Receiver(ABC):
         """
         self.settle((arrival,), ACCEPT)
 
-    def handing_over(self, arrivals: Sequence[Arrival]) -> None:  # noqa: B027  a default that is right for most backends
+    def handing_over(self, arrivals: Sequence[Arrival]) -> None:  # noqa: B027  # most backends need no override
         """Record deliveries so that they count even if the process is killed. Called only with `records_hand_over`.
 
         Args:

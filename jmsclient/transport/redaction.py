@@ -77,7 +77,8 @@ def _redact_credentials(scheme: str, credentials: str) -> str:
         return HIDDEN
     if password:
         return f"{user}:{HIDDEN}"
-    return user if not colon and scheme.startswith(("amqp", "postgres")) else HIDDEN  # elsewhere a lone name may be a token
+    # For other schemes, a user name without a password may be a token.
+    return user if not colon and scheme.startswith(("amqp", "postgres")) else HIDDEN
 
 
 def _redact_query(query: str | None) -> str:

@@ -1,4 +1,4 @@
-"""Finding a backend by the scheme of a URL, and taking the URL apart. No secret enters an error."""
+"""Parses connection URLs and finds the backend for a scheme. Error messages never contain a secret."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ _NETWORKED = {
     **dict.fromkeys(("jvm", "artemis", "openwire", "ibmmq", "t3", "t3s", "nsp", "nsps", "nhp", "nhps", "ems", "emss"), "jvm"),
 }
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
-_RAW = re.compile(r"[\s#?/\[\]]|%(?![0-9A-Fa-f]{2})")  # what RFC 3986 wants encoded in user information
+_RAW = re.compile(r"[\s#?/\[\]]|%(?![0-9A-Fa-f]{2})")  # characters that RFC 3986 requires to be encoded in credentials
 _ENCODE = (
     "the URL contains an unescaped special character: percent-encode it in the user name, the password and after "
     "the host, such as @ as %40, / as %2F, # as %23, ? as %3F, % as %25, a space as %20"
@@ -54,22 +54,25 @@ def register(scheme: str, backend: Backend) -> None:
 
 
 def unregister(scheme: str) -> None:
-    """Undo `register`; a scheme that is not registered is no error."""
+    """Undo `register`. Does nothing if the scheme is not registered."""
     _registered.pop(scheme, None)
 
 
 def redirect(url: str, to: str) -> None:
-    """Have whoever connects to `url` connect to another one: a test to its own broker, a child of `--workers` to its parent."""
+    """Make connections to `url` use the URL `to` instead.
+
+    Tests use this to reach their own broker, and the child processes of `--workers` use it to reach their parent.
+    """
     _redirected[url] = to
 
 
 def end_redirect(url: str) -> None:
-    """Undo `redirect`; a URL that is not redirected is no error."""
+    """Undo `redirect`. Does nothing if the URL is not redirected."""
     _redirected.pop(url, None)
 
 
 def find_backend(scheme: str) -> Backend:
-    """The backend of a scheme. Raises ConfigurationError that says what to install or what schemes there are."""
+    """Return the backend for a scheme. Raises ConfigurationError, which names the available schemes or the package to reinstall."""
     if scheme in _registered:
         return _registered[scheme]
     points = {point.name: point for point in entry_points(group=_GROUP)}
@@ -98,10 +101,10 @@ def parse_url(
     client_id: str | None = None,
     clock: Clock = SYSTEM_CLOCK,
 ) -> Endpoint:
-    """Take a URL apart: `scheme:address?parameters`, user information and values decoded once. Arguments win over the URL.
+    """Parse `scheme:address?parameters`, and decode its credentials and parameter values. Arguments override the URL.
 
-    Raises ConfigurationError, which never repeats what could be a password: where a reserved character stands raw in the user
-    information, the parts cannot be told from each other.
+    Raises ConfigurationError. Its message does not quote the URL, because an unescaped special character makes it impossible to
+    know which part is the password.
     """
     if not isinstance(url, str):
         raise ConfigurationError(f"a connection URL must be a string, not a {type(url).__name__}")
@@ -155,8 +158,11 @@ def parse_failover_urls(
     client_id: str | None = None,
     clock: Clock = SYSTEM_CLOCK,
 ) -> FailoverUrls:
-    """As `parse_url`, for one URL or `failover:(url,url)?parameters`. A networked one is tried again when it is lost unless it says
-    `reconnect=no`; one that may be in this process (`embedded:`) only in a list, or where it says `reconnect=yes`."""
+    """Parse a single URL or `failover:(url,url)?parameters`. The arguments are the same as for `parse_url`.
+
+    A network URL reconnects unless it has `reconnect=no`. An `embedded:` URL reconnects only inside a failover URL or with
+    `reconnect=yes`.
+    """
 
     def one(text: str) -> Endpoint:
         return with_password(parse_url(text, username=username, password=password, client_id=client_id, clock=clock))
@@ -178,7 +184,10 @@ def parse_failover_urls(
 
 
 def with_password(endpoint: Endpoint) -> Endpoint:
-    """Give a user who is named without a password that of the settings. A broker that is reached anonymously never hears it."""
+    """Add the password from the settings to an endpoint that has a user name but no password.
+
+    An anonymous endpoint is returned unchanged, so its broker never receives that password.
+    """
     if endpoint.username is None or endpoint.password is not None or endpoint.password_function is not None:
         return endpoint
     settings = read_settings()
@@ -188,7 +197,7 @@ def with_password(endpoint: Endpoint) -> Endpoint:
 
 
 def single_broker(endpoint: Endpoint) -> FailoverUrls:
-    """The one place of a plain URL, without the parameters that are not its backend's."""
+    """Convert one endpoint to `FailoverUrls`, moving its reconnect parameters into the policy."""
     tries = parse_reconnect_policy(endpoint.parameters, on=endpoint.scheme in _NETWORKED)
     if any(name in endpoint.parameters for name in NAMES):
         rest = {name: value for name, value in endpoint.parameters.items() if name not in NAMES}
@@ -204,7 +213,7 @@ def _decoded(text: str) -> str:
 
 
 def _parameters(scheme: str, query: str) -> dict[str, str]:
-    """The pairs after `?`. A `+` stays a `+`: file names and passwords may hold one."""
+    """Parse a query string. A `+` is not decoded as a space, because file names and passwords may contain it."""
     parameters: dict[str, str] = {}
     for pair in query.split("&") if query else ():
         name, equals, value = pair.partition("=")

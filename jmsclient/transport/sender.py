@@ -95,7 +95,7 @@ class Sender(ABC):
             DestinationPausedError: Production or insertion is paused.
         """
 
-    def close(self, deadline: float | None) -> None:  # noqa: B027  a default that is right for most backends
+    def close(self, deadline: float | None) -> None:  # noqa: B027  # most backends need no override
         """Close the sender. Idempotent.
 
         Args:

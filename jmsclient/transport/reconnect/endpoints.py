@@ -8,7 +8,7 @@ from jmsclient.transport.contract import Endpoint
 
 
 class EndpointOrder:
-    """The URL's brokers, then the announced backups, and last the broker whose connection was lost. One thread at a time."""
+    """Orders the brokers to try: the URL's brokers, the announced backups, and last the broker that was lost. Not thread-safe."""
 
     def __init__(self, configured: Sequence[Endpoint]) -> None:
         self._configured = configured
@@ -16,7 +16,11 @@ class EndpointOrder:
         self._latest: Endpoint | None = None
 
     def connected(self, endpoint: Endpoint, backups: Sequence[Endpoint]) -> None:
-        """Record a connection. Earlier backups stay if it announces none, as a broker does until its backup has restarted."""
+        """Record a successful connection and the backups that its broker announced.
+
+        If the broker announced no backups, the earlier list is kept, because a broker announces none until its backup has
+        restarted.
+        """
         self._latest = endpoint
         self._announced = backups or self._announced
 

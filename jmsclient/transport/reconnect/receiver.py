@@ -22,23 +22,26 @@ if TYPE_CHECKING:
 
 
 class RenewableSink(Sink, Protocol):
-    """A sink that goes on when its receiver is opened again. Others hear `closed` when the link is lost."""
+    """A sink that keeps working when its receiver is reopened. Other sinks receive `closed` when the connection is lost."""
 
     ended: bool
-    """Wants nothing any more: its receiver is not opened again."""
+    """Whether the sink has finished, so that its receiver must not be reopened."""
 
     def renewed(self) -> None:
-        """`receiver.present` is another one, or none: nothing that was asked for will come, and what is kept has gone back. Any
-        thread. Returns quickly. Never raises. Saying it twice does no harm."""
+        """Handle a change of `receiver.present` to a new receiver or to None.
+
+        Outstanding demand is lost, and the broker has requeued the kept messages. This call is idempotent, may come from any
+        thread, returns quickly and never raises.
+        """
 
 
 class GenerationSink:
-    """The sink of one generation. What is delivered goes straight to the sink behind."""
+    """The sink of one backend receiver. It passes deliveries straight to the consumer's sink, and intercepts `closed`."""
 
     def __init__(self, receiver: ReconnectingReceiver, sink: Sink) -> None:
         self._receiver = receiver
         self.over = False
-        """The peer has closed the receiver; `error` says why."""
+        """Whether the broker has closed the receiver. `error` holds the cause."""
         self.error: Exception | None = None
         self.delivered = sink.delivered
         self.recall = sink.recall
@@ -55,10 +58,10 @@ class ReconnectingReceiver(Receiver):
         self.spec = spec
         self.sink = sink
         self.inner: Receiver | None = None
-        """Read without, written under the link's lock; so is `inflow`."""
+        """The current backend receiver. This and `inner_sink` are written under the transport's lock and read without it."""
         self.inflow: GenerationSink | None = None
         self.pauses = session.link.pauses()
-        """The pauses before the tries to open the receiver again, where the peer has closed it and the link lives."""
+        """The delays between attempts to reopen this receiver after the broker closed it on a live connection."""
         self._session = session
 
     @property
@@ -72,11 +75,11 @@ class ReconnectingReceiver(Receiver):
 
     @property
     def lasting(self) -> bool:
-        """Whether the sink can go on when its receiver is opened again."""
+        """Whether the sink supports reopening its receiver, as a `RenewableSink` does."""
         return hasattr(self.sink, "renewed")
 
     def open(self, session: TransportSession, deadline: float | None) -> tuple[Receiver, GenerationSink]:
-        """Open a receiver in that session of the backend's; what it delivers goes to the same sink."""
+        """Open a backend receiver in the backend session `session`. Its deliveries go to this receiver's sink."""
         inflow = GenerationSink(self, self.sink)
         inner = session.open_receiver(self.spec, inflow, deadline)
         if inner.resume_state is not None:
@@ -84,7 +87,7 @@ class ReconnectingReceiver(Receiver):
         return inner, inflow
 
     def enter(self, inner: Receiver, inflow: GenerationSink) -> None:
-        """Have this receiver stand for `inner` from now on; under the lock."""
+        """Make `inner` the current backend receiver. Call this with the transport's lock held."""
         self.inner, self.inflow = inner, inflow
         self.pauses.opened(self._session.link.clock.monotonic())
         self.default_read_ahead = inner.default_read_ahead
@@ -94,34 +97,36 @@ class ReconnectingReceiver(Receiver):
         self.redelivery_delay = inner.redelivery_delay
 
     def tell(self, error: Exception | None) -> None:
-        """Tell the sink that its receiver is another one now; `error` where there is none."""
+        """Notify the sink that the backend receiver has changed. A sink that is not renewable is closed with `error`, if given."""
         if self.lasting:
             cast("RenewableSink", self.sink).renewed()
         elif error is not None:
             self.sink.closed(error)
 
     def refused(self, error: Exception) -> None:
-        """The provider does not open the receiver again: its consumer ends with `error`."""
+        """Remove this receiver and close its sink with `error`, because the broker refuses to reopen it."""
         with self._session.link.lock:
             self._session.forget(self)
         self._end(error)
 
     def _end(self, error: Exception | None) -> None:
-        """The consumer is told, and so is the log: one with a listener makes no call that could raise the error."""
+        """Close the sink and log the error. A consumer with a listener makes no call that could raise the error."""
         if self.lasting:
             text = f"the consumer of {self.spec.destination.address} has ended: {error or 'the broker closed it'}"
             emit("connection", "receiver_refused", text, level=logging.ERROR)
         self.sink.closed(error)
 
     def entered(self) -> None:
-        """The new receiver is in place. The peer may have closed it before it was, which is dealt with now."""
+        """Handle a close by the broker that arrived before `install`, when `closed_by_peer` had to ignore it."""
         inflow = self.inflow
         if inflow is not None and inflow.over:
             self.closed_by_peer(inflow)
 
     def closed_by_peer(self, inflow: GenerationSink) -> None:
-        """The peer has closed the receiver: it is opened again, unless the peer's error says that it must not be. What an earlier
-        receiver hears is ignored."""
+        """Reopen the receiver after the broker closed it, or end it if the error is permanent.
+
+        The call is ignored unless `inner_sink` belongs to the current backend receiver.
+        """
         error, link = inflow.error, self._session.link
         again = self.lasting and (error is None or isinstance(error, ConnectionLostError))
         with link.lock:
@@ -137,11 +142,11 @@ class ReconnectingReceiver(Receiver):
             self._end(error)
 
     def is_missing(self) -> bool:
-        """Whether the receiver's session has a link, and the receiver is not open there."""
+        """Return whether this receiver needs reopening although its session is connected."""
         return self.inner is None and self._session.inner is not None and self in self._session.receivers
 
     def reopen(self, deadline: float | None) -> None:
-        """Open the receiver again on the present link. Raises as `TransportSession.open_receiver`."""
+        """Reopen the receiver on the current connection. Raises the same errors as `TransportSession.open_receiver`."""
         session = self._session
         on = session.inner
         if on is None:
@@ -163,7 +168,7 @@ class ReconnectingReceiver(Receiver):
         else:
             inner.close(deadline)
 
-    # -- the contract -----------------------------------------------------------------------------------------------
+    # -- Receiver interface -----------------------------------------------------------------------------------------
 
     def request(self, count: int) -> None:
         inner = self.inner
@@ -171,7 +176,7 @@ class ReconnectingReceiver(Receiver):
             inner.request(count)
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        for arrival in arrivals:  # of whatever generation
+        for arrival in arrivals:  # the arrivals may come from different connections
             arrival.receiver.settle((arrival,), outcome)
 
     def handing_over(self, arrivals: Sequence[Arrival]) -> None:

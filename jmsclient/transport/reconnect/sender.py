@@ -1,6 +1,6 @@
-"""A sender that the first send after a reconnect reopens.
+"""A sender that is reopened by the first send after a reconnect.
 
-A send is repeated only if the backend refused it before writing anything. Rules IF-28, IF-30.
+A send is repeated only if the backend refused it before writing anything (IF-28, IF-30).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from jmsclient.transport.reconnect.session import ReconnectingSession
 
 OpenedSender = tuple[TransportSession, Sender]
-"""A sender of one link, and its session there."""
+"""A backend session and a sender that was opened in it."""
 
 
 class ReconnectingSender(Sender):
@@ -33,7 +33,7 @@ class ReconnectingSender(Sender):
         self._begun: weakref.ref[ReconnectingBegun] | None = None
 
     def open(self, deadline: float | None) -> OpenedSender:
-        """The one of the present link. Raises as `TransportSession.open_sender`."""
+        """Open a backend sender on the current connection. Raises the same errors as `TransportSession.open_sender`."""
         made = self._session.opened(lambda inner: (inner, inner.open_sender(self._destination, deadline)), deadline)
         self._made = made
         return made
@@ -45,8 +45,12 @@ class ReconnectingSender(Sender):
         return (yield from as_steps(self.send_begun, messages, None, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
 
     @property
-    def most_ahead(self) -> int:  # type: ignore[override]  # the contract has an attribute; here it changes with the link
-        """None where something that was begun on a link before has yet to be sent again: it comes first."""
+    def most_ahead(self) -> int:  # type: ignore[override]  # an attribute in `Sender`, but here it depends on the connection
+        """The backend's limit on pipelined bytes, or 0 while pipelining is impossible.
+
+        It is 0 while a batch from an earlier connection still has to be resent, because later messages must not overtake that
+        batch.
+        """
         made, begun = self._made, None if self._begun is None else self._begun()
         if made is None or made[0] is not self._session.inner or self._session.transacted:
             return 0
@@ -69,7 +73,7 @@ class ReconnectingSender(Sender):
         room_deadline: float | None,
         confirm_timeout: float | None,
     ) -> WaitSteps[list[Receipt]]:
-        """As `send`; of what was begun on a link, wait for that first."""
+        """Finish the batch `begun` if it is given, and otherwise send the messages. Resend them if they were never written."""
         session = self._session
         while True:
             made = self._made if begun is None else begun.made
@@ -85,7 +89,7 @@ class ReconnectingSender(Sender):
             except ConnectionLostError as error:  # nothing was written
                 if not (yield from self._lost(made, room_deadline)):
                     if self._made is made:
-                        self._made = None  # whatever it is, the next send opens another
+                        self._made = None  # the connection seems alive, so make the next send open a new sender
                     raise self._unsent(messages, error) from error
                 if first:
                     session.begin()
@@ -101,7 +105,7 @@ class ReconnectingSender(Sender):
                 raise
 
     def _lost(self, made: OpenedSender, deadline: float | None) -> WaitSteps[bool]:
-        """Whether the link of that one is lost, once whoever lost it has told."""
+        """Wait briefly for a loss to be reported, and return whether the connection of this backend sender is lost."""
         return (yield from as_steps(self._session.changes, made[0], deadline))
 
     def _undone(self, error: Exception) -> TransactionRolledBackError:
@@ -109,7 +113,8 @@ class ReconnectingSender(Sender):
 
     def _reopened(self, messages: Sequence[PlainContent], deadline: float | None) -> WaitSteps[OpenedSender]:
         try:
-            yield from as_steps(self._session.awaited, deadline)  # a loop leaves the opening to a thread, but not the outage
+            # Wait for the outage separately, so that an event loop occupies a thread only for the `open` call.
+            yield from as_steps(self._session.awaited, deadline)
             return (yield from as_steps(self.open, deadline))
         except ConnectionLostError as error:
             if self._session.link.over is not None or self._session.closed:

@@ -31,18 +31,18 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 LOSS_REPORT_TIMEOUT = 2.0
-"""Seconds within which a transport that is lost has told its listener."""
+"""The number of seconds within which a lost transport is expected to notify its listener."""
 PERMANENT_ERRORS = (ConfigurationError, UnsupportedFeatureError)
-"""What asking again does not change."""
+"""The errors that a retry cannot fix."""
 
 
 def earlier(one: float | None, other: float | None) -> float | None:
-    """The earlier of two deadlines; None is none."""
+    """Return the earlier of two deadlines. None means no deadline."""
     return one if other is None else other if one is None else min(one, other)
 
 
 class ReopenedSession:
-    """A session of a new transport, before it is the present one."""
+    """A session that has been opened on a new transport but is not installed yet."""
 
     def __init__(self, session: ReconnectingSession, inner: TransportSession | None, refused: JmsClientError | None) -> None:
         self._session = session
@@ -50,11 +50,11 @@ class ReopenedSession:
         self._refused = refused
         self._opened: dict[ReconnectingReceiver, tuple[Receiver, GenerationSink]] = {}
         self.refused: dict[ReconnectingReceiver, JmsClientError] = {}
-        """Receivers that the provider does not open any more, and why."""
+        """The receivers that the broker refused permanently, with their errors."""
         self.later: dict[ReconnectingReceiver, JmsClientError] = {}
-        """Receivers that the provider does not open at present, and why; they are tried again."""
+        """The receivers that could not be opened yet and will be retried, with their errors."""
         self.receivers: tuple[ReconnectingReceiver, ...] = ()
-        """Receivers that are open on the new transport, once the session is installed."""
+        """The receivers that are open on the new transport. `install` sets this attribute."""
 
     def open(self, step_deadline: Callable[[], float | None]) -> None:
         """Open the session's receivers on the new transport."""
@@ -68,17 +68,21 @@ class ReopenedSession:
             except (ConnectionLostError, RequestTimeoutError):
                 raise
             except JmsClientError as error:
-                if caused_disconnect(error):  # the next try is made without it
+                if caused_disconnect(error):  # the next attempt must leave out this receiver
                     receiver.refused(error)
                     raise ConnectionLostError(str(error.__cause__)) from error
                 if isinstance(error, PERMANENT_ERRORS):
                     self.refused[receiver] = error
-                else:  # such as that somebody else has its subscription: no reason to keep others waiting
+                else:  # For example, another client holds the subscription. This must not delay the other receivers.
                     self.later[receiver] = error
 
     def install(self) -> list[Callable[[float | None], Any]]:
-        """Have the linked session stand for the new one; under the lock. Returns the `close` of each receiver that the application
-        closed meanwhile, to be called outside the lock."""
+        """Make the new backend session and its receivers current. Call this with the transport's lock held.
+
+        Returns:
+            The `close` methods of the backend objects whose wrappers the application closed during the reconnect. The caller must
+                call them after releasing the lock.
+        """
         session, inner = self._session, self._inner
         if session.closed:
             return [] if inner is None else [inner.close]
@@ -103,20 +107,23 @@ class ReconnectingSession(TransportSession):
     def __init__(self, link: ReconnectingTransport, *, transacted: bool) -> None:
         self.link = link
         self.inner: TransportSession | None = None
-        """Read without, written under the link's lock."""
+        """The current backend session. It is written under the transport's lock and read without it."""
         self.refused: JmsClientError | None = None
-        """Why the present provider does not have such a session."""
-        self.receivers: tuple[ReconnectingReceiver, ...] = ()  # replaced whole, under the link's lock
+        """The error with which the current broker refused this session, if it did."""
+        self.receivers: tuple[ReconnectingReceiver, ...] = ()  # replaced, never modified, under the transport's lock
         self.closed = False
         self.used = False
-        """The open transaction has something in it."""
-        self._torn = False  # and something of it was lost
+        """Whether the open transaction contains any sends or accepts."""
+        self._torn = False  # whether part of the open transaction was lost with a connection
         self.transacted = transacted
 
-    # -- links come and go ------------------------------------------------------------------------------------------
+    # -- losing and restoring the connection ------------------------------------------------------------------------
 
     def lose(self) -> tuple[ReconnectingReceiver, ...]:
-        """The session's link is lost, and with it what is open on it; under the lock. Returns the receivers to tell."""
+        """Drop the backend session and its receivers after a lost connection, and return the receivers to notify.
+
+        Call this with the transport's lock held.
+        """
         self._torn = self._torn or self.used
         self.inner = None
         receivers = self.receivers
@@ -126,8 +133,10 @@ class ReconnectingSession(TransportSession):
         return receivers
 
     def reopen(self, transport: Transport, step_deadline: Callable[[], float | None]) -> ReopenedSession:
-        """Open this session and its receivers on a new transport. Raises what the backend raises, but for refusals: those are
-        raised to whoever uses the session next."""
+        """Open this session and its receivers on a new transport.
+
+        The backend's errors propagate, except for a refusal, which is stored and raised at the next use of the session.
+        """
         try:
             inner = transport.open_session(transacted=self.transacted, deadline=step_deadline())
         except UnsupportedFeatureError as error:
@@ -138,23 +147,23 @@ class ReconnectingSession(TransportSession):
         return reopened
 
     def begin(self) -> None:
-        """The open transaction is empty, and nothing of it was lost."""
+        """Record that a new, empty transaction has begun."""
         self.used = self._torn = False
 
     def forget(self, receiver: ReconnectingReceiver) -> None:
-        """A receiver is closed, and is not opened again; under the lock."""
+        """Remove a closed receiver, so that it is not reopened. Call this with the transport's lock held."""
         self.receivers = tuple(one for one in self.receivers if one is not receiver)
 
-    # -- asking -----------------------------------------------------------------------------------------------------
+    # -- waiting for the connection ---------------------------------------------------------------------------------
 
     @waits
     def changes(self, inner: TransportSession | None, deadline: float | None) -> WaitSteps[bool]:
-        """Whether another one stands in its place, or none, within the time in which a loss is told."""
+        """Wait briefly for a loss to be reported, and return whether `inner` is no longer the current backend session."""
         return (yield from as_steps(self.link.wait, lambda: self.inner is not inner, self.link.noticed(deadline)))
 
     @waits
     def awaited(self, deadline: float | None) -> WaitSteps[TransportSession]:
-        """The backend's session that this one stands for at present; waits for it during an outage."""
+        """Return the current backend session, waiting for it during an outage."""
         link = self.link
         in_time = yield from as_steps(
             link.wait, lambda: self.inner is not None or self.refused or self.closed or link.over is not None, deadline
@@ -172,18 +181,21 @@ class ReconnectingSession(TransportSession):
         raise ConnectionLostError(f"{why}; still reconnecting")
 
     def opened(self, call: Callable[[TransportSession], T], deadline: float | None) -> T:
-        """What is opened by that on the present link; again on the next, where that is lost meanwhile, unless because of it."""
+        """Call `call` with the current backend session to open a receiver or sender, and return the result.
+
+        If the connection is lost, retry on the next connection, unless the call itself caused the loss.
+        """
         while True:
             inner = self.awaited(deadline)
             try:
                 with self.link.opening_gate.enter(deadline):
-                    if self.inner is inner:  # while it waited for its turn, the link may have been lost
+                    if self.inner is inner:  # the connection may have been lost during the wait at the gate
                         return call(inner)
             except ConnectionLostError as error:
                 if not self.changes(inner, deadline):
                     self.link.distrust(self, inner, error)
 
-    # -- the contract -----------------------------------------------------------------------------------------------
+    # -- TransportSession interface ---------------------------------------------------------------------------------
 
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> Receiver:
         receiver = ReconnectingReceiver(self, spec, sink)
@@ -226,7 +238,9 @@ class ReconnectingSession(TransportSession):
 
     @waits
     def commit(self, deadline: float | None) -> WaitSteps[None]:
-        inner = self.inner  # before the look at what is torn: where it is another one by then, that says so
+        # Read `inner` before `_work_lost`. Another thread that loses the connection sets the flag before it replaces `inner`. In
+        # the other order, this call could miss the flag and commit an empty transaction on the new connection.
+        inner = self.inner
         if self._torn or (inner is None and self.used):
             yield from self._undo(0.0, deadline)
             what = "the session was closed" if self.closed else "the connection was lost"
@@ -244,7 +258,7 @@ class ReconnectingSession(TransportSession):
         yield from self._undo(redelivery_delay, deadline)
 
     def _undo(self, redelivery_delay: float, deadline: float | None) -> WaitSteps[None]:
-        """Have the provider undo the transaction; where the link is lost, it has done so by itself."""
+        """Roll back the backend's transaction. If the connection is lost, the broker has already rolled it back."""
         inner = self.inner
         try:
             if inner is not None:

@@ -41,16 +41,25 @@ STEP_TIMEOUT = 2.0
 request that it forwarded to a frozen one. It grows by half after each attempt that timed out, so that slow brokers are reached."""
 ABANDON_TIMEOUT = 0.2
 JOIN_TIMEOUT = 1.0
-"""Seconds that a close waits for a try that is under way; what it still reaches, it closes by itself."""
+"""The seconds that `close` waits for a running reconnect attempt. If the attempt succeeds later, it closes its own connection."""
 
 
 def open_transport(
     places: FailoverUrls, listener: TransportListener, *, deadline: float | None, timeout: float | None
 ) -> Transport:
-    """Reach one of the places, each tried once, in order. A connection that is not tried again is the backend's own transport.
+    """Connect to the first available broker, trying each URL once and in order.
 
-    `timeout` in seconds bounds each later try. Raises what `Backend.connect` does, of the last place that was tried; what is
-    wrong with the configuration of one keeps no other from being tried."""
+    A configuration error in one URL does not prevent trying the others. If all fail, the last error of `Backend.connect` is raised.
+
+    Args:
+        urls: The brokers and the reconnect policy.
+        listener: Notified if the connection is lost for good.
+        deadline: The monotonic time by which this first connection must be open.
+        timeout: The time limit in seconds of each later reconnect attempt.
+
+    Returns:
+        A reconnecting transport, or the backend's own transport if reconnecting is disabled.
+    """
     if places.policy is None:
         endpoint = with_current_password(places.endpoints[0], deadline)
         return find_backend(endpoint.scheme).connect(endpoint, listener, deadline=deadline)
@@ -60,7 +69,7 @@ def open_transport(
 
 
 class _Listener:
-    """Hears that one transport is lost, and tells the connection which one it was."""
+    """The listener of one backend transport. It passes itself along with a loss, so that stale reports can be ignored."""
 
     def __init__(self, link: ReconnectingTransport) -> None:
         self._link = link
@@ -72,7 +81,7 @@ class _Listener:
 
 
 class _Sleeper:
-    """Somebody who waits for a change of the link."""
+    """A thread or task that waits for the connection's state to change."""
 
     def __init__(self, wakeup: Wakeup) -> None:
         self.wakeup = wakeup
@@ -85,32 +94,33 @@ class ReconnectingTransport(Transport):
         self.clock: Clock = places.clock
         self.lock = threading.Lock()
         self.over: JmsClientError | None = None
-        """Why there will be no other transport: closed, or given up."""
+        """The reason why no further connection will be made: the transport was closed, or reconnecting was given up."""
         self.present: Transport | None = None
         self.opening_gate = OpeningGate(self.wait, self.changed)
         self._pauses = self.pauses(tries)
         self._flapping = False
-        """The link was back and did not last; the log says so once."""
+        """Whether the connection was lost again soon after a reconnect. This is logged only once."""
         self._places = places
         self._order = EndpointOrder(places.endpoints)
         self._failures = ConnectFailures(self.clock)
         self._tries = tries
         self._listener = listener
         self._timeout = timeout
-        self._heard: _Listener | None = None  # of the present transport
+        self._heard: _Listener | None = None  # the listener of `present`
         self._sessions: dict[ReconnectingSession, None] = {}
-        self._waiting: dict[_Sleeper, None] = {}  # oldest first; changed and copied by single calls, which need no lock
+        # Ordered oldest first. Each change or copy is one atomic operation, so no lock is needed.
+        self._waiting: dict[_Sleeper, None] = {}
         self._retry = self.clock.wakeup()
         self._thread: threading.Thread | None = None
 
     def pauses(self, tries: ReconnectPolicy | None = None) -> Backoff:
-        """The pauses between the tries to open one thing, such as a receiver, again and again."""
+        """Return a new backoff for repeated attempts to open the connection or one receiver."""
         return Backoff(tries or self._tries, random.random)
 
-    # -- the first time ---------------------------------------------------------------------------------------------
+    # -- the first connection ---------------------------------------------------------------------------------------
 
     def open(self, deadline: float | None) -> None:
-        """Reach one of the places; once. Raises as `open_transport`."""
+        """Make the first connection, trying each broker once. Raises the same errors as `open_transport`."""
         endpoints = self._places.endpoints
         for left in range(len(endpoints), 0, -1):
             try:
@@ -122,7 +132,7 @@ class ReconnectingTransport(Transport):
                 return
 
     def _share(self, deadline: float | None, places: int) -> float | None:
-        """Until when the first of `places` may take, so that the others have a chance as well."""
+        """Return the deadline for the next of `count` brokers, which share the remaining time equally."""
         left = self.clock.remaining(deadline)
         return None if left is None else self.clock.deadline(left / places)
 
@@ -130,7 +140,7 @@ class ReconnectingTransport(Transport):
 
     @waits
     def wait(self, condition: Callable[[], object], deadline: float | None) -> WaitSteps[bool]:
-        """Wait until `condition` holds: True; False where the deadline comes first."""
+        """Wait until `condition` holds. Return False if the deadline passes first."""
         if condition():
             return True
         sleeper = _Sleeper(self.clock.wakeup())
@@ -146,20 +156,23 @@ class ReconnectingTransport(Transport):
             self._waiting.pop(sleeper, None)
 
     def changed(self) -> None:
-        """Have those who wait look again."""
+        """Wake all waiters, so that they check their conditions again."""
         for sleeper in self._waiting.copy():
             sleeper.wakeup.wake()
 
     def over_error(self) -> JmsClientError:
-        """A fresh error: why there is no link, nor will be."""
+        """Return a new copy of `final_error` to raise."""
         assert self.over is not None
         return type(self.over)(str(self.over))
 
-    # -- losing it --------------------------------------------------------------------------------------------------
+    # -- losing the connection --------------------------------------------------------------------------------------
 
     def lost(self, heard: _Listener, error: Exception) -> None:
-        """The present transport is lost: tell those above, and begin to reconnect. Called on a thread of the backend. Nobody need
-        hear of a transport that is not the present one: whoever makes it looks."""
+        """Notify the receivers that the current transport is lost, and start reconnecting. Called on a backend thread.
+
+        The loss of any other transport is ignored. If that transport is still being opened, `_install` finds the error in its
+        listener.
+        """
         now, failures = self.clock.monotonic(), ConnectFailures(self.clock)
         with self.lock:
             if heard is not self._heard or self.over is not None:
@@ -178,7 +191,7 @@ class ReconnectingTransport(Transport):
         thread.start()
 
     def _tell_loss(self, error: Exception, *, another: bool) -> None:
-        """One line a fault, and one more where the link does not last."""
+        """Log a loss once per outage, and once more if the connection starts flapping."""
         if another:
             self._flapping = False
             emit("connection", "link_lost", f"lost {self._places}: {error}; reconnecting", level=logging.WARNING)
@@ -192,7 +205,7 @@ class ReconnectingTransport(Transport):
 
     def _reconnect(self, dead: Transport | None, error: Exception) -> None:
         if dead is not None:
-            self._discard(dead.close)  # its threads
+            self._discard(dead.close)  # stops the lost transport's threads
         last = error
         tried = 0
         endpoints = self._order.candidates()
@@ -204,10 +217,11 @@ class ReconnectingTransport(Transport):
                 if self.over is not None:
                     return
                 tried += 1
-                limit = step_timeout / 2 if step_timeout and endpoint is endpoints[-1] else step_timeout  # it may still be frozen
+                # The last endpoint is the broker that was lost. It may still be frozen, so it gets half the time.
+                limit = step_timeout / 2 if step_timeout and endpoint is endpoints[-1] else step_timeout
                 try:
                     self._reach(endpoint, self.clock.deadline(self._timeout), limit)
-                except Exception as failure:  # noqa: BLE001  a backend's own fault must not end the tries
+                except Exception as failure:  # noqa: BLE001  # a bug in a backend must not stop the attempts
                     last = failure
                     if self.over is None:
                         self._failures.record(str(endpoint), failure)
@@ -219,17 +233,17 @@ class ReconnectingTransport(Transport):
         self._give_up(last, tried)
 
     def _see_whether_it_lasts(self) -> None:
-        """Where the link flapped, tell once that it has lasted."""
+        """If the connection was flapping, wait until it has stayed up long enough, and then log that it is stable."""
         made = self.present
         if made is None or not self._flapping:
             return
         if not self.wait(lambda: self.present is not made, self.clock.deadline(self._pauses.lasting)):
             emit("connection", "link_steady", f"the connection to {self._places} is stable again", level=logging.WARNING)
 
-    # -- one receiver only ------------------------------------------------------------------------------------------
+    # -- reopening one receiver -------------------------------------------------------------------------------------
 
     def repair(self, receiver: ReconnectingReceiver, error: Exception | None) -> None:
-        """The peer has closed it, and the link lives: open it again, on a thread that lives until it is."""
+        """Start a thread that reopens a receiver which the broker closed on a live connection."""
         if receiver.pauses.lost(self.clock.monotonic()):
             what = receiver.spec.destination.address
             emit(
@@ -246,10 +260,10 @@ class ReconnectingTransport(Transport):
         for _ in range(self._tries.attempts):
             self.wait(lambda: not receiver.is_missing(), self.clock.deadline(receiver.pauses.next()))
             if not receiver.is_missing():
-                return  # closed; or the link is lost, and with it all is opened again
+                return  # the receiver was closed, or the connection was lost and the reconnect reopens it
             try:
                 receiver.reopen(self.clock.deadline(self._timeout))
-            except Exception as failure:  # noqa: BLE001  as in `_reconnect`
+            except Exception as failure:  # noqa: BLE001  # a bug in a backend must not stop the attempts
                 last = failure
                 if caused_disconnect(failure):
                     receiver.refused(failure)
@@ -263,7 +277,7 @@ class ReconnectingTransport(Transport):
             receiver.refused(last)
 
     def distrust(self, session: ReconnectingSession, inner: TransportSession, error: Exception) -> None:
-        """Nothing can be opened in this session, and the link does not say that it is lost: have another one."""
+        """Treat the connection as lost, because `inner` cannot open anything although the backend has reported no loss."""
         with self.lock:
             heard = self._heard
         if heard is not None and session.inner is inner:
@@ -278,10 +292,10 @@ class ReconnectingTransport(Transport):
         self.changed()
         self._listener.lost(failure)
 
-    # -- reaching it ------------------------------------------------------------------------------------------------
+    # -- connecting -------------------------------------------------------------------------------------------------
 
     def _reach(self, endpoint: Endpoint, deadline: float | None, step_timeout: float | None = None) -> None:
-        """Connect, and open there what is open here. Raises what the backend raises, and leaves nothing behind then."""
+        """Connect to a broker and reopen all sessions and receivers. On failure, close the new connection and raise the error."""
 
         def step_deadline() -> float | None:
             return earlier(deadline, self.clock.deadline(step_timeout))
@@ -312,7 +326,7 @@ class ReconnectingTransport(Transport):
     def _install(
         self, transport: Transport, heard: _Listener, reopened: list[ReopenedSession]
     ) -> list[Callable[[float | None], Any]]:
-        """Make this transport the present one. Returns the closes of what was closed here while it was opened there."""
+        """Make `transport` current, and return the `close` methods of the objects that the application closed in the meantime."""
         now = self.clock.monotonic()
         with self.lock:
             if self.over is not None:
@@ -333,10 +347,10 @@ class ReconnectingTransport(Transport):
     def _discard(self, close: Callable[[float | None], Any], timeout: float = LOSS_REPORT_TIMEOUT) -> None:
         try:
             close(self.clock.deadline(timeout))
-        except Exception as error:  # noqa: BLE001  nobody needs it
+        except Exception as error:  # noqa: BLE001  # the object is being discarded anyway
             emit("connection", "close_failed", f"{self._places}: {error}", level=logging.DEBUG)
 
-    # -- the contract -----------------------------------------------------------------------------------------------
+    # -- Transport interface ----------------------------------------------------------------------------------------
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> TransportSession:
         session = ReconnectingSession(self, transacted=transacted)
@@ -366,11 +380,11 @@ class ReconnectingTransport(Transport):
         raise ConnectionLostError(f"the connection to {self._places} was lost and not restored in time; still reconnecting")
 
     def noticed(self, deadline: float | None) -> float | None:
-        """Until when a transport that is lost will have told its listener so."""
+        """Return the time until which to wait for a backend to report a lost connection."""
         return earlier(deadline, self.clock.deadline(LOSS_REPORT_TIMEOUT))
 
     def session_closed(self, session: ReconnectingSession) -> None:
-        """Forget a session that has closed; under the lock."""
+        """Remove a closed session. Call this with `lock` held."""
         self._sessions.pop(session, None)
 
     @waits
