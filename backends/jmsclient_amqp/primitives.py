@@ -1,8 +1,7 @@
-"""The AMQP 1.0 type system as bytes: reading any value, skipping it, and writing what this client writes.
+"""Decodes, skips and encodes values of the AMQP 1.0 type system (AMQP 1.0 part 1).
 
-The narrow numbers that JMS has too keep their width, as `Byte`, `Short`, `Int` and `Float`; long and double are Python's own.
-Pure: knows no message, no link, no socket. Bounds are checked at every step, because the bytes come from a peer; what does not
-fit raises MessageFormatError. Source: AMQP 1.0 part 1.
+Narrow numeric types that JMS also has decode to `Byte`, `Short`, `Int` and `Float`. Long and double decode to Python's `int` and
+`float`. The bytes come from a peer, so every step checks bounds and raises MessageFormatError for invalid data.
 """
 
 from __future__ import annotations
@@ -17,20 +16,20 @@ from jmsclient.message.conversion import Byte, Float, Int, Short
 from jmsclient.message.text_codec import decode_utf8
 
 MAX_EMPTY_ELEMENTS = 4096
-"""Zero-width array elements in a whole value: a count alone must not fill the memory."""
+"""The limit on zero-width array elements in one value. They take no bytes, so a large count could exhaust memory."""
 MAX_KEY_COLLISIONS = 64
-"""Keys of a map that repeat an earlier key's hash: they take quadratic time to insert."""
+"""The limit on map keys whose hash repeats that of an earlier key. Inserting such keys takes quadratic time."""
 _MAX_DEPTH = 64
 
 
 class Symbol(str):
-    """An AMQP symbol: text of ASCII."""
+    """An AMQP symbol, which is an ASCII string."""
 
     __slots__ = ()
 
 
 class Timestamp(int):
-    """Milliseconds since 1970."""
+    """An AMQP timestamp, in milliseconds since 1970."""
 
     __slots__ = ()
 
@@ -42,21 +41,21 @@ class Unsigned(int):
 
 
 class Described(NamedTuple):
-    """A value with what it is."""
+    """An AMQP described value: a descriptor and the value that it describes."""
 
     descriptor: Any
     value: Any
 
 
 class Opaque(NamedTuple):
-    """A value that Python has no type for here (the decimals): its constructor and its bytes."""
+    """An undecoded value of a type that has no Python equivalent here, such as an AMQP decimal."""
 
     constructor: int
     data: bytes
 
 
 def truncation_error(offset: int) -> MessageFormatError:
-    """The bytes end too early."""
+    """Return the error for data that ends in the middle of a value."""
     return MessageFormatError(f"AMQP data ends in the middle of a value at byte {offset}")
 
 
@@ -67,14 +66,16 @@ _u32 = struct.Struct(">I").unpack_from
 
 
 def skip(raw: bytes | memoryview, offset: int) -> int:
-    """Where the value at `offset` ends; that may be beyond the data, which the caller checks. Raises MessageFormatError or
-    IndexError."""
+    """Return the offset after the value at `offset`. The caller must check that the result is within the data.
+
+    Raises MessageFormatError or IndexError if the value is invalid.
+    """
     return _skip(raw, offset, 0)
 
 
 def _skip(raw: bytes | memoryview, offset: int, depth: int) -> int:
     code = raw[offset]
-    if code == 0:  # a descriptor, which is a value, and then the value
+    if code == 0:  # a described value: skip the descriptor, then the value
         if depth > _MAX_DEPTH:
             raise MessageFormatError("AMQP data is nested too deeply")
         return _skip(raw, _skip(raw, offset + 1, depth + 1), depth + 1)
@@ -93,7 +94,7 @@ def _skip(raw: bytes | memoryview, offset: int, depth: int) -> int:
 
 
 def _unchecked_constructor(kind: type[int]) -> Callable[[Any], int]:
-    """Makes one of that width, without its check: the bytes that it was read from have that width."""
+    """Return a constructor for `kind` that skips the range check, because the encoded width already limits the value."""
     return lambda value: int.__new__(kind, value)
 
 
@@ -136,15 +137,15 @@ class ElementBudget:
 
 
 def read(raw: bytes, offset: int = 0, budget: ElementBudget | None = None) -> tuple[Any, int]:
-    """The value at `offset`, and where it ends. Raises MessageFormatError for whatever is wrong with it.
+    """Decode the value at `offset`, and return it with the offset after it. Raises MessageFormatError if it is invalid.
 
-    Pass one `budget` to all reads of a loop whose length the peer decides.
+    If the peer controls how often a loop calls this function, pass the same `budget` to every call.
     """
     try:
         return _read(raw, offset, 0, budget or ElementBudget())
     except (IndexError, struct.error) as error:
         raise truncation_error(offset) from error
-    except (ValueError, OverflowError, TypeError) as error:  # not UTF-8, no character, a map as the key of a map
+    except (ValueError, OverflowError, TypeError) as error:  # invalid UTF-8, an invalid character, or an unhashable map key
         if isinstance(error, MessageFormatError):
             raise
         raise MessageFormatError(f"byte {offset}: {error}") from error
@@ -162,7 +163,7 @@ def _read(raw: bytes, offset: int, depth: int, budget: ElementBudget) -> tuple[A
 
 
 def _read_as(code: int, raw: bytes, offset: int, depth: int, budget: ElementBudget) -> tuple[Any, int]:
-    """The value whose constructor was `code`; its data begin at `offset`."""
+    """Decode a value whose constructor is `code` and whose data starts at `offset`."""
     fixed = _FIXED_WIDTH_READERS.get(code)
     if fixed is not None:
         reader, convert = fixed
@@ -212,7 +213,8 @@ def _read_compound(code: int, raw: bytes, start: int, end: int, depth: int, budg
         if count > end - offset:
             raise MessageFormatError(f"byte {start}: {count} elements in {end - offset} bytes")
         for _ in range(count):
-            constructor = raw[offset]  # nulls and short strings make up most headers, and cost a third without the calls
+            # Most header fields are nulls or short strings. Decoding them inline takes a third of the time.
+            constructor = raw[offset]
             if constructor == 0x40:
                 value, offset = None, offset + 1
             elif constructor == 0xA1 and (stop := offset + 2 + raw[offset + 1]) <= end:
@@ -235,7 +237,7 @@ def _read_compound(code: int, raw: bytes, start: int, end: int, depth: int, budg
 
 
 def _read_array(raw: bytes, offset: int, count: int, depth: int, budget: ElementBudget) -> tuple[list[Any], int]:
-    """The elements of an array share one constructor; a descriptor before it is dropped."""
+    """Decode the elements of an array, which share one constructor. A descriptor on that constructor is dropped."""
     code = raw[offset]
     offset += 1
     if code == 0:
@@ -263,7 +265,7 @@ NULL = b"\x40"
 
 
 def text(value: str) -> bytes:
-    """A string. Raises MessageFormatError where it is not Unicode text (lone surrogates)."""
+    """Encode a string. Raises MessageFormatError if it contains lone surrogates."""
     try:
         data = value.encode("utf-8")
     except UnicodeEncodeError as error:
@@ -281,7 +283,7 @@ def symbol(value: str) -> bytes:
 
 
 def long(value: int) -> bytes:
-    """A signed long. Raises MessageFormatError where 64 bits do not hold it."""
+    """Encode a signed long. Raises MessageFormatError if the value does not fit in 64 bits."""
     if -128 <= value <= 127:
         return bytes((0x55, value & 0xFF))
     if not -(1 << 63) <= value < 1 << 63:
@@ -314,8 +316,10 @@ _NARROW_ENCODERS: dict[type, Callable[[Any], bytes]] = {
 
 
 def encode_simple(value: Any) -> bytes:
-    """What JMS allows in a property, map or stream. Python's own numbers become long and double, the narrow ones what they are.
-    Raises MessageFormatError."""
+    """Encode a value that JMS allows in a property, map or stream. Raises MessageFormatError for any other value.
+
+    Python's `int` and `float` become long and double. `Byte`, `Short`, `Int` and `Float` keep their width.
+    """
     if value is None:
         return NULL
     if value is True:
@@ -337,12 +341,12 @@ def encode_simple(value: Any) -> bytes:
 
 
 def encode_list(parts: Sequence[bytes]) -> bytes:
-    """A list of values that are bytes already."""
+    """Encode a list from its encoded elements."""
     return _encode_compound(0xC0, 0xD0, parts) if parts else b"\x45"
 
 
 def encode_map(parts: Sequence[bytes]) -> bytes:
-    """A map of keys and values in turn, bytes already."""
+    """Encode a map from its encoded keys and values, which alternate in `parts`."""
     return _encode_compound(0xC1, 0xD1, parts)
 
 
@@ -354,11 +358,11 @@ def _encode_compound(short: int, wide: int, parts: Sequence[bytes]) -> bytes:
 
 
 def symbols(values: Sequence[str]) -> bytes:
-    """An array of symbols, none longer than 255 characters."""
+    """Encode an array of symbols. Each may have up to 255 characters."""
     data = b"\xa3" + b"".join(bytes((len(value),)) + value.encode("ascii") for value in values)
     return _pack_sizes(0xF0, len(data) + 4, len(values)) + data
 
 
 def described(code: int, value: bytes) -> bytes:
-    """A value with a numeric descriptor."""
+    """Prefix an encoded value with a numeric descriptor."""
     return b"\x00" + ulong(code) + value

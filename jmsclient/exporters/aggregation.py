@@ -20,18 +20,18 @@ _GAUGE_COMBINERS: dict[str, Callable[[list[float]], float]] = {
     "jmsclient_connected": min,
     "jmsclient_trigger_running": min,
     "jmsclient_suspended": max,
-    "jmsclient_destination_": max,  # each process tells of the same queue
+    "jmsclient_destination_": max,  # all processes report the same queue
     "jmsclient_in_doubt_": max,
     "jmsclient_handler_longest": max,
     "jmsclient_outbox_": max,
     "jmsclient_standstill": max,
     "jmsclient_buffer_": sum,
 }
-"""How our own gauges become one, by the beginning of their names."""
+"""The function that combines the processes' values of each jmsclient gauge, keyed by name prefix."""
 
 
 class ProcessMetrics(NamedTuple):
-    """What one process has answered."""
+    """The metrics of one process, in the Prometheus text format."""
 
     pid: int
     text: str
@@ -44,19 +44,19 @@ class _Series(NamedTuple):
 
 
 class MetricsAggregator(Collector):
-    """Remembers from one scrape to the next. One thread at a time."""
+    """Sums the metrics of several processes, and keeps the totals between scrapes. Not thread-safe."""
 
     def __init__(self) -> None:
         self._descriptions: dict[str, tuple[str, str]] = {}
-        """Help and type of each family."""
+        """The help text and type of each metric family."""
         self._totals: dict[_Series, float] = defaultdict(float)
         self._last_seen: dict[int, tuple[int, dict[_Series, float]]] = {}
-        """For each number, the pid that had it last and what that process had counted."""
+        """For each process number, the latest pid and the last counter values of that process."""
         self._gauges: dict[_Series, list[float]] = defaultdict(list)
         self._processes = self._restarts = 0
 
     def aggregate(self, responses: Mapping[int, ProcessMetrics], *, restarts: int) -> bytes:
-        """The text for all, from the `responses` of those that gave one, by the number of the process."""
+        """Return the combined metrics in the Prometheus text format. `responses` is keyed by process number."""
         self._gauges.clear()
         self._processes, self._restarts = len(responses), restarts
         for number, response in responses.items():

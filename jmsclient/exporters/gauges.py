@@ -16,7 +16,7 @@ GAUGES = {
     "in_doubt.oldest": ("s", "Seconds since the oldest undecided message was parked"),
     "handler.longest": ("s", "Seconds for which the oldest handler call has been running"),
 }
-"""Unit and description by name."""
+"""The unit and description of each gauge."""
 QUERY_TIMEOUT = 2.0
 REFRESH_INTERVAL = 10.0
 """Seconds for which a result is reused, because the query reads every parked message."""

@@ -1,9 +1,9 @@
-"""A journal: every event of the process as a line of JSON in a file, for `jmsclient history check` and for people with grep.
+"""Writes every event of the process to a file as a line of JSON, for `jmsclient history check` and for searching with grep.
 
-Owns a queue, a thread and a file. Whoever emits only appends to the queue: nothing waits for the disk, and where the disk is too
-slow lines are dropped and counted. Lines are whole, appended in one write a batch, so that several processes may share a file; one
-that was renamed or removed is opened anew. A kill loses what was emitted in the last moment (`FLUSH_INTERVAL`). Never a body, never
-a secret: events have none. Must not know what an event means.
+The emitting thread only appends to a queue, and a background thread writes the file. If the disk is too slow, events are dropped
+and counted. Each batch of complete lines is appended in one write, so several processes can share a file. A file that was renamed
+or removed is reopened. Killing the process loses the events of the last `FLUSH_INTERVAL`. Events never contain message bodies or
+secrets.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from jmsclient.events import DEPRECATED_NAMES, Event, as_json, emit, subscribe
 from jmsclient.system.files import open_for_append, warn_if_world_accessible
 
 FLUSH_INTERVAL = 0.005
-"""Seconds that lines gather before they are written."""
+"""The seconds for which events are batched before they are written."""
 MAX_PENDING_EVENTS = 100_000
 OPENED, CLOSED, DROPPED = "journal_opened", "journal_closed", "journal_dropped"
 
@@ -41,13 +41,15 @@ class Journal:
     def __init__(self, path: str | Path, *, clock: Clock = SYSTEM_CLOCK) -> None:
         self.path = Path(path)
         self.run = f"{socket.gethostname()}:{os.getpid()}:{secrets.token_hex(4)}"
-        """Which process it is, in each line: a journal may be shared, and a process started again."""
+        """The id of this process run. Every line includes it, because processes may share a journal or be restarted."""
         self.dropped = 0
         self._drops_recorded = 0
-        """How many of the dropped events the file tells of. The line is written again until it is there, or whoever checks the
-        journal would take it for whole."""
+        """The number of dropped events that the file already reports.
+
+        The report is retried until it is written, because the journal would otherwise appear complete to `JournalCheck`.
+        """
         self._drops_in_batch = 0
-        """How many of the dropped events the first of the lines tells of that are written now."""
+        """The number of dropped events that the first line of the current batch reports."""
         self._clock = clock
         self._wakeup = clock.wakeup()
         self._pending: deque[tuple[float, Event]] = deque()
@@ -82,14 +84,15 @@ class Journal:
             return
         self._unsubscribe()
         self._unsubscribe = None
-        self._pending.append((self._clock.wall(), Event(name=CLOSED, area="journal", text="")))  # however much waits
+        # Bypasses the limit on pending events.
+        self._pending.append((self._clock.wall(), Event(name=CLOSED, area="journal", text="")))
         self._stopping = True
         self._wakeup.wake()
         if self._thread is not None:
             self._thread.join(10.0)
 
     def __call__(self, event: Event) -> None:
-        """The listener: one append, and one ring a batch."""
+        """Queue an event, and wake the writer thread once per batch."""
         if event.name in DEPRECATED_NAMES.values():
             return
         if len(self._pending) >= MAX_PENDING_EVENTS or os.getpid() != self.process:
@@ -117,7 +120,7 @@ class Journal:
         self._close()
 
     def _wait_for_batch(self) -> None:
-        """Let lines gather; a stop ends it."""
+        """Wait for `FLUSH_INTERVAL` so that more events can join the batch. Return early if the journal is stopping."""
         end = self._clock.monotonic() + FLUSH_INTERVAL
         while not self._stopping and (remaining := end - self._clock.monotonic()) > 0:
             self._wakeup.wait(remaining)
@@ -157,7 +160,7 @@ class Journal:
         self.dropped += len(lines) - complete_lines - (self._drops_in_batch > 0 and not complete_lines)
 
     def _was_rotated(self) -> bool:
-        """The file was rotated away."""
+        """Return whether the file must be reopened, because it is closed or was renamed or removed."""
         if self._file is None:
             return True
         try:
@@ -176,8 +179,11 @@ class Journal:
 
 
 class SharedJournal:
-    """What all workers of this process write to one file with: each journal hears all events of the process, so two would
-    write each of them twice, and each message would seem to have run twice. `start` and `stop` as a Journal's; thread-safe."""
+    """A reference-counted `Journal` that all workers of this process share for one file. Thread-safe.
+
+    A journal receives every event of the process. Two journals on one file would write each event twice, and every message would
+    appear to have been processed twice.
+    """
 
     def __init__(self, path: str | Path) -> None:
         self._path = path
@@ -185,17 +191,17 @@ class SharedJournal:
         self._started = False
 
     def start(self) -> None:
-        """Raises StoreError where the file cannot be written."""
+        """Open the journal unless another worker already has. Raises StoreError if the file cannot be written."""
         with _open_journals_lock:
             journal, users = _open_journals.get(self._key, (None, 0))
-            if journal is None or journal.process != os.getpid():  # the latter: of a fork's parent
+            if journal is None or journal.process != os.getpid():  # a journal with another pid was inherited through fork
                 journal, users = Journal(self._path), 0
                 journal.start()
             _open_journals[self._key] = journal, users + 1
             self._started = True
 
     def stop(self) -> None:
-        """Use the journal no more; the last worker that does so closes it. Idempotent."""
+        """Release the journal, and close it if no other worker uses it. Idempotent."""
         with _open_journals_lock:
             if not self._started:
                 return
@@ -207,9 +213,9 @@ class SharedJournal:
         journal.stop()
 
 
-_open_journals_lock = threading.Lock()  # guards the next one; held while a journal begins
+_open_journals_lock = threading.Lock()  # guards `_open_journals`, and is held while a journal starts
 _open_journals: dict[str, tuple[Journal, int]] = {}
-"""The journals that are open, by file, each with the number of workers that use it."""
+"""The open journals by file path, each with the number of workers that use it."""
 
 
 if not TYPE_CHECKING:

@@ -1,7 +1,7 @@
-"""What a journal proves, offline: each id run twice, acknowledged without a record, or recorded and never acknowledged.
+"""Checks journals offline for ids that ran twice, were acknowledged without a record, or were recorded but never acknowledged.
 
-Pure: it believes lines only, in the order of their times, and a process's own in the order written. What it cannot tell it says: a
-process that was killed may have lost the lines of its last moment. Source: rules TR-37, TR-39; docs/reference/events.md.
+Lines are ordered by time, except that each process's lines keep the order in which they were written. A killed process may have
+lost its last lines, so findings that depend on those lines are marked as uncertain. See TR-37, TR-39 and docs/reference/events.md.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import Any
 from jmsclient.exporters.journal import CLOSED, DROPPED, OPENED
 
 KILL_LOSS_WINDOW = 1.0
-"""Seconds before the end of a process that was killed, whose lines may be missing."""
+"""The seconds before a process was killed for which its journal lines may be missing."""
 Line = dict[str, Any]
 RUN_TWICE = "run twice"
 UNRECORDED = "acknowledged without a record"
@@ -26,7 +26,7 @@ INCOMPLETE = "lines were dropped"
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class JournalFinding:
-    """A rule that the journal shows broken. `certain` False: the lines that would tell may be among those that a kill lost."""
+    """A rule violation found in the journal. `certain` is False if lines lost in a kill could explain it."""
 
     kind: str
     trigger: str | None
@@ -37,9 +37,9 @@ class JournalFinding:
 
 @dataclass(slots=True)
 class _IdState:
-    """What was seen of one id of one trigger."""
+    """The journal lines seen so far for one id of one trigger."""
 
-    running: Line | None = None  # begun, and not known to have ended
+    running: Line | None = None  # the line that started a run with no known end
     claimed: Line | None = None
     completed: Line | None = None
     recorded: bool = False
@@ -48,7 +48,7 @@ class _IdState:
 
 @dataclass(slots=True)
 class Report:
-    """What `check` found. `runs` are processes, `cut` those that were killed."""
+    """The result of a journal check. `runs` counts the processes, and `cut` those that were killed or are still running."""
 
     lines: int = 0
     unreadable: int = 0
@@ -64,18 +64,21 @@ class Report:
 
 
 class JournalCheck:
-    """Checks one journal: feed it files with `read`, then ask `report`. `history_ttl`: seconds after which an id may be New
-    again."""
+    """Checks a journal. Call `read` for each of its files, then `report`.
+
+    Args:
+        history_ttl: The seconds after which an id may be New again.
+    """
 
     def __init__(self, *, history_ttl: float = 86400.0) -> None:
         self._history_ttl = history_ttl
-        self._parts: dict[str, list[list[Line]]] = {}  # by run: what each file has of it
+        self._parts: dict[str, list[list[Line]]] = {}  # for each process run, its lines from each file
         self._report = Report()
-        self._last_times: dict[str, float] = {}  # by run
+        self._last_times: dict[str, float] = {}  # the time of each process run's last line
         self._closed: set[str] = set()
 
     def read(self, lines: Iterable[str]) -> int:
-        """Take in the lines of one file. Returns how many of them are a journal's."""
+        """Add the lines of one file, and return how many of them are valid journal lines."""
         lines_by_run: dict[str, list[Line]] = {}
         for text in lines:
             if not text.strip():
@@ -96,8 +99,10 @@ class JournalCheck:
         return sum(map(len, lines_by_run.values()))
 
     def _ordered_lines(self) -> list[tuple[float, int, Line]]:
-        """A process's own lines as they were written, whatever its clock did meanwhile; its files by their beginnings, for a shell
-        names those that were rotated last."""
+        """Return all lines in time order, but keep each process's lines in written order even if its clock went backwards.
+
+        A process's files are sorted by their first line, because a shell glob lists the older, rotated files last.
+        """
         ordered: list[tuple[float, int, Line]] = []
         for run, parts in self._parts.items():
             latest = -math.inf
@@ -148,8 +153,11 @@ class JournalCheck:
                 self._on_acknowledged(state, line)
 
     def _on_new(self, state: _IdState, timestamp: float, line: Line) -> None:
-        """A run begins. Over an entry that says so (`retrying`, abandoned `processing`, decided `in_doubt`) it may begin again;
-        over one that is `forgotten` or `dead_lettered` also after it was completed."""
+        """Record the start of a run, and report it if the id has run before.
+
+        A second run is allowed after an unfinished one if the claim replaced a history entry (`retrying`, an abandoned `processing`
+        or a decided `in_doubt`). It is allowed after a completed one only if the entry was `forgotten` or `dead_lettered`.
+        """
         claim, state.claimed = state.claimed, None
         took_over = claim is not None and claim.get("over") is not None
         rerun_intended = claim is not None and claim.get("over") in ("forgotten", "dead_lettered")

@@ -1,8 +1,8 @@
-"""Events as OpenTelemetry metrics, by the messaging conventions where these have a name for them; and the counters of a worker's
-triggers, read when they are asked for (TR-65).
+"""Exports events and the counters of a worker's triggers as OpenTelemetry metrics (TR-65).
 
-Needs the package opentelemetry-api (extra `telemetry`); which SDK collects them is the application's. Attributes are few and of few
-values: never an id, never a text. Source: OpenTelemetry's messaging conventions (in development); docs/reference/events.md.
+Names follow OpenTelemetry's messaging conventions, which are still in development. Counters are read when the SDK collects them.
+Attributes have low cardinality, and never contain an id or free text. Needs opentelemetry-api (extra `telemetry`). The application
+chooses the SDK. See docs/reference/events.md.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ BUCKETS = (0.005, 0.01, 0.025, 0.05, 0.075, 0.1, 0.25, 0.5, 0.75, 1, 2.5, 5, 7.5
 MAX_PENDING_FAILURES = 10_000
 STATUSES = ("new", "duplicate", "in_doubt")
 Numbers = Mapping[str, Mapping[str, float]]
-"""By trigger and name."""
+"""Metric values, keyed by trigger and then by metric name."""
 SETTLED = {"acknowledged": "ack", "given_back": "release"}
 
 
@@ -95,7 +95,7 @@ class OpenTelemetryExporter:
             instruments.update()
 
     def __call__(self, event: Event) -> None:
-        """The listener."""
+        """Update the metrics for one event."""
         if event.level >= logging.WARNING:
             self._warnings.add(1, {"jmsclient.area": event.area, "jmsclient.event": event.name})
         trigger = event.fields.get("trigger")

@@ -1,8 +1,7 @@
-"""Events as Prometheus metrics: what each trigger decided, what became of its messages, what went wrong, how long handlers took;
-and the counters of a worker's triggers, read when they are asked for (TR-65).
+"""Exports trigger decisions, message outcomes, warnings, handler durations and trigger counters as Prometheus metrics (TR-65).
 
-Labels are few and of few values: never an id, never a text. Needs the package prometheus-client (extra `telemetry`). Must not know
-where an event comes from. Source: the conventions of Prometheus; docs/reference/events.md.
+Counters are read at each scrape. Labels have low cardinality, and never contain an id or free text. Needs prometheus-client (extra
+`telemetry`). See docs/reference/events.md.
 """
 
 from __future__ import annotations
@@ -81,7 +80,7 @@ class PrometheusExporter:
             self._registry.unregister(metric)
 
     def __call__(self, event: Event) -> None:
-        """The listener."""
+        """Update the metrics for one event."""
         if event.level >= logging.WARNING:
             self._warnings.labels(event.area, event.name).inc()
         trigger = event.fields.get("trigger")
@@ -98,7 +97,7 @@ class PrometheusExporter:
 
 
 class TriggerCounters(Collector):
-    """The counters of a worker's triggers, read when they are collected: nothing is paid a message."""
+    """Collects the counters of a worker's triggers at each scrape, which adds no cost per message."""
 
     def __init__(self, worker: HasTriggers) -> None:
         self._worker = worker

@@ -1,7 +1,7 @@
-"""A worker's figures in the text format of Prometheus, read when somebody scrapes them: nothing is paid a message.
+"""Renders a worker's metrics in the Prometheus text format at each scrape, which adds no cost per message (TR-65, OP-3).
 
-Among them is what the application has registered with prometheus-client itself, and what that tells of the process. Needs the
-package prometheus-client. It must not know who serves the text. Source: the conventions of Prometheus; rules TR-65 and OP-3.
+The output includes prometheus-client's default registry, which has the process metrics and those that the application registered.
+Needs prometheus-client.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from jmsclient.transport.administration import DestinationStatistics
 __all__ = ["CONTENT_TYPE_LATEST", "render_metrics"]
 
 Depths = Mapping[str, DestinationStatistics]
-"""What the broker tells of the triggers' destinations, by URI; those that it does not tell of are left out."""
+"""The broker's statistics for the triggers' destinations, keyed by URI. Destinations without statistics are omitted."""
 
 
 def render_metrics(worker: HasTriggers, *, connected: bool, depths: Depths) -> bytes:
-    """The text. May take as long as the application's own collectors do."""
+    """Return the metrics in the Prometheus text format. This runs the application's collectors, which may be slow."""
     return generate_latest(_ScrapeCollector(worker, connected=connected, depths=depths))
 
 
 class _ScrapeCollector(Collector):
-    """The worker's families first; what the application has under the same name is left out, for a name may come once."""
+    """Collects the worker's metrics, then those of the default registry. Names must be unique, so later duplicates are skipped."""
 
     def __init__(self, worker: HasTriggers, *, connected: bool, depths: Depths) -> None:
         self._worker = worker

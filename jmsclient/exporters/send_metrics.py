@@ -12,7 +12,7 @@ from jmsclient.message import PlainContent
 from jmsclient.transport.contract import Arrival, Outcome, Peer
 
 SendRecorder = Callable[[Destination, int, float, BaseException | None], None]
-"""Takes the destination, the number of messages, the seconds and the error of one send."""
+"""A callback that receives the destination, message count, duration in seconds and error of one send."""
 
 
 class SendMeter:

@@ -1,7 +1,4 @@
-"""The counters of a worker's triggers as exporters want them: by trigger, only rising, read when somebody asks (TR-65).
-
-Must not know what they are exported to.
-"""
+"""Reads the counters and gauges of a worker's triggers on demand, for all metrics exporters (TR-65)."""
 
 from __future__ import annotations
 
@@ -15,11 +12,11 @@ from jmsclient.trigger.running import RunningTrigger
 from jmsclient.trigger.state.counters import NAMES
 
 COUNTERS = (*NAMES, "sweeper_removed")
-"""The names of the counters; those that end in `_time` are seconds, the others count."""
+"""The names of the trigger counters. Names that end in `_time` are durations in seconds, and the others are counts."""
 
 
 BUFFER_COUNTERS = tuple(counter.name for counter in fields(BufferCounters))
-"""The names of the counters of a trigger's buffer; those in `jmsclient.prefetch.buffer.GAUGE_NAMES` also fall."""
+"""The names of the prefetch buffer's metrics. Those in `jmsclient.prefetch.buffer.NOW` are gauges, which can decrease."""
 
 
 DESCRIPTIONS = {
@@ -76,15 +73,15 @@ STANDSTILL_DESCRIPTION = "Seconds for which work has made no progress, by what i
 
 
 class HasTriggers(Protocol):
-    """A worker, as far as those need it that only look at its triggers."""
+    """The part of a worker that exporters use."""
 
     @property
     def triggers(self) -> Mapping[str, RunningTrigger]:
-        """The triggers that run, by name."""
+        """The running triggers, by name."""
 
 
 def totals(worker: HasTriggers) -> dict[str, dict[str, float]]:
-    """The counters of each trigger that runs, since it started, by trigger. From any thread."""
+    """Return each running trigger's counters since it started, by trigger name. Thread-safe."""
     return {name: trigger.totals for name, trigger in list(worker.triggers.items())}
 
 
@@ -105,7 +102,7 @@ def outboxes(worker: HasTriggers) -> dict[str, dict[str, float]]:
 
 
 def standstills(worker: HasTriggers) -> dict[tuple[str, str], Standstill | None]:
-    """Return the longest current wait by trigger and by what it waits for. From any thread, and without blocking."""
+    """Return the longest current wait for each trigger and cause. Thread-safe, and does not block."""
     waits = {
         (name, kind): standstill
         for name, trigger in list(worker.triggers.items())
@@ -117,5 +114,5 @@ def standstills(worker: HasTriggers) -> dict[tuple[str, str], Standstill | None]
 
 
 def buffers(worker: HasTriggers) -> dict[str, dict[str, int]]:
-    """The counters of the buffer of each trigger that runs, by trigger (RA-26). From any thread."""
+    """Return the prefetch buffer counters of each running trigger, by trigger name (RA-26). Thread-safe."""
     return {name: trigger.buffer for name, trigger in list(worker.triggers.items())}

@@ -1,7 +1,8 @@
-"""Sends, receives, handler calls and settlements as OpenTelemetry spans, with the trace context in the properties of each message.
+"""Traces sends, receives, handler calls and settlements as OpenTelemetry spans (TR-74).
 
-Needs the package opentelemetry-api (extra `telemetry`); the SDK and the propagators are the application's. No span has a body.
-Source: OpenTelemetry's messaging conventions (in development); rule TR-74.
+The trace context travels in message properties, and spans never contain a message body. Names follow OpenTelemetry's messaging
+conventions, which are still in development. Needs opentelemetry-api (extra `telemetry`). The application chooses the SDK and the
+propagators.
 """
 
 from __future__ import annotations
@@ -24,9 +25,9 @@ from jmsclient.message.conversion import checked_properties
 from jmsclient.transport.contract import Arrival, Outcome, Peer, Verb
 
 DASH = "__dash__"
-"""A property's name cannot have the hyphen of `uber-trace-id`; OpenTelemetry's Java agent writes this instead, too."""
+"""The replacement for hyphens, which JMS property names cannot contain. OpenTelemetry's Java agent uses the same one."""
 SYSTEMS = ("activemq", "rabbitmq")
-"""The values of `messaging.system` that are part of what these brokers call themselves."""
+"""The values of `messaging.system` that are detected from the broker's product name."""
 SETTLEMENTS = {
     Verb.ACCEPT: "ack",
     Verb.RELEASE: "release",
@@ -65,7 +66,7 @@ class OpenTelemetryTracing:
             instruments.update()
 
     def sending(self, peer: Peer, destination: Destination) -> SendSpan:
-        """See `MessageTracer` (not for applications)."""
+        """Start the span for a send. Called by the library, not by applications."""
         span: Span = trace.INVALID_SPAN
         with self._guard:
             name, attributes = self._operation("send", peer, destination)
@@ -75,9 +76,9 @@ class OpenTelemetryTracing:
     def processing(
         self, peer: Peer, destination: Destination, arrivals: Sequence[Arrival], trigger: str | None = None, attempt: int = 1
     ) -> OpenSpan:
-        """See `MessageTracer` (not for applications)."""
+        """Start the span for a handler or listener call. Called by the library, not by applications."""
         span: Span = trace.INVALID_SPAN
-        parent = context.Context()  # never the span in which the worker happened to be started
+        parent = context.Context()  # an empty context, so that the span in which the worker was started never becomes the parent
         with self._guard:
             name, attributes = self._operation("process", peer, destination)
             if trigger is not None:
@@ -87,18 +88,18 @@ class OpenTelemetryTracing:
         return _ConsumerSpan(span, parent, self._guard)
 
     def received(self, peer: Peer, destination: Destination, arrival: Arrival) -> None:
-        """See `MessageTracer` (not for applications)."""
+        """Record a span for a received message. Called by the library, not by applications."""
         self._record_instant_span("receive", peer, destination, [arrival])
 
     def settling(self, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        """See `MessageTracer` (not for applications)."""
+        """Record a span for the settlement of messages. Called by the library, not by applications."""
         if unsettled := [arrival for arrival in arrivals if not arrival.settled]:
             self._record_instant_span(SETTLEMENTS[outcome.verb], peer, destination, unsettled)
 
     def _record_instant_span(
         self, operation: str, peer: Peer, destination: Destination | None, arrivals: Sequence[Arrival]
     ) -> None:
-        """Make a span that ends at once: below the caller's span, or without one below the sender's."""
+        """Record a span that ends at once. Its parent is the current span if there is one, and otherwise the sender's span."""
         with self._guard:
             name, attributes = self._operation(operation, peer, destination)
             sender, links = _sender_contexts(arrivals)
@@ -106,7 +107,7 @@ class OpenTelemetryTracing:
             self._tracer.start_span(name, parent, SpanKind.CLIENT, attributes | _delivery_attributes(arrivals), links).end()
 
     def _operation(self, operation: str, peer: Peer, destination: Destination | None) -> tuple[str, Attributes]:
-        """The name of a span and its first attributes. Names are few, so none is that of a temporary destination."""
+        """Return a span's name and initial attributes. The name omits temporary destinations, to keep its cardinality low."""
         attributes: Attributes = {
             "messaging.system": self._system or next((system for system in SYSTEMS if system in peer.product.lower()), "jms"),
             "messaging.operation.name": operation,
@@ -123,7 +124,10 @@ class OpenTelemetryTracing:
 
 
 class _ErrorGuard:
-    """Keeps what a sampler, a span processor or a propagator raises in a `with` block from the message, and tells of the first."""
+    """A context manager that keeps errors in samplers, span processors and propagators from affecting messages.
+
+    It suppresses every such error and logs the first.
+    """
 
     _reported = False
 
@@ -148,7 +152,7 @@ class _ProducerSpan(SendSpan):
         self._last: Attributes = {}
 
     def inject(self, contents: Sequence[PlainContent]) -> None:
-        """A message that has a trace context keeps it, and the span links to that."""
+        """Add the trace context to each message. A message that already has one keeps it, and the span links to that context."""
         with self._guard:
             self._count += len(contents)
             self._last = _id_attributes(contents[-1])
@@ -189,7 +193,7 @@ def _end(span: Span, error: BaseException | None) -> None:
 
 
 def _sender_contexts(arrivals: Sequence[Arrival]) -> tuple[context.Context, list[Link]]:
-    """The sender's context, which is empty for several messages, and a link to each sender."""
+    """Return the parent context and a span link to each sender. The parent is the sender's context, or empty for a batch."""
     senders = [_extract(arrival.content) for arrival in arrivals]
     links = [link for sender, arrival in zip(senders, arrivals, strict=True) if (link := _link(sender, arrival.content))]
     return senders[0] if len(senders) == 1 else context.Context(), links
@@ -202,7 +206,7 @@ def _delivery_attributes(arrivals: Sequence[Arrival]) -> Attributes:
 
 
 def _extract(content: Content) -> context.Context:
-    """The sender's context; an empty one where the message has none that can be read."""
+    """Return the sender's trace context, or an empty context if the message has no readable one."""
     carrier: dict[str, str] = {}
     with suppress(MessageFormatError):
         carrier = {name.replace(DASH, "-"): value for name, value in content.properties().items() if isinstance(value, str)}

@@ -36,7 +36,10 @@ DELIVERY_DELAY: Final = "x-opt-delivery-delay"
 BASIC_TYPE: Final = "x-basic-type"
 """RabbitMQ's annotation for the `type` of AMQP 0-9-1."""
 ENCODED_TEXT: Final = "x-opt-jmsclient-text"
-"""Marks text that is compressed or not UTF-8. It is declared as BYTES, because JMS clients could not read it as TEXT."""
+"""The annotation for text that is compressed or not UTF-8.
+
+Such text is sent as BYTES, because JMS clients cannot read it as TEXT.
+"""
 JAVA_SERIALIZED: Final = "application/x-java-serialized-object"
 
 _KINDS = {
@@ -56,21 +59,24 @@ _OBJECT_CONTENT_TYPES = (
     "application/python-pickle",
 )
 _STRING_OFFSETS = {0xA1: 2, 0xB1: 5}
-"""Where the text begins in a string of either width."""
+"""The offset of the text in an encoded string, by constructor (str8 or str32)."""
 _TEXT_CONTENT_TYPES = ("application/json", "application/xml", "application/javascript", "application/ecmascript")
 _find_utf8_headers = re.compile(rb"\xa3(?:\x0atext/plain|\x10application/json)\x40").search
 """Finds a common content type followed by a null content encoding, without decoding the fields."""
 _ENCODING_MARKERS = frozenset((BOM, "<", "\0"))
-"""How text begins that has a byte order mark or an XML declaration, if it is read as UTF-8."""
+"""The first characters, read as UTF-8, of text that may have a byte order mark or an XML declaration."""
 _SIZE_PROPERTY_SUFFIX = b"_LARGE_SIZE"
-"""The end of both `LARGE_SIZE` and `FULL_SIZE`."""
+"""The common suffix of the property names `LARGE_SIZE` and `FULL_SIZE`."""
 _MAX_MILLISECONDS = 1 << 62
-"""Milliseconds. A larger value could overflow an AMQP timestamp when the message is copied."""
+"""The largest accepted time value. A larger one could overflow an AMQP timestamp when the message is copied."""
 _ID, _USER, _TO, _SUBJECT, _REPLY_TO, _CORRELATION, _CONTENT_TYPE, _ENCODING, _EXPIRY, _CREATED, _GROUP, _GROUP_SEQUENCE = range(12)
 
 
 def _read_short_string_map(raw: bytes, offset: int) -> dict[str, PropertyValue] | None:
-    """Decode a small map of strings, or return None for any other. A trigger reads the properties of every message."""
+    """Decode a small map of short strings, or return None for any other map.
+
+    This is a fast path, because a trigger reads the properties of every message.
+    """
     if not offset or raw[offset] != 0xC1:
         return None
     properties: dict[str, PropertyValue] = {}
@@ -89,7 +95,10 @@ def _read_short_string_map(raw: bytes, offset: int) -> dict[str, PropertyValue] 
 
 
 def _lacks_user_and_group(raw: bytes, offset: int) -> bool:
-    """Recognize, without decoding it, a properties section that has a string id and a null user, and ends before the group."""
+    """Return True if the properties section certainly has no user-id and no group-id, without decoding it.
+
+    Only the common form is recognized: a string message-id, a null user-id, and a list that ends before group-id.
+    """
     try:
         return not offset or (
             raw[offset] == 0xC0
@@ -102,8 +111,16 @@ def _lacks_user_and_group(raw: bytes, offset: int) -> bool:
 
 
 class AmqpContent(Content):
-    """See the module. `product` is the broker's row, `topic` says whether the message came from one, for those whose sender did not
-    say, and `expires_at` is when it expires, as was worked out on its arrival."""
+    """The content of a received AMQP message, decoded on demand.
+
+    Args:
+        raw: The encoded message.
+        sections: The offsets of its sections.
+        header: Its decoded header section.
+        product: The profile of the broker that delivered it.
+        topic: Whether it came from a topic. Used for addresses that have no destination type annotation.
+        expires_at: Its expiry time, as computed on arrival.
+    """
 
     __slots__ = (
         "_annotations",
@@ -132,10 +149,10 @@ class AmqpContent(Content):
         self._kind: MessageKind | None = None
         self._properties: dict[str, PropertyValue] | None = None
 
-    # -- the id, cheap ----------------------------------------------------------------------------------------------
+    # -- message id -----------------------------------------------------------------------------------------------------
 
     @property
-    def message_id(self) -> str | None:  # type: ignore[override]  # the contract has an attribute; here it is read when asked for
+    def message_id(self) -> str | None:  # type: ignore[override]  # A lazy property replaces the base class's attribute.
         offset = self.sections.properties
         raw = self._raw
         if offset and raw[offset] == 0xC0 and raw[offset + 3 : offset + 4] == b"\xa1":
@@ -145,7 +162,7 @@ class AmqpContent(Content):
                 return str(value, "utf-8", "replace")
         try:
             return as_message_id(self._field(_ID))
-        except MessageFormatError:  # it has none that anybody could read; every event about it asks
+        except MessageFormatError:  # Every event about the message reads the id, so an invalid id must not raise.
             return None
 
     def encoded(self) -> bytes:
@@ -167,7 +184,7 @@ class AmqpContent(Content):
         )
 
     def _is_padded(self) -> bool:
-        """Return whether the body may have bytes after its end, which `_whole` removes."""
+        """Return whether the body may have trailing padding, which `_verify_size` removes."""
         with suppress(MessageFormatError):
             return self.kind is _BYTES and LARGE_COMPRESSED in self.properties() and bool(self.body())
         return False
@@ -203,8 +220,12 @@ class AmqpContent(Content):
         return _text(self.annotations().get(BASIC_TYPE) if subject is None else subject)
 
     def _expiration(self) -> float | None:
-        """When it expires. The sender's clock is believed only where it can be right about a message that was alive on arrival. So
-        a message does not seem to live longer for having waited at a broker that leaves the time to live as it was sent."""
+        """Return the time at which the message expires, or None if it never does.
+
+        The upper bound is the arrival time plus the time to live. The sender's expiry time is used only if it lies between the
+        arrival and that bound, because the sender's clock may be wrong. Using it keeps the lifetime from growing while the message
+        waits at a broker that does not count down the time to live.
+        """
         latest, time_to_live = self._expires_at, self._header.ttl
         if latest is None or not time_to_live:
             return latest
@@ -215,7 +236,7 @@ class AmqpContent(Content):
         return declared_expiry if declared_expiry and latest - time_to_live / 1000 < declared_expiry < latest else latest
 
     def _delivery_time(self) -> float | None:
-        """The absolute time, or the sender's delay after it made the message."""
+        """Return the annotated delivery time, or else the creation time plus the annotated delay."""
         due = _seconds(self.annotations().get(DELIVERY_TIME))
         if due is None:
             delay, created = _seconds(self.annotations().get(DELIVERY_DELAY)), _seconds(self._field(_CREATED))
@@ -228,11 +249,11 @@ class AmqpContent(Content):
         kind = self.annotations().get(annotation)
         try:
             return self._product.address_format.uri(address, kind if isinstance(kind, int) else TOPIC if self._topic else QUEUE)
-        except InvalidDestinationError:  # blank, or with a control character: like an empty address, it names no destination
+        except InvalidDestinationError:  # An address that is blank or has a control character names no destination.
             return None
 
     def _field(self, number: int) -> Any:
-        """A field of the properties section, None where it has none."""
+        """Return a field of the properties section by position, or None if it is absent."""
         fields = self._fields
         if fields is None:
             offset = self.sections.properties
@@ -246,7 +267,7 @@ class AmqpContent(Content):
         return fields[number] if number < len(fields) else None
 
     def annotations(self) -> dict[Any, Any]:
-        """The message annotations by symbol."""
+        """Return the message annotations, keyed by symbol."""
         if self._annotations is None:
             self._annotations = self._read_map(self.sections.annotations)
         return self._annotations
@@ -277,7 +298,8 @@ class AmqpContent(Content):
                 if value is not None:
                     properties[name] = value.decode("utf-8", "replace") if isinstance(value, bytes) else as_property(value)
             sequence = as_property(self._field(_GROUP_SEQUENCE))
-            if sequence is not None:  # in JMS an int (JM 3.5.9), in AMQP one without a sign
+            # JMSXGroupSeq is a signed int (Jakarta Messaging 3.5.9), but AMQP's group-sequence is unsigned.
+            if sequence is not None:
                 properties["JMSXGroupSeq"] = Int(sequence) if type(sequence) is int and sequence < 1 << 31 else sequence
             self._properties = properties
         return self._properties
@@ -285,7 +307,7 @@ class AmqpContent(Content):
     # -- the body ---------------------------------------------------------------------------------------------------
 
     @property
-    def kind(self) -> MessageKind:  # type: ignore[override]  # as above
+    def kind(self) -> MessageKind:  # type: ignore[override]  # A lazy property replaces the base class's attribute.
         if self._kind is None:
             offset, raw = self.sections.annotations, self._raw
             annotated = None
@@ -318,8 +340,10 @@ class AmqpContent(Content):
         return MessageKind.OBJECT
 
     def body(self) -> Body:
-        """The body, by the message's kind; see the table in the documentation of this backend. A value that JMS has no kind for (a
-        number, say) is an OBJECT whose bytes are its AMQP encoding."""
+        """Decode the body according to the message's kind.
+
+        A value that fits no JMS body type, such as a number, is an OBJECT whose bytes are its AMQP encoding.
+        """
         _, _, fields, application, offset, section, size = self.sections
         raw = self._raw
         kind = self.kind
@@ -334,7 +358,8 @@ class AmqpContent(Content):
                     text = data.decode()
                 except UnicodeDecodeError:
                     return self._decode_text(data)  # UTF-16 with a byte order mark, or an error
-                if text[:1] not in _ENCODING_MARKERS or KIND in self.annotations():  # from a JMS client, the mark is text
+                # In a message from a JMS client, a leading byte order mark or XML declaration is just part of the text.
+                if text[:1] not in _ENCODING_MARKERS or KIND in self.annotations():
                     return text
             elif application and kind is _BYTES and raw.find(_SIZE_PROPERTY_SUFFIX, application, offset) > 0:
                 return self._verify_size(data)
@@ -345,7 +370,7 @@ class AmqpContent(Content):
             try:
                 return str(raw[offset + _STRING_OFFSETS[raw[offset]] : offset + size], "utf-8")
             except UnicodeDecodeError:
-                pass  # said below, as for any string
+                pass  # `read` below handles or reports the invalid string
         value = read(raw, offset)[0]
         if kind is MessageKind.OBJECT and not isinstance(value, bytes):
             return raw[offset : offset + size]
@@ -354,7 +379,10 @@ class AmqpContent(Content):
         return self._convert_body(kind, value)
 
     def _verify_size(self, data: bytes) -> bytes:
-        """Check bytes against the size that Artemis recorded. It cuts or pads a compressed BytesMessage to its compressed size."""
+        """Check the body against the size that Artemis recorded, and remove any padding.
+
+        Artemis truncates or pads a compressed BytesMessage to its compressed size.
+        """
         properties = self.properties()
         size = properties.get(LARGE_SIZE, properties.get(FULL_SIZE))
         if not isinstance(size, int):
@@ -367,10 +395,10 @@ class AmqpContent(Content):
         return data[:size] if properties.get(LARGE_COMPRESSED) and size > 0 else data
 
     def _read_data(self, offset: int, stop: int) -> bytes:
-        """The bytes of all data sections, in order."""
+        """Return the concatenated bytes of all data sections."""
         raw = self._raw
         if raw[offset] == 0xB0 and offset + 5 + int.from_bytes(raw[offset + 1 : offset + 5], "big") == stop:
-            return raw[offset + 5 : stop]  # one section, as nearly always
+            return raw[offset + 5 : stop]  # the common case of a single section
         parts = []
         while offset < stop:
             value, offset = read(raw, offset)
@@ -378,7 +406,7 @@ class AmqpContent(Content):
                 raise MessageFormatError(f"a data section contains a {type(value).__name__}")
             parts.append(value)
             if offset < stop:
-                _, offset = read(raw, offset + 1)  # the descriptor of the next one
+                _, offset = read(raw, offset + 1)  # skip the descriptor of the next section
         return b"".join(parts)
 
     def _read_sequence(self, offset: int) -> list[Any]:
@@ -399,12 +427,13 @@ class AmqpContent(Content):
             return data
         if kind is _TEXT:
             return self._decode_text(data)
-        if kind is MessageKind.MESSAGE and not data:  # what one broker makes of a message without a body
+        if kind is MessageKind.MESSAGE and not data:  # Some brokers represent a missing body as an empty data section.
             return None
         raise MessageFormatError(f"a {kind.name} message whose body is bytes")
 
     def _decode_text(self, data: bytes) -> str:
-        default = "utf-8" if KIND in self.annotations() else ""  # a JMS client encodes a string, whatever that declares
+        # JMS clients send UTF-8, even if the text declares another encoding.
+        default = "utf-8" if KIND in self.annotations() else ""
         return decode_text(data, _text(self._field(_CONTENT_TYPE)), _text(self._field(_ENCODING)), default=default)
 
     def _convert_body(self, kind: MessageKind, value: Any) -> Body:
@@ -422,7 +451,10 @@ class AmqpContent(Content):
 
 @lru_cache(maxsize=256)
 def _annotated_kind(annotations: bytes) -> MessageKind | None:
-    """The kind that the annotations say. The same bytes come again with nearly every message of a sender."""
+    """Return the message kind that the encoded annotations specify, or None.
+
+    The result is cached, because nearly all messages of one sender have identical annotations.
+    """
     if annotations[0] not in (0xC1, 0xD1) or KIND.encode() not in annotations:
         return None
     entries = split_map(b"\0" + annotations, 1)  # offset 0 would mean that the section is absent
@@ -445,19 +477,22 @@ def _kind_by_content_type(content_type: str) -> MessageKind:
 
 
 TYPED_ID_PREFIXES: Final = ("ID:AMQP_UUID:", "ID:AMQP_ULONG:", "ID:AMQP_BINARY:", "ID:AMQP_STRING:", "ID:AMQP_NO_PREFIX:")
-"""How JMS clients begin an id whose type on the wire has to be told."""
+"""The prefixes with which JMS clients record the AMQP type of an id."""
 
 
 def as_message_id(value: Any) -> str | None:
-    """The JMS id of an AMQP one: `ID:` in front, and a word for the types that are no text, as other JMS clients write it."""
+    """Convert an AMQP message-id to a JMS message id, which starts with `ID:`, as the AMQP JMS mapping specifies."""
     if isinstance(value, str) and not value.startswith("ID:"):
         return f"ID:AMQP_NO_PREFIX:{value}"
     return as_correlation_id(value)
 
 
 def as_correlation_id(value: Any) -> str | None:
-    """As an id, but text stays as it is. A text that looks like an id of another type says that it is a text, so that it goes back
-    as the text that it was."""
+    """Convert an AMQP correlation-id to a JMS correlation id.
+
+    Strings are unchanged, except that a string that starts with a type prefix is escaped with `ID:AMQP_STRING:`, so that it is sent
+    as the same string again.
+    """
     if value is None:
         return None
     if isinstance(value, str):

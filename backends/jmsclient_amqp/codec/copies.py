@@ -18,16 +18,19 @@ from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, 
 
 ORIGINAL_USER: Final = "JMS_jmsclient_user_id"
 FIELD_PROPERTIES: Final = ("JMSXGroupID", "JMSXGroupSeq", "JMSXUserID", "JMSXDeliveryCount")
-"""JMS properties that AMQP carries outside the application properties."""
+"""The JMS properties that AMQP carries outside the application-properties section."""
 _BODY_ANNOTATIONS: Final = (KIND, ENCODED_TEXT)
 _HEADER_ANNOTATIONS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, "x-basic-delivery-mode", "x-basic-priority")
-"""Annotations that describe the body, and those that repeat or qualify a header."""
+"""The annotations that repeat or qualify a JMS header."""
 _STRING_CODES: Final = (0xA1, 0xB1)
 _ID, _USER, _TO, _REPLY_TO, _CONTENT_TYPE, _EXPIRY, _REPLY_TO_GROUP, _FIELD_COUNT = 0, 1, 2, 4, 6, 8, 12, 13
 
 
 class MessageCopy:
-    """The encoded parts of a message, without its delivery state. Raises MessageFormatError if a section is malformed."""
+    """An editable set of a message's encoded sections, without the delivery state.
+
+    The constructor raises MessageFormatError if a section is malformed.
+    """
 
     def __init__(self, raw: bytes) -> None:
         sections = scan(raw)
@@ -61,7 +64,7 @@ class MessageCopy:
             self._annotations[name] = symbol(name), value
 
     def set_properties(self, properties: Mapping[str, PropertyValue]) -> None:
-        """Keep the listed properties and add the new ones. Only jmsclient's own properties change their value."""
+        """Keep only the listed properties, and add those that are new. Existing values are kept, except for `JMS_jmsclient_*`."""
         old = self._properties
         self._properties = {
             name: old[name] if name in old and not name.startswith("JMS_jmsclient_") else (text(name), encode_simple(value))
@@ -70,12 +73,12 @@ class MessageCopy:
         }
 
     def rabbitmq_reply_to(self) -> str | None:
-        """Return the reply address of a message from RabbitMQ 4, where other protocols write it in their own way."""
+        """Return the raw reply address if the message came from RabbitMQ 4, where its format depends on the sender's protocol."""
         (address,) = read_each([self._fields[_REPLY_TO]])
         return address if isinstance(address, str) and "x-exchange" in self._original_annotations else None
 
     def merge_forward(self, raw: bytes, annotations: Container[str], *, same_body: bool, same_reply_to: bool) -> None:
-        """Become the new message `raw`, but keep the listed `annotations` and the encoding of whatever is the same in both."""
+        """Replace this copy with the new message `raw`, keeping the listed `annotations` and the encoding of unchanged values."""
         sections = scan(raw)
         self._header = split_list(raw, sections.header)
         fields = split_list(raw, sections.properties)
@@ -105,9 +108,10 @@ class MessageCopy:
         self._annotations, self._fields, self._properties = kept, fields, properties
 
     def adapt_to_rabbitmq(self) -> None:
-        """Keep the route and the user in properties: RabbitMQ overwrites the route, and refuses another user's id.
+        """Move the exchange, routing key and user id into application properties.
 
-        Null annotations are dropped, because RabbitMQ 4.2 accepts them and then fails every AMQP 1.0 session that reads the copy.
+        RabbitMQ would overwrite the exchange and routing key, and it refuses a message with another user's id. Null annotations are
+        dropped, because RabbitMQ 4.2 accepts them and then fails every AMQP 1.0 session that reads the copy.
         """
         self._annotations = {name: entry for name, entry in self._annotations.items() if entry[1] != NULL}
         exchange, key = (self._original_annotations.get(name, (NULL, NULL))[1] for name in ("x-exchange", "x-routing-key"))
@@ -120,7 +124,7 @@ class MessageCopy:
             self._properties[name] = text(name), encode_simple(as_property(value))
 
     def encode(self) -> bytes:
-        """Return the whole message."""
+        """Return the complete encoded message."""
         fields = self._fields.copy()
         while fields and fields[-1] == NULL:
             fields.pop()
@@ -136,7 +140,7 @@ class MessageCopy:
 
 
 def _to_standard_utf8(encoded: bytes) -> bytes:
-    """Re-encode a string in Java's modified UTF-8. ActiveMQ Classic sends such strings, but cannot read them."""
+    """Convert a string in Java's modified UTF-8 to standard UTF-8. ActiveMQ Classic sends such strings, but cannot read them."""
     if encoded[0] in _STRING_CODES and (b"\xed" in encoded or b"\xc0\x80" in encoded):
         with suppress(MessageFormatError):
             return text(read(encoded, 0)[0])

@@ -54,7 +54,7 @@ from jmsclient_amqp.products.addresses import QUEUE, AddressFormat, destination_
 from jmsclient_amqp.products.profiles import GENERIC
 
 EncodedMessage = bytes | tuple[bytes, bytes]
-"""A message, in one piece or in two that make one."""
+"""An encoded message: either one byte string, or a head and a body to be concatenated."""
 _MAX_TTL = 0xFFFFFFFF
 _KINDS = {
     MessageKind.MESSAGE: 0,
@@ -67,9 +67,9 @@ _KINDS = {
 _PROPERTIES = b"\x00\x53\x73"
 _LONG_DATA = b"\x00\x53\x75\xb0"
 _LARGE_BODY_SIZE = 1024
-"""Bytes of a body from which on a copy of it that is spared is worth a part of its own."""
+"""The body size in bytes from which the body's section header is written separately, which saves copying the body once."""
 _SPLIT_BODY_SIZE = 4096
-"""And from which on the whole message is left in two pieces: a call of the engine more costs less than a copy."""
+"""The body size in bytes from which head and body stay separate, because handling two pieces costs less than joining them."""
 _OCTET_STREAM = symbol("application/octet-stream")
 _CONTENT_TYPES = {MessageKind.BYTES: _OCTET_STREAM, MessageKind.OBJECT: symbol(JAVA_SERIALIZED)}
 _RABBITMQ_CONTENT_TYPES = {**_CONTENT_TYPES, MessageKind.TEXT: symbol("text/plain")}
@@ -81,14 +81,17 @@ _GROUP, _GROUP_SEQUENCE = "JMSXGroupID", "JMSXGroupSeq"
 def encode_all(
     contents: Iterable[PlainContent], address: str, address_format: AddressFormat, *, rabbitmq: bool = False
 ) -> list[EncodedMessage]:
-    """The whole messages, for a sender to `address`; long ones in two pieces, of which the second is the body itself. What is
-    around the id of one is that of the next, as long as all is alike that decides it; so it is made once for most batches."""
+    """Encode a batch of messages for a sender attached to `address`.
+
+    A message with a large body is returned as a (head, body) pair, to avoid copying the body. The bytes before and after the
+    message id are reused for as long as consecutive messages have the same headers, so most batches encode them only once.
+    """
     messages: list[EncodedMessage] = []
     kind: MessageKind | None = None
     content_type: str | None = None
     persistent = priority = destination = timestamp = expiration = None
     leading_sections, fields_after_id, field_count = b"", b"", 0
-    prefixes: dict[int, bytes] = {}  # by the length of an id
+    prefixes: dict[int, bytes] = {}  # the bytes before the message id, keyed by the id's length
     application = _ApplicationPropertiesCache()
     for content in contents:
         properties, body = content.properties(), content.body()
@@ -140,7 +143,7 @@ def encode_all(
 
 
 def encode(content: PlainContent, address: str, address_format: AddressFormat, *, rabbitmq: bool = False) -> bytes:
-    """One whole message, for a sender to `address`."""
+    """Encode one message for a sender attached to `address`."""
     wire = content.wire
     if wire is None or (copy := _editable_copy(wire)) is None:
         return _encode_new(content, address, address_format, rabbitmq)
@@ -156,7 +159,8 @@ def encode(content: PlainContent, address: str, address_format: AddressFormat, *
 def _encode_new(content: PlainContent, address: str, address_format: AddressFormat, rabbitmq: bool) -> bytes:
     wire, body, kind = content.wire, content.body(), content.kind
     extra: tuple[bytes, ...] = (symbol(BASIC_TYPE), text(content.type)) if rabbitmq and _fits_short_string(content.type) else ()
-    if isinstance(body, str) and body[:1] in _XML_STARTS and (rabbitmq or (wire and wire.content_encoding)):  # sent as bytes
+    # This text is sent as bytes, so its charset must match its XML declaration.
+    if isinstance(body, str) and body[:1] in _XML_STARTS and (rabbitmq or (wire and wire.content_encoding)):
         body, wire = _with_declared_charset(body, wire or WireDetails())
     if wire is not None and isinstance(body, str) and not is_plain_utf8(wire.content_type, wire.content_encoding):
         kind, body = MessageKind.BYTES, encode_text(body, wire.content_type, wire.content_encoding)
@@ -171,7 +175,7 @@ def _encode_new(content: PlainContent, address: str, address_format: AddressForm
 
 
 def _with_declared_charset(body: str, wire: WireDetails) -> tuple[str, WireDetails]:
-    """Name the encoding that XML declares in its content type, unless the sender chose a charset."""
+    """Add the charset from the text's XML declaration to the content type, unless the sender specified a charset."""
     if names_charset(wire.content_type, wire.content_encoding):
         return body, wire
     body, charset = as_declared(body)
@@ -186,7 +190,7 @@ def _fits_short_string(value: str | None) -> TypeGuard[str]:
 
 
 def _editable_copy(wire: WireDetails) -> MessageCopy | None:
-    """Return None for a new message, and for one that is too malformed to edit: its substitute is sent instead."""
+    """Return an editable copy of the original message, or None if there is no original or it is too malformed to edit."""
     if wire.original is not None:
         with suppress(MessageFormatError):
             return MessageCopy(wire.original)
@@ -194,7 +198,7 @@ def _editable_copy(wire: WireDetails) -> MessageCopy | None:
 
 
 def _edited_body(copy: MessageCopy, content: PlainContent, rabbitmq: bool) -> bytes:
-    """Encode a copy's new body according to its old headers."""
+    """Encode the replaced body of a copy, using the copy's original content type and encoding."""
     body = content.body()
     if copy.has_data_body and isinstance(body, str):
         content_type, encoding = copy.content_headers()
@@ -208,7 +212,9 @@ def _edited_body(copy: MessageCopy, content: PlainContent, rabbitmq: bool) -> by
 def _encode_forward(
     copy: MessageCopy, wire: WireDetails, content: PlainContent, new: bytes, address_format: AddressFormat, rabbitmq: bool
 ) -> bytes:
-    """Return the message `new` with the annotations, types and body bytes that its producer chose."""
+    """Encode a forwarded message: `new`, with the annotations, value types and body bytes of the original where
+    they still apply.
+    """
     body, same_body, same_reply_to = content.body(), False, False
     needs_data_body = (
         rabbitmq and not copy.has_data_body and not isinstance(body, dict | list) and content.kind is not MessageKind.OBJECT
@@ -244,7 +250,7 @@ def _application_properties(properties: Mapping[str, Any]) -> bytes:
 
 
 class _ApplicationPropertiesCache:
-    """The section of the last message, which is often that of the next."""
+    """Caches the last encoded application-properties section, because consecutive messages often have the same properties."""
 
     def __init__(self) -> None:
         self._properties: Mapping[str, Any] | None = None
@@ -252,7 +258,10 @@ class _ApplicationPropertiesCache:
         self._section = b""
 
     def encode(self, properties: Mapping[str, Any]) -> bytes:
-        """The types are compared as well, for True is 1 and 1.0; floats are never alike, for 0.0 is -0.0."""
+        """Return the encoded section, reusing the previous one if the values and their types are equal.
+
+        Types are compared because True == 1 == 1.0. Sections with floats are never cached because 0.0 == -0.0.
+        """
         if properties == self._properties and [*map(type, properties.values())] == self._types:
             return self._section
         section = _application_properties(properties)
@@ -267,7 +276,7 @@ def _header(content: PlainContent) -> bytes:
 
 
 def _time_to_live(content: PlainContent) -> int:
-    """The time to live in milliseconds; 0 where there is none, or where the header has no room for it."""
+    """Return the time to live in milliseconds, or 0 if there is none or it is too large for the header field."""
     if content.expiration is None or content.timestamp is None:
         return 0
     ttl = max(1, round((content.expiration - content.timestamp) * 1000))
@@ -276,7 +285,7 @@ def _time_to_live(content: PlainContent) -> int:
 
 @lru_cache(maxsize=256)
 def header_bytes(durable: bool, priority: int, ttl: int) -> bytes:
-    """The section; the time to live in milliseconds, 0 where there is none."""
+    """Encode the header section. `ttl` is in milliseconds, and 0 means none."""
     fields = [b"\x41" if durable else b"\x42"]
     if priority != DEFAULT_PRIORITY or ttl:
         fields.append(bytes((0x50, priority)))
@@ -322,9 +331,11 @@ def _fields(
     properties: Mapping[str, Any],
     rabbitmq: bool,
 ) -> list[bytes]:
-    """The fields of the properties section: message-id, user-id, to, subject, reply-to, correlation-id, content-type,
-    content-encoding, absolute-expiry-time, creation-time, group-id, group-sequence; what follows the last that is set is left
-    out."""
+    """Encode the fields of the properties section, omitting trailing nulls.
+
+    The order is message-id, user-id, to, subject, reply-to, correlation-id, content-type, content-encoding, absolute-expiry-time,
+    creation-time, group-id, group-sequence.
+    """
     reply = content.reply_to
     expiration = None if _time_to_live(content) else content.expiration
     content_type, encoding = content.content_type, None
@@ -345,7 +356,7 @@ def _fields(
     ]
     if properties and _GROUP in properties:
         group = properties[_GROUP]
-        fields.append(NULL if group is None else text(str(group)))  # for a number here, Artemis ends the connection
+        fields.append(NULL if group is None else text(str(group)))  # Artemis closes the connection if the group-id is a number.
         sequence = properties.get(_GROUP_SEQUENCE)
         if isinstance(sequence, int) and 0 <= sequence < 1 << 32:
             fields.append(uint(sequence))
@@ -360,8 +371,10 @@ def _address(address: str) -> bytes:
 
 
 def message_id(value: str | None) -> bytes:
-    """The AMQP id of a JMS one; what `content.as_message_id` reads back. Raises MessageFormatError for one that names a type and
-    has no value of it."""
+    """Encode a JMS message id as an AMQP message-id. This is the inverse of `content.as_message_id`.
+
+    Raises MessageFormatError if the id has a type prefix and the rest is not a value of that type.
+    """
     if value is None:
         return NULL
     if value.startswith("ID:AMQP_") and value.startswith(TYPED_ID_PREFIXES):
@@ -370,12 +383,12 @@ def message_id(value: str | None) -> bytes:
 
 
 def correlation_id(value: str | None) -> bytes:
-    """The AMQP correlation id of a JMS one, by the rules for message ids."""
+    """Encode a JMS correlation id, by the same rules as a message id."""
     return message_id(value)
 
 
 def _typed_id(value: str) -> bytes:
-    """`ID:AMQP_UUID:…` and its kin, as other JMS clients write ids that were no text."""
+    """Encode an id that has a type prefix, such as `ID:AMQP_UUID:`, as a value of that AMQP type."""
     kind, _, rest = value[len("ID:AMQP_") :].partition(":")
     if kind in ("STRING", "NO_PREFIX"):
         return text(rest)
@@ -400,7 +413,7 @@ def _body(kind: MessageKind, body: Body, rabbitmq: bool) -> bytes:
             try:
                 return _DATA + binary(body.encode())
             except UnicodeEncodeError:
-                pass  # `text` reports it
+                pass  # `text` below raises the error
         return b"\x00\x53\x77" + text(body)
     if body is None:
         if kind in (MessageKind.BYTES, MessageKind.OBJECT) or (rabbitmq and kind is MessageKind.MESSAGE):

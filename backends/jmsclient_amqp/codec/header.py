@@ -13,12 +13,13 @@ from jmsclient_amqp.codec.sections import ANNOTATIONS, INITIAL_SCAN_STATE, ScanS
 from jmsclient_amqp.primitives import read
 
 _MAX_CACHED_HEADERS = 1024
-_MAX_DELIVERY_COUNT = (1 << 31) - 2  # plus this delivery, it still fits a JMS int and every history
-_PROPERTIES = b"\x00\x53\x73"  # how their section begins, in its usual form
+# After adding 1 for the current delivery, the count still fits a JMS int and every history store.
+_MAX_DELIVERY_COUNT = (1 << 31) - 2
+_PROPERTIES = b"\x00\x53\x73"  # the usual descriptor of the properties section
 
 
 class Header(NamedTuple):
-    """`ttl` in milliseconds or None; `first_acquirer` and `delivery_count` as sent, None where the field is null or absent."""
+    """A decoded header section. `ttl` is in milliseconds. The last three fields are None if they were null or absent."""
 
     durable: bool = False
     priority: int = DEFAULT_PRIORITY
@@ -31,18 +32,18 @@ DEFAULT_HEADER = Header()
 
 
 class HeaderCache:
-    """Reads headers. One a connection, used by its I/O thread only."""
+    """Decodes and caches message headers. Each connection has one instance, which only its I/O thread uses."""
 
     def __init__(self) -> None:
         self._headers: dict[bytes, Header] = {}
-        self._last_prefix = b""  # of the last message, header and annotations as they were,
-        self._last_scan_state = INITIAL_SCAN_STATE  # what a walk finds there,
-        self._last_header = DEFAULT_HEADER  # and what the header says
+        self._last_prefix = b""  # the encoded header and annotations of the last message
+        self._last_scan_state = INITIAL_SCAN_STATE  # the state of a scan after that prefix
+        self._last_header = DEFAULT_HEADER  # the decoded header in that prefix
 
     def find(self, raw: bytes) -> tuple[Sections, Header]:
-        """Where the sections of a message are, and its header. Raises MessageFormatError.
+        """Return the section offsets and the header of a message. Raises MessageFormatError.
 
-        Of one sender's messages, header and annotations mostly are the same bytes; these are walked and looked up once.
+        Messages from one sender usually start with the same header and annotations, so that prefix is scanned only once.
         """
         prefix = self._last_prefix
         if prefix and raw.startswith(prefix):
@@ -57,7 +58,7 @@ class HeaderCache:
         return sections, header
 
     def header_at(self, raw: bytes, offset: int) -> Header:
-        """The header whose value begins at `offset` (0: there is none). Raises MessageFormatError."""
+        """Return the header at `offset`, or the default header if `offset` is 0. Raises MessageFormatError."""
         if not offset:
             return DEFAULT_HEADER
         key = (
@@ -71,14 +72,15 @@ class HeaderCache:
         if header is None:
             header = read_header(raw, offset)
             if key is not None:
-                if len(self._headers) >= _MAX_CACHED_HEADERS:  # ttl of a broker that counts it down: each is another
+                # If the broker counts down the time to live, every header is different.
+                if len(self._headers) >= _MAX_CACHED_HEADERS:
                     self._headers.clear()
                 self._headers[key] = header
         return header
 
 
 def read_header(raw: bytes, offset: int) -> Header:
-    """Decode it. Raises MessageFormatError where a field has another type than it must have."""
+    """Decode the header section at `offset`. Raises MessageFormatError if a field has the wrong type."""
     fields, _ = read(raw, offset)
     if not isinstance(fields, list):
         raise MessageFormatError("the header of the message is not a list")
@@ -97,10 +99,11 @@ def read_header(raw: bytes, offset: int) -> Header:
 
 
 def absolute_expiry(raw: bytes, sections: Sections) -> float | None:
-    """The time that the message itself names, in seconds since 1970.
+    """Return the message's absolute-expiry-time in seconds since 1970, or None.
 
-    Only a message whose properties can hold one is looked into: if the first byte that could begin a time stamp is where the
-    creation time of a list of ten is, then there is none before it."""
+    The properties section is decoded only if it can contain an expiry. It cannot if it has no timestamp constructor (0x83), or if
+    the first one is the creation-time at the end of a list of ten fields.
+    """
     properties = sections.properties
     if not properties or raw[properties] == 0x45:
         return None
@@ -116,20 +119,19 @@ def absolute_expiry(raw: bytes, sections: Sections) -> float | None:
     return None
 
 
-# -- the delivery count (IF-11), as the application sees it ---------------------------------------------------------------
+# -- the delivery count that the application sees (IF-11) -----------------------------------------------------------------
 
 
 def exact_count(header: Header) -> int:
-    """The standard counts failed attempts from 0; an absent count is 0."""
+    """Return the JMS delivery count, which starts at 1. AMQP's delivery-count is the number of failed attempts, 0 if absent."""
     return (header.delivery_count or 0) + 1
 
 
 def no_count(header: Header) -> int:
-    """The broker's count is not to be believed."""
+    """Return -1 (unknown), for a broker whose delivery count is unreliable."""
     return -1
 
 
 def derived_count(header: Header) -> int:
-    """The delivery count that follows from a flag: as far as the broker knows, nobody had the message before its first acquirer
-    (IF-11)."""
+    """Return 1 if the first-acquirer flag is set and 2 otherwise, for a broker that keeps no count (IF-11)."""
     return 1 if header.first_acquirer else 2

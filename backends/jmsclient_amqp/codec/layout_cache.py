@@ -1,7 +1,7 @@
 """Reuses the parsed layout of one message for later messages of the same shape. This is the hot path of receiving.
 
-One sender's messages differ in id, timestamp, property values and body, none of which determines section offsets, header or
-expiry. The bytes that do are compared, in one call, with those of an earlier message of the same length.
+One sender's messages differ in id, timestamp, property values and body, none of which affects the section offsets, header or
+expiry. The remaining bytes are compared, in one call, with those of an earlier message of the same length.
 """
 
 from __future__ import annotations
@@ -15,36 +15,40 @@ from jmsclient_amqp.primitives import skip
 
 _MAX_LAYOUTS: Final = 256
 _LEARN_INTERVAL: Final = 16
-"""Messages that are looked into before the next is learned: where each looks different, learning would cost more than it spares."""
+"""The number of cache misses to skip after caching a layout. If all messages differ, caching each would cost more than it saves."""
 _FIELDS_THROUGH_CREATION_TIME: Final = 10
-"""So many fields have properties that end with the time of sending."""
+"""The number of fields in a properties section that ends with creation-time."""
 
 
 class MessageLayout(NamedTuple):
-    """What decides a message's fate on its arrival. `dies`: its absolute expiry, in seconds since 1970, where that counts."""
+    """The parts of a message that are needed on arrival.
+
+    `absolute_expiry` is in seconds since 1970. It is None if the message has no such field or has a time to live.
+    """
 
     sections: Sections
     header: Header
     absolute_expiry: float | None
 
     def expires_at(self, now: float) -> float | None:
-        """When it expires if it arrives now, in seconds since 1970; None: never.
+        """Return the expiry time of a message that arrives at `now`, in seconds since 1970, or None if it never expires.
 
-        Its time to live decides, counted from its arrival: the broker has just said that the message lives, and its sender's clock
-        may be wrong. So the absolute time counts only where there is no time to live (RA-11)."""
+        The time to live counts from the arrival, because the broker has just treated the message as unexpired and the sender's
+        clock may be wrong. The absolute expiry time applies only if there is no time to live (RA-11).
+        """
         return now + self.header.ttl / 1000 if self.header.ttl else self.absolute_expiry
 
 
 class LayoutCache:
-    """Looks into messages. One a connection, used by its I/O thread only."""
+    """Parses and caches message layouts. Each connection has one instance, which only its I/O thread uses."""
 
     def __init__(self) -> None:
         self._headers = HeaderCache()
-        self._layouts: dict[int, tuple[Struct, tuple[bytes, ...], MessageLayout]] = {}  # by the length of the message
+        self._layouts: dict[int, tuple[Struct, tuple[bytes, ...], MessageLayout]] = {}  # keyed by message length
         self._misses_to_skip = 0
 
     def find(self, raw: bytes) -> MessageLayout:
-        """Raises MessageFormatError where the bytes are no message."""
+        """Return the layout of an encoded message. Raises MessageFormatError if the message is malformed."""
         cached = self._layouts.get(len(raw))
         if cached is not None:
             unpacker, expected, layout = cached
@@ -60,11 +64,13 @@ class LayoutCache:
         return layout
 
     def _cache_layout(self, raw: bytes, layout: MessageLayout) -> None:
-        """Keep what decided, where the message has the usual form: an id that is text, sizes of one byte up to the body, and one
-        section of a body at the end."""
+        """Cache the layout, with the bytes that determine it, if the message has the common form.
+
+        The common form has a string id, one-byte sizes in the sections before the body, and a single body section at the end.
+        """
         _, _, properties, application, body, _, _ = layout.sections
         if layout.absolute_expiry is not None:
-            return  # each has another
+            return  # the expiry time differs from message to message
         if not properties or not body or raw[properties] != 0xC0 or raw[properties + 3] != 0xA1 or skip(raw, body) != len(raw):
             return
         id_start = properties + 5
@@ -72,7 +78,7 @@ class LayoutCache:
         end = properties + 2 + raw[properties + 1]
         timestamp_size = 8 if raw[properties + 2] == _FIELDS_THROUGH_CREATION_TIME and raw[end - 9] == 0x83 else 0
         if id_end > end - timestamp_size:
-            return  # whoever reads it will be told
+            return  # malformed: reading the id will raise the error
         struct_format = f"{id_start}s{id_end - id_start}x{end - timestamp_size - id_end}s{timestamp_size}x"
         if application:
             if raw[application] != 0xC1:

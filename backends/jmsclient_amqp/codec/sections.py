@@ -36,7 +36,7 @@ _CODES_BY_NAME = {
 
 
 class ScanState(NamedTuple):
-    """What a walk has found already: where header and annotations are, the code of the last section, and where it goes on."""
+    """The state from which a scan resumes: the header and annotation offsets, the last section's code, and the next offset."""
 
     header: int
     annotations: int
@@ -48,8 +48,11 @@ INITIAL_SCAN_STATE: Final = ScanState(0, 0, 0, 0)
 
 
 class Sections(NamedTuple):
-    """Where the value of each section begins; 0 where the message has none. `body_kind` is the code of the first body section, or
-    0; `size` the bytes from there to the end of the body."""
+    """The offset of each section's value in a message, or 0 if the section is absent.
+
+    `body_kind` is the descriptor code of the first body section, or 0. `size` is the number of bytes from `body` to the end of the
+    last body section.
+    """
 
     header: int
     annotations: int
@@ -60,17 +63,20 @@ class Sections(NamedTuple):
     size: int
 
 
-_unpack_section_start = Struct(">IB").unpack_from  # how a section begins, with the type of its value, and the size in a byte
+_unpack_section_start = Struct(">IB").unpack_from  # reads a section's descriptor and constructor, then a one-byte size
 _unpack_u32 = Struct(">I").unpack_from
 _PROPERTIES_LIST, _APPLICATION_MAP = 0x005373C0, 0x005374C1
-_SHORT_BODIES = (0x005375A0, 0x005377A1)  # data, and a string
+_SHORT_BODIES = (0x005375A0, 0x005377A1)  # a data section, and an amqp-value section with a string
 _LONG_BODIES = (0x005375B0, 0x005377B1)
-_new_tuple = tuple.__new__  # a third of the time of the class's own
+_new_tuple = tuple.__new__  # three times as fast as the NamedTuple constructor
 
 
 def scan_common(raw: bytes, start: ScanState) -> Sections | None:
-    """As `scan`, where after `start`, which must end with the annotations, only properties, application properties and one
-    section of data or a string follow, each in its usual form. None: it may be anything else."""
+    """Locate the sections of a message of the common form faster than `scan`. Return None for any other form.
+
+    `start` must be the state after the annotations. In the common form, only short properties, short application properties and a
+    single data or string body follow.
+    """
     header, annotations, _, offset = start
     properties = application = 0
     try:
@@ -97,7 +103,10 @@ def scan_common(raw: bytes, start: ScanState) -> Sections | None:
 
 
 def scan(raw: bytes, start: ScanState = INITIAL_SCAN_STATE) -> Sections:
-    """Raises MessageFormatError where the bytes are no message. `start`: of another message that begins with the same bytes."""
+    """Locate the sections of a message. Raises MessageFormatError if the message is malformed.
+
+    To skip a prefix that was scanned in an earlier message, pass the state after that prefix as `start`.
+    """
     header, annotations, last_code, offset = start
     properties = application = body = kind = 0
     size = len(raw)
@@ -147,7 +156,7 @@ def scan(raw: bytes, start: ScanState = INITIAL_SCAN_STATE) -> Sections:
 
 
 def body_start(raw: bytes) -> int:
-    """Return where the body and footer sections begin in a message that `scan` accepts."""
+    """Return the offset at which the body and footer sections start. The message must be one that `scan` accepts."""
     offset = 0
     while offset < len(raw):
         code, value = _read_descriptor(raw, offset)
@@ -158,7 +167,7 @@ def body_start(raw: bytes) -> int:
 
 
 def _read_descriptor(raw: bytes, offset: int) -> tuple[int, int]:
-    """A section's descriptor in one of its rarer forms."""
+    """Decode a section descriptor in any encoding, and return its numeric code and the offset after it."""
     if raw[offset] != 0:
         raise MessageFormatError(f"byte {offset}: expected the start of a section, found 0x{raw[offset]:02x}")
     descriptor, end = read(raw, offset + 1)

@@ -1,4 +1,4 @@
-"""Converts AMQP values to those of message properties and bodies, and isolates the entries that cannot be decoded."""
+"""Converts AMQP values to JMS property and body values, and splits lists and maps so that one invalid entry spoils no others."""
 
 from __future__ import annotations
 
@@ -38,7 +38,10 @@ def as_property(value: Any) -> PropertyValue:
 
 
 def as_element(value: Any) -> Any:
-    """Convert a value of a body like a property, but keep bytes, lists and maps. Raises MessageFormatError for ambiguous keys."""
+    """Convert a value in a message body as `as_property` does, but keep bytes, lists and maps.
+
+    Raises MessageFormatError if two keys of a map convert to the same string.
+    """
     kind = type(value)
     if kind is str or kind is int or kind is bytes:
         return value
@@ -53,7 +56,7 @@ def as_element(value: Any) -> Any:
 
 
 def as_annotation(value: Any) -> Any:
-    """Convert a value like an element, or to None if that fails."""
+    """Convert an annotation value with `as_element`, or return None if that fails."""
     try:
         return as_element(value)
     except MessageFormatError:
@@ -61,12 +64,12 @@ def as_annotation(value: Any) -> Any:
 
 
 def split_list(raw: bytes, offset: int) -> list[bytes]:
-    """Return the encoded elements of the list at `offset` (0: absent). Raises MessageFormatError."""
+    """Return the encoded elements of the list at `offset`, or none if `offset` is 0. Raises MessageFormatError."""
     return _split(raw, offset, _LISTS) if offset and raw[offset] != 0x45 else []
 
 
 def split_map(raw: bytes, offset: int) -> dict[str, tuple[bytes, bytes]]:
-    """Return the encoded keys and values of the map at `offset` (0: absent), by name. Raises MessageFormatError."""
+    """Return the encoded (key, value) pairs of the map at `offset` by name, or none if `offset` is 0. Raises MessageFormatError."""
     parts = _split(raw, offset, _MAPS) if offset and raw[offset] != 0x40 else []
     if len(parts) % 2:
         raise MessageFormatError(f"byte {offset}: a map with a key that has no value")

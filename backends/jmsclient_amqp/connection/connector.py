@@ -34,8 +34,11 @@ _MAX_SASL_FRAME_SIZE: Final = 1 << 16
 
 
 def open_socket(settings: Settings, clock: Clock, deadline: float | None) -> tuple[socket.socket, bytes]:
-    """The socket after a successful log in, and bytes that came after that. Raises ConnectionLostError, RequestTimeoutError and
-    ConfigurationError, each naming the cause and the fix; nothing is left open then."""
+    """Connect and authenticate. Return the socket and any bytes that were received after the SASL outcome.
+
+    On failure, close the socket and raise ConnectionLostError, RequestTimeoutError or ConfigurationError with the cause and the
+    fix.
+    """
     connection = _connect_tcp(settings, clock, deadline)
     try:
         with TlsMismatchDetector(connection, settings) as detector:
@@ -49,7 +52,7 @@ def open_socket(settings: Settings, clock: Clock, deadline: float | None) -> tup
 
 
 def _connect_tcp(settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
-    """At one of its addresses: each has its share of the time, so that one that never answers leaves some for the others."""
+    """Try each address of the host in turn, with an equal share of the remaining time, so that one cannot use it all up."""
     addresses = _resolve_with_deadline(settings, clock, deadline)
     failure: OSError = TimeoutError()
     for untried in range(len(addresses), 0, -1):
@@ -66,7 +69,7 @@ def _connect_tcp(settings: Settings, clock: Clock, deadline: float | None) -> so
 
 
 def _connect_address(address_info: Any, timeout: float | None) -> socket.socket:
-    """One address as `getaddrinfo` gives it. Raises OSError."""
+    """Connect to one address from `getaddrinfo`. Raises OSError."""
     family, kind, protocol, _, address = address_info
     connection = socket.socket(family, kind, protocol)
     try:
@@ -80,7 +83,10 @@ def _connect_address(address_info: Any, timeout: float | None) -> socket.socket:
 
 
 def _resolve_with_deadline(settings: Settings, clock: Clock, deadline: float | None) -> list[Any]:
-    """The system's resolver takes no time-out, and may take minutes: whoever asks it is left to it when the time is over."""
+    """Resolve the host on a daemon thread, which is abandoned at the deadline.
+
+    `getaddrinfo` has no timeout and may take minutes.
+    """
     lookup: SignalSafeFuture[list[Any]] = SignalSafeFuture(clock)
     call_on_daemon(f"jmsclient-amqp-resolve-{settings.host}", lambda: _resolve(settings), lookup.set_result, lookup.fail)
     if not lookup.wait_until(deadline):
@@ -121,7 +127,7 @@ def _explain_connect_error(error: OSError, settings: Settings) -> str:
 
 
 class _SaslHandshake:
-    """The SASL layer of one connection."""
+    """Performs the SASL exchange of one connection on a blocking socket."""
 
     def __init__(
         self, connection: socket.socket, settings: Settings, clock: Clock, deadline: float | None, on_header: Callable[[], None]
@@ -133,7 +139,7 @@ class _SaslHandshake:
         self._buffer = bytearray()
 
     def run(self) -> bytes:
-        """Log in; what came after the outcome."""
+        """Authenticate, and return any bytes that were received after the SASL outcome."""
         self._send(SASL_HEADER)
         self._expect_header()
         self._on_header()
@@ -194,7 +200,7 @@ class _SaslHandshake:
         raise self._wrong_protocol_error()
 
     def _wrong_protocol_error(self) -> JmsClientError:
-        """What it is that answered."""
+        """Return an error that names the protocol that the peer appears to speak instead of AMQP 1.0."""
         peer, data = self._settings.peer, bytes(self._buffer[:64])
         if data[:5] == b"HTTP/" or data.lower().startswith((b"<!doctype", b"<html")):
             return ConfigurationError(
@@ -216,7 +222,7 @@ class _SaslHandshake:
         return performative
 
     def _peek(self, count: int) -> bytes:
-        """The next `count` bytes, left where they are."""
+        """Wait for the next `count` bytes and return them without removing them from the buffer."""
         while len(self._buffer) < count:
             self._apply_deadline()
             try:
@@ -231,7 +237,7 @@ class _SaslHandshake:
                 self._raise_closed(None)
             self._buffer += received
             if len(self._buffer) < count and not b"AMQP".startswith(self._buffer[:4]) and self._buffer[:1] != b"\x00":
-                raise self._wrong_protocol_error()  # it need not say more to be known as something else
+                raise self._wrong_protocol_error()  # the first bytes already rule out AMQP, so do not wait for more
         return bytes(self._buffer[:count])
 
     def _send(self, data: bytes) -> None:

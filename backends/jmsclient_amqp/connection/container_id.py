@@ -11,12 +11,11 @@ _MAX_HOST_LENGTH: Final = 64
 
 
 def container_id(host: str, process: int, token: str) -> str:
-    """A name that no other connection has, for the `token` of twelve hexadecimal digits is of this one only."""
+    """Return a unique container id. `token` must be twelve hexadecimal digits that are unique to the connection."""
     return f"jmsclient-{_UNSAFE_CHARACTERS.sub('.', host)[:_MAX_HOST_LENGTH] or 'unknown'}-{process}-{token}"
 
 
 def parse_host_and_pid(name: str | None) -> tuple[str | None, int | None]:
-    """Host and process of a connection of this library, from its own name or that of one of its links; None and None of any
-    other."""
+    """Extract the host and process id from a container id or link name that this library created, or return (None, None)."""
     match = _CONTAINER_ID.match(name or "")
     return (match[1], int(match[2])) if match else (None, None)

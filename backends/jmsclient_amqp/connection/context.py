@@ -1,7 +1,7 @@
 """The state that a connection's sessions and links share: I/O thread, clock, engine, broker profile and pending requests.
 
-Sessions and links depend on this instead of the transport, and links see their session only as a `LinkSession`. Members that belong to
-the I/O thread are marked.
+Sessions and links depend on this module instead of the transport, and links use their session only through the `LinkSession`
+protocol. Members that only the I/O thread may use are marked.
 """
 
 from __future__ import annotations
@@ -31,18 +31,18 @@ from jmsclient_amqp.products.profiles import ProductProfile
 
 
 class AmqpContext:
-    """One connection, as far as its sessions and links have to know it."""
+    """The state of one connection that its sessions and links use."""
 
     loop: IoLoop
     sessions: EngineSessions
     peer: Peer
-    """Who the peer is. This and the next two are known once the peer has opened the connection."""
+    """The broker's identity. `peer`, `product` and `capabilities` are set when the broker's open frame arrives."""
     product: ProductProfile
     capabilities: Capabilities
     dead_letter_queue: Callable[[ReceiverSpec, str], str | None]
-    """Looks up where a receiver's rejected messages go; see `DeadLetterRoutes.queue_for`."""
+    """A function that returns the queue to which a receiver's rejected messages go. See `DeadLetterRoutes.queue_for`."""
     queues: QueueDeclarer | None = None
-    """Where the broker makes none by itself: links ask it before they attach."""
+    """Declares queues before links attach. None unless the broker needs queues to be declared."""
 
     def __init__(self, settings: Settings, clock: Clock, engine: Engine, *, has_client_id: bool) -> None:
         self.settings = settings
@@ -51,41 +51,45 @@ class AmqpContext:
         self.container = engine.local_open.container_id
         self.has_client_id = has_client_id
         self.closing = False
-        """The connection was closed by its user, or is about to be."""
+        """Whether the application has closed the connection or is closing it."""
         self.unreceivable: dict[object, str] = {}
-        """Per link, the first message that it had to leave on its queue, and why. Other threads read a copy."""
-        self.layout_cache = LayoutCache()  # these five belong to the I/O thread
+        """For each link, a description of the first message that it could not receive and left on the queue.
+
+        Other threads copy it.
+        """
+        self.layout_cache = LayoutCache()  # Only the I/O thread uses this attribute and the next four.
         self.link_names = LinkNames(has_client_id=has_client_id)
         self._pending: set[SignalSafeFuture[Any]] = set()
-        self._pending_attaches: dict[SignalSafeFuture[Any], tuple[LinkSession, str]] = {}  # of these: in which session, and what
+        # The session and description of each future in `_pending` that waits for an attach.
+        self._pending_attaches: dict[SignalSafeFuture[Any], tuple[LinkSession, str]] = {}
         self._link_numbers = itertools.count(1)
         self._message_numbers = itertools.count(1)
 
     def bind_loop(self, loop: IoLoop) -> None:
-        """The connection's I/O thread is about to start: sessions can be begun on it from now on."""
+        """Set the connection's I/O loop before it starts. Sessions can be begun after this call."""
         self.loop = loop
         self.sessions = EngineSessions(self.engine, loop)
 
     # -- any thread -------------------------------------------------------------------------------------------------
 
     def next_message_id(self) -> str:
-        """A message id for a message that was sent without one."""
+        """Return a new id for a message that is sent without one."""
         return f"ID:{self.container}-{next(self._message_numbers)}"
 
     @property
     def dead(self) -> bool:
-        """Nothing goes out any more."""
+        """Whether the I/O thread has stopped, so that nothing can be sent."""
         return self.loop.error is not None
 
     def check_open(self) -> None:
-        """Raises ConnectionLostError where the link is gone, IllegalStateError where it was closed."""
+        """Raise IllegalStateError if the connection was closed, or ConnectionLostError if it was lost."""
         if self.closing:
             raise IllegalStateError("this transport is closed")
         if self.dead:
             raise self.lost_error()
 
     def lost_error(self) -> JmsClientError:
-        """A fresh error saying why this connection is dead."""
+        """Return a new exception that explains why the connection was lost."""
         error = self.loop.error
         if isinstance(error, ConnectionLostError):
             return ConnectionLostError(str(error))
@@ -94,23 +98,25 @@ class AmqpContext:
     # -- on the I/O thread ------------------------------------------------------------------------------------------
 
     def track(self, future: SignalSafeFuture[Any]) -> SignalSafeFuture[Any]:
-        """Remember an answer that somebody waits for: it fails when the connection ends, unless it was given before."""
+        """Register a future, so that it fails if the connection ends before it completes. Return the future."""
         self._pending.add(future)
         return future
 
     def track_attach(self, future: SignalSafeFuture[Any], session: LinkSession, description: str) -> SignalSafeFuture[Any]:
-        """Remember an answer, as `awaited` does, where the peer is to attach something."""
+        """Register a future that waits for the peer to attach a link, so that `fail_attaches` can fail it. Return the future."""
         self._pending_attaches[future] = session, description
         return self.track(future)
 
     def untrack(self, future: SignalSafeFuture[Any]) -> None:
-        """Forget an answer that was given, or that nobody waits for any more."""
+        """Unregister a future that has completed or was abandoned."""
         self._pending.discard(future)
         self._pending_attaches.pop(future, None)
 
     def fail_attaches(self, condition: Condition | None, error: JmsClientError, session: LinkSession | None = None) -> None:
-        """The peer has ended the connection, or that session, with `error`: whoever waits for an attach there hears whether that may
-        be why."""
+        """Fail the pending attaches after the peer has ended `session`, or the whole connection if `session` is None.
+
+        Some brokers refuse a link in this way. Do nothing if `condition` shows that the cause was unrelated to an attach.
+        """
         if condition is None or is_unrelated_to_attach(condition):
             return
         attaches = {
@@ -123,13 +129,13 @@ class AmqpContext:
             future.fail(attach_interrupted(description, condition, error, only_attach=len(attaches) == 1))
 
     def fail_pending(self, error: Exception) -> None:
-        """The connection has ended: whoever waits for an answer hears so."""
+        """Fail all registered futures, because the connection has ended."""
         pending, self._pending = self._pending, set()
         for future in pending:
             future.fail(error)
 
     def barrier(self, future: SignalSafeFuture[None], _: Any = None) -> None:
-        """Give the answer when the peer has processed all that was sent before."""
+        """Complete `future` once the peer has processed all frames sent so far."""
         self.track(future)
         self.sessions.after_round_trip(lambda: self._complete_barrier(future))
 
@@ -138,13 +144,13 @@ class AmqpContext:
         future.set_result(None)
 
     def link_name(self, purpose: str) -> str:
-        """A name that no other link of this container has."""
+        """Return a link name that is unique within this container."""
         return f"{self.container}-{purpose}-{next(self._link_numbers)}"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class SourceQueue:
-    """The queue that a receiver attaches to. The defaults are the safe assumptions for one that could not be inspected."""
+    """The queue that a receiver attaches to. The defaults are safe assumptions for a queue that could not be inspected."""
 
     address: str
     type: str | None = None
@@ -154,10 +160,10 @@ class SourceQueue:
 
 
 class QueueDeclarer(Protocol):
-    """The queues of a broker that makes none by itself. Each call waits for the broker until `deadline`."""
+    """Declares and deletes queues on a broker that does not create them on attach. Each call blocks until `deadline` at most."""
 
     def declare_for_sender(self, destination: Destination, deadline: float | None) -> None:
-        """See that there is a queue to send to."""
+        """Ensure that the queue for `destination` exists."""
 
     def declare_for_receiver(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue:
         """Declare and bind the queue of a receiver as necessary."""
@@ -166,61 +172,61 @@ class QueueDeclarer(Protocol):
         """Delete the queue of a durable subscription."""
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
-        """Make one of this connection's own."""
+        """Create a temporary queue or topic that belongs to this connection."""
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
         """Delete a temporary destination of this connection."""
 
 
 class LinkTransaction(Protocol):
-    """What links know of the transaction that their messages belong to (I/O thread)."""
+    """The part of a session's transaction that its links use, on the I/O thread."""
 
     rollback_error: JmsClientError | None
 
     @property
     def open(self) -> bool:
-        """Whether something was sent or accepted in the transaction."""
+        """Whether any message was sent or accepted in the transaction."""
 
     @property
     def accept(self) -> DeliveryState:
-        """The state that accepts a delivery within the transaction."""
+        """The delivery state that accepts a message within the transaction."""
 
     @property
     def transfer_state(self) -> DeliveryState | None:
-        """The state that a message carries which is sent within the transaction."""
+        """The delivery state for transfers that are sent within the transaction."""
 
     def when_declared(self, callback: Callable[[], None]) -> None:
-        """Call `callback` now, or as soon as the transaction has its id."""
+        """Call `callback` once the transaction has an id, or now if it already has one."""
 
     def before_discharge(self, callback: Callable[[DeliveryState | None], None]) -> None:
-        """Call `callback` right before the transaction is committed, with the state that accepts within it, or undone, with None."""
+        """Call `callback` just before the discharge, with the transactional accept state for a commit or None for a rollback."""
 
 
 class SessionMember(Protocol):
-    """What takes part in a session: a receiver, a sender, or what else has a link."""
+    """A receiver, sender or other object that owns a link in a session."""
 
     def on_event(self) -> None:
-        """Something has happened to its link (I/O thread)."""
+        """Handle an engine event for the member's link. Runs on the I/O thread."""
 
     def lost(self, error: JmsClientError) -> None:
-        """The session or the connection has ended (I/O thread)."""
+        """Handle the loss of the session or connection. Runs on the I/O thread."""
 
 
 class LinkSession(Protocol):
-    """What a link knows of its session."""
+    """The part of a session that its links use."""
 
     handle: Session
-    """The engine's; another one after a broker has refused something by ending it."""
+    """The engine's session. It is replaced if the broker ends it to refuse a link or a message."""
 
     @property
     def transaction(self) -> LinkTransaction | None:
-        """The transaction of a transacted session; None in any other."""
+        """The session's transaction, or None if the session is not transacted."""
 
     def check_open(self) -> None:
-        """Raises ConnectionLostError where the link or the session is gone, IllegalStateError where it was closed."""
+        """Raise IllegalStateError if the session was closed, or ConnectionLostError if it or the connection was lost."""
 
     def add_member(self, member: Any) -> None:
-        """A link opens in the session, and hears of its events and its end from now on (I/O thread)."""
+        """Register the owner of a new link, so that it is notified when the session ends. Call on the I/O thread."""
 
     def remove_member(self, member: Any) -> None:
-        """A link is gone, and the session need not tell it anything any more (I/O thread)."""
+        """Unregister the owner of a link that has closed. Call on the I/O thread."""

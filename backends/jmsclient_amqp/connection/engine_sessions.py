@@ -1,7 +1,7 @@
-"""Allocates a connection's AMQP sessions: one per user, or a shared one if the broker allows no more.
+"""Allocates a connection's AMQP sessions: one per owner, or a single shared session if the broker allows only one.
 
-Also confirms that the broker has processed all earlier frames, by beginning a session and awaiting the response. A broker that
-allows only one session is asked for that session's state instead, with a short timeout because it need not respond (AMQP 1.0
+Also confirms that the broker has processed all earlier frames, by beginning a session and waiting for the broker's begin. A broker
+that allows only one session gets a flow frame with echo instead, with a short timeout because it need not respond (AMQP 1.0
 sections 2.5.1 and 2.7.4). Runs on the I/O thread.
 """
 
@@ -17,34 +17,34 @@ from jmsclient_amqp.engine.errors import RESOURCE_LIMIT_EXCEEDED, Condition, Eng
 from jmsclient_amqp.engine.session import Session
 
 ECHO_TIMEOUT: Final = 1.0
-"""Seconds after which a broker that was asked for the state of a session counts as having answered."""
+"""The seconds to wait for the response to a flow frame with echo, before continuing without it."""
 Callback = Callable[[], None]
 
 
 class EngineSessions:
-    """Begins the engine's sessions of one connection, and shares one where the broker allows no more."""
+    """Begins the engine sessions of one connection, or shares a single session if the broker allows only one."""
 
     def __init__(self, engine: Engine, loop: IoLoop) -> None:
         self.single_session = False
-        """The broker allows one session, whatever it says when it opens."""
+        """Whether the broker allows only one session, regardless of the channel-max in its open frame."""
         self._engine = engine
         self._loop = loop
         self._shared_session: Session | None = None
-        self._users: dict[Any, None] = {}  # who shares it
-        self._awaiting_echo: deque[Callback] = deque()  # what runs when it has told its state
-        self._awaiting_channel: list[Callback] = []  # what waits for a channel to ask on
+        self._users: dict[Any, None] = {}  # the owners of the shared session
+        self._awaiting_echo: deque[Callback] = deque()  # callbacks that wait for the broker to respond on the shared session
+        self._awaiting_channel: list[Callback] = []  # callbacks whose round trip needs a free channel
 
     @property
     def shared(self) -> bool:
-        """The broker allows one session a connection, so that everybody has a part of that."""
+        """Whether all owners share one session, because the broker allows only one per connection."""
         return self.single_session or self._engine.max_sessions == 1
 
     def begin(self, owner: Any) -> Session:
-        """A session whose events `owner` hears. Raises EngineError where the broker allows no more."""
+        """Return a session whose events go to `owner`. Raises EngineError if the broker's session limit is reached."""
         if self.shared:
             self._users[owner] = None
             return self._ensure_shared_session()
-        limit = self._engine.max_sessions - 1  # one is for questions
+        limit = self._engine.max_sessions - 1  # one channel is reserved for `after_round_trip`
         if self._engine.session_count >= limit:
             raise EngineError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the broker allows {limit} sessions per connection"))
         session = self._engine.session()
@@ -52,7 +52,7 @@ class EngineSessions:
         return session
 
     def leave(self, owner: Any) -> None:
-        """A user of the shared session has ended, and hears nothing of it any more."""
+        """Stop forwarding the shared session's events to `owner`."""
         self._users.pop(owner, None)
 
     def _ensure_shared_session(self) -> Session:
@@ -62,14 +62,14 @@ class EngineSessions:
         return self._shared_session
 
     def on_event(self) -> None:
-        """The shared session has begun, told its state, or ended."""
+        """Handle the broker's begin, flow or end on the shared session, and forward the event to all its owners."""
         if self._awaiting_echo:
             self._awaiting_echo.popleft()()
         for user in tuple(self._users):
             user.on_event()
 
     def after_round_trip(self, callback: Callback) -> None:
-        """Call `callback` when the broker has processed all that was sent before; never, where the connection ends first."""
+        """Call `callback` once the broker has processed all frames sent so far. It is never called if the connection ends first."""
         if self.shared:
             self._request_echo(callback)
         elif self._engine.session_count < self._engine.max_sessions:
@@ -78,7 +78,7 @@ class EngineSessions:
             self._awaiting_channel.append(callback)
 
     def _request_echo(self, callback: Callback) -> None:
-        """Ask for the state of the shared session; where that has not begun, the peer's begin is the answer."""
+        """Send a flow frame with echo on the shared session. If the broker has not begun the session yet, wait for its begin."""
         session = self._ensure_shared_session()
         self._awaiting_echo.append(callback)
         if session.remote_open:
@@ -91,14 +91,14 @@ class EngineSessions:
             callback()
 
     def on_channel_free(self) -> None:
-        """A channel is free: ask for all that wait."""
+        """Start one round trip for all callbacks that were waiting for a free channel."""
         waiting, self._awaiting_channel = self._awaiting_channel, []
         if waiting:
             BarrierSession(self, self._engine.session(), waiting)
 
 
 class BarrierSession:
-    """The owner of a session that is begun for the sake of the answer."""
+    """Owns a short-lived session whose begin frame serves as a round trip to the broker."""
 
     def __init__(self, sessions: EngineSessions, session: Session, callbacks: list[Callback]) -> None:
         self._sessions = sessions
@@ -107,7 +107,7 @@ class BarrierSession:
         session.owner = self
 
     def on_event(self) -> None:
-        """The broker has answered, or ended it after us."""
+        """Run the callbacks and end the session when the broker begins it. Release the channel when the broker has ended it too."""
         callbacks, self._callbacks = self._callbacks, []
         if not self._session.remote_closed:
             self._session.end()

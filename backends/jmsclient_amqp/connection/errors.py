@@ -25,16 +25,16 @@ from jmsclient_amqp.engine.errors import MESSAGE_SIZE_EXCEEDED, Condition, Engin
 _FORBIDDEN = ("amqp:unauthorized-access", "amqp:not-allowed")
 _PERMISSION_ADVICE = "check this user's permissions on the broker"
 _ILLEGAL_STATE = ("amqp:resource-locked", "amqp:illegal-state", "amqp:internal-error")
-"""Somebody else has it, or it is not in a state for that: such as a subscription that is in use with another selector."""
+"""The conditions for a resource that is locked or in the wrong state, such as a subscription in use with another selector."""
 _CONNECTION_LEVEL_PREFIXES = ("amqp:connection:", "amqp:session:")
-"""Beginnings of what a broker says that stops, or that could not follow us; nothing of that is about one thing to open."""
+"""The prefixes of conditions, such as a shutdown or a framing error, that are never about one particular link."""
 _TOO_LARGE = re.compile(r"AMQ149005|AMQ149007|Record is too large")
-"""Artemis has no condition for a message whose headers do not fit in a journal record."""
+"""Artemis's error texts for a message whose headers do not fit in a journal record. It has no condition for this case."""
 _NODE_DOWN = re.compile(
     r"is down or inaccessible|is stopped by supervisor|crashed and failed to restart|due to timeout"
     r"|[ {,](noproc|nodedown|noconnection)\b"
 )
-"""RabbitMQ has no condition of its own for a queue whose node is down; only the description distinguishes it."""
+"""RabbitMQ's error texts for a queue whose node is down. It has no condition for this case."""
 
 
 def queue_unavailable(subject: str, reason: object) -> QueueUnavailableError | None:
@@ -45,12 +45,15 @@ def queue_unavailable(subject: str, reason: object) -> QueueUnavailableError | N
 
 
 def is_type_mismatch(condition: Condition | None) -> bool:
-    """The destination exists, and is not what naming it so would make."""
+    """Return whether the destination already exists with a different type or settings than the attach would declare."""
     return condition is not None and condition.name == "amqp:precondition-failed"
 
 
 def link_refused(subject: str, condition: Condition | None, *, selector: bool = False) -> JmsClientError:
-    """A link was not attached, or was taken away: `subject` names it, such as "a consumer of queue:///orders"."""
+    """Return the error for a link that the broker refused or detached.
+
+    `subject` describes the link, such as "a consumer of queue:///orders".
+    """
     if condition is None:
         return InvalidDestinationError(f"the broker refused {subject} and gave no reason")
     if unavailable := queue_unavailable(subject, condition):
@@ -59,7 +62,8 @@ def link_refused(subject: str, condition: Condition | None, *, selector: bool = 
     name = condition.name
     if name == "amqp:not-found":
         return InvalidDestinationError(f"{text}; create the destination on the broker, or enable automatic creation")
-    if name in _FORBIDDEN or (name == "amqp:internal-error" and "permission" in condition.description):  # so Artemis, of senders
+    # Artemis reports a missing send permission as an internal error.
+    if name in _FORBIDDEN or (name == "amqp:internal-error" and "permission" in condition.description):
         return ConfigurationError(f"{text}; {_PERMISSION_ADVICE}")
     if name == "amqp:invalid-field" and selector:
         return InvalidSelectorError(text)
@@ -73,17 +77,21 @@ def link_refused(subject: str, condition: Condition | None, *, selector: bool = 
 
 
 def is_unrelated_to_attach(condition: Condition | None) -> bool:
-    """A connection or session ended for a reason that has nothing to do with what was to be opened on it."""
+    """Return whether a connection or session ended for a reason that cannot be the refusal of a link."""
     if condition is None or condition.name.startswith(_CONNECTION_LEVEL_PREFIXES):
         return True
-    if condition.description.startswith("Connection forced") or _NODE_DOWN.search(condition.description):  # RabbitMQ
+    # RabbitMQ's wording for a forced close and for a node failure.
+    if condition.description.startswith("Connection forced") or _NODE_DOWN.search(condition.description):
         return True
     return condition.name == "amqp:resource-limit-exceeded" and "idle" in condition.description
 
 
 def attach_interrupted(subject: str, condition: Condition, cause: JmsClientError, *, only_attach: bool) -> JmsClientError:
-    """The peer did not answer the attach of `subject` and ended the connection or session, with `cause`. `only_attach`: it had no other to
-    answer (see `openings.py`)."""
+    """Return the error for an attach that was pending when the peer ended the connection or session with `cause`.
+
+    If it was the only pending attach, the peer refused this link. Otherwise the refused link is unknown, and the result is an
+    OpeningLostError.
+    """
     if not only_attach:
         return OpeningLostError(f"{cause}; the broker refused one of several links that were being opened, possibly {subject}")
     error = link_refused(subject, condition)
@@ -92,7 +100,7 @@ def attach_interrupted(subject: str, condition: Condition, cause: JmsClientError
 
 
 def limit_reached(subject: str, error: EngineError) -> ResourceAllocationError:
-    """The broker allows no more links or sessions."""
+    """Return the error for reaching the broker's limit on links or sessions."""
     return ResourceAllocationError(
         f"{subject} cannot be opened: {error.condition.description}; "
         "close unused sessions, consumers or producers, or open another connection"
@@ -100,7 +108,7 @@ def limit_reached(subject: str, error: EngineError) -> ResourceAllocationError:
 
 
 def link_lost(subject: str, condition: Condition | None, *, protocol_violation: bool = False) -> JmsClientError:
-    """A link that worked was closed by the peer; or by us, because of what the peer did (`protocol_violation`)."""
+    """Return the error for an attached link that the peer closed, or that this client closed after a `protocol_violation`."""
     if protocol_violation and condition is not None and condition.name == MESSAGE_SIZE_EXCEEDED:
         return ConnectionLostError(
             f"{subject} was closed: the broker sent {condition.description}; raise the limit with ?max_message_bytes=…"
@@ -111,11 +119,11 @@ def link_lost(subject: str, condition: Condition | None, *, protocol_violation: 
 
 
 def session_ended(condition: Condition | None, *, protocol_violation: bool = False) -> JmsClientError:
-    """A session was ended by the peer; or by us, because of what the peer did (`protocol_violation`)."""
+    """Return the error for a session that the peer ended, or that this client ended after a `protocol_violation`."""
     if protocol_violation:
         return ConnectionLostError(f"the session was ended because the broker violated the AMQP protocol ({condition})")
     error = ConnectionLostError(f"the broker ended the session {_reason(condition)}")
-    if condition is not None and condition.name in _FORBIDDEN:  # RabbitMQ 3 checks the right to send only when a message arrives
+    if condition is not None and condition.name in _FORBIDDEN:  # RabbitMQ 3 checks the send permission only when a message arrives.
         error.__cause__ = ConfigurationError(_PERMISSION_ADVICE)
     return error
 
@@ -127,9 +135,9 @@ def _reason(condition: Condition | None) -> str:
 
 
 def open_refused(peer: str, condition: Condition | None, client_id: str | None) -> JmsClientError:
-    """The connection was closed instead of opened. `client_id` where the user gave one."""
+    """Return the error for a connection that the broker closed instead of opening. `client_id` is None if the user set none."""
     if condition is not None and condition.name == "amqp:invalid-field" and client_id is not None:
-        return ConnectionLostError(  # it may be free again soon: it is worth another try
+        return ConnectionLostError(  # retryable, because the id may soon be free again
             f"{peer} refused the client id {client_id!r} ({condition}): another connection is using it; "
             "close that connection, or use another id"
         )
@@ -139,7 +147,7 @@ def open_refused(peer: str, condition: Condition | None, client_id: str | None) 
 
 
 def connection_ended(peer: str, condition: Condition | None) -> JmsClientError:
-    """The connection was closed, or its protocol broke."""
+    """Return the error for a connection that was closed by the peer or by a protocol error."""
     if condition is None:
         return ConnectionLostError(f"{peer} closed the connection")
     if condition.name == "amqp:connection:framing-error" and "SASL" in condition.description:
@@ -152,7 +160,10 @@ def connection_ended(peer: str, condition: Condition | None) -> JmsClientError:
 
 
 def permanent_rejection(subject: str, condition: Condition | None) -> JmsClientError | None:
-    """Return why another attempt would be rejected too: because of the destination, the user's rights or the message itself."""
+    """Return the error for a rejection that a retry would not fix, or None if a retry may succeed.
+
+    Permanent causes are a missing destination, a missing permission, and an invalid or oversized message.
+    """
     if condition is None:
         return None
     if condition.name == MESSAGE_SIZE_EXCEEDED or _TOO_LARGE.search(condition.description):
@@ -165,5 +176,5 @@ def permanent_rejection(subject: str, condition: Condition | None) -> JmsClientE
 
 
 def describe_rejection(condition: Condition | None) -> str:
-    """What a rejected send says."""
+    """Return the part of an error message that describes a rejected send."""
     return "rejected it without a reason" if condition is None else f"rejected it ({condition})"

@@ -28,9 +28,9 @@ from jmsclient_amqp.engine.errors import Condition, EngineError
 T = TypeVar("T")
 
 MAX_READ_BYTES = 1 << 20
-"""Bytes that are read before the states are looked at."""
+"""The number of bytes after which the loop stops reading and lets its owner handle the engine's events."""
 MAX_POLL_TIMEOUT = 1.0
-"""Seconds. A command whose teller was struck by an exception before it woke the thread is found then."""
+"""The longest wait in seconds. It bounds the delay of a command if an exception interrupted `post` before the wakeup."""
 JOIN_TIMEOUT = 5.0
 
 
@@ -39,36 +39,36 @@ class Failable(Protocol):
     """A command argument, such as a `SignalSafeFuture`, that is failed if the I/O thread ends before the command runs."""
 
     def fail(self, error: Any) -> None:
-        """Tell whoever waits that no answer will come. May be called more than once."""
+        """Report that the command will never run. May be called more than once."""
 
 
 class LoopOwner(Protocol):
-    """What the loop works for."""
+    """The object that the I/O loop notifies, which is the transport."""
 
     def on_event(self) -> None:
-        """New bytes have been processed, or a timer has run. Raises EngineError or JmsClientError where the connection is over."""
+        """Handle engine events after a read or a timer. Raises EngineError or JmsClientError to end the connection."""
 
     def on_loop_ended(self, error: Exception) -> None:
-        """The thread is about to end. Once."""
+        """Handle the end of the I/O thread. Called once, just before the thread exits."""
 
 
 class IoLoop:
-    """The I/O thread of one connection; `start` it once."""
+    """The I/O thread of one connection. Call `start` once."""
 
     def __init__(self, connection: socket.socket, engine: Engine, clock: Clock, owner: LoopOwner, name: str) -> None:
         self.clock = clock
         self.engine = engine
         self.error: Exception | None = None
-        """Why nothing works any more; set once, before what waits is told."""
+        """The error that ended the loop, or None while it runs. It is set once, before pending requests are failed."""
         self._connection = connection
         self._owner = owner
         self._commands: deque[tuple[Callable[[Any, Any], None], Any, Any]] = deque()
         self._timers: list[tuple[float, int, Callable[[], None]]] = []
         self._timer_number = 0
         self._after_writing: deque[Callable[[], None]] = deque()
-        self._asleep = False  # these two are the thread's:
-        self._sleep_number = 0  # which sleep this is
-        self._woken_sleep_number = 0  # the last sleep that somebody ended
+        self._asleep = False  # only the I/O thread writes this flag and `_sleep_number`
+        self._sleep_number = 0  # incremented before each poll
+        self._woken_sleep_number = 0  # the last poll for which `post` sent a wakeup byte
         self._stop_reason: Exception | None = None
         self._write_blocked = False
         self._encrypted = isinstance(connection, ssl.SSLSocket)
@@ -83,12 +83,12 @@ class IoLoop:
         disown_after_fork(self)
 
     def disown(self) -> None:
-        """In the child of a fork: close its copy of the socket, which would keep the link when the parent is gone (IF-10)."""
+        """Close a forked child's copies of the sockets, which would keep the connection open after the parent exits (IF-10)."""
         for sock in (self._connection, self._wakeup_reader, self._wakeup_writer):
             sock.close()
 
     def start(self, initial_data: bytes = b"") -> None:
-        """`initial_data`: bytes that the handshake read too much."""
+        """Start the thread. `initial_data` holds any bytes that the handshake read past its end."""
         if initial_data:
             self.post(self._feed_initial_data, initial_data)
         self._thread.start()
@@ -99,30 +99,34 @@ class IoLoop:
 
     @property
     def in_io_thread(self) -> bool:
-        """The caller is the I/O thread, which must never wait."""
+        """Whether the caller is on the I/O thread, which must never block."""
         return get_ident() == self._thread.ident
 
-    # -- told by others ---------------------------------------------------------------------------------------------
+    # -- commands ---------------------------------------------------------------------------------------------------
 
     def post(self, command: Callable[[Any, Any], None], first: Any = None, second: Any = None) -> None:
-        """Have the thread call `command(first, second)`, in the order told. Any thread; returns at once."""
+        """Queue `command(first, second)` for the I/O thread, which runs commands in order. Thread-safe, and does not block."""
         self._commands.append((command, first, second))
         sleep_number = self._sleep_number
         if self._asleep and self._woken_sleep_number != sleep_number:
             try:
                 self._wakeup_writer.send(b"w")
-            except OSError:  # it is full, so the thread will wake; or closed, so there is none
+            except OSError:  # Either the socket is full, so a wakeup is already pending, or it is closed, so the thread has ended.
                 pass
             self._woken_sleep_number = (
-                sleep_number  # after the byte, and of that sleep only: struck or late, it keeps nobody from waking the next
+                # Record the wakeup only after sending the byte, and only for this poll. If this thread is interrupted before the
+                # send, or delayed until the next poll, other threads will then still send their own wakeup.
+                sleep_number
             )
 
     @waits
     def call(
         self, start: Callable[[SignalSafeFuture[T], Any], None], deadline: float | None, description: str, argument: Any = None
     ) -> WaitSteps[T]:
-        """Have the thread call `start(answer, argument)` and wait until the answer is given. Raises what it fails with, and
-        RequestTimeoutError."""
+        """Run `start(future, argument)` on the I/O thread, and wait for the future's result.
+
+        Raises the future's error, or RequestTimeoutError at the deadline.
+        """
         return (yield from as_steps(self.call_with, SignalSafeFuture(self.clock), start, deadline, description, argument))
 
     @waits
@@ -134,7 +138,7 @@ class IoLoop:
         description: str,
         argument: Any = None,
     ) -> WaitSteps[T]:
-        """Ask, as `ask` does, with an answer of the caller's, who may have to name it later."""
+        """Run `start` as `call` does, but with the caller's own future, so that the caller can refer to the request later."""
         assert not self.in_io_thread, f"a blocking call on the I/O thread would deadlock: {description}"
         self.post(start, future, argument)
         if self.error is not None:
@@ -142,24 +146,24 @@ class IoLoop:
         return (yield from future.wait_in_steps(deadline, description))
 
     def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
-        """Call `callback` so many seconds from now; on the thread itself."""
+        """Schedule `callback` to run after `seconds`. Call only on the I/O thread."""
         self._timer_number += 1
         heappush(self._timers, (self.clock.monotonic() + seconds, self._timer_number, callback))
 
     def after_writing(self, callback: Callable[[], None]) -> None:
-        """Call `callback` when all that the engine has to say so far is on its way; on the thread itself."""
+        """Run `callback` once the engine's current output has been written to the socket. Call only on the I/O thread."""
         self._after_writing.append(callback)
 
     def stop(self, error: Exception) -> None:
-        """End the thread, in order; on the thread itself."""
+        """End the loop after the current iteration, with `error` as the reason. Call only on the I/O thread."""
         self._stop_reason = error
 
     def break_socket(self) -> None:
-        """Break the socket as a pulled cable does. Any thread; the probe uses it."""
+        """Shut down the socket without an AMQP close, so that the probe can simulate a network failure. Thread-safe."""
         try:
             self._connection.shutdown(socket.SHUT_RDWR)
         except OSError:
-            pass  # it is broken already
+            pass  # the socket is already closed
 
     def join(self) -> None:
         if not self.in_io_thread:
@@ -174,7 +178,8 @@ class IoLoop:
             error = self._stop_reason
         except (EngineError, JmsClientError, OSError) as failure:
             error = failure
-        except Exception as failure:  # noqa: BLE001  a fault of ours must not leave others waiting for ever
+        # Even after a bug, pending requests must be failed so that no thread waits forever.
+        except Exception as failure:  # noqa: BLE001
             error = failure
         self._shut_down(error)
 
@@ -187,7 +192,7 @@ class IoLoop:
         timers = self._timers
         while timers and timers[0][0] <= now:
             heappop(timers)[2]()
-            self._owner.on_event()  # others may have waited for what this ended
+            self._owner.on_event()  # the timer may have ended an operation that others were waiting for
         due = self.engine.tick(now)
         if timers:
             due = timers[0][0] if due is None else min(due, timers[0][0])
@@ -216,7 +221,7 @@ class IoLoop:
             self._read()
 
     def _read(self) -> None:
-        """What the socket has, up to a bound: the states are looked at once for all of it, and whoever waits is woken once."""
+        """Read up to `MAX_READ_BYTES`, then notify the owner once, so that waiting threads are woken once per batch."""
         engine, encrypted = self.engine, self._encrypted
         bytes_read = 0
         failure: Exception | None = None
@@ -228,7 +233,8 @@ class IoLoop:
                     break
                 engine.feed(count)
                 bytes_read += count
-                if count < len(buffer) and not encrypted:  # encrypted, one record comes at a time, however many there are
+                # A short read means that the socket is empty, except with TLS, which returns one record per call.
+                if count < len(buffer) and not encrypted:
                     break
         except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
             if not bytes_read:
@@ -236,7 +242,8 @@ class IoLoop:
         except (OSError, EngineError) as error:
             failure = error
         if bytes_read:
-            self._owner.on_event()  # a peer that cuts the connection may have said why before
+            # Handle events before raising, because the peer may have sent its reason before it closed the socket.
+            self._owner.on_event()
         if failure is not None:
             raise failure
         if bytes_read:
@@ -262,7 +269,7 @@ class IoLoop:
 
     def _shut_down(self, error: Exception) -> None:
         try:
-            self._write()  # what the engine has to say about it
+            self._write()  # send the engine's close frame, if there is one
         except (OSError, EngineError):
             pass
         self.error = error

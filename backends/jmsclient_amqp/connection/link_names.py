@@ -1,7 +1,7 @@
 """Names subscription links according to the AMQP JMS mapping.
 
-A broker identifies a subscription by container id and link name. Links that share one add a suffix after a vertical bar, as
-other JMS clients do, so those clients can share it too.
+A broker identifies a subscription by container id and link name. Links to a shared subscription add a suffix after a vertical bar,
+as other JMS clients do, so that those clients can use the same subscription.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from jmsclient.transport.contract import ReceiverSpec
 
 
 def global_link_name(name: str) -> str:
-    """The name of the first link of a durable subscription that is shared and of no client."""
+    """Return the name of the first link to a shared durable subscription on a connection without a client id."""
     return f"{name}|global"
 
 
@@ -20,10 +20,11 @@ class LinkNames:
 
     def __init__(self, *, has_client_id: bool) -> None:
         self._has_client_id = has_client_id
-        self._open: dict[str, str | None] = {}  # by link name: the durable subscription, None where it is not durable
+        # Maps each link name to its durable subscription, or to None if the subscription is not durable.
+        self._open: dict[str, str | None] = {}
 
     def acquire(self, spec: ReceiverSpec) -> str:
-        """A name for a new link. Raises IllegalStateError where the subscription has its one consumer already."""
+        """Reserve a name for a new link. Raises IllegalStateError if an unshared subscription already has a consumer."""
         assert spec.name is not None
         if spec.kind == "durable":
             if spec.name in self._open:
@@ -43,13 +44,13 @@ class LinkNames:
         return first if number == 1 else f"{first}|{number}" if self._has_client_id else f"{first}{number}"
 
     def durable_name(self, name: str, *, shared: bool) -> str:
-        """The name of the first link of a durable subscription."""
+        """Return the name of the first link to a durable subscription."""
         return name if self._has_client_id or not shared else global_link_name(name)
 
     def release(self, name: str) -> None:
-        """A link is gone: its name is free for another."""
+        """Free the name of a closed link for reuse."""
         self._open.pop(name, None)
 
     def is_open(self, subscription: str) -> bool:
-        """Whether a consumer is open on the durable subscription of that name; one that is not durable may be called the same."""
+        """Return whether the durable subscription has an open consumer. Non-durable subscriptions of the same name are ignored."""
         return subscription in self._open.values()

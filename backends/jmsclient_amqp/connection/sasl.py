@@ -17,28 +17,28 @@ from abc import ABC, abstractmethod
 from jmsclient.errors import ConfigurationError
 from jmsclient_amqp.connection.settings import Settings
 
-_MAX_SCRAM_ROUNDS = 1_000_000  # half a second of a processor, and more than anybody is advised to have
+_MAX_SCRAM_ROUNDS = 1_000_000  # about half a second of CPU time, and above any recommended iteration count
 
 
 class Mechanism(ABC):
-    """One conversation."""
+    """The client side of one SASL exchange."""
 
     name: str
 
     @abstractmethod
     def initial_response(self) -> bytes:
-        """The initial response."""
+        """Return the initial response for the sasl-init frame."""
 
     def respond(self, challenge: bytes) -> bytes:
-        """The answer to a challenge. Raises ConfigurationError where the mechanism expects none."""
+        """Return the response to a challenge. Raises ConfigurationError if the mechanism expects no challenge."""
         raise ConfigurationError(f"the broker sent an unexpected SASL {self.name} challenge")
 
-    def check_server_verified(self) -> None:  # noqa: B027  most prove nothing
-        """The broker says that all is well: raise ConfigurationError where it has not proved who it is."""
+    def check_server_verified(self) -> None:  # noqa: B027  # Most mechanisms do not authenticate the server.
+        """Raise ConfigurationError if the broker reported success without the proof of identity that the mechanism requires."""
 
 
 class External(Mechanism):
-    """The certificate of the TLS layer says it."""
+    """SASL EXTERNAL, which authenticates with the TLS client certificate."""
 
     name = "EXTERNAL"
 
@@ -50,7 +50,7 @@ class External(Mechanism):
 
 
 class Plain(Mechanism):
-    """The password itself."""
+    """SASL PLAIN, which sends the user name and password."""
 
     name = "PLAIN"
 
@@ -62,7 +62,7 @@ class Plain(Mechanism):
 
 
 class Anonymous(Mechanism):
-    """Nobody."""
+    """SASL ANONYMOUS, which sends no credentials."""
 
     name = "ANONYMOUS"
 
@@ -74,7 +74,7 @@ class Anonymous(Mechanism):
 
 
 class Scram(Mechanism):
-    """The proof of a password that does not show it, and of the broker that it knows it."""
+    """SASL SCRAM, in which client and broker each prove that they know the password without sending it."""
 
     def __init__(self, settings: Settings, name: str, nonce: str | None = None) -> None:
         self.name = name
@@ -122,7 +122,7 @@ class Scram(Mechanism):
             raise ConfigurationError("the broker did not prove that it knows the password: check that this is the intended broker")
 
     def verify_outcome(self, data: bytes) -> None:
-        """What came with the outcome: brokers may prove themselves there."""
+        """Verify the server signature in the outcome's additional data, where some brokers send it instead of in a challenge."""
         if not self._server_verified and data:
             self._verify(data)
 
@@ -145,7 +145,7 @@ def _attributes(data: bytes) -> dict[str, str]:
 
 
 def saslprep(value: str) -> str:
-    """SASLprep (RFC 4013), so that the same password typed in two ways is one. Raises ConfigurationError."""
+    """Normalize a user name or password with SASLprep (RFC 4013). Raises ConfigurationError for prohibited characters."""
     mapped = "".join(" " if stringprep.in_table_c12(char) else "" if stringprep.in_table_b1(char) else char for char in value)
     mapped = unicodedata.normalize("NFKC", mapped)
     forbidden = (
@@ -158,8 +158,10 @@ def saslprep(value: str) -> str:
 
 
 def choose_mechanism(settings: Settings, offered: tuple[str, ...]) -> Mechanism:
-    """The best that both sides speak and that this endpoint has the means for. Raises ConfigurationError saying why there is
-    none."""
+    """Return the most preferred mechanism that the broker offers and that the settings have credentials for.
+
+    Raises ConfigurationError with the reason if there is none.
+    """
     has_password = settings.username is not None and settings.password is not None
     plain_is_unsafe = not (settings.tls or settings.loopback or settings.insecure_plain)
     plain_refused = False

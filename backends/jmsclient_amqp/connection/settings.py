@@ -17,7 +17,7 @@ from jmsclient.url_parameters import UrlParameters
 
 PORTS: Final = {"amqp": 5672, "amqps": 5671}
 MECHANISMS: Final = ("EXTERNAL", "SCRAM-SHA-512", "SCRAM-SHA-256", "SCRAM-SHA-1", "PLAIN", "ANONYMOUS")
-"""What this client speaks, best first."""
+"""The supported SASL mechanisms, in order of preference."""
 RABBITMQ_VHOST: Final = "vhost:"
 """RabbitMQ uses its default virtual host unless the name has this prefix."""
 _MIN_IDLE_TIMEOUT: Final = 2.0
@@ -26,7 +26,7 @@ _MIN_FRAME_SIZE: Final = 512
 _MIN_MESSAGE_SIZE: Final = 1 << 16
 _DECLARE_CHOICES: Final[dict[str, Literal["quorum", "classic", "no"]]] = {"quorum": "quorum", "classic": "classic", "no": "no"}
 _SERVICE_BUS_SUFFIX: Final = ".servicebus.windows.net"
-"""How the host names of Azure Service Bus end."""
+"""The suffix of Azure Service Bus host names."""
 _PARAMETERS: Final = (
     "sasl", "insecure_plain", "vhost", "idle_timeout", "max_frame_bytes", "provider", "ca_file", "cert_file", "key_file",
     "key_password", "verify", "drain_timeout", "max_message_bytes", "declare", "capabilities", "announced_backups",
@@ -42,16 +42,23 @@ _EQUIVALENTS: Final = {
     "transport.keyStoreLocation": "cert_file=FILE&key_file=FILE, in PEM format",
     "jms.username": "USER:PASSWORD@ before the host",
 }
-"""What to write instead of the URL parameters of RabbitMQ's clients and Qpid JMS."""
+"""The replacement to suggest for each URL parameter of RabbitMQ's clients and Qpid JMS."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Settings:
-    """`idle_timeout` seconds without a byte after which the peer counts as gone (0: never); `drain_timeout` seconds without an
-    answer to a drain after which its link does (0: never; IF-18); `max_message` bytes of the largest message that is taken;
-    `insecure_plain` allows a password in clear text to another machine; `provider` names the broker where its own word is not to be
-    believed; `capabilities` is a file that says what it was seen to do (`measured.py`); `declare` is the type of a queue that is
-    missing where the broker makes none; `verify` False trusts any certificate."""
+    """The address, credentials and options from an AMQP URL.
+
+    Attributes:
+        insecure_plain: Whether to send a password in clear text to another machine.
+        idle_timeout: The seconds without data after which the connection counts as lost. 0 disables the timeout.
+        drain_timeout: The seconds without a response to a drain after which the link counts as lost (IF-18). 0 disables it.
+        max_message: The size in bytes of the largest message to receive.
+        provider: The broker profile to use instead of the one that matches the broker's open frame.
+        capabilities: The path of a file of measured broker behaviour, written by `jmsclient probe`.
+        declare: The type with which to declare a missing queue, if the broker does not create queues itself.
+        verify: Whether to verify the broker's certificate.
+    """
 
     host: str
     port: int
@@ -77,7 +84,7 @@ class Settings:
 
     @property
     def loopback(self) -> bool:
-        """The peer is this machine, so that nobody in between reads along."""
+        """Whether the broker is on this machine, so that the traffic does not cross a network."""
         if self.host == "localhost":
             return True
         try:
@@ -87,7 +94,7 @@ class Settings:
 
     @property
     def lacks_certificate(self) -> bool:
-        """TLS, and no certificate of our own."""
+        """Whether the connection uses TLS without a client certificate."""
         return self.tls and self.cert_file is None
 
     @property
@@ -98,12 +105,13 @@ class Settings:
 
 
 def parse_endpoint(endpoint: Endpoint) -> Settings:
-    """Raises ConfigurationError naming the parameter and what it may be."""
+    """Return the settings for an endpoint. Raises ConfigurationError that names an invalid parameter and its valid values."""
     scheme = endpoint.scheme
     host, port = _authority(endpoint)
     query = endpoint.parameters
     unknown = [name for name in query if name not in _PARAMETERS]
-    if unknown and "key_password" in query:  # the name may be the end of that password
+    # Do not show the unknown name, because it may be the rest of a password that contains "&".
+    if unknown and "key_password" in query:
         raise ConfigurationError(
             f"the {scheme}: URL has an unknown parameter; write & in a password as %26, and use {', '.join(_PARAMETERS)}"
         )

@@ -23,16 +23,19 @@ _CLIENT_CERTIFICATE_ALERTS: Final = (
     "SSLV3_ALERT_CERTIFICATE_EXPIRED",
 )  # fmt: skip
 _STRICT_CHECK_CODES: Final = range(80, 95)
-"""What only a strict check finds (OpenSSL's X509_V_ERR_…): Python 3.13 and later make one by default."""
+"""The OpenSSL `X509_V_ERR_*` codes that only strict verification reports. It is the default since Python 3.13."""
 _STRICT_FIX: Final = "it fails Python's strict checks: reissue it, or its CA certificate, with the missing fields"
 _UNKNOWN_AUTHORITY: Final = "it is not signed by a trusted CA: specify the CA certificate with ?ca_file=FILE"
 
 _warned_peers: Final[set[str]] = set()
-"""Brokers that this process has warned of."""
+"""The brokers for which this process has already logged the `verify=no` warning."""
 
 
 def tls_context(settings: Settings) -> ssl.SSLContext:
-    """Peer and name are verified, unless told not to. Raises ConfigurationError for files that cannot be read."""
+    """Return a TLS context that verifies the certificate and host name, unless `verify` is off.
+
+    Raises ConfigurationError if a certificate or key file cannot be used.
+    """
     try:
         context = ssl.create_default_context(cafile=settings.ca_file)
         if settings.cert_file is not None:
@@ -49,7 +52,7 @@ def tls_context(settings: Settings) -> ssl.SSLContext:
 
 
 def _warn_unverified(peer: str) -> None:
-    """Warn that a broker's certificate is not checked, once a broker, however often it is connected to."""
+    """Warn that a broker's certificate is not verified, once per broker and process."""
     if peer not in _warned_peers:
         _warned_peers.add(peer)
         text = (
@@ -60,7 +63,10 @@ def _warn_unverified(peer: str) -> None:
 
 
 def start_tls(plain: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
-    """TLS over that socket. Raises ConfigurationError, ConnectionLostError and RequestTimeoutError that say what to do."""
+    """Perform the TLS handshake and return the wrapped socket.
+
+    Raises ConfigurationError, ConnectionLostError or RequestTimeoutError with the cause and the fix.
+    """
     context = tls_context(settings)
     apply_deadline(plain, settings, clock, deadline)
     try:
@@ -92,7 +98,10 @@ def start_tls(plain: socket.socket, settings: Settings, clock: Clock, deadline: 
 
 
 def client_certificate_error(settings: Settings, error: OSError | None) -> ConfigurationError | None:
-    """What the broker says against our side of TLS, where it is that: before TLS is through, or right after."""
+    """Return an explanation if `error` is a TLS alert about the client certificate, and None otherwise.
+
+    The alert may arrive during the TLS handshake or just after it.
+    """
     if not isinstance(error, ssl.SSLError) or error.reason not in _CLIENT_CERTIFICATE_ALERTS:
         return None
     reason = error.reason.partition("ALERT_")[2].lower().replace("_", " ")
@@ -104,7 +113,7 @@ def client_certificate_error(settings: Settings, error: OSError | None) -> Confi
 
 
 def apply_deadline(connection: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> None:
-    """What is done with it next takes no longer than is left. Raises RequestTimeoutError where nothing is."""
+    """Set the socket's timeout to the time left until `deadline`. Raises RequestTimeoutError if the deadline has passed."""
     remaining = clock.remaining(deadline)
     if remaining is not None and remaining <= 0:
         raise RequestTimeoutError(f"{settings.peer} did not finish the handshake in time")

@@ -1,7 +1,7 @@
 """Detects whether an unresponsive port expects TLS when the URL does not, or the reverse.
 
-Some brokers take 10 to 30 seconds to drop a peer that they do not understand. After one second without a response, a thread
-tries the other mode on a second connection. If that works, the first connection fails at once with an error that says what to
+Some brokers take 10 to 30 seconds to drop a client that uses the wrong protocol. After one second without a response, a thread
+tries the other mode on a second connection. If that works, the first connection fails at once with an error that explains what to
 change.
 """
 
@@ -18,22 +18,22 @@ from jmsclient_amqp.connection.settings import Settings
 from jmsclient_amqp.engine.frames import SASL_HEADER
 
 DETECTION_DELAY: Final = 1.0
-"""Seconds without a word after which the other way is tried."""
+"""The seconds without a response after which a second connection tries the opposite TLS setting."""
 _DETECTION_TIMEOUT: Final = 0.8
-"""Seconds for its answer."""
+"""The socket timeout of the second connection, in seconds."""
 
 
 class TlsMismatchDetector:
-    """Around the handshake on `connection`. `heard` ends the suspicion: the peer speaks as we do."""
+    """A context manager that aborts the handshake on `connection` if the port needs the opposite TLS setting."""
 
     def __init__(self, connection: socket.socket, settings: Settings) -> None:
-        self._connection = connection.dup()  # the handshake may take the socket over, and close it
+        self._connection = connection.dup()  # the TLS handshake may detach and close the original socket
         self._settings = settings
         self._responsive = threading.Event()
         self._mismatch = False
 
     def mark_responsive(self) -> None:
-        """The peer has said something that we understand."""
+        """Cancel the detection, because the peer has responded in the expected protocol."""
         self._responsive.set()
 
     def __enter__(self) -> TlsMismatchDetector:
@@ -58,7 +58,7 @@ class TlsMismatchDetector:
                     self._mismatch = True
                     self._connection.shutdown(socket.SHUT_RDWR)
         except OSError:
-            pass  # it is no clearer than before
+            pass  # inconclusive, so let the handshake continue
         finally:
             self._connection.close()
 
@@ -70,7 +70,7 @@ def _speaks_amqp(address: Any) -> bool:
 
 
 def _speaks_tls(address: Any) -> bool:
-    """Whatever it thinks of us."""
+    """Return whether the port speaks TLS. A TLS alert counts as yes, even though it rejects this client."""
     context = ssl.create_default_context()
     context.check_hostname = False
     context.verify_mode = ssl.CERT_NONE

@@ -1,1 +1,1 @@
-"""AMQP 1.0 without a socket: frames, sessions, links and deliveries, for either side of a connection. Begin at `connection.py`."""
+"""An AMQP 1.0 protocol engine without I/O, for the client or server side of a connection. Start with `connection.py`."""

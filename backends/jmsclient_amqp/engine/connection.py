@@ -1,8 +1,10 @@
-"""One connection: bytes in, events out; frames told, bytes to send.
+"""The state machine of one AMQP connection: turns received bytes into events, and method calls into bytes to send.
 
-The engine knows no socket, thread or clock, and serves either side. Whoever drives it writes what the socket has to `incoming`,
-calls `feed`, asks for `events`, and sends what `pending` has. A peer that breaks the rules is told so, and ends what it broke: a
-link, a session, or the connection by an EngineError. One thread at a time may use an engine. Source: AMQP 1.0 sections 2.2 to 2.4.
+The engine uses no socket, thread or clock, and works as client or server. The caller reads from the socket into `incoming`, calls
+`feed`, handles `events`, and writes the result of `pending` to the socket. If the peer violates the protocol, the engine closes the
+affected link, session or connection with an error condition. For the connection, it also raises EngineError.
+
+The engine is not thread-safe. See AMQP 1.0 sections 2.2 to 2.4.
 """
 
 from __future__ import annotations
@@ -39,15 +41,23 @@ from jmsclient_amqp.engine.states import FRESH, OPEN, AmqpEndpoint, FrameRole, V
 
 READ_BUFFER_SIZE: Final = 1 << 18
 INCOMING_WINDOW: Final = 2048
-"""How many frames a peer may send of a session before it hears from us: times the largest frame, what is on its way at most when
-credit is taken back (RA-9). Enough that with the usual windows of messages it is always renewed before it is used up."""
+"""A session's incoming window, in transfer frames.
+
+Multiplied by the maximum frame size, it bounds the data in flight when credit is withdrawn (RA-9). It is large enough that, with
+typical prefetch sizes, it is renewed before the peer uses it up.
+"""
 _LAYERS: Final = {2: "TLS", 3: "SASL"}
 
 
 class Engine(AmqpEndpoint):
-    """See the module. `idle_timeout` seconds without a byte of the peer's end the connection (0: never); `max_message` is the
-    largest message that is put together, in bytes; `serves` lets the peer begin sessions and attach links of its own; `first_id` is
-    where transfers and deliveries are counted from."""
+    """One side of an AMQP connection, without I/O.
+
+    Args:
+        idle_timeout: The seconds without data from the peer after which the connection fails. 0 disables the timeout.
+        max_message: The size in bytes of the largest message to reassemble.
+        is_server: Whether the peer may begin sessions and attach links.
+        first_id: The initial transfer id, delivery id and delivery count.
+    """
 
     def __init__(
         self,
@@ -75,46 +85,48 @@ class Engine(AmqpEndpoint):
             hostname,
             self.max_frame,
             channel_max,
-            round(idle_timeout * 500) or None,  # half of it: the peer is to be heard twice in that time (2.4.5)
+            round(idle_timeout * 500) or None,  # Advertise half the timeout, in milliseconds, as AMQP 1.0 section 2.4.5 recommends.
             offered_capabilities=offered,
             desired_capabilities=desired,
             properties=properties,
         )
-        """What we say of ourselves."""
+        """The open performative that this side sends."""
         self.remote: Open | None = None
-        """What the peer says of itself."""
+        """The peer's open performative, once it has arrived."""
         self.condition: Condition | None = None
-        """Why the peer closed, where it said so."""
+        """The error condition in the peer's close frame, if any."""
         self.output: list[bytes] = []
-        """Frames of sessions that are to be sent, in order. They wait until the peer has opened: only then its limits are known."""
+        """The session frames to send, in order. They are held until the peer's open frame announces its limits."""
         self.fast_paths: dict[bytes, FastPath] = {}
-        """Who takes runs of frames that begin so: links and sessions that had such a frame."""
+        """The handlers that process runs of similar frames without decoding them, keyed by bytes 4 to 15 of the frame."""
         self._events: dict[EngineEvent, None] = {}
         self.pending_flows: dict[ReceivingLink, None] = {}
-        """Links whose credit has changed. The peer is told once for all that changed, and after everything else: so a broker has
-        the outcomes before it sends more, and one that counts badly has no two demands to add up."""
+        """The links whose credit has changed. Each sends one flow frame for all its changes, after the other frames.
+
+        The broker therefore gets the outcomes before it sends more, and a broker that miscounts credit has no two grants to add up.
+        """
         self._connection_frames: list[
             bytes
-        ] = []  # goes out before that: the header, open, and close with all that was to be sent before it
+        ] = []  # Sent before `output`: the protocol header, the open frame, and the close frame with the frames that precede it.
         self._sending: memoryview | None = None
         self._buffer = memoryview(bytearray(READ_BUFFER_SIZE))
-        self._buffered = 0  # up to here it holds what is not processed
+        self._buffered = 0  # the number of unprocessed bytes at the start of the buffer
         self._header_received = self._header_sent = False
-        self._sessions: dict[int, Session] = {}  # by our channel
-        self._remote_sessions: dict[int, Session] = {}  # by the peer's
-        self._ended_channels: set[int] = set()  # channels of the peer's whose session it has ended
+        self._sessions: dict[int, Session] = {}  # keyed by local channel
+        self._remote_sessions: dict[int, Session] = {}  # keyed by remote channel
+        self._ended_channels: set[int] = set()  # remote channels whose session the peer has ended
         self._last_channel = -1
         self._epoch = 0
         self._heartbeats = Heartbeats(idle_timeout)
 
-    # -- what we say ------------------------------------------------------------------------------------------------
+    # -- local operations -------------------------------------------------------------------------------------------
 
     def open(self) -> None:
-        """Say hello, or answer the peer's."""
+        """Send the protocol header and the open frame, unless they were already sent."""
         if self.advance_local(FrameRole.OPENS):
             self._send_header()
             body = encode_composite(self.local_open)
-            if len(body) + 8 > MIN_MAX_FRAME_SIZE:  # a peer need not take more yet, and nobody needs these
+            if len(body) + 8 > MIN_MAX_FRAME_SIZE:  # The peer need not accept a larger frame yet, so drop the optional properties.
                 body = encode_composite(self.local_open._replace(properties=None))
             self._connection_frames.append(frame(0, body))
 
@@ -124,7 +136,7 @@ class Engine(AmqpEndpoint):
             self._connection_frames.append(HEADER)
 
     def close(self, condition: Condition | None = None) -> None:
-        """Say goodbye; what was to be sent before goes out before, and nothing after."""
+        """Send the close frame after the frames that are already queued. Nothing is sent after it."""
         if self.advance_local(FrameRole.CLOSES):
             self._flush_flows()
             if self.remote_state is not FRESH:
@@ -133,8 +145,7 @@ class Engine(AmqpEndpoint):
         self.output.clear()
 
     def session(self, *, window: int = INCOMING_WINDOW) -> Session:
-        """Begin one. `window`: frames that the peer may send before it hears from us. Raises EngineError where the peer allows
-        no more."""
+        """Begin a session with an incoming window of `window` frames. Raises EngineError if all channels are in use."""
         self._flush_flows()
         session = Session(self, window)
         session.begin()
@@ -148,23 +159,23 @@ class Engine(AmqpEndpoint):
 
     @property
     def max_sessions(self) -> int:
-        """How many the peer lets a connection have."""
+        """The number of sessions that the channel-max of both sides allows."""
         return 1 + min(self.local_open.channel_max, 0xFFFF if self.remote is None else self.remote.channel_max)
 
     @property
     def session_count(self) -> int:
-        """How many sessions of ours there are, also such as the peer has yet to end."""
+        """The number of local channels in use, including those of sessions that the peer has not ended yet."""
         return len(self._sessions)
 
     @property
     def remote_max_frame(self) -> int:
-        """Bytes of a frame that the peer takes."""
+        """The size in bytes of the largest frame that the peer accepts."""
         return MIN_MAX_FRAME_SIZE if self.remote is None else max(MIN_MAX_FRAME_SIZE, self.remote.max_frame_size)
 
     # -- for sessions -----------------------------------------------------------------------------------------------
 
     def allocate_channel(self, session: Session) -> int:
-        """A free channel, not the one that was freed last: some peers still think of that one's session."""
+        """Assign a free channel to `session`. Channels rotate, because some peers mishandle a channel that is reused at once."""
         limit = self.max_sessions
         if len(self._sessions) >= limit:
             raise EngineError(Condition(RESOURCE_LIMIT_EXCEEDED, f"the peer allows {limit} sessions per connection"))
@@ -173,23 +184,23 @@ class Engine(AmqpEndpoint):
         return channel
 
     def free_channel(self, session: Session) -> None:
-        """Both sides have ended a session: its channel is free."""
+        """Free the channel of a session that both sides have ended."""
         if self._sessions.get(session.channel) is session:
             del self._sessions[session.channel]
 
     def next_epoch(self) -> int:
-        """The number from which on a new session counts deliveries, so that no two deliveries of a connection have the same."""
+        """Return the base for a new session's delivery numbers, which makes them unique across the connection."""
         self._epoch += 1
         return self._epoch << 40
 
     def add_event(self, event_type: EventType, endpoint: AmqpEndpoint) -> None:
-        """Have `events` say so."""
+        """Queue an event for `events`, unless the same event is already queued."""
         self._events[EngineEvent(event_type, endpoint)] = None
 
-    # -- what comes -------------------------------------------------------------------------------------------------
+    # -- input ------------------------------------------------------------------------------------------------------
 
     def events(self) -> list[EngineEvent]:
-        """What has happened since the last call, in order."""
+        """Return the events since the last call, in order."""
         if not self._events:
             return []
         events, self._events = self._events, {}
@@ -197,11 +208,11 @@ class Engine(AmqpEndpoint):
 
     @property
     def incoming(self) -> memoryview:
-        """Where the socket's next bytes go before `feed`."""
+        """The free part of the read buffer. Write received bytes here, then call `feed`."""
         return self._buffer[self._buffered :]
 
     def receive(self, data: bytes) -> None:
-        """Process these bytes, however many. As `feed`, for whoever has them already."""
+        """Copy `data`, which may have any length, into the read buffer and process it with `feed`."""
         offset = 0
         while offset < len(data):
             buffer = self.incoming
@@ -211,8 +222,10 @@ class Engine(AmqpEndpoint):
             offset += count
 
     def feed(self, count: int) -> None:
-        """Process the first `count` bytes of `incoming`. Raises EngineError where the connection is over; the peer is told why by
-        what `pending` has then."""
+        """Process the first `count` bytes of `incoming`.
+
+        Raises EngineError if the peer violated the protocol. `pending` then returns a close frame with the reason.
+        """
         self._heartbeats.data_received = True
         offset, end, view, fast_paths = 0, self._buffered + count, self._buffer, self.fast_paths
         self._buffered = 0
@@ -232,7 +245,7 @@ class Engine(AmqpEndpoint):
         self._keep_partial_frame(offset, end)
 
     def _keep_partial_frame(self, offset: int, end: int) -> None:
-        """The beginning of a frame goes to the front, and has room for the rest of it."""
+        """Move an incomplete frame to the start of the buffer, and enlarge the buffer if the whole frame would not fit."""
         rest, old = end - offset, self._buffer
         if (
             rest >= 4
@@ -245,7 +258,7 @@ class Engine(AmqpEndpoint):
         self._buffered = rest
 
     def _read_header(self, end: int) -> int:
-        """The eight bytes before all frames; where the frames begin."""
+        """Check the protocol header. Return the offset of the first frame, or 0 if the header is incomplete."""
         header = bytes(self._buffer[: min(end, 8)])
         if not HEADER.startswith(header):
             layer = _LAYERS.get(header[4]) if len(header) > 4 and header.startswith(b"AMQP") else None
@@ -258,7 +271,7 @@ class Engine(AmqpEndpoint):
         return 8
 
     def _read_frame(self, view: memoryview, offset: int, end: int) -> int:
-        """Process one frame of any kind; where it ends, or where it begins if it is not all there."""
+        """Decode and process one frame. Return the offset after it, or `offset` if the frame is incomplete."""
         size: int
         size, data_offset, kind, channel = FRAME_HEADER.unpack_from(view, offset)
         body_start = data_offset * 4
@@ -266,7 +279,7 @@ class Engine(AmqpEndpoint):
             raise self.fail(FRAMING_ERROR, f"a frame of {size} bytes and type {kind} whose body begins at {body_start}")
         if offset + size > end:
             return offset
-        if body_start < size:  # else it is a heartbeat
+        if body_start < size:  # a frame without a body is a heartbeat
             body = view[offset + body_start : offset + size]
             performative, payload_offset = decode_performative(body)
             self._dispatch(channel, performative, body, payload_offset)
@@ -296,7 +309,7 @@ class Engine(AmqpEndpoint):
             session = self._remote_sessions.get(channel)
             if session is None:
                 if channel in self._ended_channels:
-                    return  # some peers have more to say of a session that they have ended
+                    return  # some peers send more frames for a session that they have ended
                 raise self.fail(FRAMING_ERROR, f"{kind.__name__.lower()} on channel {channel}, which has no session")
             session.on_frame(performative, body, payload_offset)
             if isinstance(performative, End):
@@ -319,13 +332,13 @@ class Engine(AmqpEndpoint):
         session.on_begin(channel, begin)
 
     def fail(self, name: str, description: str) -> EngineError:
-        """Tell the peer what it did wrong; the error for whoever drives the engine."""
+        """Close the connection with an error condition, and return the EngineError for the caller to raise."""
         condition = Condition(name, description)
         if self.local_state is OPEN:
             self.close(condition)
         return EngineError(condition)
 
-    # -- what goes --------------------------------------------------------------------------------------------------
+    # -- output -----------------------------------------------------------------------------------------------------
 
     def _flush_flows(self) -> None:
         links, self.pending_flows = self.pending_flows, {}
@@ -333,7 +346,7 @@ class Engine(AmqpEndpoint):
             link.send_credit()
 
     def pending(self) -> memoryview | None:
-        """Bytes to send; call `sent` with how many were."""
+        """Return the bytes to send, or None if there are none. After writing, call `sent` with the number of bytes written."""
         if self._sending is None:
             if self.pending_flows:
                 self._flush_flows()
@@ -347,15 +360,17 @@ class Engine(AmqpEndpoint):
         return self._sending
 
     def sent(self, count: int) -> None:
-        """The first `count` bytes of `pending` are on their way."""
+        """Record that the first `count` bytes from `pending` were written to the socket."""
         assert self._sending is not None
         self._heartbeats.data_sent = True
         rest = self._sending[count:]
         self._sending = rest if len(rest) else None
 
     def tick(self, now: float) -> float | None:
-        """Heartbeats: have one sent if it is due, and fail where the peer's is overdue. `now` is in seconds of any clock that only
-        rises; when to call again. Raises EngineError."""
+        """Send a heartbeat if one is due, and return the time of the next call, or None if no call is needed.
+
+        `now` is in seconds on any monotonic clock. Raises EngineError if the idle timeout has expired.
+        """
         timed_out, heartbeat_due, due = self._heartbeats.check(now)
         if timed_out:
             raise self.fail(RESOURCE_LIMIT_EXCEEDED, "local-idle-timeout expired")
@@ -364,6 +379,6 @@ class Engine(AmqpEndpoint):
         return due
 
     def send_heartbeat(self) -> None:
-        """Send an empty frame: a sign of life."""
+        """Send an empty frame, which resets the peer's idle timeout."""
         if self.local_state is OPEN:
             self.output.append(frame(0, b""))

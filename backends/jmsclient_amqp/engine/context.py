@@ -1,4 +1,4 @@
-"""What is below in the engine knows this of what it belongs to: a session of its connection, and a link of both."""
+"""The interfaces through which sessions use their connection and links use their session, without import cycles."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from jmsclient_amqp.engine.states import AmqpEndpoint, EndpointState
 
 
 class ConnectionContext(Protocol):
-    """What sessions know of their connection; `Engine` is one."""
+    """The part of `Engine` that sessions and links use."""
 
     first_id: int
     handle_max: int
@@ -26,23 +26,23 @@ class ConnectionContext(Protocol):
 
     @property
     def remote_max_frame(self) -> int:
-        """Bytes of the largest frame that the peer takes."""
+        """The size in bytes of the largest frame that the peer accepts."""
 
     def add_event(self, event_type: EventType, endpoint: AmqpEndpoint) -> None:
-        """Have the events say so."""
+        """Queue an event for the engine's user."""
 
     def allocate_channel(self, session: Any) -> int:
-        """A free channel."""
+        """Assign a free channel to `session` and return it."""
 
     def free_channel(self, session: Any) -> None:
-        """Both sides have ended a session."""
+        """Free the channel of a session that both sides have ended."""
 
     def next_epoch(self) -> int:
-        """The number from which on a new session counts deliveries."""
+        """Return the base for a new session's delivery numbers."""
 
 
 class SessionContext(Protocol):
-    """What links know of their session; `Session` is one."""
+    """The part of `Session` that links use."""
 
     local_state: EndpointState
     engine: ConnectionContext
@@ -53,25 +53,25 @@ class SessionContext(Protocol):
     dispositions: Dispositions
 
     def write(self, performative: Performative) -> None:
-        """One frame on this session's channel."""
+        """Send a frame on this session's channel."""
 
     def write_after_transfers(self, performative: Performative) -> None:
-        """One frame, once all transfers that wait are sent."""
+        """Send a frame after all transfers that are waiting for the peer's window."""
 
     def flow(self, *, echo: bool = False, **link: Any) -> None:
-        """Tell the peer our window, and the state of a link."""
+        """Send a flow frame with the session's window and the given link fields."""
 
     def allocate_handle(self, link: Any) -> int:
-        """A free handle."""
+        """Assign a free handle to `link` and return it."""
 
     def free_handle(self, link: Any) -> None:
-        """Both sides have detached a link."""
+        """Free the handle of a link that both sides have detached."""
 
     def count_transfers(self, count: int) -> None:
-        """`count` transfer frames of the peer's were processed."""
+        """Record that `count` transfer frames were received."""
 
     def transfer(self, frames: Sequence[bytes], count: int) -> None:
-        """Send `count` transfers, or have them wait for the peer's window."""
+        """Send `count` transfer frames, or queue them until the peer's window opens."""
 
     def delivery_number(self, delivery_id: int) -> int:
-        """The number of a delivery that begins."""
+        """Return the connection-wide number of a new incoming delivery."""

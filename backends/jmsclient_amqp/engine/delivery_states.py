@@ -1,7 +1,7 @@
-"""States of deliveries: how a receiver settles, and what became of what was sent.
+"""Encodes the delivery states that this side settles with, and decodes the outcomes that the peer reports.
 
-A state to settle with is encoded when it is made, not when it is used. Modified carries both its flags, always (IF-23). `received`
-is no outcome: a delivery in that state is under way. Pure. Source: AMQP 1.0 sections 3.4 and 4.5.
+A state is encoded once, when it is created. The modified outcome always carries both of its flags (IF-23). The received state is
+not an outcome, because the delivery is still in progress. See AMQP 1.0 sections 3.4 and 4.5.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _CODES_BY_NAME: Final = {
 
 
 class DeliveryState(NamedTuple):
-    """A state to settle a delivery with, encoded once for all its uses."""
+    """An encoded delivery state and its descriptor code."""
 
     code: int
     encoded: bytes
@@ -46,27 +46,32 @@ RELEASE: Final = _state(RELEASED)
 
 
 def rejected(condition: Condition | None = None) -> DeliveryState:
-    """The delivery is not wanted."""
+    """Return the rejected outcome, with an optional error condition."""
     return _state(REJECTED) if condition is None else _state(REJECTED, write_error(condition))
 
 
 def modified(*, failed: bool, undeliverable: bool) -> DeliveryState:
-    """The delivery comes back. `failed`: that counts as an attempt; `undeliverable`: not to this link again."""
+    """Return the modified outcome, which requeues the message.
+
+    Args:
+        failed: Count this delivery as a failed attempt.
+        undeliverable: Do not redeliver the message on this link.
+    """
     return _state(MODIFIED, b"\x41" if failed else b"\x42", b"\x41" if undeliverable else b"\x42")
 
 
 def transactional(transaction_id: bytes, outcome: DeliveryState | None = None) -> DeliveryState:
-    """The delivery belongs to a transaction, which decides whether the outcome counts."""
+    """Return the state that enlists a delivery in a transaction. The outcome takes effect only if the transaction commits."""
     return _state(TRANSACTIONAL, binary(transaction_id), *([] if outcome is None else [outcome.encoded]))
 
 
 class PeerOutcome(NamedTuple):
-    """What the peer made of a delivery that was sent: a number of the state, 0 where it settled without one."""
+    """The outcome that the peer reported for a sent delivery. `code` is its descriptor, or 0 if the peer settled without one."""
 
     code: int
     condition: Condition | None = None
     value: Any = None
-    """The id of a declared transaction; of a state that the standard does not have, what came in its list."""
+    """The id of a declared transaction, or the first field of a non-standard state."""
 
 
 ACCEPTED_OUTCOME: Final = PeerOutcome(ACCEPTED)
@@ -74,7 +79,7 @@ UNKNOWN_OUTCOME: Final = PeerOutcome(0)
 
 
 def parse_outcome(state: Any) -> PeerOutcome | None:
-    """The outcome that a decoded state stands for, or has within it where it is transactional. None: nothing is decided yet."""
+    """Return the outcome in a decoded delivery state, unwrapping a transactional state. Return None if there is no outcome yet."""
     if not isinstance(state, Described):
         return None
     code = _CODES_BY_NAME.get(state.descriptor) if isinstance(state.descriptor, str) else state.descriptor

@@ -1,7 +1,7 @@
-"""What becomes of deliveries, both ways: runs of them settled by one frame, and the peer's word on what was sent.
+"""Sends and processes disposition frames, which settle ranges of deliveries (AMQP 1.0 sections 2.6.12 and 2.7.6).
 
-Some brokers send one disposition a message: a run of such frames is compared with the first of them, not decoded, and booked at
-once. Source: AMQP 1.0 sections 2.6.12 and 2.7.6.
+Some brokers send one disposition per message. A fast path compares a run of such frames with an earlier frame instead of decoding
+each, and reports the whole run at once.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from jmsclient_amqp.engine.serial import MASK, unwrap_serial
 from jmsclient_amqp.engine.undecided import UnsettledDeliveries
 
 _FIRST_ID_OFFSET: Final = 8
-"""Where the number of the first delivery is in a disposition whose fields have their usual forms."""
+"""The offset of the first delivery id in the body of a disposition frame with the usual encoding."""
 _MAX_INLINE_STATE_SIZE: Final = 200
 _pack_single = Struct(">BBBBBBBBIB").pack
 _pack_range = Struct(">BBBBBBBBIBIB").pack
 
 
 def disposition(is_receiver: bool, first: int, last: int, state: bytes) -> bytes:
-    """Settle these with that state: the performative as bytes. `is_receiver`: this side received them."""
+    """Encode a disposition that settles the deliveries `first` to `last`, inclusive, with an encoded `state`."""
     if len(state) > _MAX_INLINE_STATE_SIZE:
         return encode_composite(Disposition(is_receiver, first & MASK, last & MASK, settled=True, state=state))
     role = 0x41 if is_receiver else 0x42
@@ -34,31 +34,38 @@ def disposition(is_receiver: bool, first: int, last: int, state: bytes) -> bytes
 
 
 class OutcomeListener(Protocol):
-    """A link that sends, and hears what becomes of its deliveries."""
+    """A sending link, which is notified of the outcomes of its deliveries."""
 
     def on_outcome(self, first: int, stop: int, outcome: PeerOutcome) -> None:
-        """The peer has decided the deliveries from `first` up to, and without, `stop`."""
+        """Record the peer's outcome for the deliveries in `range(first, stop)`."""
 
 
 class Dispositions:
-    """What is said and heard of the fate of one session's deliveries. `write` sends the body of a frame of that session; `known` is
-    the connection's, which takes by it what looks like a frame that came before; deliveries that are sent are counted from
-    `first_id`."""
+    """Sends and processes the dispositions of one session, and tracks its unsettled outgoing deliveries.
+
+    Args:
+        write: A function that sends a frame body on the session's channel.
+        fast_paths: The connection's table of fast paths, to which this object adds its own.
+        first_id: The id of the first outgoing delivery.
+    """
 
     def __init__(self, write: Callable[[bytes], None], fast_paths: dict[bytes, FastPath], first_id: int) -> None:
         self._write_bytes = write
         self._fast_paths = fast_paths
-        self._key = b""  # how the frame begins that `_stream` takes, without its size
+        self._key = b""  # the key of `_read_run` in `_fast_paths`
         self._prefix = b""
         self._suffix = b""
         self._layout = Struct("")
         self.unsettled: UnsettledDeliveries[OutcomeListener] = UnsettledDeliveries()
-        """What we sent and the peer has not decided."""
+        """The outgoing deliveries for which the peer has not reported an outcome."""
         self.next_number = first_id
-        """The number of the next delivery that we send."""
+        """The number of the next outgoing delivery."""
 
     def allocate_numbers(self, count: int, link: OutcomeListener | None) -> int:
-        """The number of the first of so many deliveries that are sent now; on `link`, where the peer is to decide them."""
+        """Reserve `count` consecutive delivery numbers and return the first.
+
+        The outcomes are reported to `link`. Pass None for pre-settled deliveries.
+        """
         first = self.next_number
         self.next_number += count
         if link is not None:
@@ -66,7 +73,7 @@ class Dispositions:
         return first
 
     def settle(self, is_receiver: bool, numbers: list[int], state: bytes) -> None:
-        """Settle these, each run of neighbours by one frame."""
+        """Settle the deliveries in `numbers`, with one frame per consecutive range."""
         first, last, count = numbers[0], numbers[-1], len(numbers)
         if last - first == count - 1 and (count < 3 or numbers == list(range(first, last + 1))):
             self._write(is_receiver, first, last, state)
@@ -82,8 +89,10 @@ class Dispositions:
         self._write_bytes(disposition(is_receiver, first, last, state))
 
     def on_disposition(self, performative: Disposition, body: memoryview, channel: int) -> None:
-        """The peer's word, on that channel of its own. What it says as a sender, of deliveries that came, changes nothing: whoever
-        holds one settles it."""
+        """Process a disposition that arrived on the peer's `channel`.
+
+        A disposition that the peer sends as a sender is ignored, because the local receiver settles incoming deliveries itself.
+        """
         if not performative.role:
             return
         outcome = parse_outcome(performative.state)
@@ -98,13 +107,13 @@ class Dispositions:
     def _report_outcome(self, first: int, stop: int, outcome: PeerOutcome, *, settled: bool) -> None:
         for run in self.unsettled.remove_range(first, stop):
             run.link.on_outcome(run.first, run.stop, outcome)
-            if not settled:  # the peer waits for us to settle
+            if not settled:  # the peer is waiting for this side to settle first
                 self._write(False, run.first, run.stop - 1, b"\x40")
 
-    # -- one frame a delivery ---------------------------------------------------------------------------------------
+    # -- fast path for one disposition per delivery -----------------------------------------------------------------
 
     def _install_fast_path(self, body: memoryview, channel: int) -> None:
-        """How a frame looks that accepts one delivery, so that the next are compared with it."""
+        """Use a frame that accepts a single delivery as the template for `_read_run`, if it has the usual encoding."""
         data = bytes(body)
         if data[:4] != b"\x00\x53\x15\xc0" or data[_FIRST_ID_OFFSET - 1] != 0x70 or data[_FIRST_ID_OFFSET + 4] not in (0x40, 0x70):
             return
@@ -118,7 +127,10 @@ class Dispositions:
         self._fast_paths[self._key] = self._read_run
 
     def _read_run(self, view: memoryview, offset: int, end: int) -> int:
-        """Take frames from `offset` on that accept the deliveries after one another; where they end."""
+        """Process the frames from `offset` that match the template and accept consecutive deliveries.
+
+        Return the offset after them.
+        """
         size = self._layout.size
         first = expected = unwrap_serial(int.from_bytes(view[offset + 16 : offset + 20], "big"), self.next_number)
         prefix, suffix = self._prefix, self._suffix
@@ -138,5 +150,5 @@ class Dispositions:
         return offset + (expected - first) * size
 
     def remove_fast_path(self) -> None:
-        """The session's channel may soon be another's."""
+        """Unregister the fast path, because another session may reuse the channel."""
         self._fast_paths.pop(self._key, None)

@@ -1,7 +1,4 @@
-"""What goes wrong between two peers: conditions as they travel, and the errors that end a connection, a session or a link.
-
-Pure. Source: AMQP 1.0 sections 2.8.14 to 2.8.18.
-"""
+"""AMQP error conditions, and the exceptions that end a connection or a session (AMQP 1.0 sections 2.8.14 to 2.8.18)."""
 
 from __future__ import annotations
 
@@ -20,7 +17,7 @@ _REDIRECTS: Final = ("amqp:connection:redirect", "amqp:link:redirect")
 
 
 class Condition(NamedTuple):
-    """Why a peer ended something: `amqp:not-found`, and what it said."""
+    """An AMQP error: a condition name such as `amqp:not-found`, a description and an optional info map."""
 
     name: str
     description: str = ""
@@ -38,7 +35,7 @@ class Condition(NamedTuple):
 
 
 class EngineError(Exception):
-    """The protocol broke: nothing more can be done with this connection."""
+    """A protocol error that makes the connection unusable."""
 
     def __init__(self, condition: Condition) -> None:
         super().__init__(str(condition))
@@ -46,4 +43,4 @@ class EngineError(Exception):
 
 
 class SessionError(EngineError):
-    """The peer broke the rules of one session. The engine ends that session; no user of the engine sees this error."""
+    """A protocol violation by the peer within one session. The engine catches this error and ends that session."""

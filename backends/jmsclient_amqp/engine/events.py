@@ -1,7 +1,7 @@
-"""What the engine tells its user after it has processed bytes: that something happened, and to what.
+"""The events that the engine reports after it has processed bytes.
 
-An event carries no data: what was delivered is taken from the link, why something ended is said by what has ended. So a thousand
-messages make one event, and an event that nobody has fetched yet is not repeated. Pure.
+An event has only a type and an endpoint. The caller reads messages and error conditions from the endpoint. An event that is still
+queued is not added again, so a thousand messages produce a single event.
 """
 
 from __future__ import annotations
@@ -13,24 +13,27 @@ from jmsclient_amqp.engine.states import AmqpEndpoint
 
 
 class EventType(Enum):
-    """What happened to a connection, a session or a link."""
+    """The kind of change to a connection, session or link."""
 
     OPENED = "opened"
-    """The peer has opened, begun or attached it. Where our side is fresh, the peer was the first, and waits for our answer."""
+    """The peer sent open, begin or attach. If the local state is still FRESH, the peer is waiting for this side to respond."""
     DELIVERED = "delivered"
-    """A receiving link has messages to take, or part of one, or aborted ones; see `ReceivingLink.take`."""
+    """A receiving link has received complete, partial or aborted deliveries. See `ReceivingLink.take`."""
     OUTCOME = "outcome"
-    """The peer has said what became of messages that a sending link sent; see `SendingLink.decided`."""
+    """The peer has reported outcomes for messages of a sending link. See `SendingLink.take_outcomes`."""
     LINK_FLOW = "link_flow"
-    """The peer has told its state of a link: credit to send, a wish to have it back, or an answer to a drain."""
+    """The peer sent a flow frame for a link, to grant credit, request a drain or complete a drain."""
     SESSION_FLOW = "session_flow"
-    """The peer has told the state of a session, which answers a flow that asked for it."""
+    """The peer sent a flow frame for a session, for example in response to an echo request."""
     CLOSED = "closed"
-    """The peer has closed, ended or detached it, or the engine has, because the peer broke the rules; `condition` says why."""
+    """The peer sent close, end or detach, or the engine did after a protocol violation.
+
+    The endpoint's `condition` has the reason.
+    """
 
 
 class EngineEvent(NamedTuple):
-    """`about` is an Engine, a Session, a ReceivingLink or a SendingLink."""
+    """An event on an `Engine`, `Session`, `ReceivingLink` or `SendingLink`."""
 
     type: EventType
     endpoint: AmqpEndpoint

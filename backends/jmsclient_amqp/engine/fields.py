@@ -1,7 +1,7 @@
-"""The types that fields of performatives and termini have: what may come in one, what it becomes, and how it is written.
+"""The field types of performatives and termini, each with a reader and a writer (AMQP 1.0 sections 1.6 and 2.8).
 
-A field that is no binary takes bytes as a value that is encoded already: filters, node properties and outcomes are built by their
-users once, and written as they are. Pure. Source: AMQP 1.0 sections 1.6 and 2.8.
+The types SYMBOLS, MAP and ANY write a `bytes` value unchanged. Callers can therefore encode filters, node properties and outcomes
+once and reuse them.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ ERROR_CODE: Final = 0x1D
 
 
 class FieldType(NamedTuple):
-    """`read` makes of a decoded value what the engine works with, and raises TypeError for one of another type."""
+    """The type of a field. `read` validates and converts a decoded value, and raises TypeError if its type is wrong."""
 
     name: str
     read: Callable[[Any], Any]
@@ -41,7 +41,7 @@ class FieldType(NamedTuple):
 
 
 def encode(value: Any) -> bytes:
-    """Any value as `primitives.read` gives it, for what is passed on. Raises MessageFormatError."""
+    """Encode a value in the form that `primitives.read` returns. Raises MessageFormatError."""
     if isinstance(value, Described):
         return b"\x00" + encode(value.descriptor) + encode(value.value)
     if isinstance(value, Symbol):
@@ -78,7 +78,7 @@ def _type_checker(kind: type) -> Callable[[Any], Any]:
 
 
 def _read_symbols(value: Any) -> tuple[str, ...]:
-    """One symbol or an array of them."""
+    """Convert a single symbol or an array of symbols to a tuple of strings."""
     items = value if isinstance(value, list) else [value]
     if not all(isinstance(item, str) for item in items):
         raise TypeError(f"{value!r} is not a list of symbols")
@@ -94,7 +94,7 @@ def _read_error(value: Any) -> Condition:
 
 
 def write_error(condition: Condition | None) -> bytes:
-    """A condition as an encoded error; null where there is none."""
+    """Encode a condition as an AMQP error, or as null if it is None."""
     if condition is None:
         return NULL
     info = [encode({Symbol(key): value for key, value in condition.info.items()})] if condition.info else []
@@ -102,7 +102,7 @@ def write_error(condition: Condition | None) -> bytes:
 
 
 def parse_condition(value: Any) -> Condition | None:
-    """The condition that a decoded error holds, where it is one."""
+    """Convert a decoded AMQP error to a Condition. Return None for any other value."""
     try:
         return None if value is None else _read_error(value)
     except TypeError:

@@ -1,27 +1,29 @@
-"""Heartbeats both ways: when one of ours is due, and when the peer has been silent for too long.
-
-The clock is whoever calls. Pure. Source: AMQP 1.0 section 2.4.5.
-"""
+"""Tracks when to send a heartbeat and when the peer has timed out (AMQP 1.0 section 2.4.5). The caller supplies the time."""
 
 from __future__ import annotations
 
 
 class Heartbeats:
-    """When one connection has to send a heartbeat, and when its peer counts as gone. `patience`: seconds without a byte of the
-    peer's after which it counts as gone; 0: it never does."""
+    """The idle timers of one connection.
+
+    Args:
+        idle_timeout: The seconds without data after which the peer has timed out. 0 disables the timeout.
+    """
 
     def __init__(self, idle_timeout: float) -> None:
         self.data_received = False
-        """Something came since the last look."""
+        """Whether any data was received since the last `check`."""
         self.data_sent = False
-        """Something was sent since the last look."""
+        """Whether any data was sent since the last `check`."""
         self.interval = 0.0
-        """Seconds after which the peer must hear from us, or 0."""
+        """The seconds without sending after which a heartbeat is due, or 0 for no heartbeats."""
         self._idle_timeout = idle_timeout
         self._received_at = self._sent_at = float("-inf")
 
     def check(self, now: float) -> tuple[bool, bool, float | None]:
-        """Whether the peer is gone, whether a heartbeat is to be sent now, and when to look again (None: no need to)."""
+        """Return whether the peer has timed out, whether a heartbeat is due, and the time of the next check (None
+        if not needed).
+        """
         if self.data_received or self._received_at == float("-inf"):
             self.data_received, self._received_at = False, now
         if self.data_sent or self._sent_at == float("-inf"):

@@ -1,7 +1,7 @@
-"""What both kinds of link share: attach, the peer's answer, detach, and their crossings.
+"""The attach and detach handshakes that sending and receiving links share (AMQP 1.0 sections 2.6.1 to 2.6.6 and 2.7.3).
 
-A link is attached once and detached once on each side; to take up again what it stood for, another link of the same name is
-attached. The engine answers a detach by itself. Source: AMQP 1.0 sections 2.6.1 to 2.6.6 and 2.7.3.
+Each side attaches and detaches a link object once. To resume a link, attach a new object with the same name. The engine responds to
+the peer's detach automatically.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from jmsclient_amqp.engine.serial import MASK
 from jmsclient_amqp.engine.states import CLOSED, OPEN, AmqpEndpoint, FrameRole
 
 UNSETTLED, SETTLED, MIXED = range(3)
-"""How a sender settles: never when it sends, always, or as it pleases."""
+"""The values of snd-settle-mode: the sender pre-settles no deliveries, all deliveries, or some."""
 
 
 class Link(AmqpEndpoint):
-    """See the module; one is a ReceivingLink or a SendingLink."""
+    """The base class of `ReceivingLink` and `SendingLink`."""
 
     is_receiver: bool
 
@@ -29,17 +29,17 @@ class Link(AmqpEndpoint):
         self.name = name
         self.handle = -1
         self.remote: Attach | None = None
-        """What the peer said when it attached."""
+        """The peer's attach performative, once it has arrived."""
         self.condition: Condition | None = None
-        """Why the link was detached, where the peer said so or broke the rules."""
+        """The error condition from the peer's detach or from its protocol violation, if any."""
         self.closed = False
-        """The peer's detach was for good."""
+        """Whether the peer's detach had the closed flag set."""
         self.durable = False
-        """The link stands for a durable subscription, which a closing detach would delete."""
+        """Whether the link belongs to a durable subscription, which a closing detach would delete."""
         self.count = session.engine.first_id if not self.is_receiver else 0
-        """Deliveries so far, as the sender counts."""
+        """The link's delivery-count, as defined by the sender."""
 
-    # -- what we say ------------------------------------------------------------------------------------------------
+    # -- local operations -------------------------------------------------------------------------------------------
 
     def attach(
         self,
@@ -52,7 +52,7 @@ class Link(AmqpEndpoint):
         properties: Value = None,
         max_message: int = 0,
     ) -> None:
-        """Attach it, or answer the peer's attach. `pre_settled`: the sender settles each delivery when it sends it."""
+        """Send an attach, either first or in response to the peer's. With `pre_settled`, deliveries are settled when sent."""
         if self.advance_local(FrameRole.OPENS):
             self.handle = self.session.allocate_handle(self)
             self.session.write(
@@ -73,16 +73,16 @@ class Link(AmqpEndpoint):
             self._on_either_attach()
 
     def refuse(self, condition: Condition) -> None:
-        """Answer the peer's attach with a no: attached to nothing, and detached for good (2.6.3)."""
+        """Refuse the peer's attach: respond with null termini, then close the link (AMQP 1.0 section 2.6.3)."""
         self.attach(None, None)
         self.close(condition)
 
     def close(self, condition: Condition | None = None) -> None:
-        """Detach it for good: the peer forgets what it stood for."""
+        """Send a closing detach, which makes the peer delete the link's terminus."""
         self._detach(closed=True, condition=condition)
 
     def detach(self, condition: Condition | None = None) -> None:
-        """Detach it so that the peer keeps what it stands for (a durable subscription)."""
+        """Send a non-closing detach, so that the peer keeps the terminus, such as a durable subscription."""
         self._detach(closed=False, condition=condition)
 
     def close_or_detach(self, condition: Condition | None = None) -> None:
@@ -97,71 +97,71 @@ class Link(AmqpEndpoint):
             self._free_if_closed()
 
     def fail(self, condition: Condition) -> None:
-        """The peer broke the rules: the link is detached, without waiting for the peer to agree."""
+        """Detach the link after a protocol violation, and report it as closed without waiting for the peer's detach."""
         if not self.failed:
             self.failed, self.condition = True, condition
             self.close_or_detach(condition)
             self.session.engine.add_event(EventType.CLOSED, self)
 
     def flow(self, **state: Any) -> None:
-        """Tell the peer the state of this link."""
+        """Send a flow frame with this link's handle, its delivery-count and the fields in `state`."""
         self.session.flow(handle=self.handle, delivery_count=self.count & MASK, **state)
 
-    # -- what comes -------------------------------------------------------------------------------------------------
+    # -- incoming frames --------------------------------------------------------------------------------------------
 
     def on_attach(self, attach: Attach) -> None:
-        """The peer has attached the link, or answered our attach."""
+        """Handle the peer's attach."""
         self.advance_remote(FrameRole.OPENS)
         self.remote = attach
         self._on_either_attach()
         self.session.engine.add_event(EventType.OPENED, self)
 
     def _on_either_attach(self) -> None:
-        """One side has attached the link, maybe the second."""
+        """Let a subclass react after either side has attached the link."""
 
     def on_flow(self, flow: Flow) -> None:
-        """The peer has told its state of this link, such as credit."""
+        """Handle the peer's flow frame for this link."""
         raise NotImplementedError
 
     def on_detach(self, detach: Detach) -> None:
-        """The peer has detached the link, or answered our detach."""
+        """Handle the peer's detach, and respond to it if this side has not detached yet."""
         self.advance_remote(FrameRole.CLOSES)
         self.closed = detach.closed
         if not self.failed:
             self.condition = detach.error
             self.session.engine.add_event(EventType.CLOSED, self)
-        self.attach(None, None)  # where the peer gave it up before we answered, it still waits for both answers
+        self.attach(None, None)  # If the peer detached before this side attached, it still expects an attach before the detach.
         self._detach(closed=detach.closed, condition=None)
         self._free_if_closed()
 
     def on_session_end(self) -> None:
-        """The link's session has ended, and the link with it."""
+        """Mark the link as closed on both sides, because its session has ended."""
         self.local_state = self.remote_state = CLOSED
         self.discard_in_flight()
 
     def discard_in_flight(self) -> None:
-        """The link is over: drop what is under way on it, for the peer will say nothing more about that."""
+        """Discard the state of deliveries in progress, because a closed link will not complete them."""
 
     def _free_if_closed(self) -> None:
         if self.fully_closed:
             self.session.free_handle(self)
 
-    # -- states to look at ------------------------------------------------------------------------------------------
+    # -- state ------------------------------------------------------------------------------------------------------
 
     @property
     def remote_terminus(self) -> Terminus | None:
-        """The peer's end of it: the source of what is received, the target of what is sent."""
+        """The terminus at the peer's end: the source of a receiving link, or the target of a sending link."""
         if self.remote is None:
             return None
         return self.remote.source if self.is_receiver else self.remote.target
 
     @property
     def refused(self) -> bool:
-        """The peer attached without the terminus that was asked for: it is about to say why."""
+        """Whether the peer attached with a null terminus. A detach with the reason follows."""
         return self.remote is not None and self.remote_terminus is None
 
     @property
     def remote_address(self) -> str:
-        """The address that the peer gave its terminus, of a dynamic one its name."""
+        """The address of the peer's terminus, which for a dynamic node is the name that the peer assigned."""
         terminus = self.remote_terminus
         return terminus.address or "" if isinstance(terminus, Source | Target) else ""

@@ -1,7 +1,7 @@
-"""The performatives and termini of AMQP 1.0 as a table: code, name and fields of each, read and written by the same few lines.
+"""The performatives and termini of AMQP 1.0, with a table-driven encoder and decoder.
 
-A field that is absent has its default; one that must be there and is not, or has another type, is a decode error. Pure. Source:
-AMQP 1.0 sections 2.7, 3.5, 4.5.1 and 5.3.3.
+An absent field takes its default. A missing mandatory field, or a field of the wrong type, is a decode error. See AMQP 1.0 sections
+2.7, 3.5, 4.5.1 and 5.3.3.
 """
 
 from __future__ import annotations
@@ -28,16 +28,16 @@ from jmsclient_amqp.engine.fields import (
 from jmsclient_amqp.primitives import NULL, Described, described, encode_list, read, skip, truncation_error
 
 Symbols = tuple[str, ...] | bytes
-"""Symbols that were read, or such that are encoded already."""
+"""A tuple of symbols, or an array of symbols that is already encoded."""
 Value = Any
-"""A value of any type, or bytes of one that is encoded already."""
+"""A value of any type. `bytes` stands for a value that is already encoded."""
 
 
 # -- termini ------------------------------------------------------------------------------------------------------------
 
 
 class Source(NamedTuple):
-    """Where messages of a link come from."""
+    """The terminus from which a link's messages originate."""
 
     address: str | None = None
     durable: int = 0
@@ -53,7 +53,7 @@ class Source(NamedTuple):
 
 
 class Target(NamedTuple):
-    """Where messages of a link go."""
+    """The terminus to which a link's messages are sent."""
 
     address: str | None = None
     durable: int = 0
@@ -73,7 +73,7 @@ class Coordinator(NamedTuple):
 Terminus = Source | Target | Coordinator
 DURABLE_NONE: Final = 0
 DURABLE_UNSETTLED_STATE: Final = 2
-"""How durable a terminus is: it keeps nothing, or its unsettled deliveries too."""
+"""The terminus durability that retains unsettled deliveries as well as the configuration."""
 
 
 def _read_terminus(value: Any) -> Terminus:
@@ -83,13 +83,14 @@ def _read_terminus(value: Any) -> Terminus:
     return terminus
 
 
-TERMINUS: Final = FieldType("terminus", _read_terminus, lambda value: encode_composite(value))  # noqa: PLW0108  it is defined below
+# The lambda defers the lookup of a function that is defined below.
+TERMINUS: Final = FieldType("terminus", _read_terminus, lambda value: encode_composite(value))  # noqa: PLW0108
 
 # -- performatives ------------------------------------------------------------------------------------------------------
 
 
 class Open(NamedTuple):
-    """The first frame of each side."""
+    """Opens a connection and announces the sender's limits and capabilities."""
 
     container_id: str
     hostname: str | None = None
@@ -104,7 +105,7 @@ class Open(NamedTuple):
 
 
 class Begin(NamedTuple):
-    """A session begins."""
+    """Begins a session on a channel."""
 
     remote_channel: int | None
     next_outgoing_id: int
@@ -117,7 +118,7 @@ class Begin(NamedTuple):
 
 
 class Attach(NamedTuple):
-    """A link is attached. `role` is True of whoever receives."""
+    """Attaches a link to a session. `role` is True if the receiver sends this frame."""
 
     name: str
     handle: int
@@ -136,7 +137,7 @@ class Attach(NamedTuple):
 
 
 class Flow(NamedTuple):
-    """Windows of a session, and credit of a link where it names one."""
+    """Updates a session's windows and, if `handle` is set, a link's credit."""
 
     next_incoming_id: int | None
     incoming_window: int
@@ -152,7 +153,7 @@ class Flow(NamedTuple):
 
 
 class Transfer(NamedTuple):
-    """A message, or a part of one."""
+    """Transfers a message, or one fragment of a message."""
 
     handle: int
     delivery_id: int | None = None
@@ -168,7 +169,7 @@ class Transfer(NamedTuple):
 
 
 class Disposition(NamedTuple):
-    """What became of deliveries. `role` is True of whoever receives them."""
+    """Reports the state of a range of deliveries. `role` is True if the receiver sends this frame."""
 
     role: bool
     first: int
@@ -179,7 +180,7 @@ class Disposition(NamedTuple):
 
 
 class Detach(NamedTuple):
-    """A link is detached, and gone for good where it is `closed`."""
+    """Detaches a link. If `closed` is set, the link cannot be resumed."""
 
     handle: int
     closed: bool = False
@@ -187,25 +188,25 @@ class Detach(NamedTuple):
 
 
 class End(NamedTuple):
-    """A session ends."""
+    """Ends a session."""
 
     error: Condition | None = None
 
 
 class Close(NamedTuple):
-    """A connection ends."""
+    """Closes a connection."""
 
     error: Condition | None = None
 
 
 class SaslMechanisms(NamedTuple):
-    """What a server lets somebody log in with."""
+    """Lists the SASL mechanisms that the server offers."""
 
     mechanisms: Symbols
 
 
 class SaslInit(NamedTuple):
-    """The mechanism that the client chose."""
+    """Selects a SASL mechanism and carries the client's initial response."""
 
     mechanism: str
     initial_response: bytes | None = None
@@ -213,19 +214,19 @@ class SaslInit(NamedTuple):
 
 
 class SaslChallenge(NamedTuple):
-    """A question of the server's."""
+    """Carries a SASL challenge from the server."""
 
     challenge: bytes
 
 
 class SaslResponse(NamedTuple):
-    """The answer."""
+    """Carries the client's response to a SASL challenge."""
 
     response: bytes
 
 
 class SaslOutcome(NamedTuple):
-    """Whether the client is let in: 0 for yes."""
+    """Reports the result of SASL authentication. A `code` of 0 means success."""
 
     code: int
     additional_data: bytes | None = None
@@ -267,7 +268,7 @@ _BY_DESCRIPTOR: Final[dict[Any, type[Any]]] = {
 
 
 def encode_composite(value: Any) -> bytes:
-    """A performative or terminus as bytes. What has its default, and all that follows the last field that has not, is left out."""
+    """Encode a performative or terminus. Fields with their default value become null, and trailing nulls are omitted."""
     code, _, types = COMPOSITE_TYPES[type(value)]
     defaults = value._field_defaults
     parts = [
@@ -280,7 +281,7 @@ def encode_composite(value: Any) -> bytes:
 
 
 def decode_performative(body: memoryview) -> tuple[Performative, int]:
-    """The performative that a frame's body begins with, and where its payload does. Raises MessageFormatError."""
+    """Decode the performative in a frame body, and return it with the offset of the payload. Raises MessageFormatError."""
     try:
         end = skip(body, 0)
     except IndexError as error:
@@ -298,7 +299,7 @@ def decode_performative(body: memoryview) -> tuple[Performative, int]:
 
 
 def _build_composite(value: Any) -> Any:
-    """Raises TypeError where it is not in the table, or a field has another type than it must have."""
+    """Convert a described list to a performative or terminus. Raises TypeError for an unknown descriptor or an invalid field."""
     kind = _BY_DESCRIPTOR.get(value.descriptor) if isinstance(value, Described) else None
     if kind is None or not isinstance(value.value, list):
         raise TypeError(f"{value!r} is neither a performative nor a terminus")
@@ -323,4 +324,4 @@ def _build_composite(value: Any) -> Any:
 
 
 _NULLABLE_FIELDS: Final = ("remote_channel", "next_incoming_id")
-"""Fields that may be null and have no default all the same, so that whoever writes a frame has to think of them."""
+"""The fields that may be null but have no default, so that code that builds a frame must set them explicitly."""

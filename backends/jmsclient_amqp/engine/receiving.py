@@ -1,9 +1,10 @@
-"""A receiving link: credit out, messages in.
+"""A receiving link, which grants credit and reassembles messages (AMQP 1.0 sections 2.6.7, 2.6.12 and 2.7.5).
 
-Credit and deliveries go by message, however many frames one comes in. After a message that came in one frame, frames that begin as
-its frame did are compared with it instead of decoded, and a run of them of equal size is taken apart by one call. Nothing is kept
-of a message once it was taken: its number says which it is. `_stream` is the hot path. Source: AMQP 1.0 sections 2.6.7, 2.6.12 and
-2.7.5.
+Credit is counted in messages, however many frames each needs. The link keeps nothing of a message after `take`: the caller settles
+it by its delivery number.
+
+`_read_run` is the hot path. A single-frame message becomes the template with which later frames are compared instead of decoded,
+and a run of equally sized frames is unpacked in one call.
 """
 
 from __future__ import annotations
@@ -23,24 +24,26 @@ from jmsclient_amqp.engine.serial import MASK, remaining_credit, unwrap_serial
 from jmsclient_amqp.engine.states import CLOSED, FRESH, OPEN
 
 MAX_EXCESS_FRAMES: Final = 2048
-"""Frames of messages that nobody asked for, after which the link is detached: some brokers count badly, and a flood is another
-thing."""
+"""The number of frames beyond the granted credit that a link tolerates before it detaches.
+
+Some brokers miscount credit slightly, but an unbounded flood must be stopped.
+"""
 _MAX_UNPACKERS: Final = 256
 _OVERSIZED_PREFIX_SIZE: Final = 8192
 RunUnpacker = Callable[[memoryview], Iterator[tuple[Any, ...]]]
 
 
 class ReceivedRun(NamedTuple):
-    """Messages that came one after the other; their numbers rise by one from `first`."""
+    """Messages with consecutive delivery numbers, starting at `first`."""
 
     first: int
     messages: list[bytes]
     settled: bool
-    """The peer settled the messages when it sent them, so that nobody here need."""
+    """Whether the peer pre-settled the messages, so that the receiver need not settle them."""
 
 
 class OversizedDelivery(NamedTuple):
-    """A delivery over the engine's `max_message`. Only `start`, its first bytes, was kept; `size` is its full length."""
+    """A delivery larger than the engine's `max_message`. `start` holds only its first bytes, and `size` is its full length."""
 
     number: int
     start: bytes
@@ -49,29 +52,30 @@ class OversizedDelivery(NamedTuple):
 
 
 class ReceivedDeliveries(NamedTuple):
-    """What `ReceivingLink.take` found; `aborted`: how many deliveries the peer gave up, each of which used a credit."""
+    """The result of `ReceivingLink.take`. `aborted` counts the deliveries that the peer aborted, each of which used one credit."""
 
     runs: list[ReceivedRun]
     aborted: int
 
 
 class ReceivingLink(Link):
-    """See the module."""
+    """The receiving end of a link."""
 
     is_receiver = True
     skips_oversized = False
-    """Report a message over the size limit through `take_oversized` instead of failing the link."""
+    """Whether to report a message over the size limit through `take_oversized` instead of failing the link."""
 
     def __init__(self, session: SessionContext, name: str) -> None:
         super().__init__(session, name)
-        self._limit = 0  # up to which count the peer may send,
-        self._highest_limit = 0  # and the furthest that it was ever told, for it may not know yet that it was taken back
+        self._limit = 0  # the delivery-count up to which the peer may send
+        # The highest limit ever granted. The peer may send up to it before it learns that credit was withdrawn.
+        self._highest_limit = 0
         self._excess_frames = 0
         self._draining = False
         self._runs: list[ReceivedRun] = []
         self._aborted = 0
         self._oversized: list[OversizedDelivery] = []
-        self._parts: list[bytes] = []  # of the delivery that is coming; these three too
+        self._parts: list[bytes] = []  # This and the next three attributes describe the delivery in progress.
         self._size = 0
         self._number = -1
         self._settled = False
@@ -79,41 +83,41 @@ class ReceivingLink(Link):
             b"",
             b"",
             b"",
-        )  # the frame that `_stream` takes: up to the delivery's number, how its tag begins, after the tag
+        )  # the bytes that `_read_run` expects before the delivery id, at the start of the tag, and after the tag
         self._template_settled = False
         self._payload_offset = 0
         self._format = ""
         self._unpack_prefix = Struct("").unpack_from
-        self._unpackers: dict[int, RunUnpacker] = {}  # by the size of the frame
+        self._unpackers: dict[int, RunUnpacker] = {}  # keyed by frame size
 
     # -- credit -----------------------------------------------------------------------------------------------------
 
     @property
     def credit(self) -> int:
-        """How many messages more the peer may send."""
+        """The number of further messages that the peer may send."""
         return remaining_credit(self._limit, self.count)
 
     def grant(self, credit: int) -> None:
-        """Ask for so many messages more. Where the peer has not attached yet, it is asked when it has."""
+        """Add `credit` to the link's credit. If the peer has not attached yet, the flow frame is sent when it does."""
         self._draining = False
         self._set_credit(self.credit + credit)
 
     def withdraw(self) -> int:
-        """Take back the credit that is out; how much. What the peer has sent before it hears of that comes all the same."""
-        reserved = 1 if self._parts else 0  # a message that has begun to arrive has its own
+        """Withdraw the outstanding credit and return its amount. Messages that the peer has already sent still arrive."""
+        reserved = 1 if self._parts else 0  # a partly received message keeps its credit
         credit = max(0, self.credit - reserved)
         if credit:
             self._set_credit(reserved)
         return credit
 
     def drain(self) -> None:
-        """Ask for what is there under the credit that is out, and for the credit back. Adds none (IF-18)."""
+        """Request that the peer send its available messages and use up the remaining credit. Grants no new credit (IF-18)."""
         self._draining = True
         self._set_credit(self.credit)
 
     @property
     def drained(self) -> bool:
-        """No credit is out and no message is half here."""
+        """Whether no credit is outstanding and no message is partly received."""
         return self._limit <= self.count and not self._parts
 
     def _set_credit(self, credit: int) -> None:
@@ -123,7 +127,7 @@ class ReceivingLink(Link):
         self.session.engine.pending_flows[self] = None
 
     def send_credit(self) -> None:
-        """Tell the peer how much credit it has now, if it is there to hear it."""
+        """Send a flow frame with the current credit, if both sides are attached."""
         if self.remote_state is OPEN and self.local_state is OPEN:
             self.flow(link_credit=self.credit, drain=self._draining)
 
@@ -139,16 +143,17 @@ class ReceivingLink(Link):
         if flow.delivery_count is not None:
             self.count = unwrap_serial(flow.delivery_count, self.count)
         if self._draining and self._parts and credit and not self.credit:
-            # Artemis can answer a drain in the middle of a message, and then needs credit to send the rest. The drain is repeated.
+            # Artemis can complete a drain in the middle of a message, and then needs credit to send the rest. Restore the credit.
+            # The caller drains again later.
             self.grant(credit)
         if flow.echo and self.local_state is OPEN:
             self.flow(link_credit=self.credit, drain=self._draining)
         self.session.engine.add_event(EventType.LINK_FLOW, self)
 
-    # -- what comes -------------------------------------------------------------------------------------------------
+    # -- incoming transfers -----------------------------------------------------------------------------------------
 
     def take(self) -> ReceivedDeliveries:
-        """Every message that is complete and was not taken."""
+        """Return the messages that were completed, and the number that were aborted, since the last call."""
         runs, self._runs = self._runs, []
         aborted, self._aborted = self._aborted, 0
         return ReceivedDeliveries(runs, aborted)
@@ -160,18 +165,18 @@ class ReceivingLink(Link):
 
     @property
     def partial(self) -> bool:
-        """A message has begun to arrive and has not ended."""
+        """Whether a message is partly received."""
         return bool(self._parts)
 
     @property
     def progress(self) -> tuple[int, int]:
-        """Changes whenever something comes: how many messages there were, and how many bytes of the next."""
+        """The delivery-count and the bytes received of the current message. The pair changes whenever data arrives."""
         return self.count, self._size
 
     def on_transfer(self, transfer: Transfer, body: memoryview, payload_offset: int) -> None:
-        """One frame of any form."""
+        """Handle one decoded transfer frame. This is the general path, for frames that `_read_run` does not match."""
         if self.local_state is CLOSED:
-            return None  # it was on its way when the link was detached
+            return None  # the frame was in flight when this side detached
         if not self._parts:
             if transfer.delivery_id is None:
                 return self.fail(Condition(INVALID_FIELD, "a delivery begins without a delivery-id"))
@@ -222,24 +227,24 @@ class ReceivingLink(Link):
             runs.append(ReceivedRun(first, messages, settled))
 
     def _count_excess_frames(self, frames: int) -> None:
-        """Take some messages that nobody asked for, because not every broker counts credit well; detach the link after too many."""
+        """Count frames beyond the granted credit, and fail the link after `MAX_EXCESS_FRAMES`. Some brokers miscount credit."""
         if self.count > self._highest_limit or (self.count == self._highest_limit and self._parts):
             self._excess_frames += frames
             if self._excess_frames > MAX_EXCESS_FRAMES:
                 self.fail(Condition(TRANSFER_LIMIT_EXCEEDED, f"{self._excess_frames} transfers beyond the credit of this link"))
 
     def settle(self, numbers: list[int], state: DeliveryState) -> None:
-        """Settle these, neighbours by one frame."""
+        """Settle the deliveries in `numbers` with `state`, using one frame per consecutive range."""
         if numbers and self.local_state is OPEN:
             self.session.dispositions.settle(True, numbers, state.encoded)
 
-    # -- runs of frames alike ---------------------------------------------------------------------------------------
+    # -- fast path for runs of similar frames -----------------------------------------------------------------------
 
     def _install_fast_path(self, performative: bytes, tag_size: int) -> None:
-        """How the usual frame of this link looks before its payload."""
+        """Use an encoded transfer performative as the template for `_read_run`, if it has the usual encoding."""
         if self.session.engine.max_frame > self.session.engine.max_message:
-            return  # a single frame may be oversized, and `_stream` does not check sizes
-        id_offset = 7 + {0x43: 0, 0x52: 1, 0x70: 4}.get(performative[6], 99)  # after the handle
+            return  # a single frame may be oversized, and `_read_run` does not check sizes
+        id_offset = 7 + {0x43: 0, 0x52: 1, 0x70: 4}.get(performative[6], 99)  # the delivery id follows the handle
         if (
             performative[:4] != b"\x00\x53\x14\xc0"
             or id_offset > 11
@@ -260,7 +265,10 @@ class ReceivingLink(Link):
         self.session.engine.fast_paths[prefix[:12]] = self._read_run
 
     def _read_run(self, view: memoryview, offset: int, end: int) -> int:
-        """Take whole messages of the usual form from `offset` on; where they end. The hot path, once a message: plain, and measured."""
+        """Receive the single-frame messages from `offset` that match the template, and return the offset after them.
+
+        This loop runs once per message, so measure the effect of any change.
+        """
         if self._parts or self.local_state is CLOSED:
             return offset
         session, unpack, payload_offset, unpackers = self.session, self._unpack_prefix, self._payload_offset, self._unpackers
@@ -268,7 +276,7 @@ class ReceivingLink(Link):
         messages: list[bytes] = []
         add = messages.append
         first = number = session.next_number
-        previous_size = 0  # the size of the last frame
+        previous_size = 0
         while end - offset >= payload_offset:
             size, prefix, delivery_id, tag, suffix = unpack(view, offset)
             if (
@@ -285,7 +293,7 @@ class ReceivingLink(Link):
                 offset += size
                 previous_size = size
                 continue
-            run_start = number  # probably there are more of that size: they are unpacked by one call
+            run_start = number  # Two frames had the same size, so more probably follow. Unpack them in one call.
             unpacker = unpackers.get(size) or self._create_unpacker(size)
             for length, prefix, delivery_id, tag, suffix, message in unpacker(view[offset : end - (end - offset) % size]):
                 if (
@@ -310,7 +318,7 @@ class ReceivingLink(Link):
         return offset
 
     def _create_unpacker(self, size: int) -> RunUnpacker:
-        """What unpacks a run of frames of that size, payload and all."""
+        """Create and cache a function that unpacks consecutive frames of `size` bytes, including their payloads."""
         if len(self._unpackers) >= _MAX_UNPACKERS:
             self._unpackers.clear()
         unpacker = self._unpackers[size] = Struct(f"{self._format}{size - self._payload_offset}s").iter_unpack

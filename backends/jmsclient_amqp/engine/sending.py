@@ -1,7 +1,6 @@
-"""A sending link: messages out as far as credit allows, in frames that the peer takes, and what became of them in.
+"""A sending link, which splits messages into transfer frames and collects their outcomes.
 
-Deliveries are numbered through their session; `send` gives the first number of those that it was given. Source: AMQP 1.0 sections
-2.6.7, 2.6.12 and 2.7.5.
+Deliveries are numbered per session. See AMQP 1.0 sections 2.6.7, 2.6.12 and 2.7.5.
 """
 
 from __future__ import annotations
@@ -21,12 +20,12 @@ from jmsclient_amqp.engine.states import OPEN
 from jmsclient_amqp.primitives import uint
 
 Message = bytes | tuple[bytes, bytes]
-"""A message as bytes, or in two pieces that make one."""
+"""An encoded message: either one byte string, or a head and a body to be concatenated."""
 _TAG: Final = b"\xa0\x04"
 
 
 class OutcomeRun(NamedTuple):
-    """Deliveries of which the peer made the same, from the number `first` on."""
+    """Consecutive deliveries, starting at number `first`, that have the same outcome."""
 
     first: int
     deliveries: int
@@ -34,7 +33,7 @@ class OutcomeRun(NamedTuple):
 
 
 class SendingLink(Link):
-    """See the module."""
+    """The sending end of a link."""
 
     is_receiver = False
 
@@ -42,14 +41,14 @@ class SendingLink(Link):
         super().__init__(session, name)
         self._limit = self.count
         self.drain_requested = False
-        """The peer wants its credit back: send what there is, then say `drained`."""
+        """Whether the peer has requested a drain. If so, send the available messages and then call `drained`."""
         self._outcomes: list[OutcomeRun] = []
 
     # -- credit -----------------------------------------------------------------------------------------------------
 
     @property
     def credit(self) -> int:
-        """How many messages more the peer takes."""
+        """The number of further messages that this link may send."""
         return remaining_credit(self._limit, self.count)
 
     def on_flow(self, flow: Flow) -> None:
@@ -62,7 +61,7 @@ class SendingLink(Link):
         self.session.engine.add_event(EventType.LINK_FLOW, self)
 
     def drained(self) -> None:
-        """There is nothing more to send under the credit of a peer that drains."""
+        """Complete the peer's drain request, if there is one, by using up the remaining credit."""
         if self.drain_requested:
             self.drain_requested = False
             self.count = max(self.count, self._limit)
@@ -72,8 +71,13 @@ class SendingLink(Link):
     # -- messages ---------------------------------------------------------------------------------------------------
 
     def send(self, messages: Sequence[Message], state: DeliveryState | None = None, *, settled: bool = False) -> int:
-        """Send these; the number of the first, those of the others follow it. `state` is transactional; `settled`: nobody will hear
-        what became of them. Only while there is credit for all."""
+        """Send messages with consecutive delivery numbers, and return the first number.
+
+        Args:
+            messages: The encoded messages. The link must have credit for all of them.
+            state: The transactional state, if the messages are sent in a transaction.
+            settled: Whether to pre-settle the messages, so that no outcome is reported.
+        """
         session, count = self.session, len(messages)
         first = session.dispositions.allocate_numbers(count, None if settled else self)
         start, end = self._transfer_template(state, settled)
@@ -87,7 +91,7 @@ class SendingLink(Link):
                 head, body = message
                 size = overhead + len(head) + len(body)
             else:
-                head, body = b"", message  # type: ignore[assignment]  # it is bytes
+                head, body = b"", message  # type: ignore[assignment]  # the message is not a tuple, so it is bytes
                 size = overhead + len(body)
             if size > max_frame:
                 if pieces:
@@ -106,7 +110,7 @@ class SendingLink(Link):
         return first
 
     def _transfer_template(self, state: DeliveryState | None, settled: bool) -> tuple[bytes, bytes]:
-        """What a transfer has before the number of its delivery, and after its tag."""
+        """Return the bytes of a transfer frame that come before the delivery id, and those that come after the delivery tag."""
         end = b"\x43\x41" if settled else b"\x43\x42"
         if state is not None:
             end += b"\x42\x40" + state.encoded
@@ -118,7 +122,7 @@ class SendingLink(Link):
         return start, end
 
     def _send_fragmented(self, number: int, message: bytes, state: DeliveryState | None, settled: bool, max_frame: int) -> None:
-        """One message in as many frames as it needs."""
+        """Send one message in as many frames as `max_frame` requires."""
         delivery_id = number & MASK
         transfer = Transfer(
             self.handle,
@@ -140,10 +144,10 @@ class SendingLink(Link):
             offset += size
         self.session.transfer(pieces, len(pieces) >> 1)
 
-    # -- what became of them ----------------------------------------------------------------------------------------
+    # -- outcomes ---------------------------------------------------------------------------------------------------
 
     def on_outcome(self, first: int, stop: int, outcome: PeerOutcome) -> None:
-        """The peer has told the outcome of the deliveries from `first` up to, and without, `stop`."""
+        """Record the peer's outcome for the deliveries in `range(first, stop)`."""
         outcomes = self._outcomes
         if outcomes and outcomes[-1].outcome is outcome and outcomes[-1].first + outcomes[-1].deliveries == first:
             outcomes[-1] = OutcomeRun(outcomes[-1].first, outcomes[-1].deliveries + stop - first, outcome)
@@ -152,12 +156,12 @@ class SendingLink(Link):
         self.session.engine.add_event(EventType.OUTCOME, self)
 
     def take_outcomes(self) -> list[OutcomeRun]:
-        """What the peer has decided since the last call, in the order in which it did."""
+        """Return the outcomes that the peer has reported since the last call, in order of arrival."""
         outcomes, self._outcomes = self._outcomes, []
         return outcomes
 
     def abandon(self, first: int, count: int, *, notify: bool = True) -> None:
-        """Stop waiting for the outcomes of these deliveries. With `notify`, tell the peer that they are settled."""
+        """Stop waiting for the outcomes of `count` deliveries from `first`. With `notify`, also settle them as released."""
         dispositions = self.session.dispositions
         for run in dispositions.unsettled.remove_range(first, first + count):
             if notify:

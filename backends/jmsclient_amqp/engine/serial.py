@@ -1,7 +1,7 @@
-"""Serial numbers: 32 bits on the wire, numbers that never wrap around in here.
+"""Converts between 32-bit serial numbers on the wire and unbounded integers (AMQP 1.0 section 2.8.10, RFC 1982).
 
-The engine counts transfers, deliveries and credit with Python's integers, so that every comparison is a plain one; only the last 32
-bits of a number travel. Pure. Source: AMQP 1.0 section 2.8.10; RFC 1982.
+The engine counts transfers, deliveries and credit with Python integers, so comparisons need not handle wraparound. Only the low 32
+bits are sent.
 """
 
 from __future__ import annotations
@@ -14,18 +14,20 @@ HALF: Final = 1 << 31
 
 
 def unwrap_serial(serial: int, reference: int) -> int:
-    """The number whose last 32 bits are `serial` and that is nearest to `reference`."""
+    """Return the integer nearest to `reference` whose low 32 bits equal `serial`."""
     return reference + ((serial - reference + HALF) & MASK) - HALF
 
 
 def remaining_credit(limit: int, count: int) -> int:
-    """The credit of a link that may send up to `limit` and is at `count`, as it travels."""
+    """Return the credit of a link with delivery-count `count` that may send up to `limit`, clamped to 32 bits."""
     return min(max(0, limit - count), MASK)
 
 
 def next_free_number(last: int, in_use: Container[int], limit: int) -> int:
-    """A channel or handle below `limit` that is not taken, after the one that was given last: what was freed a moment ago, some
-    peers still think of as what it was."""
+    """Return the next free channel or handle after `last`, wrapping around at `limit`.
+
+    Numbers rotate because some peers confuse a number that is reused at once with its previous session or link.
+    """
     number = (last + 1) % limit
     while number in in_use:
         number = (number + 1) % limit

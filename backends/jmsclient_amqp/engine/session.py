@@ -1,7 +1,7 @@
-"""One session: its channel, the windows and numbers of transfers, and the handles of its links.
+"""An AMQP session: its channel, transfer windows, delivery numbers and link handles (AMQP 1.0 sections 2.5 and 2.7.4).
 
-Transfers and windows are counted by frame, in both directions; deliveries by message. What the peer has no window for waits here,
-and so does what has to come after it. Source: AMQP 1.0 sections 2.5 and 2.7.4.
+Windows count transfer frames, and delivery numbers count messages. Transfers that exceed the peer's incoming window are queued
+here, together with any frames that must follow them.
 """
 
 from __future__ import annotations
@@ -43,11 +43,11 @@ from jmsclient_amqp.engine.serial import MASK, next_free_number, unwrap_serial
 from jmsclient_amqp.engine.states import FRESH, OPEN, PROCESS, AmqpEndpoint, FrameRole
 
 UNLIMITED_WINDOW: Final = (1 << 31) - 1
-"""A window that is never used up."""
+"""A window size so large that it is never used up."""
 
 
 class Session(AmqpEndpoint):
-    """Made by `Engine.session`, or by the peer where it may."""
+    """One AMQP session. It is created by `Engine.session`, or by the peer's begin frame if the engine is a server."""
 
     def __init__(self, engine: ConnectionContext, window: int) -> None:
         self.engine = engine
@@ -55,64 +55,69 @@ class Session(AmqpEndpoint):
         self.remote: Begin | None = None
         self.remote_channel = -1
         self.condition: Condition | None = None
-        """Why the session has ended, where the peer said so or broke the rules."""
+        """The error condition from the peer's end frame or from its protocol violation, if any."""
         self.next_incoming = 0
-        """The number of the peer's next transfer."""
+        """The transfer id expected for the peer's next transfer frame."""
         self.next_number = 0
-        """The number of the peer's next delivery, as a rule; 0: there was none."""
+        """The number expected for the next incoming delivery, or 0 before the first."""
         self.next_outgoing = engine.first_id
-        """The number of our next transfer."""
+        """The transfer id of the next outgoing transfer frame."""
         self.dispositions = Dispositions(self.write_bytes, engine.fast_paths, engine.first_id)
         self.window_closed = False
-        """The peer has announced an incoming window of zero: it takes no transfers for now."""
+        """Whether the peer has announced an incoming window of zero, so that it accepts no transfers for now."""
         self.on_released: Callable[[range], None] | None = None
-        """Called with the numbers of received deliveries that their sender has taken back."""
-        self._max_window = self._window = window  # how many frames more the peer may send
+        """A callback that receives the numbers of incoming deliveries that the sending peer has released."""
+        self._max_window = self._window = window  # `_window` is the number of further frames that the peer may send
         self._peer_window = 0
-        self._blocked: deque[tuple[bytes, int]] = deque()  # what waits for the peer's window, and how many transfers it is
-        self._links: dict[int, Link] = {}  # by our handle
-        self._remote_links: dict[int, Link] = {}  # by the peer's
-        self._pending_attaches: dict[tuple[str, bool], list[Link]] = {}  # attached by us, by name and whether we receive
+        # Frames that wait for the peer's window, each with the window that it uses: 1 for a transfer, otherwise 0.
+        self._blocked: deque[tuple[bytes, int]] = deque()
+        self._links: dict[int, Link] = {}  # keyed by local handle
+        self._remote_links: dict[int, Link] = {}  # keyed by remote handle
+        # Links that wait for the peer's attach, keyed by name and role.
+        self._pending_attaches: dict[tuple[str, bool], list[Link]] = {}
         self._last_handle = -1
 
-    # -- what we say ------------------------------------------------------------------------------------------------
+    # -- local operations -------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Begin it, or answer the peer's begin."""
+        """Send the begin frame, either first or in response to the peer's."""
         if self.advance_local(FrameRole.OPENS):
             self.channel = self.engine.allocate_channel(self)
             remote_channel = self.remote_channel if self.remote is not None else None
             self.write(Begin(remote_channel, self.next_outgoing & MASK, self._window, UNLIMITED_WINDOW, self.engine.handle_max))
 
     def end(self, condition: Condition | None = None) -> None:
-        """End it, and with it all its links. What waits for the peer's window is never sent."""
+        """End the session and all its links. Frames that are waiting for the peer's window are discarded."""
         if self.advance_local(FrameRole.CLOSES):
             self._blocked.clear()
             self.write(End(condition))
             self._free_if_closed()
 
     def receiver(self, name: str, source: Terminus | None, target: Terminus | None, **options: Any) -> ReceivingLink:
-        """Attach a link to receive on; as `Link.attach`."""
+        """Attach a receiving link. `options` are passed to `Link.attach`."""
         link = ReceivingLink(self, name)
         link.attach(source, target, **options)
         return link
 
     def sender(self, name: str, source: Terminus | None, target: Terminus | None, **options: Any) -> SendingLink:
-        """Attach a link to send on; as `Link.attach`."""
+        """Attach a sending link. `options` are passed to `Link.attach`."""
         link = SendingLink(self, name)
         link.attach(source, target, **options)
         return link
 
     def write(self, performative: Performative) -> None:
-        """One frame on this session's channel."""
+        """Send a frame on this session's channel."""
         self.write_bytes(encode_composite(performative))
 
     def write_bytes(self, body: bytes) -> None:
-        """One frame whose body is encoded already."""
+        """Send a frame whose body is already encoded."""
         self.engine.output.append(frame(self.channel, body))
 
     def flow(self, *, echo: bool = False, **link: Any) -> None:
-        """Tell the peer our window, and the state of a link. `echo`: the peer is to tell its state, which makes an event."""
+        """Send a flow frame that renews the incoming window and carries the given link fields.
+
+        With `echo`, the peer is requested to respond with its own flow frame, which produces an event.
+        """
         self._window = self._max_window
         next_incoming_id = self.next_incoming & MASK if self.remote_state is not FRESH else None
         self.write(Flow(next_incoming_id, self._window, self.next_outgoing & MASK, UNLIMITED_WINDOW, echo=echo, **link))
@@ -120,7 +125,7 @@ class Session(AmqpEndpoint):
     # -- for links --------------------------------------------------------------------------------------------------
 
     def allocate_handle(self, link: Link) -> int:
-        """A free handle. Raises EngineError where the peer allows no more links."""
+        """Assign a free handle to `link` and return it. Raises EngineError if all handles are in use."""
         limit = 1 + min(self.engine.handle_max, self.engine.handle_max if self.remote is None else self.remote.handle_max)
         if len(self._links) >= limit:
             raise EngineError(Condition(HANDLE_IN_USE, f"the peer allows {limit} links per session"))
@@ -131,19 +136,22 @@ class Session(AmqpEndpoint):
         return handle
 
     def free_handle(self, link: Link) -> None:
-        """Both sides have detached a link: its handle is free."""
+        """Free the handle of a link that both sides have detached."""
         if self._links.get(link.handle) is link:
             del self._links[link.handle]
 
     def count_transfers(self, count: int) -> None:
-        """`count` transfer frames of the peer's were processed: widen its window before it runs dry."""
+        """Record `count` received transfer frames, and renew the incoming window once more than half of it is used."""
         self.next_incoming += count
         self._window -= count
         if self._window < self._max_window >> 1 and self.local_state is OPEN:
             self.flow()
 
     def transfer(self, frames: Sequence[bytes], count: int) -> None:
-        """Send `count` transfers, each as many of these pieces as the others; what the peer has no window for waits."""
+        """Send `count` transfer frames, and queue those that exceed the peer's window.
+
+        `frames` holds the same number of consecutive byte strings for each frame.
+        """
         if count <= self._peer_window and not self._blocked:
             self._peer_window -= count
             self.next_outgoing += count
@@ -154,7 +162,7 @@ class Session(AmqpEndpoint):
         self._unblock()
 
     def write_after_transfers(self, performative: Performative) -> None:
-        """One frame, once all transfers that wait are sent."""
+        """Send a frame after all transfers that are waiting for the peer's window."""
         if self._blocked:
             self._blocked.append((frame(self.channel, encode_composite(performative)), 0))
         else:
@@ -168,10 +176,10 @@ class Session(AmqpEndpoint):
             self._peer_window -= count
             self.next_outgoing += count
 
-    # -- what comes -------------------------------------------------------------------------------------------------
+    # -- incoming frames --------------------------------------------------------------------------------------------
 
     def on_begin(self, channel: int, begin: Begin) -> None:
-        """The peer has begun it, or answered."""
+        """Handle the peer's begin frame."""
         self.advance_remote(FrameRole.OPENS)
         self.remote, self.remote_channel = begin, channel
         self.next_incoming = begin.next_outgoing_id
@@ -180,10 +188,10 @@ class Session(AmqpEndpoint):
         self.engine.add_event(EventType.OPENED, self)
 
     def on_frame(self, performative: Performative, body: memoryview, payload_offset: int) -> None:
-        """Any other frame on its channel. A peer that breaks the session's rules hears so by its end."""
+        """Handle any frame on this session's channel except begin. A protocol violation ends the session with an error."""
         verdict = self.advance_remote(FrameRole.CLOSES if isinstance(performative, End) else FrameRole.WITHIN)
         if isinstance(performative, Transfer):
-            self.count_transfers(1)  # also of a link that is gone, or a session that is
+            self.count_transfers(1)  # a transfer uses the window even if its link or session is already closed
         if verdict is not PROCESS:
             return
         try:
@@ -227,7 +235,7 @@ class Session(AmqpEndpoint):
         return link
 
     def delivery_number(self, delivery_id: int) -> int:
-        """The number of a delivery that begins: its id, and so much more that no two deliveries of a connection have one number."""
+        """Return the number of a new incoming delivery: its id plus a per-session base, which makes it unique on the connection."""
         if not self.next_number:
             self.next_number = self.engine.next_epoch() + delivery_id
         number = unwrap_serial(delivery_id, self.next_number)
@@ -278,7 +286,7 @@ class Session(AmqpEndpoint):
             self.engine.add_event(EventType.CLOSED, self)
 
     def fail(self, condition: Condition) -> None:
-        """The peer broke the rules: the session ends, without waiting for the peer to agree."""
+        """End the session after a protocol violation, and report it as closed without waiting for the peer's end frame."""
         if not self.failed:
             self.failed, self.condition = True, condition
             self.end(condition)
@@ -298,10 +306,10 @@ class Session(AmqpEndpoint):
 
     @property
     def links(self) -> tuple[Link, ...]:
-        """The session's links, each until both sides have detached it."""
+        """The session's links, except those that both sides have detached."""
         return tuple(self._links.values())
 
     @property
     def is_flushed(self) -> bool:
-        """Nothing waits for the peer's window."""
+        """Whether no frames are waiting for the peer's window."""
         return not self._blocked

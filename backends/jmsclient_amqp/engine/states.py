@@ -1,9 +1,8 @@
-"""What may be said and heard when: one table for connections, sessions and links.
+"""The state machine that connections, sessions and links share (AMQP 1.0 sections 2.4.6, 2.5.5 and 2.6).
 
-A connection, a session and a link have two sides, ours and the peer's, and each side goes one way: fresh, open, closed. The states
-that the specification names are the pairs of the two: OPEN_SENT is (open, fresh), DISCARDING is (closed, open). What the peer sends
-does one of three things to its side, whatever the frame is called: it opens it (open, begin, attach), it closes it (close, end,
-detach), or it happens within. Pure. Source: AMQP 1.0 sections 2.4.6, 2.5.5 and 2.6.
+Each endpoint has a local and a remote state, and each state only moves forward: FRESH, OPEN, CLOSED. The states in the
+specification are pairs of these. For example, OPEN_SENT is (OPEN, FRESH), and DISCARDING is (CLOSED, OPEN). Every frame either
+opens its sender's side (open, begin, attach), closes it (close, end, detach), or is sent within the open endpoint.
 """
 
 from __future__ import annotations
@@ -13,7 +12,7 @@ from typing import Any, Final
 
 
 class EndpointState(IntEnum):
-    """How far one side is."""
+    """The state of one side of a connection, session or link. FRESH means not opened yet."""
 
     FRESH = 0
     OPEN = 1
@@ -21,7 +20,7 @@ class EndpointState(IntEnum):
 
 
 class FrameRole(IntEnum):
-    """What a frame does to the side that sends it."""
+    """The effect of a frame on its sender's state: it opens the endpoint, is sent within it, or closes it."""
 
     OPENS = 0
     WITHIN = 1
@@ -29,11 +28,11 @@ class FrameRole(IntEnum):
 
 
 class Verdict(Enum):
-    """What to do with a frame of the peer's."""
+    """The action to take for a received frame."""
 
     PROCESS = "process"
     DISCARD = "discard"
-    """The peer sent it before it knew that we have closed our side."""
+    """Ignore the frame, for example because the peer sent it before it learned that the local side had closed."""
     ILLEGAL = "illegal"
 
 
@@ -41,7 +40,7 @@ FRESH, OPEN, CLOSED = EndpointState
 PROCESS, DISCARD, ILLEGAL = Verdict
 
 VERDICTS: Final[dict[tuple[EndpointState, EndpointState], tuple[Verdict, Verdict, Verdict]]] = {
-    # ours, the peer's:  opens, within, closes
+    # (local state, remote state): the verdicts for OPENS, WITHIN and CLOSES
     (FRESH, FRESH): (PROCESS, ILLEGAL, PROCESS),
     (FRESH, OPEN): (ILLEGAL, PROCESS, PROCESS),
     (FRESH, CLOSED): (ILLEGAL, DISCARD, DISCARD),
@@ -52,29 +51,29 @@ VERDICTS: Final[dict[tuple[EndpointState, EndpointState], tuple[Verdict, Verdict
     (CLOSED, OPEN): (ILLEGAL, DISCARD, PROCESS),
     (CLOSED, CLOSED): (ILLEGAL, DISCARD, DISCARD),
 }
-"""A close is heard even from a peer that never opened: its reason is worth more than a complaint about its manners."""
+"""The verdicts by state. A close is processed even if the peer never opened, because it carries the reason for the refusal."""
 NEXT_STATE: Final = {FrameRole.OPENS: OPEN, FrameRole.CLOSES: CLOSED}
 
 
 class AmqpEndpoint:
-    """What a connection, a session and a link have in common: their two sides."""
+    """The base class of connections, sessions and links, which tracks the local and remote state."""
 
     local_state = FRESH
     remote_state = FRESH
     failed = False
-    """The engine closed it because the peer broke its rules, and does not wait for the peer to agree."""
+    """Whether the engine closed the endpoint after a protocol violation, without waiting for the peer to close it too."""
     owner: Any = None
-    """Whoever is to hear of its events; for the use of whoever drives the engine."""
+    """The object that handles this endpoint's events. The engine's user sets it, and the engine ignores it."""
 
     def advance_remote(self, role: FrameRole) -> Verdict:
-        """The verdict on a frame of the peer's. One that is taken moves the peer's side."""
+        """Return the verdict for a received frame, and update the remote state if the frame is to be processed."""
         verdict = VERDICTS[self.local_state, self.remote_state][role]
         if verdict is PROCESS and role is not FrameRole.WITHIN:
             self.remote_state = NEXT_STATE[role]
         return verdict
 
     def advance_local(self, role: FrameRole) -> bool:
-        """Move our side; False where it is there already, so that nothing is to be sent."""
+        """Update the local state for an opening or closing frame, and return whether that frame should be sent."""
         next_state = NEXT_STATE[role]
         if self.local_state >= next_state or (role is FrameRole.CLOSES and self.local_state is FRESH):
             return False
@@ -83,15 +82,15 @@ class AmqpEndpoint:
 
     @property
     def remote_open(self) -> bool:
-        """The peer has opened the connection, session or link, or answered our opening."""
+        """Whether the peer has sent its open, begin or attach frame, or has already closed its side."""
         return self.remote_state is not FRESH
 
     @property
     def remote_closed(self) -> bool:
-        """The peer has closed the connection, session or link, or broke the rules: it is over."""
+        """Whether the peer has closed its side or has violated the protocol."""
         return self.remote_state is CLOSED or self.failed
 
     @property
     def fully_closed(self) -> bool:
-        """Both sides are closed."""
+        """Whether both sides are closed."""
         return self.local_state is CLOSED and self.remote_state is CLOSED

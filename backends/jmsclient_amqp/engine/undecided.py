@@ -1,7 +1,7 @@
-"""Which deliveries that were sent the peer has not decided yet: runs of numbers in order, each of one link.
+"""Tracks the outgoing deliveries that have no outcome yet, as sorted runs of numbers that each belong to one link.
 
-Peers mostly decide from the oldest on, so the first run shrinks; one that decides in any other order costs a run a gap, and none
-can decide a delivery twice. Pure.
+Peers usually settle the oldest deliveries first, which only shortens the first run. Settling out of order splits a run. A delivery
+is removed with its first outcome, so it cannot be reported twice.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ L = TypeVar("L")
 
 
 class UnsettledRun(NamedTuple, Generic[L]):
-    """Deliveries from `first` up to, and without, `stop`."""
+    """The deliveries in `range(first, stop)`, all sent on `link`."""
 
     first: int
     stop: int
@@ -21,7 +21,7 @@ class UnsettledRun(NamedTuple, Generic[L]):
 
 
 class UnsettledDeliveries(Generic[L]):
-    """The undecided deliveries of one session."""
+    """The outgoing deliveries of one session that have no outcome yet."""
 
     def __init__(self) -> None:
         self._runs: list[UnsettledRun[L]] = []
@@ -30,7 +30,7 @@ class UnsettledDeliveries(Generic[L]):
         return sum(run.stop - run.first for run in self._runs)
 
     def add(self, first: int, count: int, link: L) -> None:
-        """Deliveries were sent on a link; their numbers are higher than all that were added before."""
+        """Add `count` deliveries that were sent on `link`. Their numbers must be higher than all numbers added before."""
         runs = self._runs
         if runs and runs[-1].stop == first and runs[-1].link is link:
             runs[-1] = UnsettledRun(runs[-1].first, first + count, link)
@@ -38,7 +38,7 @@ class UnsettledDeliveries(Generic[L]):
             runs.append(UnsettledRun(first, first + count, link))
 
     def remove_range(self, first: int, stop: int) -> list[UnsettledRun[L]]:
-        """The peer has decided about a range of numbers: take out, and return, what is undecided in it."""
+        """Remove and return the unsettled deliveries in `range(first, stop)`."""
         runs = self._runs
         begin = end = bisect_right(runs, first, key=_stop)
         removed: list[UnsettledRun[L]] = []
@@ -56,7 +56,7 @@ class UnsettledDeliveries(Generic[L]):
         return removed
 
     def remove_link(self, link: L) -> None:
-        """Nobody will hear what becomes of what was sent on this link."""
+        """Remove all deliveries that were sent on `link`."""
         self._runs = [run for run in self._runs if run.link is not link]
 
 

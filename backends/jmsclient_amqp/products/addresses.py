@@ -1,6 +1,7 @@
 """Converts between destinations and broker addresses.
 
-Handles prefixes and the annotations `x-opt-jms-dest` and `x-opt-jms-reply-to`, by which JMS clients tell queues from topics.
+Handles address prefixes and the annotations `x-opt-jms-dest` and `x-opt-jms-reply-to`, with which JMS clients distinguish queues
+from topics.
 """
 
 from __future__ import annotations
@@ -17,19 +18,19 @@ TOPIC: Final = 1
 TEMPORARY_QUEUE: Final = 2
 TEMPORARY_TOPIC: Final = 3
 DEAD_LETTER_EXCHANGE: Final = "/dlx/"
-"""Followed by a queue's name, an error destination that stands for that queue's dead letter exchange."""
+"""The prefix of the error destination `/dlx/QUEUE`, which stands for that queue's dead letter exchange."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class AddressFormat:
-    """How one product writes addresses."""
+    """The address syntax of one broker product."""
 
     queue_prefix: str = ""
     topic_prefix: str = ""
     existing_prefix: str = ""
-    """The prefix of a queue that is there already and is of a kind that `queue_prefix` does not make."""
+    """The prefix that addresses an existing queue without declaring it, for queue types that `queue_prefix` cannot declare."""
     percent_encoded: bool = False
-    """Names are percent-encoded behind their prefix."""
+    """Whether the name after the prefix is percent-encoded."""
     exchange_prefix: str = ""
     """The prefix of an exchange and a routing key, if the product has such addresses."""
 
@@ -53,7 +54,7 @@ class AddressFormat:
         return self.exchange_prefix + "/".join(quote(part, safe="") if self.percent_encoded else part for part in parts)
 
     def address(self, destination: Destination) -> str:
-        """What goes into source, target, `to` and `reply-to`."""
+        """Return the address of a destination, for a source, a target, or the `to` and `reply-to` fields."""
         if route := self.exchange(destination):
             return self.exchange_address(*route)
         prefix = self.topic_prefix if isinstance(destination, Topic) else self.queue_prefix
@@ -67,13 +68,13 @@ class AddressFormat:
         return unquote(name) if self.percent_encoded else name
 
     def existing_queue_address(self, destination: Destination) -> str | None:
-        """How to name it where naming it as usual is refused because it is of another kind; None: there is no other way."""
+        """Return the fallback address for a queue that exists with another type, or None if the product has no such address."""
         if not self.existing_prefix or isinstance(destination, Topic):
             return None
         return self.existing_prefix + destination.name.removeprefix(self.queue_prefix)
 
     def uri(self, address: str, kind: int) -> str:
-        """The destination of an address, as text. A prefix of the address says more than `kind`."""
+        """Return the destination URI for an address. The address's prefix takes precedence over the annotated `kind`."""
         for prefix, destination_type in ((self.topic_prefix, Topic), (self.queue_prefix, Queue), (self.existing_prefix, Queue)):
             if prefix and address.startswith(prefix):
                 name = address[len(prefix) :] or address
@@ -82,10 +83,10 @@ class AddressFormat:
 
 
 def destination_kind(uri: str) -> int:
-    """The byte of the annotations for a destination's URI as contents carry it."""
+    """Return the value of the destination type annotation, QUEUE or TOPIC, for a destination URI."""
     return TOPIC if uri.startswith("topic:") else QUEUE
 
 
 def terminus_capability(destination: Destination) -> Literal["queue", "topic"]:
-    """What source and target say they are: without it a broker may make a queue where a topic was meant (IF-26)."""
+    """Return the capability that marks a terminus as queue or topic. Without it, a broker may create the wrong kind (IF-26)."""
     return "topic" if isinstance(destination, Topic) else "queue"

@@ -26,12 +26,12 @@ QUIRKS: Final = (
     "forgets_what_it_sent",
     "releases_unheard",
 )
-"""Fields of a product's row that can be measured; `profiles.py` says what each means."""
+"""The fields of `ProductProfile` that the file's "habits" object can override."""
 
 
 @dataclass(frozen=True, slots=True)
 class Measurements:
-    """What a file says; of no file, nothing."""
+    """The contents of a capabilities file. The default instance overrides nothing."""
 
     path: str = ""
     broker: Peer | None = None
@@ -39,15 +39,15 @@ class Measurements:
     quirks: Mapping[str, Any] = field(default_factory=dict)
 
     def apply_to_product(self, product: ProductProfile) -> ProductProfile:
-        """The row as it was measured."""
+        """Return the profile with the measured quirks applied."""
         return replace(product, **self.quirks) if self.quirks else product
 
     def apply_to_capabilities(self, capabilities: Capabilities) -> Capabilities:
-        """The capabilities as they were measured."""
+        """Return the capabilities with the measured values applied."""
         return replace(capabilities, **self.capabilities) if self.capabilities else capabilities
 
     def mismatch_warning(self, peer: Peer) -> str | None:
-        """Why what was measured may not hold for this broker."""
+        """Return a warning if the file was measured on a different broker product or version, and None otherwise."""
         if self.broker is None or self.broker == peer:
             return None
         was, now = (f"{broker.product} {broker.version}".strip() for broker in (self.broker, peer))
@@ -55,7 +55,7 @@ class Measurements:
 
 
 def build_document(peer: Peer, findings: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:
-    """What the file says, for JSON: `overrides` is the part of what was `findings` that a connection is to go by."""
+    """Return the JSON document for a capabilities file. `overrides` holds the `findings` that connections should apply."""
     return {
         "format": FORMAT,
         "broker": {"product": peer.product, "version": peer.version},
@@ -103,7 +103,7 @@ def _check(path: str, section: Any, known: Mapping[str, Any]) -> None:
 def _matches_type(value: Any, kind: Any) -> bool:
     if get_origin(kind) is Literal:
         return value in get_args(kind)
-    if isinstance(kind, types.UnionType):  # seconds, or none
+    if isinstance(kind, types.UnionType):  # an optional number of seconds
         return value is None or (isinstance(value, int | float) and not isinstance(value, bool) and value > 0)
     return isinstance(value, bool)
 

@@ -29,64 +29,73 @@ _COMMON_CAPABILITIES: Final = Capabilities(
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ProductProfile:
-    """One row. `products` are how the names in the open frame begin, in lower case; `offers` is a capability that tells it from the
-    next row of that name."""
+    """The behaviour of one broker product.
+
+    `name_prefixes` are matched against the lower-case product name in the open frame. If two profiles match the same name, the one
+    with a `required_capability` applies only if the broker offers that capability.
+    """
 
     provider: str
     name_prefixes: tuple[str, ...] = ()
     required_capability: str | None = None
     capabilities: Capabilities
     dead_letters: str | None = "DLQ"
-    """The queue for what failed, unless somebody says otherwise. None: it keeps that apart, and has the reason with it."""
+    """The default dead letter queue, or None if the broker stores rejected messages separately, with their reason."""
     address_format: AddressFormat = field(default_factory=AddressFormat)
     modified: bool = True
-    """The broker takes the outcome modified; where it does not, what failed is released."""
+    """Whether the broker supports the modified outcome. If not, failed messages are released instead."""
     supports_undeliverable_here: bool = True
-    """What is modified as undeliverable here, it gives to others. Otherwise it takes no modified, or puts such a message aside."""
+    """Whether a message modified as undeliverable-here goes to other consumers, instead of being refused or set aside."""
     first_acquirer: bool = False
-    """The broker tells by the flag first-acquirer, not by a count, whether a message was delivered before."""
+    """Whether the broker marks redeliveries with the first-acquirer flag instead of a delivery count."""
     counts: bool = True
-    """The count in the header is to be believed."""
+    """Whether the delivery count in the message header is reliable."""
     confirms_link_close: bool = True
-    """A closed link is closed by it too; otherwise it only detaches."""
+    """Whether the broker responds to a closing detach with a closing detach, instead of a plain detach."""
     end_timeout: float | None = None
-    """Seconds after which the end of a session or connection counts as answered; None: it is always answered."""
+    """The seconds to wait for the broker to confirm an end or close frame, or None if it always confirms them."""
     needs_queue_declaration: bool = False
-    """The broker makes no queue by itself, and answers questions about queues on a pair of links (`declared_queues.py`)."""
+    """Whether the client must declare queues itself, through a management link pair (`links/rabbitmq/declared_queues.py`)."""
     single_session: bool = False
-    """The broker ends a connection that begins a second session, and need not say so when it opens."""
+    """Whether the broker closes a connection that begins a second session, even if its open frame announced no such limit."""
     session_per_receiver: bool = False
-    """What was on its way when a link was closed comes back only when the session ends: so each receiver has its own."""
+    """Whether each receiver needs its own session, because messages in flight at a detach are requeued only when
+    the session ends.
+    """
     refuses_by_ending_session: bool = False
-    """A link that it does not want, or a message, it refuses by ending the session."""
+    """Whether the broker refuses a link or a message by ending the whole session."""
     durable_queues: bool = False
-    """A queue lives on where the terminus says so, and is otherwise gone with a restart."""
+    """Whether the terminus must be marked durable for the queue to survive a broker restart."""
     temporary_destinations: bool = True
-    """The broker makes temporary destinations."""
+    """Whether the broker can create temporary destinations."""
     no_local: bool = True
-    """The broker leaves out what the same connection published where it says so; otherwise it says so and does not."""
+    """Whether the broker applies the no-local filter. Some brokers confirm the filter and then ignore it."""
     releases_unheard: bool = False
-    """What is sent to a topic that nobody listens to it releases; elsewhere that is accepted, and gone."""
+    """Whether the broker releases a message sent to a topic without subscribers, instead of accepting and discarding it."""
     queue_check: Literal["attach", "browse"] | None = None
-    """How to verify a queue on a broker that confirms unrouted messages: attach a new sender, or also a browser."""
+    """How to check that a queue exists if the broker accepts unroutable messages: attach a new sender, or also a browser."""
     dead_letters_non_persistent: bool = True
-    """A rejected non-persistent message goes to the dead letter queue too; otherwise the broker deletes it."""
+    """Whether a rejected non-persistent message goes to the dead letter queue. If not, the broker deletes it."""
     counts_down: bool = False
-    """The time to live in the header of what it delivers is what is left of it; otherwise it is as it was sent."""
+    """Whether the header of a delivered message has the remaining time to live, instead of the original value."""
     delays_if_offered: bool = False
-    """The broker delivers later if it offers DELAYED_DELIVERY."""
+    """Whether delayed delivery works if the broker offers the DELAYED_DELIVERY capability."""
     drain_flushes_presettled: bool = False
-    """After a drain, all that it has settled on a pre-settled link has arrived: so closing one loses nothing on its way."""
+    """Whether all pre-settled messages have arrived once a drain completes, so that closing the link then loses none."""
     keeps_returned: bool = False
-    """What is given back waits for demand of the same link, and goes to others only when that is closed."""
+    """Whether released messages stay assigned to the same link, and reach other consumers only after that link closes."""
     peek_lock: bool = False
-    """Service Bus conventions: every message is stored, shows its lock's expiry, and takes a dead letter reason in an info map."""
+    """Whether Service Bus conventions apply: all messages are durable, carry a lock expiry, and take a dead letter reason map."""
     requeues_asynchronously: bool = False
-    """Asked for more right after messages came back, it may send one that was behind them: so it is asked when it has processed
-    that."""
+    """Whether credit granted just after a release may deliver later messages before the released ones.
+
+    If so, the client waits until the broker has processed the release before it grants credit.
+    """
     forgets_what_it_sent: bool = False
-    """Demand that comes while messages are on their way it counts in full, and sends that many too many: so it is asked for more
-    only when all that it was asked for has come."""
+    """Whether the broker ignores messages in flight when it computes credit, and so sends that many too many.
+
+    If so, the client grants more credit only after all requested messages have arrived.
+    """
 
 
 ARTEMIS: Final = ProductProfile(
@@ -117,7 +126,7 @@ BROKER_J: Final = ProductProfile(
         _COMMON_CAPABILITIES,
         count_after_loss="raised",
         reject="until_limit",
-        order_of_mixed_persistence=False,  # what needs no store overtakes what does
+        order_of_mixed_persistence=False,  # non-persistent messages overtake persistent ones
         transactions=True,
         browse=True,
         selectors=True,
@@ -136,7 +145,7 @@ CLASSIC: Final = ProductProfile(
     capabilities=replace(
         _COMMON_CAPABILITIES,
         release_without_count=False,
-        delivery_count="none",  # it counts what was released, and forgets what failed when its link is closed
+        delivery_count="none",  # The broker counts releases, and loses the count of failures when the link closes.
         reject="dead_letter",
         move_marker="originalExpiration",
         drain="may_miss",
@@ -173,7 +182,7 @@ RABBITMQ_3: Final = ProductProfile(
     supports_undeliverable_here=False,
     first_acquirer=True,
     confirms_link_close=False,
-    end_timeout=1.0,  # one end in a hundred is swallowed
+    end_timeout=1.0,  # the broker ignores about one end frame in a hundred
     session_per_receiver=True,
     refuses_by_ending_session=True,
     forgets_what_it_sent=True,
@@ -200,7 +209,7 @@ RABBITMQ_4: Final = ProductProfile(
         queue_prefix="/queues/", topic_prefix="/exchanges/amq.topic/", percent_encoded=True, exchange_prefix="/exchanges/"
     ),
     supports_undeliverable_here=False,
-    session_per_receiver=True,  # so that a refusal ends nothing else
+    session_per_receiver=True,  # a refusal ends the session, which must not affect other links
     refuses_by_ending_session=True,
     needs_queue_declaration=True,
     releases_unheard=True,
@@ -209,28 +218,34 @@ RABBITMQ_4: Final = ProductProfile(
 GENERIC: Final = ProductProfile(
     provider="generic",
     capabilities=replace(_COMMON_CAPABILITIES, reject="discard", order_of_mixed_persistence=False),
-    counts_down=True,  # as the standard has it
+    counts_down=True,  # as the AMQP specification recommends
 )
 SERVICE_BUS: Final = replace(
     GENERIC,
     provider="service-bus",
     capabilities=replace(
         GENERIC.capabilities, reject="dead_letter", release_without_count=False, hold_limit=60.0
-    ),  # the default lock duration, until a message shows the real one
+    ),  # the default lock duration, used until a message reveals the actual one
     dead_letters=None,
     peek_lock=True,
     supports_undeliverable_here=False,
 )
-"""Azure Service Bus does not say its name; `settings.py` knows it by its host. This row is from its documentation, not tested."""
+"""The profile of Azure Service Bus, based on its documentation and not tested.
+
+The broker sends no product name, so `connection/settings.py` recognizes it by its host name.
+"""
 _DOCUMENTED_CAPABILITIES: Final = replace(GENERIC.capabilities, delivery_count="none", topics=True)
 IBM_MQ: Final = replace(
     GENERIC,
     provider="ibm-mq",
     capabilities=replace(_DOCUMENTED_CAPABILITIES, browse=True, durable_subscriptions=True),
-    counts=False,  # what it sends as a count is what the sender wrote, never the backout count
+    counts=False,  # the header has the sender's delivery count, never the backout count
     single_session=True,
 )
-"""This row and the next two are from the makers' documentation, not tried; the URL names them, for their own word is not known."""
+"""This profile and the next two are based on vendor documentation and are not tested.
+
+Only the URL's `provider` selects them, because the product names in their open frames are unknown.
+"""
 UNIVERSAL_MESSAGING: Final = replace(
     GENERIC, provider="universal-messaging", capabilities=_DOCUMENTED_CAPABILITIES, counts=False, single_session=True
 )
@@ -246,7 +261,10 @@ PROFILES: Final = (
 
 
 def select_profile(peer: Peer, override: str | None, offered: frozenset[str] = frozenset()) -> ProductProfile:
-    """The row of a peer. Raises ConfigurationError for an override that names none."""
+    """Return the profile named by `override`, or else the one that matches the peer.
+
+    Raises ConfigurationError for an unknown name.
+    """
     if override is not None:
         for product in PROFILES:
             if product.provider == override.lower():
@@ -267,9 +285,9 @@ def _for_version(product: ProductProfile, version: str) -> ProductProfile:
 
 
 def effective_capabilities(product: ProductProfile, offered: frozenset[str], declare: str = "quorum") -> Capabilities:
-    """What this connection can do, where missing queues are made of the type `declare`."""
+    """Return the capabilities of a connection, given the broker's offered capabilities and the queue type to `declare`."""
     capabilities = product.capabilities
-    if product.needs_queue_declaration and declare == "classic":  # such a queue keeps no count
+    if product.needs_queue_declaration and declare == "classic":  # classic queues keep no delivery count
         capabilities = replace(capabilities, release_without_count=False, delivery_count="derived")
     if product.delays_if_offered and "DELAYED_DELIVERY" in offered:
         capabilities = replace(capabilities, delayed_delivery=True)
