@@ -85,23 +85,23 @@ class SystemWakeup(Wakeup):
 
     def wait(self, timeout: float | None = None) -> bool:
         if threading.get_ident() == threading.main_thread().ident:
-            return self._wait_hearing_signals(timeout)
+            return self._wait_on_main_thread(timeout)
         if timeout is None or timeout > MAX_WAIT:
             return self._lock.acquire()
         return self._lock.acquire(timeout=timeout) if timeout > 0 else self._lock.acquire(blocking=False)
 
-    def _wait_hearing_signals(self, timeout: float | None) -> bool:
+    def _wait_on_main_thread(self, timeout: float | None) -> bool:
         """Wait on the main thread in short intervals, so that signal handlers run promptly.
 
         A signal that arrives after the interpreter's last check but before the lock blocks does not interrupt the wait. Without the
         intervals, its handler would not run until the next wakeup.
         """
-        end = None if timeout is None else time.monotonic() + timeout
+        deadline = None if timeout is None else time.monotonic() + timeout
         while True:
-            left = SIGNAL_INTERVAL if end is None else min(SIGNAL_INTERVAL, end - time.monotonic())
-            if left <= 0:
+            interval = SIGNAL_INTERVAL if deadline is None else min(SIGNAL_INTERVAL, deadline - time.monotonic())
+            if interval <= 0:
                 return self._lock.acquire(blocking=False)
-            if self._lock.acquire(timeout=left):
+            if self._lock.acquire(timeout=interval):
                 return True
 
 

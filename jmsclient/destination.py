@@ -122,12 +122,12 @@ def is_valid_name(text: str) -> bool:
 
 
 def _parse_bindings(bindings: Iterable[str] | str) -> tuple[str, ...]:
-    found = tuple(bindings) if isinstance(bindings, Iterable) and not isinstance(bindings, str | Mapping) else (bindings,)
-    for one in found:
-        parts = one.split("/", 1) if isinstance(one, str) and is_valid_name(one) else [""]
+    values = tuple(bindings) if isinstance(bindings, Iterable) and not isinstance(bindings, str | Mapping) else (bindings,)
+    for binding in values:
+        parts = binding.split("/", 1) if isinstance(binding, str) and is_valid_name(binding) else [""]
         if not parts[0] or any(len(part.encode()) > 255 for part in parts):
-            raise InvalidDestinationError(f"binding {one!r}: expected 'EXCHANGE' or 'EXCHANGE/KEY', each part up to 255 bytes")
-    return tuple(map(str, found))
+            raise InvalidDestinationError(f"binding {binding!r}: expected 'EXCHANGE' or 'EXCHANGE/KEY', each part up to 255 bytes")
+    return tuple(map(str, values))
 
 
 def _parse_offset(offset: int | str | datetime) -> int | str:
@@ -203,16 +203,16 @@ class Destination:
             raise InvalidDestinationError(f"destination {name!r}: properties must be text without control characters or surrogates")
         if not isinstance(queue_manager, str | None):
             raise InvalidDestinationError(f"destination {name!r}: queue_manager must be text")
-        put = object.__setattr__
-        put(self, "bindings", _parse_bindings(bindings) if bindings else ())
-        put(self, "offset", None if offset is None else _parse_offset(offset))
-        put(self, "name", name)
-        put(self, "queue_manager", queue_manager or None)
-        put(self, "jndi", uses_jndi)
-        put(self, "properties", vendor)
-        put(self, "read_ahead_allowed", _parse(read_ahead_allowed, "readAheadAllowed", _ALLOWED))
-        put(self, "read_ahead_close_policy", _parse(read_ahead_close_policy, "readAheadClosePolicy", _POLICIES))
-        put(self, "persistence", _parse(persistence, "persistence", _PERSISTENCE))
+        set_field = object.__setattr__
+        set_field(self, "bindings", _parse_bindings(bindings) if bindings else ())
+        set_field(self, "offset", None if offset is None else _parse_offset(offset))
+        set_field(self, "name", name)
+        set_field(self, "queue_manager", queue_manager or None)
+        set_field(self, "jndi", uses_jndi)
+        set_field(self, "properties", vendor)
+        set_field(self, "read_ahead_allowed", _parse(read_ahead_allowed, "readAheadAllowed", _ALLOWED))
+        set_field(self, "read_ahead_close_policy", _parse(read_ahead_close_policy, "readAheadClosePolicy", _POLICIES))
+        set_field(self, "persistence", _parse(persistence, "persistence", _PERSISTENCE))
 
     @property
     def address(self) -> str:
@@ -232,7 +232,7 @@ class Destination:
         return route
 
     def __str__(self) -> str:
-        flags = [f"bind={quote(one, safe='/*#')}" for one in self.bindings]
+        flags = [f"bind={quote(binding, safe='/*#')}" for binding in self.bindings]
         if self.offset is not None:
             flags.append(f"offset={self.offset}")
         if self.read_ahead_allowed is not ReadAheadAllowed.AS_DEST:
@@ -259,13 +259,13 @@ class Topic(Destination):
     scheme = "topic"
 
 
-class _Maker(Protocol):
+class _OwningConnection(Protocol):
     """The part of a connection that a temporary destination needs to delete itself."""
 
     def delete_temporary(self, destination: Destination) -> None: ...
 
 
-def _nobody() -> None:
+def _no_connection() -> None:
     """Return None, as the default for a temporary destination that no connection created."""
 
 
@@ -274,7 +274,7 @@ class _Temporary:
     """The common methods of temporary queues and topics."""
 
     __slots__ = ()
-    _connection: Callable[[], _Maker | None]
+    _connection: Callable[[], _OwningConnection | None]
 
     def is_owned_by(self, connection: object) -> bool:
         """Return whether `connection` created this destination, and therefore may consume from it."""
@@ -299,9 +299,9 @@ class TemporaryQueue(_Temporary, Queue):
     As a message's `reply_to`, it reaches the receiver as a plain `Queue`.
     """
 
-    _connection: Callable[[], _Maker | None] = field(default=_nobody, compare=False, repr=False)
+    _connection: Callable[[], _OwningConnection | None] = field(default=_no_connection, compare=False, repr=False)
 
-    def __init__(self, name: str, connection: Callable[[], _Maker | None]) -> None:
+    def __init__(self, name: str, connection: Callable[[], _OwningConnection | None]) -> None:
         Queue.__init__(self, name)
         object.__setattr__(self, "_connection", connection)
 
@@ -310,9 +310,9 @@ class TemporaryQueue(_Temporary, Queue):
 class TemporaryTopic(_Temporary, Topic):
     """A topic that lasts until `delete` or the end of its connection. Get one from `Session.create_temporary_topic`."""
 
-    _connection: Callable[[], _Maker | None] = field(default=_nobody, compare=False, repr=False)
+    _connection: Callable[[], _OwningConnection | None] = field(default=_no_connection, compare=False, repr=False)
 
-    def __init__(self, name: str, connection: Callable[[], _Maker | None]) -> None:
+    def __init__(self, name: str, connection: Callable[[], _OwningConnection | None]) -> None:
         Topic.__init__(self, name)
         object.__setattr__(self, "_connection", connection)
 
@@ -354,7 +354,7 @@ def _parse_uri(value: str) -> Destination:
     kind = kinds.get(scheme.lower())
     if kind is None:
         raise InvalidDestinationError(f"destination {value!r}: expected queue:///NAME, topic:///NAME or a bare queue name")
-    path, question, query = rest.partition("?")
+    path, has_query, query = rest.partition("?")
     authority, slash, name = path.partition("/")
     try:
         name = unquote(name if slash else authority, errors="strict")
@@ -365,10 +365,10 @@ def _parse_uri(value: str) -> Destination:
     flags: dict[str, str] = {}
     properties: dict[str, str] = {}
     bindings: list[str] = []
-    for pair in query.split("&") if question else ():
+    for pair in query.split("&") if has_query else ():
         key, equals, flag = pair.partition("=")
         vendor = unquote(key[len(_VENDOR_PREFIX) :]) if key.startswith(_VENDOR_PREFIX) else _UNPREFIXED.get(key.lower())
-        option, given = (vendor, properties) if vendor else (_PROPERTIES.get(key.lower()), flags)
+        option, values = (vendor, properties) if vendor else (_PROPERTIES.get(key.lower()), flags)
         if option is None:
             raise InvalidDestinationError(
                 f"destination {value!r}: unknown property {key!r}; expected readAheadAllowed, readAheadClosePolicy or persistence"
@@ -376,12 +376,12 @@ def _parse_uri(value: str) -> Destination:
             )
         if not equals or not flag:
             raise InvalidDestinationError(f"destination {value!r}: property {key!r} has no value")
-        if option in given:
+        if option in values:
             raise InvalidDestinationError(f"destination {value!r}: property {key!r} is given twice")
         if key.lower() == "bind":
             bindings.append(unquote(flag))
         else:
-            given[option] = unquote(flag)
+            values[option] = unquote(flag)
     return kind(name, queue_manager=unquote(authority) if slash else None, properties=properties, bindings=bindings, **flags)
 
 

@@ -220,7 +220,9 @@ def describe_error(error: BaseException, max_length: int = MAX_TEXT_LENGTH) -> s
     except BaseException as failure:  # noqa: BLE001  # `__str__` is application code, and the original error must still be reported
         text = f"(no text: its __str__ raised {type(failure).__name__})"
     if isinstance(error, BaseExceptionGroup):
-        text += ": " + "; ".join(f"{type(one).__name__}: {describe_error(one, max_length)}" for one in error.exceptions[:10])
+        text += ": " + "; ".join(
+            f"{type(member).__name__}: {describe_error(member, max_length)}" for member in error.exceptions[:10]
+        )
     return printable(" ".join(text[: 2 * max_length].split()), max_length)
 
 
@@ -230,7 +232,7 @@ def printable(text: str, max_length: int | None = None) -> str:
         text = text[: max_length - 1] + "…"
     if text.isprintable():
         return text
-    text = "".join(one if one.isprintable() else repr(one)[1:-1] for one in text)
+    text = "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)
     return text if max_length is None or len(text) <= max_length else text[: max_length - 1] + "…"
 
 

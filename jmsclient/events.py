@@ -44,11 +44,11 @@ MAX_WARNING_LENGTH = 240
 MAX_IDS_PER_EVENT = 50
 """The maximum number of message ids in one event, chosen so that log systems do not truncate the line."""
 MAX_FRAMES = 5
-_HERE = os.path.join(os.path.dirname(__file__), "")
+_PACKAGE_FOLDER = os.path.join(os.path.dirname(__file__), "")
 DEPRECATED_NAMES = {"order_waits": "serial_waits"}
 """The former names of renamed events. Listeners receive such an event under both names; logs and journals use the current one."""
 Listener = Callable[[Event], None]
-_changing = threading.Lock()  # held only while `_listeners` is replaced
+_listeners_lock = threading.Lock()  # held only while `_listeners` is replaced
 _listeners: tuple[Listener, ...] = ()  # immutable, so that `emit` needs no lock
 _loggers: dict[str, logging.Logger] = {}  # a cache, because `getLogger` takes a lock on every call
 _warnings: dict[str, tuple[float, str]] = {}  # the time and text of the latest warning or error, by event name
@@ -64,24 +64,24 @@ def subscribe(listener: Listener) -> Callable[[], None]:
         A function that ends the subscription.
     """
     global _listeners
-    with _changing:
+    with _listeners_lock:
         _listeners = (*_listeners, listener)
     subscribed = True
 
     def unsubscribe() -> None:
         global _listeners
         nonlocal subscribed
-        with _changing:
+        with _listeners_lock:
             if subscribed:
                 subscribed = False
-                left = list(_listeners)
-                left.remove(listener)
-                _listeners = tuple(left)
+                remaining = list(_listeners)
+                remaining.remove(listener)
+                _listeners = tuple(remaining)
 
     return unsubscribe
 
 
-class _OneLine(logging.Filter):
+class _EscapingFilter(logging.Filter):
     """Escapes and truncates log records, because they contain untrusted ids, properties and broker responses.
 
     Such text could otherwise forge a log line, control the reader's terminal or flood the log.
@@ -120,29 +120,29 @@ def frames_of(error: BaseException) -> list[str]:
 
     The library's own frames are omitted if the traceback has any others.
     """
-    found = [(frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in traceback.walk_tb(error.__traceback__)]
-    found = [one for one in found if not one[0].startswith(_HERE)] or found
-    return [f"{os.path.basename(file)}:{line} {function}" for file, line, function in found[-MAX_FRAMES:]]
+    frames = [(frame.f_code.co_filename, line, frame.f_code.co_name) for frame, line in traceback.walk_tb(error.__traceback__)]
+    frames = [entry for entry in frames if not entry[0].startswith(_PACKAGE_FOLDER)] or frames
+    return [f"{os.path.basename(file)}:{line} {function}" for file, line, function in frames[-MAX_FRAMES:]]
 
 
 def is_library_only(error: BaseException) -> bool:
     """Return whether every frame of the error's traceback belongs to this library."""
-    return all(frame.f_code.co_filename.startswith(_HERE) for frame, _ in traceback.walk_tb(error.__traceback__))
+    return all(frame.f_code.co_filename.startswith(_PACKAGE_FOLDER) for frame, _ in traceback.walk_tb(error.__traceback__))
 
 
 def as_json(line: dict[str, Any]) -> str:
     """Return a dict as one line of JSON. Only unprintable characters are escaped, so that the line stays readable."""
     text = json.dumps(line, ensure_ascii=False, default=str)
-    return text if text.isprintable() else "".join(one if one.isprintable() else json.dumps(one)[1:-1] for one in text)
+    return text if text.isprintable() else "".join(char if char.isprintable() else json.dumps(char)[1:-1] for char in text)
 
 
-_one_line = _OneLine()
+_escaping_filter = _EscapingFilter()
 
 
 def logger_of(area: str) -> logging.Logger:
     """Return the logger `jmsclient.<area>`, which escapes its records. All of the library's logging uses these loggers."""
     logger = logging.getLogger(f"jmsclient.{area}")
-    logger.addFilter(_one_line)  # adding the same filter again has no effect
+    logger.addFilter(_escaping_filter)  # adding the same filter again has no effect
     return logger
 
 
@@ -210,11 +210,11 @@ def emit_messages(
     if not is_event_enabled(area, level):
         return
     for start in range(0, len(message_ids), MAX_IDS_PER_EVENT):
-        some = [printable(one or "(no id)", MAX_ID_LENGTH) for one in message_ids[start : start + MAX_IDS_PER_EVENT]]
-        number = "1 message" if len(some) == 1 else f"{len(some)} messages"
-        told = f"{number} {text}: {', '.join(some)}"
-        fields["message_ids" if is_final else "ids"] = some
-        emit(area, name, told, level=level, count=len(some), **fields)
+        ids = [printable(message_id or "(no id)", MAX_ID_LENGTH) for message_id in message_ids[start : start + MAX_IDS_PER_EVENT]]
+        subject = "1 message" if len(ids) == 1 else f"{len(ids)} messages"
+        line = f"{subject} {text}: {', '.join(ids)}"
+        fields["message_ids" if is_final else "ids"] = ids
+        emit(area, name, line, level=level, count=len(ids), **fields)
 
 
 def latest_warnings() -> list[tuple[float, str]]:

@@ -157,9 +157,9 @@ class Retry:
         check_seconds("ceiling", self.ceiling)
         if isinstance(self.factor, bool) or not isinstance(self.factor, int | float) or not 1.0 <= self.factor < float("inf"):
             raise ConfigurationError(f"factor={self.factor!r}: expected a number >= 1")
-        given: object = self.on
-        kinds = (given,) if isinstance(given, type) else given
-        if not isinstance(kinds, tuple | list) or not all(isinstance(one, type) and issubclass(one, Exception) for one in kinds):
+        value: object = self.on
+        kinds = (value,) if isinstance(value, type) else value
+        if not isinstance(kinds, tuple | list) or not all(isinstance(kind, type) and issubclass(kind, Exception) for kind in kinds):
             raise ConfigurationError(f"on={self.on!r}: expected exceptions, such as (TransientError, ConnectionError)")
         object.__setattr__(self, "on", tuple(kinds))
 
@@ -255,8 +255,8 @@ class WorkerOptions:
                 raise ConfigurationError(f"{name}={value!r}: expected the path of a file, or None")
 
     def __repr__(self) -> str:  # omits the password
-        shown = f"username={self.username!r}, client_id={self.client_id!r}, request_timeout={self.request_timeout}"
-        return f"WorkerOptions({shown}, journal={_path(self.journal)}, control={_path(self.control)})"
+        arguments = f"username={self.username!r}, client_id={self.client_id!r}, request_timeout={self.request_timeout}"
+        return f"WorkerOptions({arguments}, journal={_path(self.journal)}, control={_path(self.control)})"
 
 
 def _path(path: str | Path | None) -> str:

@@ -131,7 +131,9 @@ class LayeredSettings:
     def overridden(self, name: str) -> list[tuple[object, str]]:
         """Return the unparsed values that lose to another source, with their origins. The value of a secret's file is None."""
         keys = (name, f"{name}_file")
-        return [(one.values.get(name), one.origin(key)) for one in self._sources for key in keys if key in one.values][1:]
+        return [(source.values.get(name), source.origin(key)) for source in self._sources for key in keys if key in source.values][
+            1:
+        ]
 
     def secret_file(self, name: str) -> Path | None:
         """Return the file that holds a setting's value, or None if the setting is not given in its `_FILE` form."""
@@ -167,17 +169,17 @@ def settings_file(environment: Mapping[str, str] = os.environ) -> Path | None:
     The first of these is used: the file that JMSCLIENT_CONFIG names, `jmsclient.toml` in the current folder, or `pyproject.toml` in
     the current folder if it has `[tool.jmsclient]`.
     """
-    if named := environment.get(CONFIG_VARIABLE):
-        return Path(named)
-    own, project = Path("jmsclient.toml"), Path("pyproject.toml")
-    if os.path.lexists(own):
-        return _trusted(own)
-    if os.path.isfile(project) and os.access(project, os.R_OK) and _has_our_table(project):
+    if configured := environment.get(CONFIG_VARIABLE):
+        return Path(configured)
+    dedicated, project = Path("jmsclient.toml"), Path("pyproject.toml")
+    if os.path.lexists(dedicated):
+        return _trusted(dedicated)
+    if os.path.isfile(project) and os.access(project, os.R_OK) and _has_jmsclient_table(project):
         return _trusted(project)
     return None
 
 
-def _has_our_table(project: Path) -> bool:
+def _has_jmsclient_table(project: Path) -> bool:
     return re.search(rb"tool\W+jmsclient", project.read_bytes().replace(b"\0", b"")) is not None  # UTF-16 adds zero bytes
 
 
@@ -221,8 +223,8 @@ def _values_of(path: Path) -> dict[str, str]:
         table["url"] = _connection_url(table.pop("connection"), path)
     for key, value in table.items():
         if key not in KEYS:
-            meant = get_close_matches(key, (*KEYS, *TABLES), 1)
-            hint = f"did you mean {meant[0]}?" if meant else f"valid settings: {', '.join(SETTINGS)}"
+            suggestions = get_close_matches(key, (*KEYS, *TABLES), 1)
+            hint = f"did you mean {suggestions[0]}?" if suggestions else f"valid settings: {', '.join(SETTINGS)}"
             raise ConfigurationError(f"{path}: there is no setting {key!r}; {hint}")
         if type(value) not in (str, int, float):
             raise ConfigurationError(f"{key} in {path} is a {type(value).__name__}: expected a string or a number")
@@ -263,10 +265,10 @@ def _read_secret(path: Path, origin: str) -> str:
     return secret
 
 
-def _read_text(path: Path, what: str) -> str:
+def _read_text(path: Path, description: str) -> str:
     try:
-        with as_text(path.open("rb")) as opened:
-            return opened.read(MAX_FILE_LENGTH)
+        with as_text(path.open("rb")) as file:
+            return file.read(MAX_FILE_LENGTH)
     except (OSError, ValueError) as error:
-        why = error.strerror if isinstance(error, OSError) else "it is not text in UTF-8 or UTF-16; save it as UTF-8"
-        raise ConfigurationError(f"{what} {str(path)!r} cannot be read: {why}") from None
+        reason = error.strerror if isinstance(error, OSError) else "it is not text in UTF-8 or UTF-16; save it as UTF-8"
+        raise ConfigurationError(f"{description} {str(path)!r} cannot be read: {reason}") from None

@@ -54,24 +54,24 @@ class SignalSafeFuture(Generic[T]):
                 return False
         return True
 
-    def wait(self, deadline: float | None, what: str = "") -> T:
+    def wait(self, deadline: float | None, description: str = "") -> T:
         """Wait for the result and return it, or raise the future's error.
 
         Raises RequestTimeoutError at the deadline. `description` names the request in that error.
         """
         if not self.done:
             self.wait_until(deadline)
-        return self._result(what)
+        return self._result(description)
 
-    def wait_in_steps(self, deadline: float | None, what: str = "") -> WaitSteps[T]:
+    def wait_in_steps(self, deadline: float | None, description: str = "") -> WaitSteps[T]:
         """Yield the steps of `wait`, for use inside a `@waits` generator."""
         if not self.done:
             yield from as_steps(self.wait_until, deadline)
-        return self._result(what)
+        return self._result(description)
 
-    def _result(self, what: str) -> T:
+    def _result(self, description: str) -> T:
         if not self.done:
-            raise RequestTimeoutError(f"the broker did not answer in time: {what}")
+            raise RequestTimeoutError(f"the broker did not answer in time: {description}")
         if self._error is not None:
             raise self._error
         return cast(T, self._value)

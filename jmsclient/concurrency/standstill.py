@@ -25,4 +25,4 @@ class Standstill:
 
 def longest_standstill(standstills: Iterable[Standstill]) -> Standstill | None:
     """Return the standstill that began first, if there is any."""
-    return min(standstills, key=lambda one: one._since, default=None)
+    return min(standstills, key=lambda standstill: standstill._since, default=None)

@@ -27,7 +27,7 @@ class ThreadPool:
         self._queue: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._lock = threading.Lock()  # guards the next three attributes
         self._unfinished = 0
-        self._made = 0
+        self._started = 0
         self._threads: set[threading.Thread] = set()
 
     def __len__(self) -> int:
@@ -39,8 +39,8 @@ class ThreadPool:
         with self._lock:
             self._unfinished += 1
             if len(self._threads) < min(self._unfinished, self._max_threads):
-                self._made += 1
-                thread = threading.Thread(target=self._run, name=f"{self._name}-{self._made}", daemon=True)
+                self._started += 1
+                thread = threading.Thread(target=self._run, name=f"{self._name}-{self._started}", daemon=True)
                 self._threads.add(thread)
                 thread.start()
         self._queue.put(call)
@@ -52,12 +52,12 @@ class ThreadPool:
         """
         with self._lock:
             threads = list(self._threads)
-        limit = time.monotonic() + timeout
+        deadline = time.monotonic() + timeout
         for _ in threads:
             self._queue.put(None)
         for thread in threads:
             if thread is not threading.current_thread():
-                thread.join(max(0.0, limit - time.monotonic()))
+                thread.join(max(0.0, deadline - time.monotonic()))
 
     def _run(self) -> None:
         while True:
@@ -66,7 +66,7 @@ class ThreadPool:
             except queue.Empty:
                 call = None
             if call is None:
-                if self._leave():
+                if self._retire_if_spare():
                     return
                 continue
             try:
@@ -78,7 +78,7 @@ class ThreadPool:
             with self._lock:
                 self._unfinished -= 1
 
-    def _leave(self) -> bool:
+    def _retire_if_spare(self) -> bool:
         """Remove the current thread from the pool if there are more threads than unfinished calls.
 
         Return whether it was removed.

@@ -92,8 +92,8 @@ def waits(steps: Callable[P, WaitSteps[T]]) -> Callable[P, T]:
     """Turn a generator of steps into a blocking method, and register the generator for `as_steps`."""
 
     @wraps(steps)
-    def method(*arguments: P.args, **named: P.kwargs) -> T:
-        return run_blocking(steps(*arguments, **named))
+    def method(*arguments: P.args, **keywords: P.kwargs) -> T:
+        return run_blocking(steps(*arguments, **keywords))
 
     _steps_of[method] = steps
     return method
@@ -112,11 +112,11 @@ def steps_of(method: Callable[..., object]) -> Callable[[F], F]:
     return register
 
 
-def as_steps(call: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> WaitSteps[T]:
+def as_steps(call: Callable[P, T], /, *arguments: P.args, **keywords: P.kwargs) -> WaitSteps[T]:
     """Return the steps of a call without starting it. A call that has no registered steps becomes a single step."""
     if isinstance(call, MethodType) and (steps := _steps_of.get(call.__func__)) is not None:
-        return steps(call.__self__, *arguments, **named)
-    return _one_step(partial(call, *arguments, **named))
+        return steps(call.__self__, *arguments, **keywords)
+    return _one_step(partial(call, *arguments, **keywords))
 
 
 def _one_step(call: Callable[[], T]) -> WaitSteps[T]:

@@ -168,9 +168,9 @@ class PlainContent(Content):
 
     def add_properties(self, checked: Mapping[str, PropertyValue]) -> None:
         """Add the properties that the message does not have yet. Call this only before the message is sent."""
-        own = self.properties()
-        added = {name: value for name, value in checked.items() if name not in own}
-        self._properties = {**own, **added}
+        existing = self.properties()
+        added = {name: value for name, value in checked.items() if name not in existing}
+        self._properties = {**existing, **added}
         self.size += properties_size(added)
 
     def body(self) -> Body:
@@ -200,7 +200,7 @@ class Texts(Sequence[PlainContent]):
     are numbered consecutively.
     """
 
-    __slots__ = ("_made", "_taken", "bodies", "destination", "first", "ids", "persistent", "priority", "size", "timestamp")
+    __slots__ = ("_contents", "_taken", "bodies", "destination", "first", "ids", "persistent", "priority", "size", "timestamp")
 
     def __init__(
         self, bodies: list[str], ids: list[str], *, destination: str, persistent: bool, priority: int, timestamp: float
@@ -214,7 +214,7 @@ class Texts(Sequence[PlainContent]):
         self.size = sum(map(len, bodies)) if all(map(str.isascii, bodies)) else sum(map(body_size, bodies))
         self.first = 0
         self._taken = 0
-        self._made: list[PlainContent] | None = None
+        self._contents: list[PlainContent] | None = None
 
     def __len__(self) -> int:
         return len(self.bodies)
@@ -231,14 +231,14 @@ class Texts(Sequence[PlainContent]):
 
     def contents(self) -> list[PlainContent]:
         """Return all messages as `PlainContent` objects. Later calls return the same objects."""
-        if self._made is None:
-            self._made = self._make(0, len(self.bodies), 0)
-        return self._made
+        if self._contents is None:
+            self._contents = self._create(0, len(self.bodies), 0)
+        return self._contents
 
     @property
     def untouched(self) -> bool:
         """Whether no message has been accessed or taken yet."""
-        return self._made is None and not self._taken
+        return self._contents is None and not self._taken
 
     @property
     def remaining(self) -> int:
@@ -257,20 +257,20 @@ class Texts(Sequence[PlainContent]):
         """
         start = self._taken
         self._taken = end = min(start + most, len(self.bodies))
-        made = self._make(start, end, 1)
+        contents = self._create(start, end, 1)
         self.bodies[start:end] = [""] * (end - start)  # free each body together with its message
-        return made
+        return contents
 
     def peek(self, sequence: int) -> PlainContent:
         """Return a copy of the message with this sequence number, without taking it. The message must not have been taken."""
-        return self._make(sequence - self.first, sequence - self.first + 1, 1)[0]
+        return self._create(sequence - self.first, sequence - self.first + 1, 1)[0]
 
-    def _make(self, start: int, end: int, step: int) -> list[PlainContent]:
+    def _create(self, start: int, end: int, step: int) -> list[PlainContent]:
         """Create the messages from `start` to `end`, with sequence numbers that increase by `step`.
 
         This hot path sets the attributes directly, because a constructor call with fourteen keywords takes five times as long.
         """
-        made: list[PlainContent] = []
+        contents: list[PlainContent] = []
         new = PlainContent.__new__
         destination, persistent, priority, timestamp = self.destination, self.persistent, self.priority, self.timestamp
         sequence = self.first + start * step
@@ -288,8 +288,8 @@ class Texts(Sequence[PlainContent]):
             content.size = len(body) if body.isascii() else body_size(body)
             content.sequence = sequence
             sequence += step
-            made.append(content)
-        return made
+            contents.append(content)
+        return contents
 
 
 def body_size(body: Body | PropertyValue) -> int:
@@ -388,11 +388,11 @@ _SAFE = frozenset((str, float, bool, bytes, type(None)))
 """The element types that are valid whatever their value."""
 
 
-def _checked_element(value: object, where: str, nested: bool) -> Body | PropertyValue:
+def _checked_element(value: object, label: str, nested: bool) -> Body | PropertyValue:
     if nested and isinstance(value, dict | list):
         return checked_body(value, MessageKind.MAP if isinstance(value, dict) else MessageKind.STREAM, nested=True)[1]
     if isinstance(value, bytes | bytearray | memoryview):
         return bytes(value)
     if value is not None and not isinstance(value, bool | int | float | str):
-        raise MessageFormatError(f"{where} is a {type(value).__name__}: expected bool, int, float, str, bytes or None")
-    return checked_scalar(value, where)
+        raise MessageFormatError(f"{label} is a {type(value).__name__}: expected bool, int, float, str, bytes or None")
+    return checked_scalar(value, label)

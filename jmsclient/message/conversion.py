@@ -22,7 +22,7 @@ V = TypeVar("V", bool, int, float, str)
 # -- widths -------------------------------------------------------------------------------------------------------------
 
 
-def _checked_whole(value: int, bits: int, name: str) -> int:
+def _checked_integer(value: int, bits: int, name: str) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
         raise MessageFormatError(f"{name}({value!r}): expected a whole number")
     if not -(1 << bits - 1) <= value < 1 << bits - 1:
@@ -30,14 +30,14 @@ def _checked_whole(value: int, bits: int, name: str) -> int:
     return value
 
 
-class _Whole(int):
+class _NarrowInt(int):
     """The base class of the integer types that are narrower than a Java long. A value out of range raises MessageFormatError."""
 
     __slots__ = ()
     bits: ClassVar[int]
 
     def __new__(cls, value: int) -> Self:
-        return int.__new__(cls, _checked_whole(value, cls.bits, cls.__name__))
+        return int.__new__(cls, _checked_integer(value, cls.bits, cls.__name__))
 
     def __repr__(self) -> str:
         return f"{type(self).__name__}({int(self)})"
@@ -46,21 +46,21 @@ class _Whole(int):
         return str(int(self))
 
 
-class Byte(_Whole):
+class Byte(_NarrowInt):
     """A Java byte (8 bits). A value out of range raises MessageFormatError."""
 
     __slots__ = ()
     bits = 8
 
 
-class Short(_Whole):
+class Short(_NarrowInt):
     """A Java short (16 bits). A value out of range raises MessageFormatError."""
 
     __slots__ = ()
     bits = 16
 
 
-class Int(_Whole):
+class Int(_NarrowInt):
     """A Java int (32 bits). A plain `int` is a Java long. A value out of range raises MessageFormatError."""
 
     __slots__ = ()
@@ -98,7 +98,7 @@ WIDTHS: dict[str, type[Byte] | type[Short] | type[Int] | type[Float]] = {
 }
 """The narrow number types by their Java names. JSON cannot distinguish them from `int` and `float`."""
 WIDTH_NAMES: Mapping[type, str] = {kind: name for name, kind in WIDTHS.items()}
-_AS_THEY_ARE = frozenset((bool, int, float, str, type(None), *WIDTHS.values()))
+_JMS_TYPES = frozenset((bool, int, float, str, type(None), *WIDTHS.values()))
 
 
 # -- validating properties and elements ---------------------------------------------------------------------------------
@@ -116,7 +116,7 @@ def checked_scalar(value: object, where: str) -> PropertyValue:
     Raises MessageFormatError for an unsupported type or an integer of more than 64 bits.
     """
     kind = type(value)
-    if kind not in _AS_THEY_ARE:
+    if kind not in _JMS_TYPES:
         if isinstance(value, int):  # such as an IntEnum or another library's integer subclass
             value = int(value)
         elif isinstance(value, float):
@@ -166,7 +166,7 @@ _READABLE_AS: Mapping[type, tuple[type, ...]] = {
     str: (bool, Byte, Short, Int, int, Float, float, str),
 }
 """The types that each property type can be read as (Jakarta Messaging 3.1 section 3.5.4)."""
-_WHOLE = re.compile(r"[+-]?[0-9]+")
+_INTEGER = re.compile(r"[+-]?[0-9]+")
 _APPROXIMATE = re.compile(r"\s*([+-]?(?:NaN|Infinity|(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?))[fFdD]?\s*")
 
 
@@ -186,12 +186,12 @@ def convert(value: PropertyValue, wanted: type[V], where: str = "the value") -> 
         raise TypeError(f"{where} as {wanted!r}: expected bool, Byte, Short, Int, int, Float, float or str")
     if value is None:
         return None
-    given = type(value)
-    if wanted not in _READABLE_AS.get(given, ()):
-        raise MessageFormatError(f"{where} was set as {_java(given)} and cannot be read as {_java(wanted)}")
-    if given is wanted:
+    actual = type(value)
+    if wanted not in _READABLE_AS.get(actual, ()):
+        raise MessageFormatError(f"{where} was set as {_java_name(actual)} and cannot be read as {_java_name(wanted)}")
+    if actual is wanted:
         return value  # type: ignore[return-value]  # the value already has the requested type
-    if given is str:
+    if actual is str:
         return _from_text(str(value), wanted, where)
     return to_text(value) if wanted is str else wanted(value)
 
@@ -200,16 +200,16 @@ def _from_text(text: str, wanted: type[V], where: str) -> V:
     """Read a value from text as Java's `valueOf` does."""
     if wanted is bool:
         return text.lower() == "true"
-    matched = (_APPROXIMATE if issubclass(wanted, float) else _WHOLE).fullmatch(text)
+    matched = (_APPROXIMATE if issubclass(wanted, float) else _INTEGER).fullmatch(text)
     try:
         if matched is not None and issubclass(wanted, float):
             return wanted(float(matched[1]))
         if matched is not None and len(text) < 64:
-            whole = _checked_whole(int(text), getattr(wanted, "bits", 64), _java(wanted))
-            return wanted(whole)
+            integer = _checked_integer(int(text), getattr(wanted, "bits", 64), _java_name(wanted))
+            return wanted(integer)
     except MessageFormatError as error:
-        raise MessageFormatError(f"{where} cannot be read as {_java(wanted)}: {error}") from error
-    raise MessageFormatError(f"{where} is a string that is not a valid {_java(wanted)}")
+        raise MessageFormatError(f"{where} cannot be read as {_java_name(wanted)}: {error}") from error
+    raise MessageFormatError(f"{where} is a string that is not a valid {_java_name(wanted)}")
 
 
 def to_text(value: bool | int | float | str) -> str:
@@ -227,7 +227,7 @@ def _approximate_text(value: float) -> str:
         return "NaN"
     if math.isinf(value):
         return "Infinity" if value > 0 else "-Infinity"
-    digits, exponent = _shortest(value)
+    digits, exponent = _shortest_digits(value)
     sign = "-" if math.copysign(1.0, value) < 0 else ""
     if not digits.strip("0"):
         return f"{sign}0.0"
@@ -239,7 +239,7 @@ def _approximate_text(value: float) -> str:
     return f"{sign}{digits[0]}.{digits[1:] or '0'}E{exponent}"
 
 
-def _shortest(value: float) -> tuple[str, int]:
+def _shortest_digits(value: float) -> tuple[str, int]:
     """Return a float's significant digits without trailing zeros, and the decimal exponent of the first digit."""
     _, digits, exponent = Decimal(_shortest_text(value)).as_tuple()
     if len(digits) == 1:  # Java writes at least two digits, and chooses the two that are closest
@@ -261,7 +261,7 @@ def _shortest_text(value: float) -> str:
     return float.__repr__(value)
 
 
-def _java(kind: type) -> str:
+def _java_name(kind: type) -> str:
     return {bool: "boolean", int: "long", float: "double", str: "String"}.get(kind) or WIDTH_NAMES.get(kind, kind.__name__)
 
 

@@ -23,7 +23,7 @@ LARGE_COMPRESSED: Final = "_AMQ_LARGE_COMPRESSED"
 FULL_SIZE: Final = "JMS_jmsclient_LARGE_SIZE"
 """Replaces Artemis's `LARGE_SIZE` in the copy of an incomplete message, so that the copy does not pass as whole."""
 
-_JOURNEY: Final = {
+_TRANSIT_METADATA: Final = {
     "jmsclient": (ROUNDS,),
     "JMS": ("JMSXDeliveryCount", "JMSXRcvTimestamp", "JMSXProducerTXID", "JMSXConsumerTXID", "JMSXState"),
     "Artemis": (
@@ -47,7 +47,7 @@ _JOURNEY: Final = {
         "x-opt-enqueue-sequence-number", "x-opt-message-state", "x-opt-deadletter-source",
     ),
     "IBM MQ": (  # Pass_Msg_ID and Pass_Correl_ID are kept, because they are the producer's data and request no report.
-        *(f"JMS_IBM_Report_{one}" for one in ("COA", "COD", "Exception", "Expiration", "PAN", "NAN", "Discard_Msg")),
+        *(f"JMS_IBM_Report_{option}" for option in ("COA", "COD", "Exception", "Expiration", "PAN", "NAN", "Discard_Msg")),
         "JMS_IBM_MQMD_Report", "JMS_IBM_MQMD_Expiry", "JMS_IBM_MQMD_BackoutCount", "JMS_IBM_Retain",
         "JMS_IBM_MQMD_Format", "JMS_IBM_MQMD_CodedCharSetId", "JMS_IBM_MQMD_Encoding",  # they would hide a copy's MQRFH2 header
     ),
@@ -57,32 +57,32 @@ _JOURNEY: Final = {
     "SQS": ("JMS_SQS_DeduplicationId", "JMS_SQS_SequenceNumber"),
 }  # fmt: skip
 """The names of transit metadata, by the product that defines them. A name that ends in `*` is a prefix."""
-_NAMES: Final = frozenset(name for names in _JOURNEY.values() for name in names)
+_NAMES: Final = frozenset(name for names in _TRANSIT_METADATA.values() for name in names)
 _PREFIXES: Final = tuple(name[:-1] for name in _NAMES if name.endswith("*"))
-_AS_PROPERTY: Final = "JMS_AMQP_MA_"
+_ANNOTATION_PREFIX: Final = "JMS_AMQP_MA_"
 """Artemis and ActiveMQ Classic show an AMQP annotation to Java clients as a property with this prefix."""
 
 _IDS: Final = (ORIGINAL_ID, "NATIVE_MESSAGE_ID")
 """Properties that hold the sender's message id if a provider has replaced it. Artemis sets the second."""
-_OF_THE_SENDER: Final = frozenset(
+_SEND_IDENTITY: Final = frozenset(
     (*_IDS, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
 )
 """The properties that identify one send. A forward is a new send, so it drops them."""
-_OURS: Final = "JMS_jmsclient_"
+_LIBRARY_PREFIX: Final = "JMS_jmsclient_"
 _ORIGIN: Final = "JMS_jmsclient_original_destination"
 
 Value = TypeVar("Value")
 
 
-def describes_journey(name: str) -> bool:
+def is_transit_metadata(name: str) -> bool:
     """Return whether a property or annotation controls or records a single delivery, and so must not be sent again."""
-    name = name.removeprefix(_AS_PROPERTY)
+    name = name.removeprefix(_ANNOTATION_PREFIX)
     return name in _NAMES or name.startswith(_PREFIXES)
 
 
 def kept_by_copy(entries: Mapping[str, Value]) -> dict[str, Value]:
     """Return the properties or annotations that a copy keeps."""
-    return {name: value for name, value in entries.items() if not describes_journey(name)}
+    return {name: value for name, value in entries.items() if not is_transit_metadata(name)}
 
 
 def kept_by_forward(
@@ -96,7 +96,7 @@ def kept_by_forward(
     kept = {
         name: value
         for name, value in kept_by_copy(properties).items()
-        if name not in _OF_THE_SENDER and (is_dead_letter or not name.startswith(_OURS))
+        if name not in _SEND_IDENTITY and (is_dead_letter or not name.startswith(_LIBRARY_PREFIX))
     }
     if "uuid" in kept and f"ID:{kept['uuid']}" in (message_id, *map(properties.get, _IDS)):  # an outbox derived it from the id
         del kept["uuid"]

@@ -30,7 +30,7 @@ _PREFIX = struct.Struct(">2sBI")
 _MAGIC = b"JM"
 # Reused, because `json.dumps` creates an encoder per call.
 _header_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
-_NO_TIME = 1e300  # the range check excludes infinity and NaN, which `repr` and JSON spell differently
+_MAX_TIMESTAMP = 1e300  # the range check excludes infinity and NaN, which `repr` and JSON spell differently
 _HEADERS = (
     "content_type",
     "destination",
@@ -131,7 +131,7 @@ def _is_common(content: PlainContent) -> bool:
         and content.message_id is not None
         and content.destination is not None
         and type(content.timestamp) is float
-        and -_NO_TIME < content.timestamp < _NO_TIME
+        and -_MAX_TIMESTAMP < content.timestamp < _MAX_TIMESTAMP
     )
 
 
@@ -140,7 +140,7 @@ def _encode_common(content: PlainContent) -> bytes:
 
     Every stored message is encoded once, so the JSON of the headers that a sender repeats is cached.
     """
-    middle = _repeated(content.kind, content.destination, content.persistent, content.priority, content.content_type)
+    middle = _common_headers_json(content.kind, content.destination, content.persistent, content.priority, content.content_type)
     properties = ""
     if content._properties:
         properties = ",".join([f"{_quoted(name)}:{_quoted(str(value))}" for name, value in content._properties.items()])
@@ -150,9 +150,9 @@ def _encode_common(content: PlainContent) -> bytes:
 
 
 @lru_cache(maxsize=256)
-def _repeated(kind: MessageKind, destination: str, persistent: bool, priority: int, content_type: str | None) -> str:
-    said = {} if content_type is None else {"content_type": content_type}
-    headers = _header_json({**said, "destination": destination, "persistent": persistent, "priority": priority})
+def _common_headers_json(kind: MessageKind, destination: str, persistent: bool, priority: int, content_type: str | None) -> str:
+    optional = {} if content_type is None else {"content_type": content_type}
+    headers = _header_json({**optional, "destination": destination, "persistent": persistent, "priority": priority})
     return f'"kind":{_header_json(kind.value)},"headers":{headers[:-1]},"timestamp":'
 
 
@@ -219,7 +219,7 @@ def _bytes_to_json(value: object) -> object:
 def _typed(value: Any) -> Any:
     """Tag narrow numbers and nested maps with their type."""
     if type(value) is dict:
-        return {"$map": {key: _typed(one) for key, one in value.items()}}
+        return {"$map": {key: _typed(element) for key, element in value.items()}}
     if type(value) is list:
         return list(map(_typed, value))
     name = WIDTH_NAMES.get(type(value))
@@ -230,10 +230,10 @@ def _element(value: Any) -> Any:
     """Read one value of a map or stream. Every JSON object here is a tagged value."""
     if not isinstance(value, dict):
         return list(map(_element, value)) if type(value) is list else value
-    ((name, given),) = value.items()
+    ((name, payload),) = value.items()
     if name == "$map":
-        return {key: _element(one) for key, one in given.items()}
-    return base64.b64decode(given, validate=True) if name == "$bytes" else WIDTHS[name.removeprefix("$")](given)
+        return {key: _element(element) for key, element in payload.items()}
+    return base64.b64decode(payload, validate=True) if name == "$bytes" else WIDTHS[name.removeprefix("$")](payload)
 
 
 class EnvelopeContent(Content):

@@ -51,7 +51,7 @@ def to_json(value: object) -> str:
     try:
         return _encode(value)
     except (TypeError, ValueError, RecursionError) as error:
-        raise MessageFormatError(_why_not(value) or f"the body cannot be written as JSON: {error}") from error
+        raise MessageFormatError(_explain_failure(value) or f"the body cannot be written as JSON: {error}") from error
 
 
 def from_json(text: str) -> Any:
@@ -77,11 +77,13 @@ def check_json_size(body: str | bytes) -> None:
     if len(body) <= MAX_JSON_CONTAINERS:
         return
     text = body if isinstance(body, str) else body.decode(json.detect_encoding(body), "ignore")
-    if _excess([text]) and (excess := _excess(_outside_strings(text))):  # the first count is quick, but includes strings
+    if _exceeded_limit([text]) and (
+        excess := _exceeded_limit(_outside_strings(text))
+    ):  # the first count is quick, but includes strings
         raise MessageLimitError(f"the JSON body has more than {excess}; send it in smaller parts, or take it as text or bytes")
 
 
-def _excess(parts: Iterable[str]) -> str | None:
+def _exceeded_limit(parts: Iterable[str]) -> str | None:
     """Return the limit that these parts of a JSON text exceed together, if any."""
     containers = commas = 0
     for part in parts:
@@ -105,7 +107,7 @@ def _outside_strings(text: str) -> Iterator[str]:
 # -- types that JSON lacks ---------------------------------------------------------------------------------------------
 
 
-def _plainer(value: object) -> Any:
+def _simplify(value: object) -> Any:
     """Convert a value that JSON does not support one step closer to a JSON type. Raises TypeError if that is impossible."""
     if isinstance(value, Enum):
         return value.value
@@ -118,21 +120,21 @@ def _plainer(value: object) -> Any:
     if isinstance(value, set | frozenset):
         return list(value)
     if _is_struct(value):
-        return sys.modules["msgspec"].to_builtins(value, builtin_types=(bytes, bytearray), enc_hook=_plainer)
+        return sys.modules["msgspec"].to_builtins(value, builtin_types=(bytes, bytearray), enc_hook=_simplify)
     if _is_model(value):
-        return _of_model(value)
+        return _dump_model(value)
     if dataclasses.is_dataclass(value) and not isinstance(value, type):
         return {field.name: getattr(value, field.name) for field in dataclasses.fields(value) if field.init}
     raise TypeError(f"a value of type {type(value).__name__}")
 
 
-def _of_model(model: Any) -> Any:
+def _dump_model(model: Any) -> Any:
     """Convert a pydantic model with its own JSON serialization.
 
     pydantic would write bytes as if they were text. So if any fields contain bytes, return only those fields, which makes the
     encoder refuse them by name.
     """
-    with_bytes = {name: one for name, one in model.model_dump(by_alias=True).items() if _has_bytes(one)}
+    with_bytes = {name: value for name, value in model.model_dump(by_alias=True).items() if _has_bytes(value)}
     return with_bytes or model.model_dump(mode="json", by_alias=True)
 
 
@@ -152,38 +154,38 @@ def _is_model(value: object) -> bool:
     return pydantic is not None and isinstance(value, pydantic.BaseModel)
 
 
-_encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=_plainer).encode
+_encode: Final = json.JSONEncoder(ensure_ascii=False, separators=(",", ":"), allow_nan=False, default=_simplify).encode
 
 
 # -- finding the unsupported field after the encoder has failed ---------------------------------------------------------
 
 
-def _why_not(value: object) -> str | None:
+def _explain_failure(value: object) -> str | None:
     try:
-        return _misfit(value, "")
+        return _find_unsupported(value, "")
     except RecursionError:
         return "the body contains itself, or is nested too deeply for JSON"
 
 
-def _misfit(value: object, path: str) -> str | None:
+def _find_unsupported(value: object, path: str) -> str | None:
     """Describe the first value that JSON cannot represent, or return None. `path` is the position of `value` in the body."""
-    where = f"field {path!r}" if path else "the body"
+    label = f"field {path!r}" if path else "the body"
     if isinstance(value, _BYTES):
-        return f"{where} is bytes, which JSON cannot represent: encode them as text (base64), or send a MAP or STREAM (kind=)"
+        return f"{label} is bytes, which JSON cannot represent: encode them as text (base64), or send a MAP or STREAM (kind=)"
     if isinstance(value, float | Decimal) and not math.isfinite(value):
-        return f"{where} is NaN or infinite, which JSON cannot represent"
+        return f"{label} is NaN or infinite, which JSON cannot represent"
     if isinstance(value, str | int | float | None):
         return None
     if isinstance(value, dict):
         key = next((key for key in value if not isinstance(key, str | int | float | None)), "")
         if not isinstance(key, str):
-            return f"{where} has a key of type {type(key).__name__}; expected string keys"
-        within = [(f"{path}.{name}" if path else str(name), one) for name, one in value.items()]
+            return f"{label} has a key of type {type(key).__name__}; expected string keys"
+        children = [(f"{path}.{name}" if path else str(name), child) for name, child in value.items()]
     elif isinstance(value, list | tuple):
-        within = [(f"{path}[{index}]", one) for index, one in enumerate(value)]
+        children = [(f"{path}[{index}]", child) for index, child in enumerate(value)]
     else:
         try:
-            return _misfit(_plainer(value), path)
+            return _find_unsupported(_simplify(value), path)
         except TypeError as error:
-            return f"{where} holds {error}; {_EXPECTED}"
-    return next((found for at, one in within if (found := _misfit(one, at)) is not None), None)
+            return f"{label} holds {error}; {_EXPECTED}"
+    return next((problem for child_path, child in children if (problem := _find_unsupported(child, child_path)) is not None), None)

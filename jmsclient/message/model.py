@@ -54,7 +54,7 @@ _new = object.__new__  # saves an attribute lookup per message
 # Flags for the read-only parts of a message: content that other messages share, the body, and the properties.
 _SHARED, _BODY, _PROPERTIES = 1, 2, 4
 _RECEIVED = _SHARED | _BODY | _PROPERTIES
-_MAY_BE_JSON = frozenset("{[ \t\r\n\ufeff")
+_JSON_START = frozenset("{[ \t\r\n\ufeff")
 """The characters that can begin a JSON object or array.
 
 The content type is read only for such text, because some providers have to decode it first.
@@ -97,7 +97,7 @@ class Message:
         content_encoding: str | None = None,
     ) -> None:
         kind, content, inferred_type = checked_body(body, kind)
-        own = PlainContent(
+        writable = PlainContent(
             kind=kind,
             body=content,
             content_type=inferred_type,
@@ -107,8 +107,8 @@ class Message:
             type=type,
         )
         if content_type is not None or content_encoding is not None:
-            own.set_content_headers(content_type, content_encoding)
-        self._content: Content = own
+            writable.set_content_headers(content_type, content_encoding)
+        self._content: Content = writable
         self._body: Body = content  # a JSON body is stored as its text
         self._locked = 0
         self._acknowledge: Callable[[Message], None] | None = None
@@ -156,7 +156,7 @@ class Message:
         if body is _UNREAD:
             body = self._body = self._content.body()
         if isinstance(body, str):
-            is_json = body[:1] in _MAY_BE_JSON and self._content.header("content_type") is not None
+            is_json = body[:1] in _JSON_START and self._content.header("content_type") is not None
             return self._parsed(body) if is_json else body
         if (body.__class__ is dict or body.__class__ is list) and self._locked & _BODY:
             return copy_body(body)
@@ -172,22 +172,22 @@ class Message:
         """
         if self._locked & _BODY:
             raise MessageNotWriteableError("a received message is read-only; call clear_body() first, or create a new Message")
-        own = self._own()
-        _, self._body, own.content_type = checked_body(body, own.kind)
-        if own.wire is not None and own.wire.content_type is not None and own.kind is MessageKind.TEXT:
-            own.content_type = json_type(own.wire.content_type)
-        own._body = self._body
-        own.size = body_size(self._body)
+        writable = self._writable_content()
+        _, self._body, writable.content_type = checked_body(body, writable.kind)
+        if writable.wire is not None and writable.wire.content_type is not None and writable.kind is MessageKind.TEXT:
+            writable.content_type = json_type(writable.wire.content_type)
+        writable._body = self._body
+        writable.size = body_size(self._body)
 
     def clear_body(self) -> None:
         """Empty the body and make it writable. Depending on the kind, it becomes None, `b""`, `{}` or `[]`."""
-        self._body = _CLEARED.get(self.kind, _nothing)()
-        own = self._own()
-        own._body = self._body
-        own.content_type = None
-        if own.wire is not None:
-            own.wire = replace(own.wire, content_type=None, content_encoding=None, body_replaced=True)
-        own.size = 0
+        self._body = _CLEARED.get(self.kind, _no_body)()
+        writable = self._writable_content()
+        writable._body = self._body
+        writable.content_type = None
+        if writable.wire is not None:
+            writable.wire = replace(writable.wire, content_type=None, content_encoding=None, body_replaced=True)
+        writable.size = 0
         self._locked &= ~_BODY
 
     @property
@@ -210,7 +210,7 @@ class Message:
         """Parse a JSON body. If the body is writable, store the result, so that in-place changes to it are sent."""
         value: Body = from_json(text)
         if not self._locked & _BODY:
-            self._body = self._own()._body = value
+            self._body = self._writable_content()._body = value
         return value
 
     def get_body(self, type: builtins.type[B]) -> B:  # noqa: A002  # matches the argument of JMS's `getBody`
@@ -253,7 +253,7 @@ class Message:
 
     @correlation_id.setter
     def correlation_id(self, value: str | None) -> None:
-        self._own().correlation_id = value
+        self._writable_content().correlation_id = value
 
     @property
     def reply_to(self) -> Destination | None:
@@ -263,7 +263,7 @@ class Message:
 
     @reply_to.setter
     def reply_to(self, value: str | Destination | None) -> None:
-        self._own().reply_to = None if value is None else parse_destination(value).route
+        self._writable_content().reply_to = None if value is None else parse_destination(value).route
 
     @property
     def destination(self) -> Destination | None:
@@ -278,7 +278,7 @@ class Message:
 
     @type.setter  # noqa: A003  # named after the JMS header
     def type(self, value: str | None) -> None:
-        self._own().type = value
+        self._writable_content().type = value
 
     @property
     def persistent(self) -> bool:
@@ -363,7 +363,7 @@ class Message:
         # Artemis's large-message properties would corrupt a message that has them with a different body.
         for name in (DELIVERY_COUNT, LARGE_COMPRESSED, LARGE_SIZE):
             properties.pop(name, None)
-        count = self._counted()
+        count = self._delivery_count_property()
         if count is not None:
             properties[DELIVERY_COUNT] = count
         return MappingProxyType(properties)
@@ -376,7 +376,7 @@ class Message:
         properties = source.properties()
         return kept_by_forward(properties, source.message_id, source.header("destination")) if properties else {}
 
-    def _counted(self) -> Int | None:
+    def _delivery_count_property(self) -> Int | None:
         """Return `JMSXDeliveryCount`, or None if the message was not received, its properties were cleared, or the count is
         unknown.
         """
@@ -397,7 +397,7 @@ class Message:
         Raises:
             MessageFormatError: JMS does not allow the conversion.
         """
-        value = self._counted() if name == DELIVERY_COUNT else self._content.properties().get(name)
+        value = self._delivery_count_property() if name == DELIVERY_COUNT else self._content.properties().get(name)
         return convert(value, type, f"property {name!r}")
 
     def set_property(self, name: str, value: PropertyValue) -> None:
@@ -416,15 +416,15 @@ class Message:
                 f"property {name!r}: a received message is read-only; call clear_properties() first, or create a new Message"
             )
         value = checked_property(name, value)
-        own = self._own()
-        own._properties = {**own.properties(), name: value}
+        writable = self._writable_content()
+        writable._properties = {**writable.properties(), name: value}
 
     def clear_properties(self) -> None:
         """Remove all properties and make them writable."""
-        own = self._own()
-        own._properties = None
-        if own.wire is not None:
-            own.wire = replace(own.wire, annotations={})
+        writable = self._writable_content()
+        writable._properties = None
+        if writable.wire is not None:
+            writable.wire = replace(writable.wire, annotations={})
         self._locked &= ~_PROPERTIES
 
     @property
@@ -432,7 +432,7 @@ class Message:
         """Whether other messages share this message's content, which must then not be modified. For internal use."""
         return bool(self._locked & _SHARED)
 
-    def _own(self) -> PlainContent:
+    def _writable_content(self) -> PlainContent:
         """Return content that may be modified, copying it first if it is shared.
 
         Raises MessageFormatError if the body cannot be decoded.
@@ -447,7 +447,7 @@ class Message:
                 priority=self.priority,
                 persistent=self.persistent,
                 wire=old.wire_details(),
-                **{name: old.header(name) for name in _COPIED},
+                **{name: old.header(name) for name in _COPIED_HEADERS},
             )
             self._locked &= ~_SHARED
         content = self._content
@@ -467,8 +467,8 @@ class Message:
         return f"<Message {self.message_id} {self.kind.name} count={self.delivery_count}>"
 
 
-_COPIED = ("content_type", "destination", "timestamp", "expiration", "delivery_time", "correlation_id", "reply_to", "type")
+_COPIED_HEADERS = ("content_type", "destination", "timestamp", "expiration", "delivery_time", "correlation_id", "reply_to", "type")
 
 
-def _nothing() -> None:
+def _no_body() -> None:
     """Return None, which is the cleared body of a TEXT, OBJECT or MESSAGE message."""

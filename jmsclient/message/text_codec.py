@@ -35,7 +35,7 @@ _BYTE_ORDER_MARKS = (
 )
 _PARAMETER = re.compile(r';([^=;]*)=\s*("(?:[^"\\]|\\.)*"|[^;]*)')
 _ENCODING_NAME = re.compile(r"[^,:\s]+")  # Spring AMQP writes "gzip, UTF-8" or "gzip:UTF-8"
-_LONGEST_HEADER = 1024
+_MAX_HEADER_LENGTH = 1024
 _INFLATE_CHUNK = 4096  # expands to at most 4 MiB
 _PADDING = re.compile(b"\0+")
 
@@ -132,17 +132,17 @@ def _declared_charset(data: bytes) -> str:
 def _parse(content_type: str | None, content_encoding: str | None, charset: str = "utf-8") -> tuple[str, list[str]]:
     """Return the charset, and the compressions in the order in which they are applied. Names such as `binary` are ignored."""
     compressions: list[str] = []
-    for name in _ENCODING_NAME.findall(content_encoding[:_LONGEST_HEADER].lower()) if content_encoding else ():
+    for name in _ENCODING_NAME.findall(content_encoding[:_MAX_HEADER_LENGTH].lower()) if content_encoding else ():
         if name not in _COMPRESSIONS:
             with suppress(MessageFormatError):
                 charset = _codec(name)
         elif name in _SUPPORTED and len(compressions) < MAX_COMPRESSIONS:
             compressions.append(name)
         else:
-            shown = printable(content_encoding or "", 60)
+            label = printable(content_encoding or "", 60)
             error = MessageLimitError if name in _SUPPORTED else MessageFormatError
-            raise error(f"content encoding {shown} is not supported for text; use gzip or deflate, or send bytes")
-    for name, value in _PARAMETER.findall(content_type[:_LONGEST_HEADER]) if content_type else ():
+            raise error(f"content encoding {label} is not supported for text; use gzip or deflate, or send bytes")
+    for name, value in _PARAMETER.findall(content_type[:_MAX_HEADER_LENGTH]) if content_type else ():
         if name.strip().lower() == "charset":
             return _codec(value.strip().strip("\"'")), compressions
     return charset, compressions

@@ -50,15 +50,18 @@ def envelope_of(content: Content) -> bytes:
 def substitute_for(content: Content, error: MessageFormatError) -> PlainContent:
     """Return a substitute for `content`, which cannot be read or sent on because of `error`."""
 
-    def header(name: str, otherwise: Any = None) -> Any:
-        return _of(lambda: content.header(name), otherwise)
+    def header(name: str, default: Any = None) -> Any:
+        return _read_or_default(lambda: content.header(name), default)
 
     raw, wire = content.encoded(), content.wire_details()
     return PlainContent(
         kind=MessageKind.MESSAGE if raw is None else MessageKind.BYTES,
         body=raw,
-        properties={**_of(lambda: _sendable_properties(content), {}), UNREADABLE: describe_error(error, MAX_ERROR_LENGTH)},
-        message_id=_of(lambda: content.message_id, None),
+        properties={
+            **_read_or_default(lambda: _sendable_properties(content), {}),
+            UNREADABLE: describe_error(error, MAX_ERROR_LENGTH),
+        },
+        message_id=_read_or_default(lambda: content.message_id, None),
         destination=header("destination"),
         persistent=header("persistent", True),
         priority=header("priority", 4),
@@ -82,8 +85,8 @@ def _exceeds_long(value: object) -> bool:
     return isinstance(value, int) and value >= 1 << 63
 
 
-def _of(read: Callable[[], Value], otherwise: Value) -> Value:
+def _read_or_default(read: Callable[[], Value], default: Value) -> Value:
     try:
         return read()
     except MessageFormatError:
-        return otherwise
+        return default

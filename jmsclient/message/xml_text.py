@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 _DECLARATION = re.compile(r"""\ufeff?<\?xml\s+version\s*=\s*["'][^"']*["']\s+encoding\s*=\s*["']([A-Za-z][\w.:-]*)["']""", re.ASCII)
-_LONGEST_DECLARATION = 256
+_MAX_DECLARATION_LENGTH = 256
 _WIDE = {"<?".encode(name)[:4]: name for name in ("utf-16-le", "utf-16-be", "utf-32-le", "utf-32-be")}
 _FAMILIES = {b"<?xm": "latin-1", "<?xm".encode("cp037"): "cp037"}
 """The first bytes of a declaration in ASCII and in EBCDIC, each with a charset that can decode the declaration."""
@@ -13,8 +13,8 @@ _FAMILIES = {b"<?xm": "latin-1", "<?xm".encode("cp037"): "cp037"}
 
 def encoding_of_text(text: str) -> str | None:
     """Return the encoding that the text declares, if it is XML."""
-    found = _DECLARATION.match(text, 0, _LONGEST_DECLARATION)
-    return found[1] if found else None
+    declaration = _DECLARATION.match(text, 0, _MAX_DECLARATION_LENGTH)
+    return declaration[1] if declaration else None
 
 
 def encoding_of_bytes(data: bytes) -> str | None:
@@ -22,12 +22,12 @@ def encoding_of_bytes(data: bytes) -> str | None:
     family = _FAMILIES.get(data[:4])
     if family is None:
         return _WIDE.get(data[:4])
-    declared = encoding_of_text(data[:_LONGEST_DECLARATION].decode(family))
+    declared = encoding_of_text(data[:_MAX_DECLARATION_LENGTH].decode(family))
     is_refuted = declared is not None and declared.lower().replace("-", "").startswith(("utf16", "utf32", "unicode"))
     return None if is_refuted else declared  # .NET programs often declare UTF-16 and then send UTF-8
 
 
 def declaring_utf8(text: str) -> str:
     """Return the text with UTF-8 in its declaration."""
-    found = _DECLARATION.match(text, 0, _LONGEST_DECLARATION)
-    return f"{text[: found.start(1)]}UTF-8{text[found.end(1) :]}" if found else text
+    declaration = _DECLARATION.match(text, 0, _MAX_DECLARATION_LENGTH)
+    return f"{text[: declaration.start(1)]}UTF-8{text[declaration.end(1) :]}" if declaration else text

@@ -52,10 +52,10 @@ def double(value: Number) -> float:
 
 def negate(value: Any) -> Number | None:
     """Return `-value`, or None if the value is not a number."""
-    given = number(value)
-    if given is None or isinstance(given, float):
-        return None if given is None else -given
-    return wrap(-given)
+    operand = number(value)
+    if operand is None or isinstance(operand, float):
+        return None if operand is None else -operand
+    return wrap(-operand)
 
 
 def _divide(left: Number, right: Number) -> Number | None:
@@ -67,7 +67,7 @@ def _divide(left: Number, right: Number) -> Number | None:
     return wrap(quotient if (left < 0) == (right < 0) else -quotient)
 
 
-def _exactly(operation: Callable[[Any, Any], Any]) -> Callable[[Number, Number], Number | None]:
+def _java_operation(operation: Callable[[Any, Any], Any]) -> Callable[[Number, Number], Number | None]:
     def operate(left: Number, right: Number) -> Number | None:
         if isinstance(left, float) or isinstance(right, float):
             return operation(double(left), double(right))  # type: ignore[no-any-return]
@@ -77,9 +77,9 @@ def _exactly(operation: Callable[[Any, Any], Any]) -> Callable[[Number, Number],
 
 
 OPERATIONS: dict[str, Callable[[Number, Number], Number | None]] = {
-    "+": _exactly(operator.add),
-    "-": _exactly(operator.sub),
-    "*": _exactly(operator.mul),
+    "+": _java_operation(operator.add),
+    "-": _java_operation(operator.sub),
+    "*": _java_operation(operator.mul),
     "/": _divide,
 }
 
@@ -88,14 +88,14 @@ def compare(symbol: str, left: Any, right: Any) -> bool | None:
     """Compare two values with the operator `symbol`. Return None if either value is unknown."""
     if left is None or right is None:
         return None
-    compared = COMPARISONS[symbol]
-    one, other = number(left), number(right)
-    if one is not None and other is not None:
-        if type(one) is not type(other):
-            one, other = double(one), double(other)
-        return compared(one, other)
-    return symbol in ("=", "<>") and _alike(left, right) and compared(left, right)
+    comparison = COMPARISONS[symbol]
+    left_number, right_number = number(left), number(right)
+    if left_number is not None and right_number is not None:
+        if type(left_number) is not type(right_number):
+            left_number, right_number = double(left_number), double(right_number)
+        return comparison(left_number, right_number)
+    return symbol in ("=", "<>") and _same_type(left, right) and comparison(left, right)
 
 
-def _alike(left: Any, right: Any) -> bool:
+def _same_type(left: Any, right: Any) -> bool:
     return any(isinstance(left, kind) and isinstance(right, kind) for kind in (str, bool))

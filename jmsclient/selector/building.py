@@ -31,7 +31,7 @@ from jmsclient.selector.pattern import PatternError, compile_pattern
 MAX_DEPTH = 100
 """The maximum nesting depth of conditions. It is far above practical use, and safely below Python's recursion limit."""
 
-_WORDS: dict[Kind, str] = {"condition": "a condition", "number": "a number", "text": "a string", "any": "an identifier"}
+_KIND_NAMES: dict[Kind, str] = {"condition": "a condition", "number": "a number", "text": "a string", "any": "an identifier"}
 
 
 class SelectorSyntaxError(Exception):
@@ -43,7 +43,7 @@ class SelectorSyntaxError(Exception):
         self.column = column
 
 
-class Builder:
+class NodeBuilder:
     """Builds nodes, with one method per rule of selector.lark. Stateless and thread-safe. Methods raise SelectorSyntaxError."""
 
     def start(self, children: list[Any]) -> Node:
@@ -80,16 +80,16 @@ class Builder:
         elif "condition" in (left.kind, right.kind):  # TRUE and FALSE are conditions
             for operand in (left, right):
                 if operand.kind not in ("condition", "any"):
-                    found = _WORDS[operand.kind]
+                    description = _KIND_NAMES[operand.kind]
                     raise SelectorSyntaxError(
-                        f"a condition never equals {found}: expected TRUE, FALSE or an identifier", operand.column
+                        f"a condition never equals {description}: expected TRUE, FALSE or an identifier", operand.column
                     )
         return Comparison(operator=str(symbol), left=left, right=right, column=left.column, depth=_depth(left, right))
 
     def between(self, children: list[Any]) -> Node:
         operand, negated, low, high = children
-        for one in (operand, low, high):
-            _number(one, "BETWEEN compares numbers only")
+        for node in (operand, low, high):
+            _number(node, "BETWEEN compares numbers only")
         depth = _depth(operand, low, high)
         return Between(operand=operand, low=low, high=high, negated=negated is not None, column=operand.column, depth=depth)
 
@@ -161,18 +161,18 @@ def _depth(*nodes: Node) -> int:
 
 def _condition(node: Node) -> Node:
     if node.kind not in ("condition", "any"):
-        raise SelectorSyntaxError(f"found {_WORDS[node.kind]}, expected a condition, such as a comparison", node.column)
+        raise SelectorSyntaxError(f"found {_KIND_NAMES[node.kind]}, expected a condition, such as a comparison", node.column)
     return node
 
 
-def _number(node: Node, why: str) -> None:
+def _number(node: Node, requirement: str) -> None:
     if node.kind not in ("number", "any"):
-        raise SelectorSyntaxError(f"{why}: found {_WORDS[node.kind]}, expected a number or an identifier", node.column)
+        raise SelectorSyntaxError(f"{requirement}: found {_KIND_NAMES[node.kind]}, expected a number or an identifier", node.column)
 
 
 def _identifier(node: Node, operator: str) -> Identifier:
     if not isinstance(node, Identifier):
-        raise SelectorSyntaxError(f"{operator} tests an identifier: found {_WORDS[node.kind]}", node.column)
+        raise SelectorSyntaxError(f"{operator} tests an identifier: found {_KIND_NAMES[node.kind]}", node.column)
     return node
 
 

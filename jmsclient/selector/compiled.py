@@ -75,12 +75,12 @@ def compile_selector(text: str | None, *, max_length: int | None = MAX_LENGTH) -
 
 def _identifiers(node: Node) -> Iterator[str]:
     """Yield the identifier names in a node and its descendants."""
-    waiting: list[object] = [node]
-    while waiting:
-        one = waiting.pop()
-        if isinstance(one, Identifier):
-            yield one.name
-        elif isinstance(one, Node):
-            waiting += [getattr(one, field.name) for field in fields(one)]
-        elif isinstance(one, tuple):
-            waiting += one
+    stack: list[object] = [node]
+    while stack:
+        item = stack.pop()
+        if isinstance(item, Identifier):
+            yield item.name
+        elif isinstance(item, Node):
+            stack += [getattr(item, field.name) for field in fields(item)]
+        elif isinstance(item, tuple):
+            stack += item

@@ -44,8 +44,8 @@ def condition(node: Node) -> Test:
     read = value(node)
 
     def test(reader: Reader) -> bool | None:
-        given = read(reader)
-        return given if given is None or given is True else False
+        actual = read(reader)
+        return actual if actual is None or actual is True else False
 
     return test
 
@@ -99,8 +99,8 @@ def _(node: Not) -> Test:
     operand = condition(node.operand)
 
     def test(reader: Reader) -> bool | None:
-        given = operand(reader)
-        return None if given is None else not given
+        actual = operand(reader)
+        return None if actual is None else not actual
 
     return test
 
@@ -111,11 +111,11 @@ def _(node: And) -> Test:
 
     def test(reader: Reader) -> bool | None:
         result: bool | None = True
-        for one in tests:
-            given = one(reader)
-            if given is False:
+        for operand_test in tests:
+            actual = operand_test(reader)
+            if actual is False:
                 return False
-            if given is None:
+            if actual is None:
                 result = None
         return result
 
@@ -128,11 +128,11 @@ def _(node: Or) -> Test:
 
     def test(reader: Reader) -> bool | None:
         result: bool | None = False
-        for one in tests:
-            given = one(reader)
-            if given is True:
+        for operand_test in tests:
+            actual = operand_test(reader)
+            if actual is True:
                 return True
-            if given is None:
+            if actual is None:
                 result = None
         return result
 
@@ -149,18 +149,18 @@ def _(node: Comparison) -> Test:
         symbol, left, right = _MIRRORED[symbol], right, left
     if isinstance(left, Identifier) and isinstance(right, Constant):
         return _compare_with(left.name, symbol, right.value)
-    one, other = value(left), value(right)
-    return lambda reader: compare(symbol, one(reader), other(reader))
+    read_left, read_right = value(left), value(right)
+    return lambda reader: compare(symbol, read_left(reader), read_right(reader))
 
 
 def _compare_with(name: str, symbol: str, constant: bool | int | float | str) -> Test:
     """Compile the comparison of an identifier with a literal. This case is common, so each literal type has its own closure."""
-    compared = COMPARISONS[symbol]
+    comparison = COMPARISONS[symbol]
     if isinstance(constant, str):
 
         def test_text(reader: Reader) -> bool | None:
-            given = reader(name)
-            return None if given is None else isinstance(given, str) and compared(given, constant)
+            actual = reader(name)
+            return None if actual is None else isinstance(actual, str) and comparison(actual, constant)
 
         return test_text
     if isinstance(constant, bool):
@@ -168,13 +168,13 @@ def _compare_with(name: str, symbol: str, constant: bool | int | float | str) ->
     exact, approximate = type(constant) is int, double(constant)
 
     def test_number(reader: Reader) -> bool | None:
-        given = reader(name)
-        kind = type(given)
+        actual = reader(name)
+        kind = type(actual)
         if kind is int and exact:
-            return compared(given, constant)
+            return comparison(actual, constant)
         if kind is float:
-            return compared(given, approximate)
-        return compare(symbol, given, constant)
+            return comparison(actual, approximate)
+        return compare(symbol, actual, constant)
 
     return test_number
 
@@ -186,14 +186,14 @@ def _(node: Between) -> Test:
     below, above, decisive = ("<", ">", True) if node.negated else (">=", "<=", False)
 
     def test(reader: Reader) -> bool | None:
-        given = operand(reader)
-        one = compare(below, given, low(reader))
-        if one is decisive:
+        actual = operand(reader)
+        lower = compare(below, actual, low(reader))
+        if lower is decisive:
             return decisive
-        other = compare(above, given, high(reader))
-        if other is decisive:
+        upper = compare(above, actual, high(reader))
+        if upper is decisive:
             return decisive
-        return None if one is None or other is None else not decisive
+        return None if lower is None or upper is None else not decisive
 
     return test
 
@@ -207,8 +207,8 @@ def _(node: OneOf) -> Test:
     name, texts, negated = node.identifier.name, node.texts, node.negated
 
     def test(reader: Reader) -> bool | None:
-        given = reader(name)
-        return (given in texts) is not negated if isinstance(given, str) else None
+        actual = reader(name)
+        return (actual in texts) is not negated if isinstance(actual, str) else None
 
     return test
 
@@ -219,8 +219,8 @@ def _(node: Like) -> Test:
     name, matches, negated = node.identifier.name, compile_pattern(node.pattern, node.escape), node.negated
 
     def test(reader: Reader) -> bool | None:
-        given = reader(name)
-        return None if given is None else (isinstance(given, str) and matches(given)) is not negated
+        actual = reader(name)
+        return None if actual is None else (isinstance(actual, str) and matches(actual)) is not negated
 
     return test
 

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Any
 
 from jmsclient.errors import InvalidSelectorError
-from jmsclient.selector.building import Builder, SelectorSyntaxError
+from jmsclient.selector.building import NodeBuilder, SelectorSyntaxError
 from jmsclient.selector.nodes import Node
 
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ _HINTS = {
     "?": "selectors do not support parameters",
     "=": "use a single = for equality",
 }
-_AROUND = 30
+_EXCERPT_LENGTH = 30
 """The number of characters shown on each side of a syntax error."""
 
 
@@ -68,10 +68,10 @@ def parse(text: str) -> Node:
     try:
         return parser.parse(text)  # type: ignore[return-value]  # `NodeBuilder.start` returns a node
     except unexpected as error:
-        fault = _unexpected(error, text)
-    except SelectorSyntaxError as found:
-        fault = found
-    raise InvalidSelectorError(_pointed(text, fault))
+        syntax_error = _unexpected(error, text)
+    except SelectorSyntaxError as raised:
+        syntax_error = raised
+    raise InvalidSelectorError(_format_error(text, syntax_error))
 
 
 @functools.cache
@@ -82,11 +82,11 @@ def _parser() -> tuple[Lark, type[UnexpectedToken]]:
 
     grammar = files(__package__).joinpath("selector.lark").read_text(encoding="utf-8")
     # Lark calls the builder while it parses, so there is no parse tree and no need to subclass `Transformer`.
-    builder: Any = Builder()
-    return Lark(grammar, parser="lalr", lexer="basic", transformer=builder, postlex=_Words()), UnexpectedToken
+    builder: Any = NodeBuilder()
+    return Lark(grammar, parser="lalr", lexer="basic", transformer=builder, postlex=_KeywordPostLexer()), UnexpectedToken
 
 
-class _Words:
+class _KeywordPostLexer:
     """A post-lexer that turns identifiers into keywords, ignoring case."""
 
     always_accept = ("UNCLOSED", "MALFORMED", "OTHER")
@@ -103,15 +103,15 @@ class _Words:
 
 def _unexpected(error: UnexpectedToken, text: str) -> SelectorSyntaxError:
     token = error.token
-    wanted = error.accepts or error.expected
+    expected = error.accepts or error.expected
     if token.type == "$END":
-        found, column = "the end of the selector", len(text) + 1
+        actual, column = "the end of the selector", len(text) + 1
     else:
-        found, column = _found(token), (token.start_pos or 0) + 1
-    return SelectorSyntaxError(f"found {found}, expected {_listed(wanted)}", column)
+        actual, column = _describe_token(token), (token.start_pos or 0) + 1
+    return SelectorSyntaxError(f"found {actual}, expected {_describe_expected(expected)}", column)
 
 
-def _found(token: Token) -> str:
+def _describe_token(token: Token) -> str:
     word = _shortened(token)
     if token.type == "UNCLOSED":
         return f"the string {word} without its closing quote"
@@ -121,25 +121,25 @@ def _found(token: Token) -> str:
     return f"{word} ({hint})" if hint else word
 
 
-def _listed(wanted: Iterable[str]) -> str:
-    names = set(wanted)
+def _describe_expected(expected: Iterable[str]) -> str:
+    names = set(expected)
     if "IDENTIFIER" in names:
         names -= _PART_OF_A_VALUE
     phrases = [phrase for name, phrase in _EXPECTED.items() if name in names]
     return phrases[0] if len(phrases) == 1 else f"{', '.join(phrases[:-1])} or {phrases[-1]}"
 
 
-def _pointed(text: str, fault: SelectorSyntaxError) -> str:
+def _format_error(text: str, error: SelectorSyntaxError) -> str:
     """Format an error as one line, with its column, its message and an excerpt in which `>>>` marks the position."""
-    at = fault.column - 1
-    before, after = text[max(at - _AROUND, 0) : at], text[at : at + _AROUND]
-    left, right = "…" if at > _AROUND else "", "…" if len(text) > at + _AROUND else ""
-    around = f"{left}{_printable(before).rstrip()} >>> {_printable(after)}{right}".strip()
-    return f"selector, column {fault.column}: {fault.text}; here: {around}"
+    position = error.column - 1
+    before, after = text[max(position - _EXCERPT_LENGTH, 0) : position], text[position : position + _EXCERPT_LENGTH]
+    left, right = "…" if position > _EXCERPT_LENGTH else "", "…" if len(text) > position + _EXCERPT_LENGTH else ""
+    excerpt = f"{left}{_printable(before).rstrip()} >>> {_printable(after)}{right}".strip()
+    return f"selector, column {error.column}: {error.text}; here: {excerpt}"
 
 
 def _shortened(word: str) -> str:
-    return repr(str(word) if len(word) <= _AROUND else f"{word[:_AROUND]}…")
+    return repr(str(word) if len(word) <= _EXCERPT_LENGTH else f"{word[:_EXCERPT_LENGTH]}…")
 
 
 def _printable(text: str) -> str:

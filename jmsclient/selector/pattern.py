@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from itertools import pairwise
 
-_ONE, _MANY = object(), object()
+_ANY_CHARACTER, _ANY_STRING = object(), object()
 
 
 class PatternError(ValueError):
@@ -29,17 +29,17 @@ def compile_pattern(pattern: str, escape: str | None = None) -> Callable[[str], 
 
     Raises PatternError if the escape character ends the pattern, or precedes a character that needs no escaping.
     """
-    pieces = [_Piece(marks) for marks in _cut(_read(pattern, escape))]
+    pieces = [_Piece(tokens) for tokens in _split(_tokenize(pattern, escape))]
     first, last = pieces[0], pieces[-1]
     if len(pieces) == 1:
         if first.text is not None:
             return first.text.__eq__
-        return lambda value: len(value) == first.length and first.at(value, 0)
-    inner, least = pieces[1:-1], first.length + last.length
+        return lambda value: len(value) == first.length and first.matches_at(value, 0)
+    inner, min_length = pieces[1:-1], first.length + last.length
 
     def matches(value: str) -> bool:
         end = len(value) - last.length
-        if len(value) < least or not first.at(value, 0) or not last.at(value, end):
+        if len(value) < min_length or not first.matches_at(value, 0) or not last.matches_at(value, end):
             return False
         start = first.length
         for piece in inner:
@@ -52,30 +52,30 @@ def compile_pattern(pattern: str, escape: str | None = None) -> Callable[[str], 
     return matches
 
 
-def _read(pattern: str, escape: str | None) -> list[object]:
+def _tokenize(pattern: str, escape: str | None) -> list[object]:
     """Split a pattern into literal characters and wildcard markers, and resolve its escapes."""
-    marks: list[object] = []
+    tokens: list[object] = []
     characters = iter(enumerate(pattern))
     for offset, character in characters:
         if character == escape:
             _, character = next(characters, (0, ""))
             if character not in ("_", "%", escape):
-                what = f"before {character!r}, which needs no escaping" if character else "at the end of the pattern"
-                raise PatternError(f"the escape character {escape!r} {what}", offset)
-            marks.append(character)
+                position = f"before {character!r}, which needs no escaping" if character else "at the end of the pattern"
+                raise PatternError(f"the escape character {escape!r} {position}", offset)
+            tokens.append(character)
         elif character == "_":
-            marks.append(_ONE)
+            tokens.append(_ANY_CHARACTER)
         elif character == "%":
-            marks.append(_MANY)
+            tokens.append(_ANY_STRING)
         else:
-            marks.append(character)
-    return marks
+            tokens.append(character)
+    return tokens
 
 
-def _cut(marks: list[object]) -> list[list[object]]:
+def _split(tokens: list[object]) -> list[list[object]]:
     """Split the tokens at the `%` wildcards. Empty pieces are dropped, except for the first and the last."""
-    cuts = [-1, *(index for index, mark in enumerate(marks) if mark is _MANY), len(marks)]
-    pieces = [marks[before + 1 : after] for before, after in pairwise(cuts)]
+    cuts = [-1, *(index for index, token in enumerate(tokens) if token is _ANY_STRING), len(tokens)]
+    pieces = [tokens[before + 1 : after] for before, after in pairwise(cuts)]
     return [pieces[0], *(piece for piece in pieces[1:-1] if piece), pieces[-1]] if len(pieces) > 1 else pieces
 
 
@@ -84,13 +84,13 @@ class _Piece:
 
     __slots__ = ("length", "runs", "text")
 
-    def __init__(self, marks: list[object]) -> None:
-        self.length = len(marks)
+    def __init__(self, tokens: list[object]) -> None:
+        self.length = len(tokens)
         self.runs: list[tuple[int, str]] = []
         run: list[str] = []
-        for offset, mark in enumerate([*marks, _ONE]):
-            if isinstance(mark, str):
-                run.append(mark)
+        for offset, token in enumerate([*tokens, _ANY_CHARACTER]):
+            if isinstance(token, str):
+                run.append(token)
             elif run:
                 self.runs.append((offset - len(run), "".join(run)))
                 run = []
@@ -98,7 +98,7 @@ class _Piece:
         self.text = whole if len(whole) == self.length else None
         """The text of the piece if it has no `_` wildcard, and otherwise None."""
 
-    def at(self, value: str, start: int) -> bool:
+    def matches_at(self, value: str, start: int) -> bool:
         """Return whether the piece matches at `start`. The caller must ensure that `value` is long enough."""
         return all(value.startswith(text, start + offset) for offset, text in self.runs)
 
@@ -114,7 +114,7 @@ class _Piece:
             start = value.find(text, start + offset, last + offset + len(text)) - offset
             if start < 0:
                 return -1
-            if self.at(value, start):
+            if self.matches_at(value, start):
                 return start
             start += 1
         return -1

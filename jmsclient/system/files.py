@@ -22,7 +22,7 @@ if sys.platform == "win32":
 
 MODE = 0o600
 HAS_MODES = CAN_REMOVE_OPEN_FILES = sys.platform != "win32"
-_told: set[tuple[int, int]] = set()
+_warned: set[tuple[int, int]] = set()
 """The device and inode numbers of the files whose permissions this process has already warned about."""
 
 
@@ -58,20 +58,20 @@ def create_privately(path: Path) -> None:
                 os.close(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, MODE))
 
 
-def warn_if_world_accessible(path: Path, area: str, what: str) -> None:
+def warn_if_world_accessible(path: Path, area: str, description: str) -> None:
     """Warn once if every user of the machine can access a file, and explain how to restrict it.
 
     Access for the file's group is assumed to be intentional.
     """
     if not HAS_MODES:
         return
-    found = path.stat()
-    if not stat.S_ISREG(found.st_mode) or not found.st_mode & 0o007 or (found.st_dev, found.st_ino) in _told:
+    status = path.stat()
+    if not stat.S_ISREG(status.st_mode) or not status.st_mode & 0o007 or (status.st_dev, status.st_ino) in _warned:
         return
-    _told.add((found.st_dev, found.st_ino))
-    mode, files = f"{stat.S_IMODE(found.st_mode):o}", f"{shlex.quote(str(path))}*"
+    _warned.add((status.st_dev, status.st_ino))
+    mode, files = f"{stat.S_IMODE(status.st_mode):o}", f"{shlex.quote(str(path))}*"
     text = (
-        f"{what} {str(path)!r} is accessible to every user of this machine (mode {mode}); restrict it with: "
+        f"{description} {str(path)!r} is accessible to every user of this machine (mode {mode}); restrict it with: "
         f"chmod 600 {files} (if a group shares it: chmod o= {files})"
     )
     emit(area, "file_open_to_all", text, level=logging.WARNING, path=str(path), mode=mode)

@@ -66,16 +66,16 @@ def call_contained(call: Callable[..., T], *arguments: Any) -> T:
 
 
 @coroutine
-def await_contained(called: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
+def await_contained(awaitable: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
     """Await an application coroutine and return its result. If the coroutine forks, exit the child when the coroutine ends.
 
     A child that suspends would return to the event loop and run the parent's other tasks, so it exits with an error instead.
     """
     before = forks.number
-    go_on, value = called.send, None
+    resume, value = awaitable.send, None
     while True:
         try:
-            waiting = go_on(value)
+            yielded = resume(value)
         except StopIteration as returned:
             if forks.number != before:
                 exit_child()
@@ -87,10 +87,10 @@ def await_contained(called: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]:
             raise
         if forks.number == before:
             try:
-                value = yield waiting
-                go_on = called.send
+                value = yield yielded
+                resume = awaitable.send
             except BaseException as error:  # noqa: BLE001  # forward a cancellation to the coroutine
-                go_on, value = called.throw, error
+                resume, value = awaitable.throw, error
         if forks.number != before:
             exit_child(RuntimeError("a forked child cannot await: the event loop and its tasks belong to the parent process"))
 

@@ -62,16 +62,16 @@ else:
 
 def spawn(arguments: Sequence[str], environment: Mapping[str, str], **options: Any) -> tuple[subprocess.Popen[bytes], BinaryIO]:
     """Start a process with these `Popen` options, and return it with the parent's end of its lifeline. Raises OSError."""
-    theirs, ours = os.pipe()
+    read_end, write_end = os.pipe()
     try:
         # Runs jmsclient itself.
-        process = subprocess.Popen(arguments, **(_inheriting(theirs, arguments[0], environment) | options))  # noqa: S603
+        process = subprocess.Popen(arguments, **(_inheriting(read_end, arguments[0], environment) | options))  # noqa: S603
     except OSError:
-        os.close(ours)
+        os.close(write_end)
         raise
     finally:
-        os.close(theirs)
-    return process, os.fdopen(ours, "wb", buffering=0)
+        os.close(read_end)
+    return process, os.fdopen(write_end, "wb", buffering=0)
 
 
 class StoppableProcess:

@@ -18,17 +18,17 @@ def has_exited(pid: int, started: str) -> bool:
         return True
     except (OSError, OverflowError):
         pass
-    found = process_stat(pid)
-    if found is None:
+    stat = process_stat(pid)
+    if stat is None:
         return False
-    state, threads, since = found
-    return since != started or (state in ZOMBIES and threads <= 1)
+    state, threads, actual_start = stat
+    return actual_start != started or (state in ZOMBIES and threads <= 1)
 
 
 def start_time(pid: int) -> str:
     """Return when a process started, in ticks since the boot, or an empty string if that is unknown."""
-    found = process_stat(pid)
-    return "" if found is None else found[2]
+    stat = process_stat(pid)
+    return "" if stat is None else stat[2]
 
 
 def process_stat(pid: int) -> tuple[str, int, str] | None:

@@ -76,8 +76,8 @@ class LoopbackAcceptor:
 
     def close(self) -> None:
         """Close the port and the pending connections, and leave the file."""
-        for one in self.sockets():
-            one.close()
+        for sock in self.sockets():
+            sock.close()
 
     def _authenticate(self, client: socket.socket) -> bool:
         key = self._pending[client] = _read_more(client, self._pending[client])
@@ -102,19 +102,19 @@ def connect(path: Path, timeout: float) -> socket.socket:
     address = read_address(path)
     if has_exited(address.pid, address.started.decode()):
         raise ConnectionRefusedError(errno.ECONNREFUSED, f"process {address.pid} has exited")
-    connected = socket.create_connection((HOST, address.port), timeout)
+    connection = socket.create_connection((HOST, address.port), timeout)
     try:
-        connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        connected.sendall(address.client_key)
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.sendall(address.client_key)
         key = b""
         while len(key) < KEY_BYTES:
-            key = _read_more(connected, key)
+            key = _read_more(connection, key)
         if not secrets.compare_digest(key, address.server_key):
             raise ConnectionRefusedError(errno.ECONNREFUSED, f"another program has taken port {address.port}")
     except BaseException:
-        connected.close()
+        connection.close()
         raise
-    return connected
+    return connection
 
 
 def is_socket(path: Path) -> bool:

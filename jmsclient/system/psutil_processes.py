@@ -52,7 +52,9 @@ if sys.platform == "win32":
         with winreg.OpenKey(winreg.HKEY_LOCAL_MACHINE, r"SOFTWARE\Microsoft\Cryptography", access=access) as key:
             installation, _ = winreg.QueryValueEx(key, "MachineGuid")
         # Cloned machines and containers can share the GUID and the host name, but not their network adapters.
-        adapters = sorted(one.address for card in psutil.net_if_addrs().values() for one in card if one.family == psutil.AF_LINK)
+        adapters = sorted(
+            entry.address for card in psutil.net_if_addrs().values() for entry in card if entry.family == psutil.AF_LINK
+        )
         return repr((installation, socket.gethostname(), adapters)).encode()
 
 else:

@@ -28,10 +28,10 @@ class PrivateListener:
     at `path`, or if the socket cannot be created.
     """
 
-    def __init__(self, path: Path, backlog: int, trouble: Callable[[Exception], None]) -> None:
+    def __init__(self, path: Path, backlog: int, on_error: Callable[[Exception], None]) -> None:
         self._path = path
-        self._trouble = trouble
-        self._ending = False
+        self._on_error = on_error
+        self._stopping = False
         self._acceptor = local.listen(path, backlog)
         try:
             self._wake_read, self._wake_write = socket.socketpair()
@@ -41,31 +41,31 @@ class PrivateListener:
             raise
         disown_after_fork(self)
 
-    def run(self, admit: Callable[[socket.socket], None], due: Callable[[], float | None] = lambda: None) -> None:
+    def run(self, admit: Callable[[socket.socket], None], next_timeout: Callable[[], float | None] = lambda: None) -> None:
         """Accept connections until `stop` is called, and pass each to `admit`.
 
         `next_timeout` is called before each wait, and returns that wait's maximum duration in seconds.
         """
-        told = False
+        reported = False
         try:
-            while not self._ending:
+            while not self._stopping:
                 try:
-                    connected = self._next(due())
-                    if connected is not None:
-                        admit(connected)
-                        told = False
+                    connection = self._accept(next_timeout())
+                    if connection is not None:
+                        admit(connection)
+                        reported = False
                 except (OSError, RuntimeError) as error:  # the process is out of descriptors or threads
-                    if not told:
-                        self._trouble(error)
-                    told = True
+                    if not reported:
+                        self._on_error(error)
+                    reported = True
                     _readable(ACCEPT_RETRY_DELAY, self._wake_read)
         finally:
             self.disown()
 
     def stop(self) -> None:
         """Remove the socket file and make `run` return. Idempotent."""
-        if not self._ending:
-            self._ending = True
+        if not self._stopping:
+            self._stopping = True
             self._path.unlink(missing_ok=True)
             with contextlib.suppress(OSError):  # `run` has already returned and closed the socket pair
                 self._wake_write.send(b".")
@@ -75,19 +75,19 @@ class PrivateListener:
 
         A forked child must do this, or the parent would still appear to be listening after it exits.
         """
-        for one in (self._acceptor, self._wake_read, self._wake_write):
-            one.close()
+        for sock in (self._acceptor, self._wake_read, self._wake_write):
+            sock.close()
 
-    def _next(self, timeout: float | None) -> socket.socket | None:
+    def _accept(self, timeout: float | None) -> socket.socket | None:
         """Return the next connection, or None after a timeout, a stop request or an aborted connection."""
-        if not _readable(timeout, *self._acceptor.sockets(), self._wake_read) or self._ending:
+        if not _readable(timeout, *self._acceptor.sockets(), self._wake_read) or self._stopping:
             return None
         try:
-            connected = self._acceptor.accept()
+            connection = self._acceptor.accept()
         except (BlockingIOError, ConnectionAbortedError):
             return None
-        connected.setblocking(True)
-        return connected
+        connection.setblocking(True)
+        return connection
 
 
 def connect_privately(path: Path, timeout: float) -> socket.socket:
@@ -98,8 +98,8 @@ def connect_privately(path: Path, timeout: float) -> socket.socket:
 def _readable(timeout: float | None, *sockets: socket.socket) -> bool:
     """Return whether any socket becomes readable within `timeout` seconds. Uses `poll`, which has no descriptor limit."""
     poll = poller()
-    for one in sockets:
-        poll.register(one, READABLE)
+    for sock in sockets:
+        poll.register(sock, READABLE)
     return bool(poll.poll(None if timeout is None else math.ceil(timeout * 1000)))
 
 

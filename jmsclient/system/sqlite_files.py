@@ -30,36 +30,36 @@ class DatabaseKind:
 
     def check_file(self, path: Path) -> None:
         """Check that `path` can hold a file of this kind, without modifying it. Raises StoreError or StoreFormatError."""
-        shown = f"{self.name} {str(path)!r}"
+        label = f"{self.name} {str(path)!r}"
         folder = path.parent
         if not folder.is_dir():
-            raise StoreError(f"{shown}: the directory {str(folder)!r} does not exist; create it first")
+            raise StoreError(f"{label}: the directory {str(folder)!r} does not exist; create it first")
         if path.exists() and not stat.S_ISREG(path.stat().st_mode):
-            raise StoreError(f"{shown} is not a regular file; check the path")
-        for place in (folder, path):
-            if place.exists() and (not os.access(place, os.W_OK) or not place.stat().st_mode & 0o222):
-                raise StoreError(f"{shown}: {str(place)!r} is read-only; make it writable")
+            raise StoreError(f"{label} is not a regular file; check the path")
+        for target in (folder, path):
+            if target.exists() and (not os.access(target, os.W_OK) or not target.stat().st_mode & 0o222):
+                raise StoreError(f"{label}: {str(target)!r} is read-only; make it writable")
         if not path.exists() or not path.stat().st_size:
             return
         try:
             application, version = _read_header(path)
         except sqlite3.DatabaseError as error:
             if not os.access(path, os.R_OK):
-                raise StoreError(f"{shown} cannot be read: {error}") from error
+                raise StoreError(f"{label} cannot be read: {error}") from error
             if _code(error) == sqlite3.SQLITE_CORRUPT or Path(f"{path}-journal").exists():
                 return  # A write may be unfinished. The caller checks the format after SQLite has locked and recovered the file.
-            raise StoreFormatError(f"{shown} is not an SQLite file ({error}) and was not modified; check the path") from error
+            raise StoreFormatError(f"{label} is not an SQLite file ({error}) and was not modified; check the path") from error
         self.check_format(path, application, version)
 
     def open_error(self, path: Path, error: Exception) -> StoreError:
         """Build the error for a file that SQLite or the system failed to open."""
-        shown = f"{self.name} {str(path)!r}"
+        label = f"{self.name} {str(path)!r}"
         if _code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
             return StoreFormatError(
-                f"{shown} cannot be opened: {error}. Keep the file. If it was copied or moved, put its {wal_path(path).name!r} "
+                f"{label} cannot be opened: {error}. Keep the file. If it was copied or moved, put its {wal_path(path).name!r} "
                 "beside it; otherwise run the sqlite3 shell's .recover on a copy"
             )
-        return StoreError(f"{shown} cannot be opened: {error}; keep its files, fix the cause and try again")
+        return StoreError(f"{label} cannot be opened: {error}; keep its files, fix the cause and try again")
 
     def check_name(self, connection: sqlite3.Connection, path: Path) -> None:
         """Raise StoreError if the file was last used under another name and left a write-ahead log there.
@@ -72,7 +72,7 @@ class DatabaseKind:
         for name, inode in connection.execute("SELECT path, inode FROM last_name").fetchall():
             other = Path(os.fsdecode(name))
             # A copy of the file has another inode, and does not need the original's log.
-            if inode == _inode(path) and _left_its_log(other, path):
+            if inode == _inode(path) and _has_orphaned_wal(other, path):
                 raise StoreError(
                     f"{self.name} {str(path)!r} was previously opened as {str(other)!r}, and its latest writes are "
                     f"in {str(wal_path(other))!r}: open it by that name, renaming it back if necessary"
@@ -80,12 +80,12 @@ class DatabaseKind:
 
     def check_format(self, path: Path, application: int, version: int) -> None:
         """Refuse another program's database and a newer format. Raises StoreFormatError."""
-        shown = f"{self.name} {str(path)!r}"
+        label = f"{self.name} {str(path)!r}"
         if application != self.application_id:
-            raise StoreFormatError(f"{shown} is an SQLite file of another program and was not modified; check the path")
+            raise StoreFormatError(f"{label} is an SQLite file of another program and was not modified; check the path")
         if version > self.format:
             raise StoreFormatError(
-                f"{shown} has format {version}, but this version of jmsclient supports formats up to {self.format}; "
+                f"{label} has format {version}, but this version of jmsclient supports formats up to {self.format}; "
                 "use a newer jmsclient"
             )
 
@@ -149,7 +149,7 @@ class ReplacementDetector:
         return next((path for path, opened in self._opened if opened is None or _identity(path) != opened), None)
 
 
-def _left_its_log(other: Path, path: Path) -> bool:
+def _has_orphaned_wal(other: Path, path: Path) -> bool:
     """Return whether the name `other` has a write-ahead log that belongs to `path` but would not be found through `path`."""
     return _identity(wal_path(other)) not in (None, _identity(wal_path(path))) and _identity(other) in (None, _identity(path))
 
@@ -160,10 +160,10 @@ def _inode(path: Path) -> str:
 
 def _identity(path: Path) -> tuple[int, int] | None:
     try:
-        found = os.stat(path)
+        status = os.stat(path)
     except OSError:
         return None
-    return found.st_dev, found.st_ino
+    return status.st_dev, status.st_ino
 
 
 def never_close(connection: sqlite3.Connection) -> None:

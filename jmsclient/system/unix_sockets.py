@@ -46,51 +46,51 @@ def connect(path: Path, timeout: float) -> socket.socket:
 
     On Linux, the listener must belong to this user or root, because another user could have put a socket at that path.
     """
-    connected = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    connection = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        connected.settimeout(timeout)
-        connected.connect(str(path))
+        connection.settimeout(timeout)
+        connection.connect(str(path))
         if sys.platform == "linux":
-            _, user, _ = _CREDENTIALS.unpack(connected.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
+            _, user, _ = _CREDENTIALS.unpack(connection.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
             if user not in (0, os.geteuid()) and os.geteuid() != 0:
                 raise PermissionError(f"another user ({user}) is listening on {str(path)!r}; remove that socket")
     except BaseException:
-        connected.close()
+        connection.close()
         raise
-    return connected
+    return connection
 
 
 def _listen(path: Path, backlog: int) -> socket.socket:
     """Create a listening socket with mode 0600, replacing any existing socket at `path`."""
     if os.path.lexists(path) and not stat.S_ISSOCK(path.lstat().st_mode):
         raise OSError(f"{str(path)!r} exists and is not a socket; move or remove it")
-    ears = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
         path.unlink(missing_ok=True)
-        _bind(ears, path)
-        ears.listen(backlog)
-        ears.setblocking(False)
+        _bind(listener, path)
+        listener.listen(backlog)
+        listener.setblocking(False)
     except BaseException:
-        ears.close()
+        listener.close()
         raise
-    return ears
+    return listener
 
 
-def _bind(ears: socket.socket, path: Path) -> None:
+def _bind(listener: socket.socket, path: Path) -> None:
     """Bind the socket so that its file has mode 0600.
 
     On Linux, the file inherits the socket's mode. Other systems need the umask, which briefly affects the whole process.
     """
     try:
-        os.fchmod(ears.fileno(), 0o600)
+        os.fchmod(listener.fileno(), 0o600)
     except OSError:
-        before = os.umask(0o177)
+        previous_umask = os.umask(0o177)
         try:
-            ears.bind(str(path))
+            listener.bind(str(path))
         finally:
-            os.umask(before)
+            os.umask(previous_umask)
     else:
-        ears.bind(str(path))
+        listener.bind(str(path))
     mode = stat.S_IMODE(path.stat().st_mode)
     if mode & 0o077:
         path.unlink()

@@ -14,7 +14,7 @@ import threading
 from jmsclient.clock import Clock, SystemClock, Wakeup
 from jmsclient.system.polling import READABLE, poller
 
-_ENDLESS = 1e6
+_MAX_POLL_TIMEOUT = 1e6
 """The timeout in seconds from which a wait is treated as unlimited, because `poll` takes milliseconds as a 32-bit integer."""
 _local = threading.local()
 
@@ -41,7 +41,7 @@ class EventfdWakeup(Wakeup):
             os.eventfd_write(self._file, 1)  # type: ignore[attr-defined,unused-ignore]  # Linux only
 
     def wait(self, timeout: float | None = None) -> bool:
-        if timeout is not None and timeout < _ENDLESS and not self._poll.poll(max(0.0, timeout) * 1000.0):
+        if timeout is not None and timeout < _MAX_POLL_TIMEOUT and not self._poll.poll(max(0.0, timeout) * 1000.0):
             return False
         os.eventfd_read(self._file)  # type: ignore[attr-defined,unused-ignore]  # Linux only
         # A `wake` between the read and this line writes nothing. It is not lost, because the caller checks its condition

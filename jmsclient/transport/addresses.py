@@ -12,7 +12,7 @@ from typing import Final
 from jmsclient.destination import Destination, Topic, parse_destination
 from jmsclient.errors import InvalidDestinationError
 
-_LONGEST_NAME: Final = 1024
+_MAX_NAME_LENGTH: Final = 1024
 """The maximum length of a name in characters. A broker closes the connection if a name does not fit in a frame."""
 _REPLY_PROPERTIES: Final = ("targetClient", "CCSID", "encoding")
 """The properties with which an IBM MQ requester specifies the encoding of its reply."""
@@ -62,8 +62,8 @@ def usable_reply_address(uri: str | None) -> str | None:
 
 def _problem(destination: Destination, *, for_reply: bool) -> str | None:
     name = destination.name
-    if len(name) > _LONGEST_NAME:
-        return f"is longer than {_LONGEST_NAME} characters"
+    if len(name) > _MAX_NAME_LENGTH:
+        return f"is longer than {_MAX_NAME_LENGTH} characters"
     if prefix := _KIND_PREFIX.match(name):
         name = name[prefix.end() :]
     allowed = _REPLY_PROPERTIES if for_reply else ()

@@ -132,7 +132,7 @@ class ManagementResult:
 
 def oldest_first(holders: Iterable[MessageHolder]) -> list[MessageHolder]:
     """Sort holders by their last delivery, oldest first, as `Administration.holders` returns them."""
-    return sorted(holders, key=lambda one: (math.inf if one.since is None else one.since, -one.messages, one.owner))
+    return sorted(holders, key=lambda holder: (math.inf if holder.since is None else holder.since, -holder.messages, holder.owner))
 
 
 class Administration(ABC):
@@ -437,12 +437,12 @@ class Administration(ABC):
         """
         self._define(Topic(name), _settings_among(locals()))
 
-    def _define(self, where: Queue | Topic, settings: dict[str, Any]) -> None:
+    def _define(self, destination: Queue | Topic, settings: dict[str, Any]) -> None:
         """Create or reconfigure a destination. Backends override this method to implement `create_queue` and `create_topic`.
 
         `settings` holds all keyword arguments of those calls, which have not been validated.
         """
-        raise UnsupportedFeatureError(f"{where.address}: this broker does not support creating destinations")
+        raise UnsupportedFeatureError(f"{destination.address}: this broker does not support creating destinations")
 
     @abstractmethod
     def create_quota(self, name: str, *, bytes_maximum: int = -1, messages_maximum: int = -1, policy: QuotaPolicy = "fifo") -> None:
@@ -475,8 +475,8 @@ def checked_ids(message_ids: Sequence[str] | None) -> tuple[str, ...] | None:
     """Return the ids in order and without duplicates. Raises ConfigurationError unless the value is None or a list of strings."""
     if message_ids is None:
         return None
-    named = isinstance(message_ids, Iterable) and not isinstance(message_ids, str)
-    if not named or not all(isinstance(one, str) for one in message_ids):
+    is_collection = isinstance(message_ids, Iterable) and not isinstance(message_ids, str)
+    if not is_collection or not all(isinstance(message_id, str) for message_id in message_ids):
         raise ConfigurationError(f"message_ids={message_ids!r}: expected a list of message ids")
     return tuple(dict.fromkeys(message_ids))
 
@@ -486,12 +486,12 @@ def checked_target(source: Destination, target: str | Destination) -> Queue:
 
     Raises InvalidDestinationError if the target is a topic, and ConfigurationError if it is the same as `source`.
     """
-    into = parse_destination(target)
-    if not isinstance(into, Queue):
-        raise InvalidDestinationError(f"{into.address}: the target of a move must be a queue")
-    if source.address == into.address:
-        raise ConfigurationError(f"{into.address}: the target of a move must differ from its source")
-    return into
+    queue = parse_destination(target)
+    if not isinstance(queue, Queue):
+        raise InvalidDestinationError(f"{queue.address}: the target of a move must be a queue")
+    if source.address == queue.address:
+        raise ConfigurationError(f"{queue.address}: the target of a move must differ from its source")
+    return queue
 
 
 def _settings_among(arguments: dict[str, Any]) -> dict[str, Any]:

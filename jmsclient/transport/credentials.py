@@ -26,10 +26,10 @@ class PasswordFile:
         return str(LayeredSettings(SettingsSource({"password_file": self.path}, str))["password"])
 
 
-def check_text(what: str, text: object) -> None:
+def check_text(description: str, text: object) -> None:
     """Raise ConfigurationError if a text cannot be encoded. The error does not show it, because it may be a secret."""
     if isinstance(text, str) and any(0xD800 <= ord(char) <= 0xDFFF for char in text):
-        raise ConfigurationError(f"{what} is not valid Unicode: it has a lone surrogate; check the encoding of its source")
+        raise ConfigurationError(f"{description} is not valid Unicode: it has a lone surrogate; check the encoding of its source")
 
 
 def with_current_password(endpoint: Endpoint, deadline: float | None) -> Endpoint:
@@ -56,7 +56,7 @@ def _call(function: Callable[[], object]) -> str:
         password.close()
         raise ConfigurationError("the password function is async; pass a plain function, which may block")
     if not isinstance(password, str) or not password:
-        found = "an empty string" if password == "" else type(password).__name__
-        raise ConfigurationError(f"the password function returned {found}; it must return the password as a str")
+        actual = "an empty string" if password == "" else type(password).__name__
+        raise ConfigurationError(f"the password function returned {actual}; it must return the password as a str")
     check_text("the password", password)
     return password

@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from jmsclient.errors import InvalidFieldError, JmsClientError, NotImplementedOutcomeError
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome
 
-_OUTCOMES_ELSEWHERE = frozenset(("declared",))
+_UNSUPPORTED_OUTCOMES = frozenset(("declared",))
 """The valid AMQP outcomes that do not apply to a message delivery."""
 _MODIFIED = "modified"
 FAILED = "failed"
@@ -45,7 +45,7 @@ def default_outcome(symbol: str | None) -> DefaultOutcome:
         return DefaultOutcome(RELEASE)
     if name == _MODIFIED and flags is not None:
         return DefaultOutcome(RETRY if FAILED in flags else RELEASE, flags=flags)
-    if name in _OUTCOMES_ELSEWHERE:
+    if name in _UNSUPPORTED_OUTCOMES:
         return DefaultOutcome(
             None,
             NotImplementedOutcomeError(
@@ -69,6 +69,6 @@ def _parts(symbol: str) -> tuple[str, frozenset[str] | None]:
     name, bracket, rest = name.partition("(")
     if not bracket:
         return name, frozenset()
-    flags = frozenset(one.strip() for one in rest.removesuffix(")").split(","))
+    flags = frozenset(flag.strip() for flag in rest.removesuffix(")").split(","))
     known = rest.endswith(")") and flags <= _FLAGS and name == _MODIFIED
     return (name, flags) if known else (symbol, None)

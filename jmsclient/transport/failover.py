@@ -22,8 +22,8 @@ RECONNECT = "reconnect"
 NAMES = (RECONNECT, ATTEMPTS, INITIAL_DELAY, MAX_DELAY)
 MIN_STABLE_TIME = 10.0
 """The minimum number of seconds that a connection must stay up for its loss to count as a new outage."""
-_LIMIT = 1e9
-_AFTER_NONE = 0.1
+_MAX_VALUE = 1e9
+_DELAY_AFTER_ZERO = 0.1
 """The delay in seconds that follows a delay of zero, which doubling would never increase."""
 
 
@@ -39,11 +39,11 @@ class ReconnectPolicy:
     initial_delay: float = 0.1
     max_delay: float = 5.0
 
-    def delays(self, chance: Callable[[], float]) -> Iterator[float]:
+    def delays(self, random: Callable[[], float]) -> Iterator[float]:
         """Yield the seconds to wait before each attempt of one outage."""
-        pauses = Backoff(self, chance)
+        backoff = Backoff(self, random)
         for _ in range(self.attempts):
-            yield pauses.next()
+            yield backoff.next()
 
 
 class Backoff:
@@ -56,13 +56,13 @@ class Backoff:
     if it stayed up for `MIN_STABLE_TIME` seconds and for longer than the last delay.
     """
 
-    def __init__(self, tries: ReconnectPolicy, chance: Callable[[], float]) -> None:
-        self._tries = tries
-        self._chance = chance
-        self._next = tries.initial_delay
+    def __init__(self, policy: ReconnectPolicy, random: Callable[[], float]) -> None:
+        self._policy = policy
+        self._random = random
+        self._next = policy.initial_delay
         self._last = 0.0
         self._opened: float | None = None
-        self._faulty = False
+        self._in_outage = False
 
     def opened(self, now: float) -> None:
         """Record that the connection or receiver was opened at the monotonic time `now`."""
@@ -70,23 +70,23 @@ class Backoff:
 
     def lost(self, now: float) -> bool:
         """Record a loss. Return True if it starts a new outage, or False if the previous outage continues."""
-        lived = 0.0 if self._opened is None else now - self._opened
+        uptime = 0.0 if self._opened is None else now - self._opened
         self._opened = None
-        if self._faulty and not (lived >= MIN_STABLE_TIME and lived > self._last):
+        if self._in_outage and not (uptime >= MIN_STABLE_TIME and uptime > self._last):
             return False
-        self._faulty, self._next, self._last = True, self._tries.initial_delay, 0.0
+        self._in_outage, self._next, self._last = True, self._policy.initial_delay, 0.0
         return True
 
     @property
-    def lasting(self) -> float:
+    def stable_time(self) -> float:
         """The number of seconds for which the connection or receiver must stay open to count as stable."""
         return max(MIN_STABLE_TIME, self._last)
 
     def next(self) -> float:
         """Return the seconds to wait before the next attempt, and increase the delay."""
-        self._last = pause = self._next * (0.5 + self._chance() / 2)
-        self._next = next_delay(self._next, _AFTER_NONE, self._tries.max_delay)
-        return pause
+        self._last = delay = self._next * (0.5 + self._random() / 2)
+        self._next = next_delay(self._next, _DELAY_AFTER_ZERO, self._policy.max_delay)
+        return delay
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -111,7 +111,7 @@ class FailoverUrls:
 
     def __str__(self) -> str:
         """Return the broker URLs without credentials, for logs and errors."""
-        texts = [str(one) for one in self.endpoints]
+        texts = [str(endpoint) for endpoint in self.endpoints]
         return texts[0] if len(texts) == 1 else f"{SCHEME}:({','.join(texts)})"
 
 
@@ -129,24 +129,28 @@ def split_failover(url: str) -> tuple[list[str], str]:
     inside, closed, query = rest.rpartition(")")
     if not rest.startswith("(") or not closed or (query and not query.startswith("?")):
         raise ConfigurationError("write a failover URL as failover:(url,url)?name=value&name=value")
-    urls = [one.strip() for one in inside[1:].split(",")]
+    urls = [member.strip() for member in inside[1:].split(",")]
     if not all(urls):
         raise ConfigurationError("the failover URL has an empty entry: write failover:(url,url)")
-    if any(is_failover(one) for one in urls):
+    if any(is_failover(member) for member in urls):
         raise ConfigurationError("failover URLs cannot be nested: list all broker URLs in one")
     return urls, query.removeprefix("?")
 
 
-def parse_reconnect_policy(parameters: Mapping[str, str], *, on: bool) -> ReconnectPolicy | None:
+def parse_reconnect_policy(parameters: Mapping[str, str], *, enabled_by_default: bool) -> ReconnectPolicy | None:
     """Return the reconnect policy that a URL's parameters specify, or None if reconnecting is disabled.
 
     `enabled_by_default` applies if the URL has no reconnect parameters. Raises ConfigurationError.
     """
     typed, default = UrlParameters(parameters), ReconnectPolicy()
-    reconnects = typed.boolean(RECONNECT, default=on or any(name in parameters for name in NAMES))
-    attempts = typed.integer(ATTEMPTS, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _LIMIT)
-    first, longest = (
-        typed.number(name, seconds, "seconds, 0 or more", lambda value: 0 <= value < _LIMIT)
+    reconnects = typed.boolean(RECONNECT, default=enabled_by_default or any(name in parameters for name in NAMES))
+    attempts = typed.integer(ATTEMPTS, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _MAX_VALUE)
+    initial_delay, max_delay = (
+        typed.number(name, seconds, "seconds, 0 or more", lambda value: 0 <= value < _MAX_VALUE)
         for name, seconds in ((INITIAL_DELAY, default.initial_delay), (MAX_DELAY, default.max_delay))
     )
-    return ReconnectPolicy(attempts=attempts, initial_delay=first, max_delay=max(first, longest)) if reconnects else None
+    return (
+        ReconnectPolicy(attempts=attempts, initial_delay=initial_delay, max_delay=max(initial_delay, max_delay))
+        if reconnects
+        else None
+    )

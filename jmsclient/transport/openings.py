@@ -43,8 +43,8 @@ class OpeningGate:
     def __init__(self, wait: Callable[[Callable[[], object], float | None], bool], changed: Callable[[], None]) -> None:
         self._wait = wait
         self._changed = changed
-        self._one_by_one = False
-        self._free = [True]  # a token that the opening thread pops, which is atomic and needs no lock
+        self._serialized = False
+        self._token = [True]  # a token that the opening thread pops, which is atomic and needs no lock
 
     @contextmanager
     def enter(self, deadline: float | None) -> Iterator[None]:
@@ -52,8 +52,8 @@ class OpeningGate:
 
         It may block, and raises RequestTimeoutError at the deadline.
         """
-        alone = self._one_by_one
-        if alone and not self._wait(self._take, deadline):
+        exclusive = self._serialized
+        if exclusive and not self._wait(self._take_token, deadline):
             raise RequestTimeoutError(
                 "timed out waiting to open a consumer or producer: "
                 "they are opened one at a time since the broker closed a connection"
@@ -61,16 +61,16 @@ class OpeningGate:
         try:
             yield
         except OpeningLostError:
-            self._one_by_one = True
+            self._serialized = True
             raise
         finally:
-            if alone:
-                self._free.append(True)
+            if exclusive:
+                self._token.append(True)
                 self._changed()
 
-    def _take(self) -> bool:
+    def _take_token(self) -> bool:
         try:
-            return self._free.pop()
+            return self._token.pop()
         except IndexError:
             return False
 

@@ -74,14 +74,14 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
         return Origin(Queue(queue.name[: -len(_SUBQUEUE)]), by_worker=False)
     moves = {*_moves(content)}
     if queue is not None:
-        moves = {one for one in moves if queue.name not in one.aliases}  # an earlier move out of this queue
+        moves = {move for move in moves if queue.name not in move.aliases}  # an earlier move out of this queue
         if marked or (hidden_moves and not _was_sent_to(content, queue)):
             moves.add(_Move())
     if not moves:
         if not isinstance(stated, str):
             raise InvalidDestinationError("its original destination is unknown")
         return Origin(plain_destination(stated), by_worker=True)
-    source, *others = {one.queue for one in moves}
+    source, *others = {move.queue for move in moves}
     if source is None or others:
         raise InvalidDestinationError("the broker moved it here, and has no reliable record of its queue")
     destination = plain_destination(Queue(source).address)

@@ -36,7 +36,7 @@ def redact(url: str, *, details: bool = True) -> str:
     if failover := re.fullmatch(r"(?is)(failover:(?://)?)\((.*?)\)(?:\?([^@)]*))?", url):
         scheme, members, query = failover.groups()
         urls = re.split(r",(?=\s*(?:amqp[a-z+]*://|embedded:))", members)
-        return f"{scheme}({','.join(_redact_url(one.strip(), details) for one in urls)}){_redact_query(query) if details else ''}"
+        return f"{scheme}({','.join(_redact_url(part.strip(), details) for part in urls)}){_redact_query(query) if details else ''}"
     return _redact_url(url, details)
 
 
@@ -53,17 +53,17 @@ def _redact_url(url: str, details: bool) -> str:
     scheme = local or _SCHEME.match(url)
     if scheme is None:
         return HIDDEN
-    shown, rest = scheme[0], url[scheme.end() :]
+    visible, rest = scheme[0], url[scheme.end() :]
     if not local and "@" in rest and not _is_at_in_parameter(rest):
         credentials, _, rest = rest.rpartition("@")
-        shown += _redact_credentials(shown, credentials) if details else HIDDEN
+        visible += _redact_credentials(visible, credentials) if details else HIDDEN
         if "=" in credentials:  # the @ may belong to a password parameter, whose end would look like a host
-            return shown
-        shown += "@"
+            return visible
+        visible += "@"
     location, _, query = rest.partition("?")
     if not (_PATH if local else _LOCATION).fullmatch(location):
-        return shown + HIDDEN
-    return shown + location + (_redact_query(query) if details else "")
+        return visible + HIDDEN
+    return visible + location + (_redact_query(query) if details else "")
 
 
 def _is_at_in_parameter(rest: str) -> bool:
@@ -84,11 +84,11 @@ def _redact_credentials(scheme: str, credentials: str) -> str:
 def _redact_query(query: str | None) -> str:
     if not query:
         return ""
-    shown = []
+    visible = []
     for pair in query.split("&"):
         name, _, value = pair.partition("=")
         if name not in _HARMLESS_PARAMETERS or not _VALUE.fullmatch(value):
-            shown.append(f"{name}={HIDDEN}" if name in _HARMLESS_PARAMETERS | _SECRET_PARAMETERS else HIDDEN)
+            visible.append(f"{name}={HIDDEN}" if name in _HARMLESS_PARAMETERS | _SECRET_PARAMETERS else HIDDEN)
             break  # the secret may contain an &
-        shown.append(pair)
-    return "?" + "&".join(shown)
+        visible.append(pair)
+    return "?" + "&".join(visible)

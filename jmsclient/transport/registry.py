@@ -33,12 +33,12 @@ _NETWORKED = {
     **dict.fromkeys(("jvm", "artemis", "openwire", "ibmmq", "t3", "t3s", "nsp", "nsps", "nhp", "nhps", "ems", "emss"), "jvm"),
 }
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
-_RAW = re.compile(r"[\s#?/\[\]]|%(?![0-9A-Fa-f]{2})")  # characters that RFC 3986 requires to be encoded in credentials
-_ENCODE = (
+_UNESCAPED = re.compile(r"[\s#?/\[\]]|%(?![0-9A-Fa-f]{2})")  # characters that RFC 3986 requires to be encoded in credentials
+_ENCODING_ERROR = (
     "the URL contains an unescaped special character: percent-encode it in the user name, the password and after "
     "the host, such as @ as %40, / as %2F, # as %23, ? as %3F, % as %25, a space as %20"
 )
-_SEPARATORS = "the URL has a parameter after a wrong separator; write scheme://user:password@host:port?name=value&name=value"
+_SEPARATOR_ERROR = "the URL has a parameter after a wrong separator; write scheme://user:password@host:port?name=value&name=value"
 _registered: dict[str, Backend] = {}
 _redirected: dict[str, str] = {}
 
@@ -82,11 +82,13 @@ def find_backend(scheme: str) -> Backend:
             backend: Backend = points[name].load()()
         except ImportError as error:
             raise ConfigurationError(f"the backend for {scheme}: cannot be imported ({error}); reinstall its package") from error
-        for one in (scheme, *backend.schemes):
-            _registered.setdefault(one, backend)
+        for candidate in (scheme, *backend.schemes):
+            _registered.setdefault(candidate, backend)
         return backend
-    available = sorted({*points, *_registered, *(one for one, served_by in _NETWORKED.items() if served_by in points)})
-    advice = advice_for(scheme) or "".join(f"; did you mean {one}?" for one in get_close_matches(scheme, available, 1, 0.7))
+    available = sorted({*points, *_registered, *(candidate for candidate, served_by in _NETWORKED.items() if served_by in points)})
+    advice = advice_for(scheme) or "".join(
+        f"; did you mean {candidate}?" for candidate in get_close_matches(scheme, available, 1, 0.7)
+    )
     problem = (
         f"this version of jmsclient has no backend for {scheme}: yet" if scheme in _NETWORKED else f"unknown scheme {scheme!r}"
     )
@@ -126,13 +128,13 @@ def parse_url(
     authority, slash, path = rest[len(slashes) :].partition("/")
     if slashes:
         user_information, at, authority = authority.rpartition("@")
-        if "@" in user_information + path + query or (at and _RAW.search(user_information)):
-            raise ConfigurationError(_ENCODE)
+        if "@" in user_information + path + query or (at and _UNESCAPED.search(user_information)):
+            raise ConfigurationError(_ENCODING_ERROR)
         user, _, secret = user_information.partition(":")
         username = username if username is not None else _decoded(user) or None
         password = password if password is not None else _decoded(secret) or None
     if has_misplaced_parameter(authority + slash + path):
-        raise ConfigurationError(_SEPARATORS)
+        raise ConfigurationError(_SEPARATOR_ERROR)
     check_text("the user name", username)
     check_text("the password", password)
     check_text("client_id", client_id)
@@ -164,12 +166,12 @@ def parse_failover_urls(
     `reconnect=yes`.
     """
 
-    def one(text: str) -> Endpoint:
+    def parse_endpoint(text: str) -> Endpoint:
         return with_password(parse_url(text, username=username, password=password, client_id=client_id, clock=clock))
 
     url = _redirected.get(url, url)
     if not is_failover(url):
-        return single_broker(one(url))
+        return single_broker(parse_endpoint(url))
     urls, query = split_failover(url)
     parameters = _parameters(SCHEME, query)
     if UrlParameters(parameters, hide_values=True).boolean("randomize", default=False):
@@ -177,10 +179,10 @@ def parse_failover_urls(
     for name in parameters:
         if name not in (*NAMES, "randomize"):
             raise ConfigurationError(f"failover: has no parameter {name!r}, only {', '.join(NAMES)}; others belong to its URLs")
-    endpoints = tuple(one(text) for text in urls)
+    endpoints = tuple(parse_endpoint(text) for text in urls)
     if any(name in NAMES for endpoint in endpoints for name in endpoint.parameters):
         raise ConfigurationError(f"{', '.join(NAMES)} apply to the whole failover URL: write them after the last bracket")
-    return FailoverUrls(endpoints=endpoints, policy=parse_reconnect_policy(parameters, on=True))
+    return FailoverUrls(endpoints=endpoints, policy=parse_reconnect_policy(parameters, enabled_by_default=True))
 
 
 def with_password(endpoint: Endpoint) -> Endpoint:
@@ -198,18 +200,18 @@ def with_password(endpoint: Endpoint) -> Endpoint:
 
 def single_broker(endpoint: Endpoint) -> FailoverUrls:
     """Convert one endpoint to `FailoverUrls`, moving its reconnect parameters into the policy."""
-    tries = parse_reconnect_policy(endpoint.parameters, on=endpoint.scheme in _NETWORKED)
+    policy = parse_reconnect_policy(endpoint.parameters, enabled_by_default=endpoint.scheme in _NETWORKED)
     if any(name in endpoint.parameters for name in NAMES):
         rest = {name: value for name, value in endpoint.parameters.items() if name not in NAMES}
         endpoint = replace(endpoint, parameters=rest)
-    return FailoverUrls(endpoints=(endpoint,), policy=tries)
+    return FailoverUrls(endpoints=(endpoint,), policy=policy)
 
 
 def _decoded(text: str) -> str:
     try:
         return unquote(text, errors="strict")
     except UnicodeDecodeError:
-        raise ConfigurationError(_ENCODE) from None  # the cause would show the text
+        raise ConfigurationError(_ENCODING_ERROR) from None  # the cause would show the text
 
 
 def _parameters(scheme: str, query: str) -> dict[str, str]:
@@ -221,7 +223,7 @@ def _parameters(scheme: str, query: str) -> dict[str, str]:
         if not equals or not name:
             raise ConfigurationError(f"the parameters of the {scheme}: URL are not name=value pairs joined by &")
         if not name.lower().endswith(("password", "credentials")) and has_misplaced_parameter(value):
-            raise ConfigurationError(_SEPARATORS)
+            raise ConfigurationError(_SEPARATOR_ERROR)
         if name in parameters:
             raise ConfigurationError(f"the {scheme}: URL gives its parameter {name!r} twice")
         parameters[name] = _decoded(value)

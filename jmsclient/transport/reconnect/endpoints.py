@@ -26,6 +26,6 @@ class EndpointOrder:
 
     def candidates(self) -> list[Endpoint]:
         latest = [] if self._latest is None else [self._latest]
-        known = {one.address for one in (*self._configured, *latest)}
-        backups = [one for one in self._announced if one.address not in known]
-        return [*(one for one in self._configured if one is not self._latest), *backups, *latest]
+        known = {endpoint.address for endpoint in (*self._configured, *latest)}
+        backups = [endpoint for endpoint in self._announced if endpoint.address not in known]
+        return [*(endpoint for endpoint in self._configured if endpoint is not self._latest), *backups, *latest]

@@ -40,14 +40,14 @@ class GenerationSink:
 
     def __init__(self, receiver: ReconnectingReceiver, sink: Sink) -> None:
         self._receiver = receiver
-        self.over = False
+        self.is_closed = False
         """Whether the broker has closed the receiver. `error` holds the cause."""
         self.error: Exception | None = None
         self.delivered = sink.delivered
         self.recall = sink.recall
 
     def closed(self, error: Exception | None) -> None:
-        self.error, self.over = error, True
+        self.error, self.is_closed = error, True
         self._receiver.closed_by_peer(self)
 
 
@@ -59,8 +59,8 @@ class ReconnectingReceiver(Receiver):
         self.sink = sink
         self.inner: Receiver | None = None
         """The current backend receiver. This and `inner_sink` are written under the transport's lock and read without it."""
-        self.inflow: GenerationSink | None = None
-        self.pauses = session.link.pauses()
+        self.inner_sink: GenerationSink | None = None
+        self.backoff = session.transport.new_backoff()
         """The delays between attempts to reopen this receiver after the broker closed it on a live connection."""
         self._session = session
 
@@ -74,70 +74,70 @@ class ReconnectingReceiver(Receiver):
         return "" if inner is None else inner.read_ahead_note
 
     @property
-    def lasting(self) -> bool:
+    def is_renewable(self) -> bool:
         """Whether the sink supports reopening its receiver, as a `RenewableSink` does."""
         return hasattr(self.sink, "renewed")
 
     def open(self, session: TransportSession, deadline: float | None) -> tuple[Receiver, GenerationSink]:
         """Open a backend receiver in the backend session `session`. Its deliveries go to this receiver's sink."""
-        inflow = GenerationSink(self, self.sink)
-        inner = session.open_receiver(self.spec, inflow, deadline)
+        inner_sink = GenerationSink(self, self.sink)
+        inner = session.open_receiver(self.spec, inner_sink, deadline)
         if inner.resume_state is not None:
             self.spec = replace(self.spec, resume=inner.resume_state)
-        return inner, inflow
+        return inner, inner_sink
 
-    def enter(self, inner: Receiver, inflow: GenerationSink) -> None:
+    def install(self, inner: Receiver, inner_sink: GenerationSink) -> None:
         """Make `inner` the current backend receiver. Call this with the transport's lock held."""
-        self.inner, self.inflow = inner, inflow
-        self.pauses.opened(self._session.link.clock.monotonic())
+        self.inner, self.inner_sink = inner, inner_sink
+        self.backoff.opened(self._session.transport.clock.monotonic())
         self.default_read_ahead = inner.default_read_ahead
         self.error_destination = inner.error_destination
         self.may_drop_released = inner.may_drop_released
         self.release_counts = inner.release_counts
         self.redelivery_delay = inner.redelivery_delay
 
-    def tell(self, error: Exception | None) -> None:
+    def notify_sink(self, error: Exception | None) -> None:
         """Notify the sink that the backend receiver has changed. A sink that is not renewable is closed with `error`, if given."""
-        if self.lasting:
+        if self.is_renewable:
             cast("RenewableSink", self.sink).renewed()
         elif error is not None:
             self.sink.closed(error)
 
-    def refused(self, error: Exception) -> None:
+    def fail(self, error: Exception) -> None:
         """Remove this receiver and close its sink with `error`, because the broker refuses to reopen it."""
-        with self._session.link.lock:
-            self._session.forget(self)
+        with self._session.transport.lock:
+            self._session.remove_receiver(self)
         self._end(error)
 
     def _end(self, error: Exception | None) -> None:
         """Close the sink and log the error. A consumer with a listener makes no call that could raise the error."""
-        if self.lasting:
+        if self.is_renewable:
             text = f"the consumer of {self.spec.destination.address} has ended: {error or 'the broker closed it'}"
             emit("connection", "receiver_refused", text, level=logging.ERROR)
         self.sink.closed(error)
 
-    def entered(self) -> None:
+    def check_early_close(self) -> None:
         """Handle a close by the broker that arrived before `install`, when `closed_by_peer` had to ignore it."""
-        inflow = self.inflow
-        if inflow is not None and inflow.over:
-            self.closed_by_peer(inflow)
+        inner_sink = self.inner_sink
+        if inner_sink is not None and inner_sink.is_closed:
+            self.closed_by_peer(inner_sink)
 
-    def closed_by_peer(self, inflow: GenerationSink) -> None:
+    def closed_by_peer(self, inner_sink: GenerationSink) -> None:
         """Reopen the receiver after the broker closed it, or end it if the error is permanent.
 
         The call is ignored unless `inner_sink` belongs to the current backend receiver.
         """
-        error, link = inflow.error, self._session.link
-        again = self.lasting and (error is None or isinstance(error, ConnectionLostError))
-        with link.lock:
-            if self.inflow is not inflow or link.over is not None:
+        error, transport = inner_sink.error, self._session.transport
+        should_reopen = self.is_renewable and (error is None or isinstance(error, ConnectionLostError))
+        with transport.lock:
+            if self.inner_sink is not inner_sink or transport.final_error is not None:
                 return
-            self.inner = self.inflow = None
-            if not again:
-                self._session.forget(self)
-        if again:
-            self.tell(None)
-            link.repair(self, error)
+            self.inner = self.inner_sink = None
+            if not should_reopen:
+                self._session.remove_receiver(self)
+        if should_reopen:
+            self.notify_sink(None)
+            transport.reopen_receiver(self, error)
         else:
             self._end(error)
 
@@ -148,23 +148,23 @@ class ReconnectingReceiver(Receiver):
     def reopen(self, deadline: float | None) -> None:
         """Reopen the receiver on the current connection. Raises the same errors as `TransportSession.open_receiver`."""
         session = self._session
-        on = session.inner
-        if on is None:
+        inner_session = session.inner
+        if inner_session is None:
             return
         try:
-            with session.link.opening_gate.enter(deadline):
-                inner, inflow = self.open(on, deadline)
+            with session.transport.opening_gate.enter(deadline):
+                inner, inner_sink = self.open(inner_session, deadline)
         except ConnectionLostError as error:
-            if not session.changes(on, deadline):
-                session.link.distrust(session, on, error)
+            if not session.wait_for_replacement(inner_session, deadline):
+                session.transport.force_reconnect(session, inner_session, error)
             raise
-        with session.link.lock:
-            wanted = self.is_missing() and session.inner is on
-            if wanted:
-                self.enter(inner, inflow)
-        if wanted:
-            self.tell(None)
-            self.entered()
+        with session.transport.lock:
+            is_needed = self.is_missing() and session.inner is inner_session
+            if is_needed:
+                self.install(inner, inner_sink)
+        if is_needed:
+            self.notify_sink(None)
+            self.check_early_close()
         else:
             inner.close(deadline)
 
@@ -185,16 +185,16 @@ class ReconnectingReceiver(Receiver):
 
     @waits
     def drain(self, deadline: float | None) -> WaitSteps[None]:
-        inner, link = self.inner, self._session.link
+        inner, transport = self.inner, self._session.transport
         if inner is not None:
             yield from as_steps(inner.drain, deadline)
-        elif link.over is not None:
-            raise link.over_error()
+        elif transport.final_error is not None:
+            raise transport.new_final_error()
 
     def close(self, deadline: float | None) -> None:
-        with self._session.link.lock:
+        with self._session.transport.lock:
             inner, self.inner = self.inner, None
-            self._session.forget(self)
+            self._session.remove_receiver(self)
         if inner is not None:
             with suppress(ConnectionLostError):
                 inner.close(deadline)

@@ -29,14 +29,14 @@ class ReconnectingSender(Sender):
     def __init__(self, session: ReconnectingSession, destination: Destination) -> None:
         self._session = session
         self._destination = destination
-        self._made: OpenedSender | None = None
+        self._opened: OpenedSender | None = None
         self._begun: weakref.ref[ReconnectingBegun] | None = None
 
     def open(self, deadline: float | None) -> OpenedSender:
         """Open a backend sender on the current connection. Raises the same errors as `TransportSession.open_sender`."""
-        made = self._session.opened(lambda inner: (inner, inner.open_sender(self._destination, deadline)), deadline)
-        self._made = made
-        return made
+        opened = self._session.open_with_retry(lambda inner: (inner, inner.open_sender(self._destination, deadline)), deadline)
+        self._opened = opened
+        return opened
 
     @waits
     def send(
@@ -51,16 +51,16 @@ class ReconnectingSender(Sender):
         It is 0 while a batch from an earlier connection still has to be resent, because later messages must not overtake that
         batch.
         """
-        made, begun = self._made, None if self._begun is None else self._begun()
-        if made is None or made[0] is not self._session.inner or self._session.transacted:
+        opened, begun = self._opened, None if self._begun is None else self._begun()
+        if opened is None or opened[0] is not self._session.inner or self._session.transacted:
             return 0
-        return 0 if begun is not None and begun.made is not made else made[1].most_ahead
+        return 0 if begun is not None and begun.opened is not opened else opened[1].most_ahead
 
     def begin(self, messages: Sequence[PlainContent]) -> Begun:
-        made = self._made
-        if made is None:
+        opened = self._opened
+        if opened is None:
             raise ConnectionLostError("the connection was lost")
-        begun = ReconnectingBegun(self, messages, made, made[1].begin(messages))
+        begun = ReconnectingBegun(self, messages, opened, opened[1].begin(messages))
         self._begun = weakref.ref(begun)
         return begun
 
@@ -76,67 +76,67 @@ class ReconnectingSender(Sender):
         """Finish the batch `begun` if it is given, and otherwise send the messages. Resend them if they were never written."""
         session = self._session
         while True:
-            made = self._made if begun is None else begun.made
-            if begun is None and (made is None or made[0] is not session.inner):
-                made = yield from self._reopened(messages, room_deadline)
-            assert made is not None
+            opened = self._opened if begun is None else begun.opened
+            if begun is None and (opened is None or opened[0] is not session.inner):
+                opened = yield from self._reopen(messages, room_deadline)
+            assert opened is not None
             inner, begun = None if begun is None else begun.inner, None
-            first, session.used = not session.used, True
+            was_empty, session.has_work = not session.has_work, True
             try:
                 if inner is not None:
                     return (yield from as_steps(inner.finish, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
-                return (yield from as_steps(made[1].send, messages, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
+                return (yield from as_steps(opened[1].send, messages, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
             except ConnectionLostError as error:  # nothing was written
-                if not (yield from self._lost(made, room_deadline)):
-                    if self._made is made:
-                        self._made = None  # the connection seems alive, so make the next send open a new sender
-                    raise self._unsent(messages, error) from error
-                if first:
-                    session.begin()
+                if not (yield from self._is_lost(opened, room_deadline)):
+                    if self._opened is opened:
+                        self._opened = None  # the connection seems alive, so make the next send open a new sender
+                    raise self._unsent_error(messages, error) from error
+                if was_empty:
+                    session.reset_transaction()
                 elif session.transacted:
-                    raise self._undone(error) from error
+                    raise self._rollback_error(error) from error
             except SendError as error:
                 if (
                     session.transacted
                     and isinstance(error.__cause__, ConnectionLostError)
-                    and (yield from self._lost(made, room_deadline))
+                    and (yield from self._is_lost(opened, room_deadline))
                 ):
-                    raise self._undone(error) from error
+                    raise self._rollback_error(error) from error
                 raise
 
-    def _lost(self, made: OpenedSender, deadline: float | None) -> WaitSteps[bool]:
+    def _is_lost(self, opened: OpenedSender, deadline: float | None) -> WaitSteps[bool]:
         """Wait briefly for a loss to be reported, and return whether the connection of this backend sender is lost."""
-        return (yield from as_steps(self._session.changes, made[0], deadline))
+        return (yield from as_steps(self._session.wait_for_replacement, opened[0], deadline))
 
-    def _undone(self, error: Exception) -> TransactionRolledBackError:
+    def _rollback_error(self, error: Exception) -> TransactionRolledBackError:
         return TransactionRolledBackError(f"{self._destination.address}: {error}; the transaction was lost with its connection")
 
-    def _reopened(self, messages: Sequence[PlainContent], deadline: float | None) -> WaitSteps[OpenedSender]:
+    def _reopen(self, messages: Sequence[PlainContent], deadline: float | None) -> WaitSteps[OpenedSender]:
         try:
             # Wait for the outage separately, so that an event loop occupies a thread only for the `open` call.
-            yield from as_steps(self._session.awaited, deadline)
+            yield from as_steps(self._session.wait_for_inner, deadline)
             return (yield from as_steps(self.open, deadline))
         except ConnectionLostError as error:
-            if self._session.link.over is not None or self._session.closed:
+            if self._session.transport.final_error is not None or self._session.closed:
                 raise
-            raise self._unsent(messages, error) from error
+            raise self._unsent_error(messages, error) from error
 
-    def _unsent(self, messages: Sequence[PlainContent], error: Exception) -> SendError:
-        ids = [one.message_id for one in messages if one.message_id is not None]
+    def _unsent_error(self, messages: Sequence[PlainContent], error: Exception) -> SendError:
+        ids = [message.message_id for message in messages if message.message_id is not None]
         return SendError(f"{self._destination.address}: {error}; nothing was sent", unsent=ids)
 
     def close(self, deadline: float | None) -> None:
-        made, self._made = self._made, None
-        if made is not None and made[0] is self._session.inner:
+        opened, self._opened = self._opened, None
+        if opened is not None and opened[0] is self._session.inner:
             with suppress(ConnectionLostError):
-                made[1].close(deadline)
+                opened[1].close(deadline)
 
 
 class ReconnectingBegun(Begun):
     """A send in progress. If the connection was lost before the write, waiting sends it on the next connection."""
 
-    def __init__(self, sender: ReconnectingSender, messages: Sequence[PlainContent], made: OpenedSender, inner: Begun) -> None:
-        self.made = made
+    def __init__(self, sender: ReconnectingSender, messages: Sequence[PlainContent], opened: OpenedSender, inner: Begun) -> None:
+        self.opened = opened
         self.inner = inner
         self.ids = inner.ids
         self.size = inner.size

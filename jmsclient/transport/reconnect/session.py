@@ -44,14 +44,14 @@ def earlier(one: float | None, other: float | None) -> float | None:
 class ReopenedSession:
     """A session that has been opened on a new transport but is not installed yet."""
 
-    def __init__(self, session: ReconnectingSession, inner: TransportSession | None, refused: JmsClientError | None) -> None:
+    def __init__(self, session: ReconnectingSession, inner: TransportSession | None, refusal: JmsClientError | None) -> None:
         self._session = session
         self._inner = inner
-        self._refused = refused
+        self._refusal = refusal
         self._opened: dict[ReconnectingReceiver, tuple[Receiver, GenerationSink]] = {}
-        self.refused: dict[ReconnectingReceiver, JmsClientError] = {}
+        self.refused_receivers: dict[ReconnectingReceiver, JmsClientError] = {}
         """The receivers that the broker refused permanently, with their errors."""
-        self.later: dict[ReconnectingReceiver, JmsClientError] = {}
+        self.unavailable_receivers: dict[ReconnectingReceiver, JmsClientError] = {}
         """The receivers that could not be opened yet and will be retried, with their errors."""
         self.receivers: tuple[ReconnectingReceiver, ...] = ()
         """The receivers that are open on the new transport. `install` sets this attribute."""
@@ -63,18 +63,18 @@ class ReopenedSession:
                 continue
             try:
                 if self._inner is None:
-                    raise self._refused or UnsupportedFeatureError("this session could not be opened again")
+                    raise self._refusal or UnsupportedFeatureError("this session could not be opened again")
                 self._opened[receiver] = receiver.open(self._inner, step_deadline())
             except (ConnectionLostError, RequestTimeoutError):
                 raise
             except JmsClientError as error:
                 if caused_disconnect(error):  # the next attempt must leave out this receiver
-                    receiver.refused(error)
+                    receiver.fail(error)
                     raise ConnectionLostError(str(error.__cause__)) from error
                 if isinstance(error, PERMANENT_ERRORS):
-                    self.refused[receiver] = error
+                    self.refused_receivers[receiver] = error
                 else:  # For example, another client holds the subscription. This must not delay the other receivers.
-                    self.later[receiver] = error
+                    self.unavailable_receivers[receiver] = error
 
     def install(self) -> list[Callable[[float | None], Any]]:
         """Make the new backend session and its receivers current. Call this with the transport's lock held.
@@ -86,50 +86,50 @@ class ReopenedSession:
         session, inner = self._session, self._inner
         if session.closed:
             return [] if inner is None else [inner.close]
-        session.inner, session.refused = inner, self._refused
-        gone: list[Callable[[float | None], Any]] = []
-        entered = []
-        for receiver, (made, inflow) in self._opened.items():
+        session.inner, session.refusal = inner, self._refusal
+        closers: list[Callable[[float | None], Any]] = []
+        installed = []
+        for receiver, (inner_receiver, inner_sink) in self._opened.items():
             if receiver in session.receivers:
-                receiver.enter(made, inflow)
-                entered.append(receiver)
+                receiver.install(inner_receiver, inner_sink)
+                installed.append(receiver)
             else:
-                gone.append(made.close)
-        for receiver in self.refused:
-            session.forget(receiver)
-        self.receivers = tuple(entered)
-        return gone
+                closers.append(inner_receiver.close)
+        for receiver in self.refused_receivers:
+            session.remove_receiver(receiver)
+        self.receivers = tuple(installed)
+        return closers
 
 
 class ReconnectingSession(TransportSession):
     """Delegates to the current backend session. A commit fails if part of its work was lost with a connection (IF-28)."""
 
-    def __init__(self, link: ReconnectingTransport, *, transacted: bool) -> None:
-        self.link = link
+    def __init__(self, transport: ReconnectingTransport, *, transacted: bool) -> None:
+        self.transport = transport
         self.inner: TransportSession | None = None
         """The current backend session. It is written under the transport's lock and read without it."""
-        self.refused: JmsClientError | None = None
+        self.refusal: JmsClientError | None = None
         """The error with which the current broker refused this session, if it did."""
         self.receivers: tuple[ReconnectingReceiver, ...] = ()  # replaced, never modified, under the transport's lock
         self.closed = False
-        self.used = False
+        self.has_work = False
         """Whether the open transaction contains any sends or accepts."""
-        self._torn = False  # whether part of the open transaction was lost with a connection
+        self._work_lost = False  # whether part of the open transaction was lost with a connection
         self.transacted = transacted
 
     # -- losing and restoring the connection ------------------------------------------------------------------------
 
-    def lose(self) -> tuple[ReconnectingReceiver, ...]:
+    def disconnect(self) -> tuple[ReconnectingReceiver, ...]:
         """Drop the backend session and its receivers after a lost connection, and return the receivers to notify.
 
         Call this with the transport's lock held.
         """
-        self._torn = self._torn or self.used
+        self._work_lost = self._work_lost or self.has_work
         self.inner = None
         receivers = self.receivers
         for receiver in receivers:
-            receiver.inner = receiver.inflow = None
-        self.receivers = tuple(receiver for receiver in receivers if receiver.lasting)
+            receiver.inner = receiver.inner_sink = None
+        self.receivers = tuple(receiver for receiver in receivers if receiver.is_renewable)
         return receivers
 
     def reopen(self, transport: Transport, step_deadline: Callable[[], float | None]) -> ReopenedSession:
@@ -146,54 +146,58 @@ class ReconnectingSession(TransportSession):
         reopened.open(step_deadline)
         return reopened
 
-    def begin(self) -> None:
+    def reset_transaction(self) -> None:
         """Record that a new, empty transaction has begun."""
-        self.used = self._torn = False
+        self.has_work = self._work_lost = False
 
-    def forget(self, receiver: ReconnectingReceiver) -> None:
+    def remove_receiver(self, receiver: ReconnectingReceiver) -> None:
         """Remove a closed receiver, so that it is not reopened. Call this with the transport's lock held."""
-        self.receivers = tuple(one for one in self.receivers if one is not receiver)
+        self.receivers = tuple(other for other in self.receivers if other is not receiver)
 
     # -- waiting for the connection ---------------------------------------------------------------------------------
 
     @waits
-    def changes(self, inner: TransportSession | None, deadline: float | None) -> WaitSteps[bool]:
+    def wait_for_replacement(self, inner: TransportSession | None, deadline: float | None) -> WaitSteps[bool]:
         """Wait briefly for a loss to be reported, and return whether `inner` is no longer the current backend session."""
-        return (yield from as_steps(self.link.wait, lambda: self.inner is not inner, self.link.noticed(deadline)))
+        return (
+            yield from as_steps(self.transport.wait, lambda: self.inner is not inner, self.transport.loss_report_deadline(deadline))
+        )
 
     @waits
-    def awaited(self, deadline: float | None) -> WaitSteps[TransportSession]:
+    def wait_for_inner(self, deadline: float | None) -> WaitSteps[TransportSession]:
         """Return the current backend session, waiting for it during an outage."""
-        link = self.link
+        transport = self.transport
         in_time = yield from as_steps(
-            link.wait, lambda: self.inner is not None or self.refused or self.closed or link.over is not None, deadline
+            transport.wait,
+            lambda: self.inner is not None or self.refusal or self.closed or transport.final_error is not None,
+            deadline,
         )
         if self.closed:
             raise IllegalStateError("this session is closed")
         inner = self.inner
         if inner is not None:
             return inner
-        if link.over is not None:
-            raise link.over_error()
-        if self.refused is not None:
-            raise type(self.refused)(str(self.refused))
-        why = "the connection was lost" if in_time else "the connection was lost and not restored in time"
-        raise ConnectionLostError(f"{why}; still reconnecting")
+        if transport.final_error is not None:
+            raise transport.new_final_error()
+        if self.refusal is not None:
+            raise type(self.refusal)(str(self.refusal))
+        reason = "the connection was lost" if in_time else "the connection was lost and not restored in time"
+        raise ConnectionLostError(f"{reason}; still reconnecting")
 
-    def opened(self, call: Callable[[TransportSession], T], deadline: float | None) -> T:
+    def open_with_retry(self, call: Callable[[TransportSession], T], deadline: float | None) -> T:
         """Call `call` with the current backend session to open a receiver or sender, and return the result.
 
         If the connection is lost, retry on the next connection, unless the call itself caused the loss.
         """
         while True:
-            inner = self.awaited(deadline)
+            inner = self.wait_for_inner(deadline)
             try:
-                with self.link.opening_gate.enter(deadline):
+                with self.transport.opening_gate.enter(deadline):
                     if self.inner is inner:  # the connection may have been lost during the wait at the gate
                         return call(inner)
             except ConnectionLostError as error:
-                if not self.changes(inner, deadline):
-                    self.link.distrust(self, inner, error)
+                if not self.wait_for_replacement(inner, deadline):
+                    self.transport.force_reconnect(self, inner, error)
 
     # -- TransportSession interface ---------------------------------------------------------------------------------
 
@@ -201,20 +205,20 @@ class ReconnectingSession(TransportSession):
         receiver = ReconnectingReceiver(self, spec, sink)
         while True:
             try:
-                inner, made = self.opened(lambda inner: (inner, receiver.open(inner, deadline)), deadline)
+                inner, opened = self.open_with_retry(lambda inner: (inner, receiver.open(inner, deadline)), deadline)
             except QueueUnavailableError:
-                retry_at = self.link.clock.monotonic() + receiver.pauses.next()
+                retry_at = self.transport.clock.monotonic() + receiver.backoff.next()
                 if deadline is not None and retry_at >= deadline:
                     raise
-                self.link.wait(lambda: self.closed or self.link.over is not None, retry_at)
+                self.transport.wait(lambda: self.closed or self.transport.final_error is not None, retry_at)
                 continue
-            with self.link.lock:
+            with self.transport.lock:
                 if self.inner is inner:
-                    receiver.enter(*made)
+                    receiver.install(*opened)
                     self.receivers = (*self.receivers, receiver)
                 else:
                     continue
-            receiver.entered()
+            receiver.check_early_close()
             return receiver
 
     def open_sender(self, destination: Destination, deadline: float | None) -> Sender:
@@ -223,12 +227,12 @@ class ReconnectingSession(TransportSession):
         return sender
 
     def serves(self, receiver: Receiver) -> bool:
-        return any(one.inner is receiver for one in self.receivers)
+        return any(wrapper.inner is receiver for wrapper in self.receivers)
 
     def enlist(self, arrival: Arrival) -> None:
-        self.used = True
+        self.has_work = True
         if not self.serves(arrival.receiver):
-            self._torn = True
+            self._work_lost = True
 
     @waits
     def flush(self, deadline: float | None) -> WaitSteps[None]:
@@ -241,23 +245,23 @@ class ReconnectingSession(TransportSession):
         # Read `inner` before `_work_lost`. Another thread that loses the connection sets the flag before it replaces `inner`. In
         # the other order, this call could miss the flag and commit an empty transaction on the new connection.
         inner = self.inner
-        if self._torn or (inner is None and self.used):
-            yield from self._undo(0.0, deadline)
-            what = "the session was closed" if self.closed else "the connection was lost"
-            raise TransactionRolledBackError(f"{what} before the commit, so part of the transaction was lost")
+        if self._work_lost or (inner is None and self.has_work):
+            yield from self._rollback(0.0, deadline)
+            reason = "the session was closed" if self.closed else "the connection was lost"
+            raise TransactionRolledBackError(f"{reason} before the commit, so part of the transaction was lost")
         try:
             if inner is not None:
                 yield from as_steps(inner.commit, deadline)
-            elif self.refused is not None:
-                raise type(self.refused)(str(self.refused))
+            elif self.refusal is not None:
+                raise type(self.refusal)(str(self.refusal))
         finally:
-            self.begin()
+            self.reset_transaction()
 
     @waits
     def rollback(self, *, redelivery_delay: float, deadline: float | None) -> WaitSteps[None]:
-        yield from self._undo(redelivery_delay, deadline)
+        yield from self._rollback(redelivery_delay, deadline)
 
-    def _undo(self, redelivery_delay: float, deadline: float | None) -> WaitSteps[None]:
+    def _rollback(self, redelivery_delay: float, deadline: float | None) -> WaitSteps[None]:
         """Roll back the backend's transaction. If the connection is lost, the broker has already rolled it back."""
         inner = self.inner
         try:
@@ -265,29 +269,29 @@ class ReconnectingSession(TransportSession):
                 with suppress(ConnectionLostError):
                     yield from as_steps(inner.rollback, redelivery_delay=redelivery_delay, deadline=deadline)
         finally:
-            self.begin()
+            self.reset_transaction()
 
     def unsubscribe(self, name: str, deadline: float | None) -> None:
-        self.awaited(deadline).unsubscribe(name, deadline)
+        self.wait_for_inner(deadline).unsubscribe(name, deadline)
 
     def create_temporary(self, kind: Literal["queue", "topic"], deadline: float | None) -> Destination:
-        return self.awaited(deadline).create_temporary(kind, deadline)
+        return self.wait_for_inner(deadline).create_temporary(kind, deadline)
 
     def delete_temporary(self, destination: Destination, deadline: float | None) -> None:
-        self.awaited(deadline).delete_temporary(destination, deadline)
+        self.wait_for_inner(deadline).delete_temporary(destination, deadline)
 
     def close(self, deadline: float | None) -> None:
-        with self.link.lock:
+        with self.transport.lock:
             inner, self.inner, self.closed = self.inner, None, True
             receivers, self.receivers = self.receivers, ()
-            _let_go(receivers)
-            self.link.session_closed(self)
-        self.link.changed()
+            _detach_receivers(receivers)
+            self.transport.session_closed(self)
+        self.transport.notify_waiters()
         if inner is not None:
             with suppress(ConnectionLostError):
                 inner.close(deadline)
 
 
-def _let_go(receivers: Iterable[ReconnectingReceiver]) -> None:
+def _detach_receivers(receivers: Iterable[ReconnectingReceiver]) -> None:
     for receiver in receivers:
         receiver.inner = None
