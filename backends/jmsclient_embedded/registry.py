@@ -4,7 +4,7 @@
 exits. A broker with a store ends with its last local connection, even if other processes are attached. Brokers are also keyed by
 clock, so a test with its own clock never shares a broker with another test.
 
-Lock order: the registry's lock is never held while another lock is taken.
+Lock order: while holding the registry's lock, take only the lock of a newly created broker.
 """
 
 from __future__ import annotations

@@ -53,12 +53,12 @@ class QueueSettings:
     default_read_ahead: DefaultReadAhead = DefaultReadAhead.NO
 
     def __post_init__(self) -> None:
-        for name in _COUNTS:
+        for name in _COUNT_FIELDS:
             check_count(name, getattr(self, name), minimum=-1)
         check_count("redelivery_limit", self.redelivery_limit, minimum=-1, allow_none=True)
         if self.priority_override >= PRIORITIES:
             raise ConfigurationError(f"priority_override={self.priority_override!r}: expected -1 (none) or 0 to 9")
-        for name in _SECONDS:
+        for name in _SECONDS_FIELDS:
             _check_seconds(name, getattr(self, name))
         if not _is_number(self.redelivery_multiplier) or not 1 <= self.redelivery_multiplier < math.inf:
             raise ConfigurationError(f"redelivery_multiplier={self.redelivery_multiplier!r}: expected a number >= 1")
@@ -75,7 +75,7 @@ class QueueSettings:
             raise ConfigurationError(
                 f"delivery_mode_override={self.delivery_mode_override!r}: expected 'persistent', 'non_persistent' or None"
             )
-        for name in _FLAGS:
+        for name in _FLAG_FIELDS:
             # Compare by identity, because 1 == True.
             if not any(getattr(self, name) is allowed for allowed in (True, False, None)):
                 raise ConfigurationError(f"{name}={getattr(self, name)!r}: expected True, False or None")
@@ -124,7 +124,7 @@ class QueueSettings:
             return max_delay
 
 
-_COUNTS = (
+_COUNT_FIELDS = (
     "bytes_maximum",
     "messages_maximum",
     "bytes_threshold_high",
@@ -133,8 +133,8 @@ _COUNTS = (
     "messages_threshold_low",
     "priority_override",
 )
-_SECONDS = ("redelivery_delay", "time_to_deliver_override", "time_to_live_override")
-_FLAGS = ("production_paused_at_startup", "insertion_paused_at_startup", "consumption_paused_at_startup")
+_SECONDS_FIELDS = ("redelivery_delay", "time_to_deliver_override", "time_to_live_override")
+_FLAG_FIELDS = ("production_paused_at_startup", "insertion_paused_at_startup", "consumption_paused_at_startup")
 
 
 def _is_number(value: object) -> bool:
@@ -144,5 +144,5 @@ def _is_number(value: object) -> bool:
 def _check_seconds(name: str, value: float, minimum: float = -1.0) -> None:
     is_valid = _is_number(value) and (value >= 0 or value == minimum) and value <= MAX_DELAY
     if not is_valid:
-        none = ", or -1 for none" if minimum < 0 else ""
-        raise ConfigurationError(f"{name}={value!r}: expected seconds from 0 to {MAX_DELAY:.0f}{none}")
+        hint = ", or -1 for none" if minimum < 0 else ""
+        raise ConfigurationError(f"{name}={value!r}: expected seconds from 0 to {MAX_DELAY:.0f}{hint}")

@@ -20,7 +20,7 @@ class EmbeddedBackend(Backend):
     schemes = ("embedded",)
 
     def connect(self, endpoint: Endpoint, listener: TransportListener, *, deadline: float | None) -> Transport:
-        def open_here() -> EmbeddedTransport:
+        def open_local() -> EmbeddedTransport:
             name = endpoint.address.strip("/")
             broker = open_broker(name, endpoint.parameters, endpoint.clock)
             try:
@@ -30,7 +30,7 @@ class EmbeddedBackend(Backend):
                 raise
 
         if "attach" not in endpoint.parameters:
-            return open_here()
+            return open_local()
         from jmsclient_embedded.attach.connector import open_or_attach  # imported late because few programs attach
 
-        return open_or_attach(endpoint, listener, open_here, deadline)
+        return open_or_attach(endpoint, listener, open_local, deadline)

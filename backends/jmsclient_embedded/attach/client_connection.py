@@ -132,13 +132,13 @@ class ClientConnection:
         """Fail the pending requests and report an unexpected disconnect. The reader thread calls this when the socket closes."""
         reason = self._close_reason if error is None else f"{type(error).__name__}: {error}"
         lost = ConnectionLostError(f"the connection to {self._peer_name} was lost: {reason}")
-        expected = self.closed
-        if not expected:
+        was_closed = self.closed
+        if not was_closed:
             self.error = lost
         for future, _ in list(self._pending.values()):
             future.fail(lost)
         self._stop_push_thread()
-        if not expected:
+        if not was_closed:
             self._on_lost(lost)
 
     # -- receiving -------------------------------------------------------------------------------------------------------

@@ -13,7 +13,7 @@ from typing import Any
 from jmsclient.transport.administration import CALLS, Administration
 from jmsclient_embedded.attach.client_connection import ClientConnection
 
-TIMEOUT = 120.0
+CALL_TIMEOUT = 120.0
 """The timeout of an administration call in seconds. It is long because moving many messages is slow."""
 
 
@@ -24,7 +24,7 @@ def _proxy_method(name: str) -> Callable[..., Any]:
     @functools.wraps(method, updated=())  # do not copy `__isabstractmethod__`
     def call(self: _AdministrationProxy, *positional: Any, **named: Any) -> Any:
         signature.bind(self, *positional, **named)  # raise TypeError for wrong arguments in the client, not in the server
-        deadline = self.connection.clock.deadline(TIMEOUT)
+        deadline = self.connection.clock.deadline(CALL_TIMEOUT)
         return self.connection.call("administration", deadline, method=name, positional=list(positional), named=named)
 
     return call
@@ -36,10 +36,10 @@ class _AdministrationProxy:
 
 
 _methods = {name: _proxy_method(name) for name in sorted(CALLS)}
-_RemoteAdministration = type("RemoteAdministration", (_AdministrationProxy, Administration), _methods)
+_RemoteAdministrationProxy = type("RemoteAdministration", (_AdministrationProxy, Administration), _methods)
 
 
 def remote_administration(connection: ClientConnection) -> Administration:
     """Return a thread-safe proxy that administers the broker at the other end of `connection`."""
-    administration: Administration = _RemoteAdministration(connection)
+    administration: Administration = _RemoteAdministrationProxy(connection)
     return administration

@@ -26,9 +26,9 @@ from jmsclient_embedded.attach.wire import Wire
 
 MAX_WAITING = 10_000
 """The maximum number of unanswered requests per client."""
-CALLS_TIMEOUT = 5.0
+POOL_SHUTDOWN_TIMEOUT = 5.0
 """The seconds to wait for a client's running requests after it disconnects."""
-LOSE_TIMEOUT = 5.0
+REQUEUE_TIMEOUT = 5.0
 _logger = logger_of("embedded")
 
 
@@ -80,10 +80,10 @@ class ServerConnection:
     def end(self, deadline: float) -> None:
         """Close the connection after `dismiss`, and wait until the client's messages have been requeued.
 
-        Outgoing frames are flushed until `deadline` (monotonic). The wait for the requeue takes at most LOSE_TIMEOUT seconds more.
+        Outgoing frames are flushed until `deadline` (monotonic). The requeue gets up to REQUEUE_TIMEOUT seconds more.
         """
         self.wire.flush(deadline)
-        self._closed_signal.wait(LOSE_TIMEOUT)
+        self._closed_signal.wait(REQUEUE_TIMEOUT)
 
     # -- on the reader thread --------------------------------------------------------------------------------------------
 
@@ -135,8 +135,8 @@ class ServerConnection:
         finally:
             self._on_closed(self)
             self._closed_signal.wake()
-            self._call_pool.shutdown(CALLS_TIMEOUT)
-            self._send_pool.shutdown(CALLS_TIMEOUT)
+            self._call_pool.shutdown(POOL_SHUTDOWN_TIMEOUT)
+            self._send_pool.shutdown(POOL_SHUTDOWN_TIMEOUT)
 
     # -- one-way commands, which run in order on the reader thread -------------------------------------------------------
 

@@ -109,8 +109,8 @@ def _decode_record(payload: Any) -> Any:
     """Decode a dataclass. Unknown fields from a newer peer are ignored, and fields that an older peer omits get their defaults."""
     name, values = payload
     kind = _RECORDS[name]
-    known = {field.name for field in fields(kind)}
-    return kind(**{key: from_json(value) for key, value in values.items() if key in known})
+    field_names = {field.name for field in fields(kind)}
+    return kind(**{key: from_json(value) for key, value in values.items() if key in field_names})
 
 
 _DECODERS: dict[str, Callable[[Any], Any]] = {

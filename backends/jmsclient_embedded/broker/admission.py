@@ -102,7 +102,7 @@ class OngoingSend:
         quota = self.route.quota
         if quota is not None and self in quota.waiting:
             quota.waiting.remove(self)
-            quota.freed()
+            quota.notify_capacity()
         self._stop_waiting()
 
     def fail(self, error: JmsClientError) -> None:

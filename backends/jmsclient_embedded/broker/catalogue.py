@@ -162,10 +162,12 @@ class Catalogue:
         """Create or change a quota, and admit the blocked sends that now fit."""
         quota = self.quotas.get(name)
         if quota is None:
-            quota = self.quotas[name] = Quota(name, bytes_maximum=-1, messages_maximum=-1, on_room=self._admission.on_quota_freed)
+            quota = self.quotas[name] = Quota(
+                name, bytes_maximum=-1, messages_maximum=-1, on_capacity=self._admission.on_quota_freed
+            )
         quota.bytes_maximum, quota.messages_maximum = quota_definition.bytes_maximum, quota_definition.messages_maximum
         quota.policy = "preemptive" if quota_definition.policy == "preemptive" else "fifo"
-        quota.freed()
+        quota.notify_capacity()
         self._define(quota_key(name), quota_definition)
 
     def _quota_for(self, settings: QueueSettings, route: DispatchQueue | TopicRoute | None) -> Quota | None:
@@ -178,14 +180,14 @@ class Catalogue:
             return None
         own_quota = None if route is None else route.quota
         if own_quota is None or own_quota.name is not None:
-            own_quota = Quota(None, bytes_maximum=-1, messages_maximum=-1, on_room=self._admission.on_quota_freed)
+            own_quota = Quota(None, bytes_maximum=-1, messages_maximum=-1, on_capacity=self._admission.on_quota_freed)
         own_quota.bytes_maximum, own_quota.messages_maximum = settings.bytes_maximum, settings.messages_maximum
         return own_quota
 
     def _apply_settings(
         self, route: DispatchQueue | TopicRoute, queues: Iterable[MessageQueue], settings: QueueSettings, quota: Quota | None
     ) -> None:
-        old = route.quota
+        old_quota = route.quota
         for queue in queues:
             queue.settings = settings
             if queue.quota is not quota:
@@ -194,11 +196,11 @@ class Catalogue:
                 queue.quota = quota
                 if quota is not None:
                     quota.members.append(queue)
-        if old is not None and old is not quota:
-            self._admission.fail_waiters(route, old)
-            old.freed()
+        if old_quota is not None and old_quota is not quota:
+            self._admission.fail_waiters(route, old_quota)
+            old_quota.notify_capacity()
         if quota is not None:
-            quota.freed()
+            quota.notify_capacity()
 
     def _on_queue_created(self, dispatch_queue: DispatchQueue) -> None:
         """Initialise a queue that was created on first use or for a subscription."""
@@ -217,8 +219,8 @@ class Catalogue:
 
     def _set_startup_pauses(self, flags: Flags, settings: QueueSettings) -> None:
         template = self._dispatcher.defaults
-        for pause, server in self._startup.items():
-            if server is None:
+        for pause, broker_wide in self._startup.items():
+            if broker_wide is None:
                 name = f"{pause.value}_paused_at_startup"
                 flags.set(pause, paused_at_startup(None, getattr(settings, name), getattr(template, name)))
 
@@ -239,8 +241,8 @@ class Catalogue:
             self.define_queue(name, settings)
         for name, settings in definitions.topics.items():
             self.define_topic(name, settings)
-        for line_name, subscription in definitions.subscriptions.items():
-            self._topics.add(subscription, line_name, durable=True, origin=subscription.client_id)
+        for queue_name, subscription in definitions.subscriptions.items():
+            self._topics.add(subscription, queue_name, durable=True, origin=subscription.client_id)
         self._loading = False
         self._update_error_destinations()
 
@@ -291,10 +293,10 @@ class Catalogue:
             self._define(topic_key(destination.name), None)
         else:
             discard(route)
-            route.is_plain = False  # make a concurrent fast-path send look the queue up again
+            route.is_plain = False  # force a concurrent send off the fast path, so that it resolves the queue again
             route.deleted = True
             del self._dispatcher.queues[destination.name]
-            self._dispatcher.timed.discard(route)
+            self._dispatcher.timed_queues.discard(route)
             self._define(destination.name, None)
         self.temporary.pop(destination.address, None)
 
@@ -308,7 +310,7 @@ class Catalogue:
             route.stored = False
         return destination
 
-    def temporary_of(self, origin: object) -> list[str]:
+    def temporary_addresses(self, origin: object) -> list[str]:
         """Return the addresses of the temporary destinations that the connection `origin` created."""
         return [address for address, creator in self.temporary.items() if creator == origin]
 

@@ -310,7 +310,7 @@ class Broker:
         if entered == len(contents):
             if not dispatch_queue.ready_consumers:
                 return False
-            dispatcher.grant(dispatch_queue)
+            dispatcher.dispatch(dispatch_queue)
             return True
         queue.add([QueueEntry(dispatcher.next_sequence(), content) for content in contents[entered:]], self.clock.wall())
         dispatcher.on_visible(dispatch_queue)
@@ -369,10 +369,10 @@ class Broker:
 
     def _load(self, store: Store) -> None:
         self.catalogue.load(read(store.definitions()))
-        last = 0
+        last_sequence = 0
         exceeded: dict[DispatchQueue, list[QueueEntry]] = {}
         for row in store.load():
-            last = row.sequence
+            last_sequence = row.sequence
             # The subscription was deleted while this row was being written.
             if SEPARATOR in row.queue and row.queue not in self.dispatcher.queues:
                 self.store_writer.delete([QueueEntry(row.sequence, row.content, stored=True)])
@@ -384,7 +384,7 @@ class Broker:
                 continue
             dispatch_queue.queue.add([entry], self.clock.wall())
             self.dispatcher.on_visible(dispatch_queue)
-        self.dispatcher.restart_sequence(last + 1)
+        self.dispatcher.restart_sequence(last_sequence + 1)
         for dispatch_queue, entries in exceeded.items():
             dispatch_queue.queue.reject_loaded(entries)
             self.dead_letter_router.dead_letter(
@@ -396,20 +396,20 @@ class Broker:
         scan = now >= self._next_scan
         if scan:
             self._next_scan = now + self._scan_interval
-        for dispatch_queue in tuple(self.dispatcher.timed):
+        for dispatch_queue in tuple(self.dispatcher.timed_queues):
             queue = dispatch_queue.queue
             if scan:
                 self._scan(dispatch_queue, wall)
             if queue.release_due(now, wall):
-                self.dispatcher.grant(dispatch_queue)
+                self.dispatcher.dispatch(dispatch_queue)
             if not queue.expiring and not queue.has_delayed and queue.settings.unit_of_order is None:
-                self.dispatcher.timed.discard(dispatch_queue)
+                self.dispatcher.timed_queues.discard(dispatch_queue)
 
     def _scan(self, dispatch_queue: DispatchQueue, wall: float) -> None:
         queue = dispatch_queue.queue
         if expired := queue.expire(wall):
             self.dead_letter_router.handle_expired(dispatch_queue, expired)
-            self.dispatcher.grant(dispatch_queue)
+            self.dispatcher.dispatch(dispatch_queue)
         if queue.settings.unit_of_order is None or not dispatch_queue.ready_consumers or dispatch_queue.consumption_paused:
             return
         for unit, head, waiting in queue.units.heads():
@@ -423,19 +423,19 @@ class Broker:
                     "unit_blocked", text, level=logging.WARNING, queue=queue.name, unit=unit, message_id=head.content.message_id
                 )
         self._reported_heads &= {
-            head.sequence for timed_queue in self.dispatcher.timed for _, head, _ in timed_queue.queue.units.heads()
+            head.sequence for timed_queue in self.dispatcher.timed_queues for _, head, _ in timed_queue.queue.units.heads()
         }
 
     def _seconds_until_due(self) -> float | None:
         now, wall = self.clock.monotonic(), self.clock.wall()
         waits: list[float] = []
-        for dispatch_queue in self.dispatcher.timed:
+        for dispatch_queue in self.dispatcher.timed_queues:
             monotonic_due, wall_due = dispatch_queue.queue.next_due()
             if monotonic_due is not None:
                 waits.append(monotonic_due - now)
             if wall_due is not None:
                 waits.append(min(wall_due - wall, WALL_CLOCK_POLL_INTERVAL))
-        if self.dispatcher.timed:
+        if self.dispatcher.timed_queues:
             waits.append(self._next_scan - now)
         return max(0.0, min(waits)) if waits else None
 
@@ -446,8 +446,8 @@ class Broker:
             self.admission.serve()
         if self._deferred.wake_writer and self.store_writer.closed:
             self.store_writer.fail_pending()
-        others, pushes = self._deferred.take()
-        return (lambda: self._run_deferred(others, pushes)) if others is not None or pushes else None
+        actions, pushes = self._deferred.take()
+        return (lambda: self._run_deferred(actions, pushes)) if actions is not None or pushes else None
 
     def _run_deferred(self, actions: DeferredActions | None, pushes: list[tuple[BrokerConsumer, list[Arrival]]]) -> None:
         """Run the deferred actions and deliver the batches, outside the lock.
@@ -491,7 +491,7 @@ class Broker:
             return self._deferred.take()
 
     def _run_actions(self, actions: DeferredActions) -> None:
-        if actions.wake:
+        if actions.wake_broker:
             self.executor.wakeup.wake()
         if actions.wake_writer:
             self.store_writer.wake()
@@ -515,7 +515,7 @@ class Broker:
         self.executor.call_soon(lambda: consumer.sink.closed(error))
 
     def _serve(self) -> float | None:
-        if self.dispatcher.timed:
+        if self.dispatcher.timed_queues:
             self.executor.perform(self._process_due)
         return self.executor.perform(self._seconds_until_due)
 

@@ -28,7 +28,7 @@ class DeferredActions:
     closures: list[tuple[BrokerConsumer, Exception]] = field(default_factory=list)
     """The consumers to close, each with the error that caused the close."""
     events: list[DeferredEvent] = field(default_factory=list)
-    wake: bool = False
+    wake_broker: bool = False
     """Whether to wake the broker's thread, so that it recomputes its next timer."""
     wake_writer: bool = False
     """Whether to wake the store's thread, because there are changes to write."""
@@ -55,10 +55,10 @@ class DeferredActions:
         Deliveries are returned separately because most steps produce nothing else.
         """
         pushes, self.pushes = self.pushes, []
-        if not (self.wake_writer or self.wakeups or self.wake or self.events or self.recalls or self.closures):
+        if not (self.wake_writer or self.wakeups or self.wake_broker or self.events or self.recalls or self.closures):
             return None, pushes
-        taken = DeferredActions([], self.recalls, self.closures, self.events, self.wake, self.wake_writer, self.wakeups)
-        self.recalls, self.closures, self.events, self.wake, self.wake_writer, self.wakeups = [], [], [], False, False, []
+        taken = DeferredActions([], self.recalls, self.closures, self.events, self.wake_broker, self.wake_writer, self.wakeups)
+        self.recalls, self.closures, self.events, self.wake_broker, self.wake_writer, self.wakeups = [], [], [], False, False, []
         return taken, pushes
 
 

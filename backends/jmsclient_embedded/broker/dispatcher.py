@@ -45,10 +45,10 @@ class Dispatcher:
         self.broker_pauses = broker_pauses
         self.queues: dict[str, DispatchQueue] = {}
         self.owners: dict[int, MessageOwner] = {}
-        self.timed: set[DispatchQueue] = set()
+        self.timed_queues: set[DispatchQueue] = set()
         """The queues that need timers or scans, because they have delayed or expiring messages or use units of order."""
         self.sequence = itertools.count(1)
-        self.numbers = itertools.count(1)
+        self.id_counter = itertools.count(1)
         self.on_queue_created: Callable[[DispatchQueue], None] = _ignore
         self.on_expired: Callable[[DispatchQueue, list[QueueEntry]], None] = _ignore_expired
         """The callback for messages that are found to be expired during dispatch (transition T16)."""
@@ -100,36 +100,36 @@ class Dispatcher:
         """Add `count` to the demand of an open consumer and dispatch messages to it."""
         if consumer.closing or count <= 0:
             return
-        if consumer.browsing is not None:
+        if consumer.browse_cursor is not None:
             self._browse(consumer, count)
             return
         consumer.demand += count
         if not consumer.has_demand:
             consumer.has_demand = True
             consumer.dispatch_queue.ready_consumers.append(consumer)
-        self.grant(consumer.dispatch_queue)
+        self.dispatch(consumer.dispatch_queue)
 
-    def stop_demand(self, consumer: BrokerConsumer, idle: Callable[[], None]) -> None:
-        """Withdraw all of a consumer's demand, and call `idle` once no delivery to it is in progress (IF-18)."""
+    def stop_demand(self, consumer: BrokerConsumer, on_idle: Callable[[], None]) -> None:
+        """Withdraw all of a consumer's demand, and call `on_idle` once no delivery to it is in progress (IF-18)."""
         consumer.dispatch_queue.withdraw(consumer)
-        when_idle(consumer, idle)
+        call_when_idle(consumer, on_idle)
 
     def on_visible(self, dispatch_queue: DispatchQueue) -> None:
         """Dispatch a queue's visible messages after a state change, and register the queue for timers if it needs them."""
         queue = dispatch_queue.queue
         if queue.expiring or queue.has_delayed or queue.settings.unit_of_order is not None:
-            self.timed.add(dispatch_queue)
-            self._deferred.wake = True
-        self.grant(dispatch_queue)
+            self.timed_queues.add(dispatch_queue)
+            self._deferred.wake_broker = True
+        self.dispatch(dispatch_queue)
 
-    def grant(self, dispatch_queue: DispatchQueue) -> None:
+    def dispatch(self, dispatch_queue: DispatchQueue) -> None:
         """Assign a queue's visible messages round-robin to the consumers that have demand (transition T10)."""
         queue, ready_consumers = dispatch_queue.queue, dispatch_queue.ready_consumers
         if not ready_consumers or not queue.stats.visible or dispatch_queue.consumption_paused:
             return
         wall = self._clock.wall() if queue.expiring else 0.0
         if len(ready_consumers) == 1:
-            self._grant_to(ready_consumers[0], dispatch_queue, wall)
+            self._dispatch_to(ready_consumers[0], dispatch_queue, wall)
             return
         skipped: list[BrokerConsumer] = []
         share = round_remaining = 0
@@ -143,27 +143,25 @@ class Dispatcher:
                 )
             round_remaining -= 1
             consumer = ready_consumers.popleft()
-            granted, expired = queue.take(consumer.owner, min(consumer.demand, share), wall)
+            assigned, expired = queue.take(consumer.owner, min(consumer.demand, share), wall)
             if expired:
                 self.on_expired(dispatch_queue, expired)
-            if granted:
-                consumer.demand -= len(granted)
-                self._deliver(consumer, granted)
-            if skipped and (expired or (granted and consumer.pre_settled is not None)):
-                ready_consumers.extendleft(
-                    reversed(skipped)
-                    # Retry the skipped consumers: removing a message may have unblocked the next message in its unit of order (IF-34).
-                )
+            if assigned:
+                consumer.demand -= len(assigned)
+                self._deliver(consumer, assigned)
+            if skipped and (expired or (assigned and consumer.pre_settled is not None)):
+                # Retry the skipped consumers: a removed message may have unblocked its unit of order (IF-34).
+                ready_consumers.extendleft(reversed(skipped))
                 skipped.clear()
             if not consumer.demand:
                 consumer.has_demand = False
-            elif granted or expired or not queue.stats.visible:
+            elif assigned or expired or not queue.stats.visible:
                 ready_consumers.append(consumer)
             else:
                 skipped.append(consumer)
         ready_consumers.extendleft(reversed(skipped))
 
-    def _grant_to(self, consumer: BrokerConsumer, dispatch_queue: DispatchQueue, wall: float) -> None:
+    def _dispatch_to(self, consumer: BrokerConsumer, dispatch_queue: DispatchQueue, wall: float) -> None:
         """Assign messages to the only consumer that has demand. This hot path skips the round-robin bookkeeping."""
         queue = dispatch_queue.queue
         while consumer.demand and queue.stats.visible:
@@ -172,12 +170,12 @@ class Dispatcher:
                 consumer.outbox += deliveries(contents, consumer.receiver, consumer.owner)
                 self._schedule_push(consumer)
                 continue
-            granted, expired = queue.take(consumer.owner, consumer.demand, wall)
+            assigned, expired = queue.take(consumer.owner, consumer.demand, wall)
             if expired:
                 self.on_expired(dispatch_queue, expired)
-            if granted:
-                consumer.demand -= len(granted)
-                self._deliver(consumer, granted)
+            if assigned:
+                consumer.demand -= len(assigned)
+                self._deliver(consumer, assigned)
             elif not expired:
                 break
         if not consumer.demand and consumer.has_demand:
@@ -218,11 +216,11 @@ class Dispatcher:
 
     def _browse(self, consumer: BrokerConsumer, count: int) -> None:
         """Deliver up to `count` messages that are still visible to a browser, without changing their state (IF-11)."""
-        assert consumer.browsing is not None
+        assert consumer.browse_cursor is not None
         selection = consumer.owner.selection
         delivered = 0
         wall = self._clock.wall()
-        for entry in consumer.browsing:
+        for entry in consumer.browse_cursor:
             if entry.state is not MessageState.VISIBLE or (selection is not None and not selection.matches(entry)):
                 continue
             # Expired, but not yet removed by dispatch or a scan (IF-33).
@@ -263,7 +261,7 @@ class Dispatcher:
         return True
 
 
-def when_idle(consumer: BrokerConsumer, call: Callable[[], None]) -> None:
+def call_when_idle(consumer: BrokerConsumer, call: Callable[[], None]) -> None:
     """Run `call` once no other thread is delivering to `consumer`. It runs at once if the caller is the delivering thread."""
     if consumer.is_pushing and consumer.push_thread_id != get_ident():
         consumer.idle_callbacks.append(call)
@@ -276,15 +274,15 @@ def take_undelivered(consumer: BrokerConsumer) -> list[QueueEntry]:
 
     Pre-settled messages stay in the outbox, because the queue no longer has them.
     """
-    unseen: list[QueueEntry] = []
+    undelivered: list[QueueEntry] = []
     settled: list[Arrival] = []
     for arrival in consumer.outbox:
         if arrival.settled:
             settled.append(arrival)
         elif arrival.tag.delivery is arrival:
-            unseen.append(arrival.tag)
+            undelivered.append(arrival.tag)
     consumer.outbox = settled
-    return unseen
+    return undelivered
 
 
 def _ignore(dispatch_queue: DispatchQueue) -> None:

@@ -145,14 +145,14 @@ class GroupCommit:
         The batch's commits fail too. Its settlements and transfers are retried with the next batch.
         """
         failed = [send for send in batch.sends if send.done is not None]
-        lost = {sequence for send in failed for sequence in send.sequences}
-        kept = batch.changes
+        dropped_inserts = {sequence for send in failed for sequence in send.sequences}
+        retried = batch.changes
         for commit in batch.commits:
-            lost |= commit.inserted()
-        undone = {sequence for commit in batch.commits for sequence in commit.deleted()}
-        kept.inserts = kept.without(lost)
-        kept.deletes = [sequence for sequence in kept.deletes if sequence not in undone]
-        self.next.changes = kept.then(self.next.changes)
+            dropped_inserts |= commit.inserted()
+        dropped_deletes = {sequence for commit in batch.commits for sequence in commit.deleted()}
+        retried.inserts = retried.without(dropped_inserts)
+        retried.deletes = [sequence for sequence in retried.deletes if sequence not in dropped_deletes]
+        self.next.changes = retried.then(self.next.changes)
         self.next.sends[:0] = [send for send in batch.sends if send.done is None]
         self.running = None
         self._not_before = now + RETRY_DELAY

@@ -12,7 +12,7 @@ from jmsclient.selector import Selector
 from jmsclient.transport.contract import RELEASE, Receiver, Sink
 from jmsclient.transport.default_outcome import DefaultOutcome
 from jmsclient_embedded.broker.admission import Admission
-from jmsclient_embedded.broker.dispatcher import Dispatcher, take_undelivered, when_idle
+from jmsclient_embedded.broker.dispatcher import Dispatcher, call_when_idle, take_undelivered
 from jmsclient_embedded.broker.settlement import Settler
 from jmsclient_embedded.broker.transactions import Transactions
 from jmsclient_embedded.queues.consumer import BrokerConsumer, BrokerSession
@@ -36,7 +36,7 @@ class ConsumerLifecycle:
 
     def open_session(self, origin: object = None, *, transacted: bool = False, process: int | None = None) -> BrokerSession:
         """Create the broker's state for a new session."""
-        name = f"session-{next(self._dispatcher.numbers)}"
+        name = f"session-{next(self._dispatcher.id_counter)}"
         return BrokerSession(name, origin, SessionTransaction() if transacted else None, process)
 
     def open_consumer(
@@ -48,19 +48,21 @@ class ConsumerLifecycle:
         *,
         pre_settled: DefaultOutcome | None = None,
         selector: Selector | None = None,
-        browses: bool = False,
+        is_browser: bool = False,
     ) -> BrokerConsumer:
         """Attach a consumer without demand to a queue. The session must be open."""
-        number = next(self._dispatcher.numbers)
-        kind = "browser" if browses else "consumer"
+        number = next(self._dispatcher.id_counter)
+        kind = "browser" if is_browser else "consumer"
         owner = MessageOwner(
             dispatch_queue.queue, number, f"{kind}-{number}", selector, transacted=broker_session.transaction is not None
         )
         owner.transaction, owner.process = broker_session.transaction, broker_session.process
-        browsing = dispatch_queue.queue.snapshot() if browses else None
-        consumer = BrokerConsumer(dispatch_queue, owner, broker_session, receiver, sink, pre_settled=pre_settled, browsing=browsing)
+        browse_cursor = dispatch_queue.queue.snapshot() if is_browser else None
+        consumer = BrokerConsumer(
+            dispatch_queue, owner, broker_session, receiver, sink, pre_settled=pre_settled, browse_cursor=browse_cursor
+        )
         broker_session.consumers.add(consumer)
-        if not browses:
+        if not is_browser:
             self._dispatcher.owners[number] = dispatch_queue.queue.owners[number] = owner
             dispatch_queue.attach(consumer)
         return consumer
@@ -77,11 +79,11 @@ class ConsumerLifecycle:
             consumer.outbox = []
             if not consumer.is_pushing:
                 self._transfer_to_session(consumer)
-        when_idle(consumer, on_closed)
+        call_when_idle(consumer, on_closed)
 
     def close_session(self, broker_session: BrokerSession, on_closed: Callable[[], None]) -> None:
         """Close a session's consumers, then requeue all of its unsettled messages and call `on_closed` (IF-9)."""
-        broker_session.closed.append(on_closed)
+        broker_session.close_callbacks.append(on_closed)
         broker_session.closing = True
         self._admission.fail_session_sends(broker_session)
         for consumer in tuple(broker_session.consumers):
@@ -109,16 +111,16 @@ class ConsumerLifecycle:
         """Finish a pending close once no thread delivers to the consumer, and run the waiting callbacks."""
         if consumer.closing:
             self._transfer_to_session(consumer)
-        calls, consumer.idle_callbacks = consumer.idle_callbacks, []
-        for call in calls:
-            call()
+        callbacks, consumer.idle_callbacks = consumer.idle_callbacks, []
+        for callback in callbacks:
+            callback()
 
     def _transfer_to_session(self, consumer: BrokerConsumer) -> None:
         broker_session, owner = consumer.broker_session, consumer.owner
         if consumer not in broker_session.consumers:
             return
         broker_session.consumers.discard(consumer)
-        if consumer.browsing is None:
+        if consumer.browse_cursor is None:
             for empty in [inherited for inherited in broker_session.inherited if not inherited.held]:
                 broker_session.inherited.remove(empty)
                 self._remove_owner(empty)
@@ -135,9 +137,9 @@ class ConsumerLifecycle:
         self._settler.release_unsettled(owners)
         for owner in owners:
             self._remove_owner(owner)
-        calls, broker_session.closed = broker_session.closed, []
-        for call in calls:
-            call()
+        callbacks, broker_session.close_callbacks = broker_session.close_callbacks, []
+        for callback in callbacks:
+            callback()
 
     def _remove_owner(self, owner: MessageOwner) -> None:
         del self._dispatcher.owners[owner.number]

@@ -104,7 +104,7 @@ class Settler:
                 self._store_writer.delete(entries)
                 dispatch_queue.queue.accept(entries)
                 if not dispatch_queue.defers_accepts:
-                    self._dispatcher.grant(dispatch_queue)  # The next message in a unit of order may now be visible (IF-34).
+                    self._dispatcher.dispatch(dispatch_queue)  # The next message in a unit of order may now be visible (IF-34).
         elif outcome.verb is Verb.DEAD_LETTER:
             self._reject(dispatch_queue, entries, outcome)
         elif outcome.verb is Verb.EXPIRE:

@@ -23,7 +23,7 @@ from jmsclient_embedded.store.changes import Changes, Definition, Row
 from jmsclient_embedded.store.database import Store
 from jmsclient_embedded.store.rows import Columns, TextColumns, envelope
 
-_CLOSED = "the store is closed, and later writes were not stored; connect again"
+_CLOSED_MESSAGE = "the store is closed, and later writes were not stored; connect again"
 
 
 class StoreWriter:
@@ -169,7 +169,7 @@ class StoreWriter:
     def join(self, future: StepFuture[None]) -> None:
         """Complete `future` once all changes submitted so far are stored."""
         if self._dropped_changes:
-            future.fail(StoreError(_CLOSED))
+            future.fail(StoreError(_CLOSED_MESSAGE))
         else:
             self._commits.join(future)
 
@@ -199,7 +199,7 @@ class StoreWriter:
         self._deferred.wake_writer = False
         batch, self._commits.next = self._commits.next, WriteBatch()
         self._dropped_changes |= bool(batch.changes)
-        error = StoreError(_CLOSED)
+        error = StoreError(_CLOSED_MESSAGE)
         for send in batch.sends:
             send.fail()
         self._fail_waiters(batch, batch.sends, error)
@@ -232,9 +232,9 @@ class StoreWriter:
 
         def finish() -> tuple[WriteBatch | None, float | None]:
             if failure is None:
-                self._succeeded(batch)
+                self._on_write_succeeded(batch)
             else:
-                self._failed(batch, failure)
+                self._on_write_failed(batch, failure)
             return self._begin(ignore_backoff=False)
 
         return executor.perform(finish)
@@ -245,7 +245,7 @@ class StoreWriter:
         except StoreError as error:  # the old journal stays in use
             emit("embedded", "store_failed", str(error), level=logging.ERROR)
 
-    def _succeeded(self, batch: WriteBatch) -> None:
+    def _on_write_succeeded(self, batch: WriteBatch) -> None:
         self._failing = False
         self._commits.succeeded()
         wall = self._clock.wall()
@@ -262,7 +262,7 @@ class StoreWriter:
         for waiter in batch.waiters:
             waiter.set_result()
 
-    def _failed(self, batch: WriteBatch, error: StoreError) -> None:
+    def _on_write_failed(self, batch: WriteBatch, error: StoreError) -> None:
         failed = self._commits.failed(batch, self._clock.monotonic())
         for send in failed:
             send.fail()

@@ -113,7 +113,7 @@ class Topics:
         Raises IllegalStateError if the subscription is in use in a way that excludes this consumer.
         """
         if spec.kind == "topic":
-            name = f"{next(self._dispatcher.numbers)}"
+            name = f"{next(self._dispatcher.id_counter)}"
         else:
             if not spec.name or not spec.name.strip():
                 raise InvalidDestinationError(f"{spec.destination.address}: a {spec.kind} subscription needs a name")
@@ -143,7 +143,9 @@ class Topics:
     def _new_queue_name(self, requested: SubscriptionDefinition, name: str) -> str:
         """Return an unused queue name for a subscription. A deleted subscription keeps its name while its messages are held."""
         queue_name = f"{requested.topic}{SEPARATOR}{name}"
-        return f"{queue_name}{SEPARATOR}{next(self._dispatcher.numbers)}" if queue_name in self._dispatcher.queues else queue_name
+        return (
+            f"{queue_name}{SEPARATOR}{next(self._dispatcher.id_counter)}" if queue_name in self._dispatcher.queues else queue_name
+        )
 
     def _find(self, client_id: str | None, name: str, *, durable: bool) -> Subscription | None:
         for subscription in self.subscriptions.values():
@@ -239,7 +241,7 @@ class Topics:
             dispatch_queue.deleted = True
             self.subscriptions.pop(name, None)
             self._dispatcher.queues.pop(name, None)
-            self._dispatcher.timed.discard(dispatch_queue)
+            self._dispatcher.timed_queues.discard(dispatch_queue)
             if dispatch_queue.queue.quota is not None and dispatch_queue.queue in dispatch_queue.queue.quota.members:
                 dispatch_queue.queue.quota.members.remove(dispatch_queue.queue)
 

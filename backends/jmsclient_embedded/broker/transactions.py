@@ -51,12 +51,12 @@ class Transactions:
             for dispatch_queue, entries in work.accepted.items()
         }
         self._store_writer.commit(
-            PendingCommit(work.sent, work.accepted, future, lambda committed: self._end(work, commit_owners, committed))
+            PendingCommit(work.sent, work.accepted, future, lambda committed: self._finish_commit(work, commit_owners, committed))
         )
 
     def _transfer_to_commit(self, dispatch_queue: DispatchQueue, entries: Iterable[QueueEntry]) -> MessageOwner:
         """Make the commit the owner of `entries`, so that closing the session during the write cannot requeue them."""
-        number = next(self._dispatcher.numbers)
+        number = next(self._dispatcher.id_counter)
         commit_owner = MessageOwner(dispatch_queue.queue, number, f"commit-{number}", transacted=True)
         self._dispatcher.owners[number] = dispatch_queue.queue.owners[number] = commit_owner
         for entry in entries:
@@ -66,7 +66,7 @@ class Transactions:
             commit_owner.held[entry.sequence] = entry
         return commit_owner
 
-    def _end(self, work: SessionTransaction, commit_owners: dict[DispatchQueue, MessageOwner], committed: bool) -> None:
+    def _finish_commit(self, work: SessionTransaction, commit_owners: dict[DispatchQueue, MessageOwner], committed: bool) -> None:
         if committed:
             wall = self._clock.wall()
             for part in work.sent:

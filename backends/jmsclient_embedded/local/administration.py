@@ -55,28 +55,28 @@ class EmbeddedAdministration(Administration):
         return self._call(self._broker.catalogue.destinations)
 
     def statistics(self, destination: DestinationLike) -> DestinationStatistics:
-        parsed = parse_destination(destination)
-        return self._call(lambda: self._statistics(parsed))
+        resolved = parse_destination(destination)
+        return self._call(lambda: self._statistics(resolved))
 
-    def _statistics(self, parsed: Destination) -> DestinationStatistics:
-        route = self._broker.catalogue.existing(parsed)
+    def _statistics(self, resolved: Destination) -> DestinationStatistics:
+        route = self._broker.catalogue.existing(resolved)
         blocked = self._broker.admission.count_blocked(route)
         if isinstance(route, DispatchQueue):
             return replace(_queue_statistics(route), blocked_senders=blocked)
         return replace(_topic_statistics(route), blocked_senders=blocked)
 
     def reset_statistics(self, destination: DestinationLike) -> None:
-        parsed = parse_destination(destination)
+        resolved = parse_destination(destination)
 
         def reset() -> None:
-            for dispatch_queue in self._broker.catalogue.queues_of(parsed):
+            for dispatch_queue in self._broker.catalogue.queues_of(resolved):
                 dispatch_queue.queue.stats.reset_high_marks()
                 dispatch_queue.consumers_high = len(dispatch_queue.consumers)
 
         self._call(reset)
 
     def messages(self, destination: DestinationLike, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:
-        parsed, selection = parse_destination(destination), compile_selector(selector)
+        resolved, selection = parse_destination(destination), compile_selector(selector)
         if state is not None and state not in STATE_NAMES:
             raise ConfigurationError(f"state={state!r}: expected one of {', '.join(STATE_NAMES)}")
 
@@ -84,7 +84,7 @@ class EmbeddedAdministration(Administration):
             wall = self._broker.clock.wall()
             return [
                 _message_info(dispatch_queue, entry, wall)
-                for dispatch_queue in self._broker.catalogue.queues_of(parsed)
+                for dispatch_queue in self._broker.catalogue.queues_of(resolved)
                 for entry in _all_entries(dispatch_queue)
                 if (state is None or entry.state_name == state) and _matches(entry, selection)
             ]
@@ -92,7 +92,7 @@ class EmbeddedAdministration(Administration):
         return self._call(list_messages)
 
     def holders(self, destination: DestinationLike | None = None) -> list[MessageHolder]:
-        parsed = None if destination is None else parse_destination(destination)
+        resolved = None if destination is None else parse_destination(destination)
 
         def list_holders() -> list[MessageHolder]:
             result = [
@@ -104,7 +104,7 @@ class EmbeddedAdministration(Administration):
                     process=owner.process,
                     outcomes=_RECOVERY_OUTCOMES,
                 )
-                for dispatch_queue in self._broker.catalogue.queues_of(parsed)
+                for dispatch_queue in self._broker.catalogue.queues_of(resolved)
                 for owner in dispatch_queue.queue.owners.values()
                 if owner.held
             ]
@@ -133,15 +133,15 @@ class EmbeddedAdministration(Administration):
         return self._pause(destination, PauseKind.CONSUMPTION, paused=False)
 
     def _pause(self, destination: DestinationLike | None, pause: PauseKind, *, paused: bool) -> bool:
-        parsed = None if destination is None else parse_destination(destination)
+        resolved = None if destination is None else parse_destination(destination)
         catalogue = self._broker.catalogue
 
         def change() -> bool:
             was_changed = self._broker.pause_control.change(
-                catalogue.flags(parsed), catalogue.queues_of(parsed), parsed, pause, paused
+                catalogue.flags(resolved), catalogue.queues_of(resolved), resolved, pause, paused
             )
-            for quota in catalogue.quotas_of(parsed):
-                quota.freed()  # a topic without subscriptions has no queue that would wake its blocked sends
+            for quota in catalogue.quotas_of(resolved):
+                quota.notify_capacity()  # a topic without subscriptions has no queue that would wake its blocked sends
             return was_changed
 
         changed = self._call(change)
@@ -158,16 +158,16 @@ class EmbeddedAdministration(Administration):
         *,
         message_ids: Sequence[str] | None = None,
     ) -> ManagementResult:
-        parsed, target_destination, selection = (
+        resolved, target_destination, selection = (
             parse_destination(destination),
             parse_destination(target),
             compile_selector(selector),
         )
-        checked_target(parsed, target_destination)
+        checked_target(resolved, target_destination)
         ids = _checked_ids(message_ids)
 
         def move() -> ManagementResult:
-            dispatch_queues = self._require_consumption_paused(parsed, "move")
+            dispatch_queues = self._require_consumption_paused(resolved, "move")
             target_queue = self._broker.catalogue.existing(target_destination)
             assert isinstance(target_queue, DispatchQueue)
             if target_queue.production_paused:
@@ -185,27 +185,29 @@ class EmbeddedAdministration(Administration):
     def delete(
         self, destination: DestinationLike, selector: str | None = None, *, message_ids: Sequence[str] | None = None
     ) -> ManagementResult:
-        parsed, selection, ids = parse_destination(destination), compile_selector(selector), _checked_ids(message_ids)
+        resolved, selection, ids = parse_destination(destination), compile_selector(selector), _checked_ids(message_ids)
         if selection is None and ids is None:
             raise ConfigurationError("delete: give a selector or message_ids; to delete everything, use drain")
         return self._call_and_flush(
-            lambda: self._remove_messages(self._require_consumption_paused(parsed, "delete"), selection, ids, self._broker.discard)
+            lambda: self._remove_messages(
+                self._require_consumption_paused(resolved, "delete"), selection, ids, self._broker.discard
+            )
         )
 
     def drain(self, destination: DestinationLike) -> ManagementResult:
-        parsed = parse_destination(destination)
+        resolved = parse_destination(destination)
         return self._call_and_flush(
-            lambda: self._remove_messages(self._require_consumption_paused(parsed, "drain"), None, None, self._broker.discard)
+            lambda: self._remove_messages(self._require_consumption_paused(resolved, "drain"), None, None, self._broker.discard)
         )
 
-    def _require_consumption_paused(self, parsed: Destination, operation: str) -> list[DispatchQueue]:
+    def _require_consumption_paused(self, resolved: Destination, operation: str) -> list[DispatchQueue]:
         catalogue = self._broker.catalogue
-        route, dispatch_queues = catalogue.existing(parsed), catalogue.queues_of(parsed)
+        route, dispatch_queues = catalogue.existing(resolved), catalogue.queues_of(resolved)
         flags = (route.flags, *route.parent_flags)
         if not any(pauses.consumption for pauses in flags):
-            raise IllegalStateError(f"{operation}: consumption of {parsed.address} is not paused; call pause_consumption first")
+            raise IllegalStateError(f"{operation}: consumption of {resolved.address} is not paused; call pause_consumption first")
         if refused := describe_send_pauses(flags):
-            raise IllegalStateError(f"{operation}: {refused} on {parsed.address}; resume first")
+            raise IllegalStateError(f"{operation}: {refused} on {resolved.address}; resume first")
         return dispatch_queues
 
     def _remove_messages(
@@ -228,7 +230,7 @@ class EmbeddedAdministration(Administration):
             if removable:
                 dispatch_queue.queue.remove(removable)
                 dispose(dispatch_queue, removable)
-                self._broker.dispatcher.grant(dispatch_queue)  # The next message in a unit of order may now be visible (IF-34).
+                self._broker.dispatcher.dispatch(dispatch_queue)  # The next message in a unit of order may now be visible (IF-34).
                 done += [entry.content.message_id for entry in removable]
         reported = {message_id for message_id, _ in refused} | set(done)
         refused += [
@@ -274,12 +276,14 @@ class EmbeddedAdministration(Administration):
 
     # -- creating and deleting -------------------------------------------------------------------------------------------
 
-    def _define(self, parsed: Queue | Topic, settings: dict[str, object]) -> None:
-        if parsed.name.startswith(TEMPORARY_PREFIX):
-            raise InvalidDestinationError(f"{parsed.address}: names that begin with {TEMPORARY_PREFIX} are reserved for the broker")
+    def _define(self, resolved: Queue | Topic, settings: dict[str, object]) -> None:
+        if resolved.name.startswith(TEMPORARY_PREFIX):
+            raise InvalidDestinationError(
+                f"{resolved.address}: names that begin with {TEMPORARY_PREFIX} are reserved for the broker"
+            )
         catalogue, checked = self._broker.catalogue, _settings(settings)
-        define = catalogue.define_topic if isinstance(parsed, Topic) else catalogue.define_queue
-        self._call_and_flush(lambda: define(parsed.name, checked))
+        define = catalogue.define_topic if isinstance(resolved, Topic) else catalogue.define_queue
+        self._call_and_flush(lambda: define(resolved.name, checked))
 
     def create_quota(self, name: str, *, bytes_maximum: int = -1, messages_maximum: int = -1, policy: QuotaPolicy = "fifo") -> None:
         if name is None:
@@ -292,8 +296,8 @@ class EmbeddedAdministration(Administration):
         self._call_and_flush(lambda: self._broker.catalogue.define_quota(name, definition))
 
     def delete_destination(self, destination: DestinationLike) -> None:
-        parsed = parse_destination(destination)
-        self._call_and_flush(lambda: self._broker.catalogue.delete(parsed, self._broker.discard_all))
+        resolved = parse_destination(destination)
+        self._call_and_flush(lambda: self._broker.catalogue.delete(resolved, self._broker.discard_all))
 
     # -- running broker steps --------------------------------------------------------------------------------------------
 

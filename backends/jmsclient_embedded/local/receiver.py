@@ -49,7 +49,7 @@ class EmbeddedReceiver(Receiver):
                 sink,
                 pre_settled=settled,
                 selector=None if is_topic else selector,
-                browses=spec.kind == "browse",
+                is_browser=spec.kind == "browse",
             )
 
         self.consumer = broker.executor.call(attach, deadline)

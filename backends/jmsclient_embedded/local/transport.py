@@ -118,7 +118,7 @@ class EmbeddedTransport(Transport):
                 stack.callback(session.close, deadline)
 
     def _end(self, deadline: float | None) -> None:
-        self.broker.executor.call(lambda: _end(self.broker, self), deadline)
+        self.broker.executor.call(lambda: _clean_up(self.broker, self), deadline)
         self._closed = True
 
     def lose(self, error: Exception | None = None) -> None:
@@ -131,7 +131,7 @@ class EmbeddedTransport(Transport):
         def lose() -> None:
             for broker_session in broker_sessions:
                 self.broker.lifecycle.lose_session(broker_session)
-            _end(self.broker, self)
+            _clean_up(self.broker, self)
 
         self.broker.executor.call(lose)
         self.broker.executor.call_soon(lambda: self._listener.lost(lost))
@@ -152,9 +152,9 @@ def _claim_client_id(broker: Broker, client_id: str) -> None:
     broker.client_ids.add(client_id)
 
 
-def _end(broker: Broker, transport: EmbeddedTransport) -> None:
+def _clean_up(broker: Broker, transport: EmbeddedTransport) -> None:
     """Delete the temporary destinations of a connection that has ended, and free its client identifier."""
     if transport.client_id is not None:
         broker.client_ids.discard(transport.client_id)
-    for address in broker.catalogue.temporary_of(transport):
+    for address in broker.catalogue.temporary_addresses(transport):
         broker.catalogue.delete_temporary(parse_destination(address), broker.discard_all, connection_closing=True)

@@ -18,13 +18,13 @@ from jmsclient_embedded.queues.transaction import SessionTransaction
 class BrokerConsumer:
     """The broker's state for one receiver.
 
-    `pre_settled` is the outcome of messages delivered settled, or None if deliveries are unsettled. `browsing` holds the
+    `pre_settled` is the outcome of messages delivered settled, or None if deliveries are unsettled. `browse_cursor` holds the
     messages to show if the receiver is a browser.
     """
 
     __slots__ = (
         "broker_session",
-        "browsing",
+        "browse_cursor",
         "closing",
         "demand",
         "dispatch_queue",
@@ -48,7 +48,7 @@ class BrokerConsumer:
         sink: Sink,
         *,
         pre_settled: DefaultOutcome | None = None,
-        browsing: Iterator[QueueEntry] | None = None,
+        browse_cursor: Iterator[QueueEntry] | None = None,
     ) -> None:
         self.dispatch_queue = dispatch_queue
         self.owner = owner
@@ -56,7 +56,7 @@ class BrokerConsumer:
         self.receiver = receiver
         self.sink = sink
         self.pre_settled = pre_settled
-        self.browsing = browsing
+        self.browse_cursor = browse_cursor
         self.demand = 0
         self.has_demand = False
         """Whether the consumer is in its queue's `ready_consumers`."""
@@ -88,5 +88,5 @@ class BrokerSession:
     consumers: set[BrokerConsumer] = field(default_factory=set)
     inherited: list[MessageOwner] = field(default_factory=list)
     closing: bool = False
-    closed: list[Callable[[], None]] = field(default_factory=list)
+    close_callbacks: list[Callable[[], None]] = field(default_factory=list)
     """The callbacks to run under the lock once all consumers have closed and their messages are requeued."""

@@ -18,7 +18,7 @@ from jmsclient_embedded.queues.ready import ReadyMessages
 from jmsclient_embedded.queues.schedule import DelaySchedule
 from jmsclient_embedded.queues.selection import Selection
 from jmsclient_embedded.queues.statistics import QueueStatistics, Thresholds
-from jmsclient_embedded.queues.uncommitted import UncommittedMessages, entries_of
+from jmsclient_embedded.queues.uncommitted import UncommittedMessages, create_text_entries
 from jmsclient_embedded.queues.units import UnitsOfOrder
 from jmsclient_embedded.settings import PRIORITIES, QueueSettings
 from jmsclient_embedded.states import MessageState
@@ -28,7 +28,7 @@ _PRIORITIES = frozenset(range(PRIORITIES))
 _VISIBLE, _RECEIVE, _GONE = MessageState.VISIBLE, MessageState.RECEIVE, MessageState.GONE
 
 
-_size = attrgetter("size")
+_get_size = attrgetter("size")
 
 
 class MessageQueue:
@@ -143,14 +143,14 @@ class MessageQueue:
         if entries is not None:
             self.add(entries, wall)
         elif not self._enqueue_texts(texts):
-            self.add(entries_of(texts), wall)
+            self.add(create_text_entries(texts), wall)
 
     def fail_texts(self, texts: Texts) -> None:
         """Drop a batch of text messages that could not be stored (transition T6)."""
         for entry in self._release_texts(texts) or ():
             entry.state = _GONE
         if self.quota is not None:
-            self.quota.freed()
+            self.quota.notify_capacity()
 
     def _release_texts(self, texts: Texts) -> list[QueueEntry] | None:
         self.stats.pending -= len(texts)
@@ -167,8 +167,8 @@ class MessageQueue:
     @property
     def _is_unrestricted(self) -> bool:
         """Whether new messages can skip all checks, because no pause, selector, threshold or unit of order applies."""
-        special = self.insertion_paused or self.selections or self._thresholds is not None
-        return not special and self._settings.unit_of_order is None
+        needs_checks = self.insertion_paused or self.selections or self._thresholds is not None
+        return not needs_checks and self._settings.unit_of_order is None
 
     def _enqueue_texts(self, texts: Texts) -> bool:
         """Make a batch of texts visible as one object. Returns False if it needs checks or a later message is already queued."""
@@ -203,7 +203,7 @@ class MessageQueue:
         for entry in entries:
             entry.state = MessageState.GONE
         if self.quota is not None:
-            self.quota.freed()
+            self.quota.notify_capacity()
 
     def _release_uncommitted(self, entries: Sequence[QueueEntry]) -> None:
         self.stats.pending -= len(entries)
@@ -260,10 +260,10 @@ class MessageQueue:
         if owner.selection is None:
             taken, expired = self._ready.take(max_count, owner.number, wall)
         else:
-            granted, expired = owner.selection.take(max_count, wall)
-            self._ready.remove((*granted, *expired))
-            taken = granted
-        granted = []
+            assigned, expired = owner.selection.take(max_count, wall)
+            self._ready.remove((*assigned, *expired))
+            taken = assigned
+        assigned = []
         held, new = owner.held, QueueEntry.__new__
         stores = self._ready.stores
         size = 0
@@ -285,20 +285,20 @@ class MessageQueue:
             entry.owner = owner
             held[entry.sequence] = entry
             size += entry.size
-            granted.append(entry)
-        self.stats.visible -= len(granted)
-        self.stats.pending += len(granted)
+            assigned.append(entry)
+        self.stats.visible -= len(assigned)
+        self.stats.pending += len(assigned)
         self.stats.bytes_current -= size
         self.stats.bytes_pending += size
         for selection in self.selections:
-            selection.withdraw(granted)
+            selection.withdraw(assigned)
         if expired:
             self._count_no_longer_visible(expired)
             self._finish(expired, MessageState.EXPIRED)
             self.stats.expired += len(expired)
         if self._thresholds is not None:
             self._check_thresholds()
-        return granted, expired
+        return assigned, expired
 
     def take_unwrapped(self, owner: MessageOwner, max_count: int) -> list[PlainContent]:
         """Take up to `max_count` messages without creating entries. The caller must record them as held by `owner`.
@@ -308,7 +308,7 @@ class MessageQueue:
         if owner.selection is not None or self.selections or self._thresholds is not None:
             return []
         taken = self._ready.take_unwrapped(max_count)
-        count, size = len(taken), sum(map(_size, taken))
+        count, size = len(taken), sum(map(_get_size, taken))
         self.stats.visible -= count
         self.stats.pending += count
         self.stats.bytes_current -= size
@@ -355,7 +355,7 @@ class MessageQueue:
         self.stats.acknowledged += len(deliveries)
         self.stats.bytes_removed += size
         if self.quota is not None:
-            self.quota.freed()
+            self.quota.notify_capacity()
 
     def requeue(
         self,
@@ -480,7 +480,7 @@ class MessageQueue:
             entry.state = _GONE
         self.stats.bytes_removed += size
         if self.quota is not None:
-            self.quota.freed()
+            self.quota.notify_capacity()
 
     def reject_loaded(self, entries: Sequence[QueueEntry]) -> None:
         """Count messages from the store that exceeded the redelivery limit as received and removed (transition T15 at startup)."""
@@ -504,7 +504,7 @@ class MessageQueue:
                 self._enqueue(entry)
             self._check_thresholds()
         if self.quota is not None:
-            self.quota.freed()
+            self.quota.notify_capacity()
 
     @property
     def has_delayed(self) -> bool:

@@ -29,7 +29,7 @@ class Waiter(Protocol):
 class Quota:
     """A limit on the messages and bytes that one or more destinations may hold.
 
-    A maximum of -1 means no limit, and 0 means that nothing fits. `on_room` is called with the quota when a blocked send may fit.
+    A maximum of -1 means no limit, and 0 means that nothing fits. `on_capacity` is called when a blocked send may fit.
     """
 
     def __init__(
@@ -38,7 +38,7 @@ class Quota:
         *,
         bytes_maximum: int,
         messages_maximum: int,
-        on_room: Callable[[Quota], None],
+        on_capacity: Callable[[Quota], None],
         policy: QuotaPolicy = "fifo",
     ) -> None:
         self.name = name
@@ -48,7 +48,7 @@ class Quota:
         self.members: list[MessageQueue] = []
         self.waiting: deque[Waiter] = deque()
         self._serving = False
-        self._on_room = on_room
+        self._on_capacity = on_capacity
 
     @property
     def messages(self) -> int:
@@ -78,15 +78,15 @@ class Quota:
         """Return whether a new send must queue behind earlier blocked sends, even if it would fit."""
         return self.policy == "fifo" and any(not waiter.is_paused for waiter in self.waiting)
 
-    def freed(self) -> None:
+    def notify_capacity(self) -> None:
         """Signal that capacity may be available, because a message was removed or a maximum was raised."""
         if self.waiting or self._serving:
-            self._on_room(self)
+            self._on_capacity(self)
 
     def serve(self) -> None:
         """Admit the blocked sends that fit: in strict order for the `fifo` policy, or any that fit for `preemptive`.
 
-        An admitted message can leave at once through a pre-settled consumer. `on_room` is then called again as usual.
+        An admitted message can leave at once through a pre-settled consumer. `on_capacity` is then called again as usual.
         """
         self._serving = True
         still_waiting: deque[Waiter] = deque()

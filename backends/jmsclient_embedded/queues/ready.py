@@ -121,25 +121,25 @@ class ReadyMessages:
             level = self._mask.bit_length() - 1
             new = self._new[level]
             if self._mask == 1 << level and not self._requeued[level]:
-                granted: list[QueueEntry | PlainContent] = []
-                while new and len(granted) < max_count:
+                assigned: list[QueueEntry | PlainContent] = []
+                while new and len(assigned) < max_count:
                     first = new.popleft()
                     if type(first) is Texts:
-                        granted += first.take(max_count - len(granted))
+                        assigned += first.take(max_count - len(assigned))
                         if first.remaining:
                             new.appendleft(first)
                     else:
-                        granted.append(first)  # type: ignore[arg-type]  # not a Texts in this branch
+                        assigned.append(first)  # type: ignore[arg-type]  # not a Texts in this branch
                 if not new:
                     self._mask = 0
-                return granted, []
-        granted = []
+                return assigned, []
+        assigned = []
         expired: list[QueueEntry] = []
         excluded: list[QueueEntry] = []
-        while self._mask and len(granted) < max_count:
+        while self._mask and len(assigned) < max_count:
             level = self._mask.bit_length() - 1
             new, requeued = self._new[level], self._requeued[level]
-            while len(granted) < max_count:
+            while len(assigned) < max_count:
                 head = new[0] if new else None
                 if type(head) is Texts:
                     new.popleft()
@@ -152,7 +152,7 @@ class ReadyMessages:
                 else:
                     break
                 if type(entry) is PlainContent:
-                    granted.append(entry)
+                    assigned.append(entry)
                     continue
                 assert type(entry) is QueueEntry
                 if entry.expires_at is not None and entry.expires_at <= wall:
@@ -162,14 +162,14 @@ class ReadyMessages:
                 elif entry.excluded_owners is not None and owner_number in entry.excluded_owners:
                     excluded.append(entry)
                 else:
-                    granted.append(entry)
+                    assigned.append(entry)
             if not new and not requeued:
                 self._mask &= ~(1 << level)
         if not self._mask:
             self._unrestricted = True
         for entry in excluded:
             self.put(entry)
-        return granted, expired
+        return assigned, expired
 
     def take_unwrapped(self, max_count: int) -> list[PlainContent]:
         """Remove and return up to `max_count` leading unwrapped messages. Returns an empty list if the fast path does not apply."""
@@ -178,24 +178,24 @@ class ReadyMessages:
         if not mask or not self._unrestricted or self.stores or mask != 1 << level or self._requeued[level]:
             return []
         new = self._new[level]
-        granted: list[PlainContent] = []
-        while new and len(granted) < max_count:
+        assigned: list[PlainContent] = []
+        while new and len(assigned) < max_count:
             first = new[0]
             if type(first) is Texts:
-                if max_count - len(granted) < MIN_TEXT_BATCH < first.remaining:
+                if max_count - len(assigned) < MIN_TEXT_BATCH < first.remaining:
                     new.extendleft(reversed(first.take(MIN_TEXT_BATCH)))
                     continue
-                granted += first.take(max_count - len(granted))
+                assigned += first.take(max_count - len(assigned))
                 if first.remaining:
                     break
             elif type(first) is PlainContent:
-                granted.append(first)
+                assigned.append(first)
             else:
                 break
             new.popleft()
         if not new:
             self._mask = 0
-        return granted
+        return assigned
 
     def remove(self, entries: Collection[QueueEntry]) -> None:
         """Remove these messages, wherever they are in the order."""

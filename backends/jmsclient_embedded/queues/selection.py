@@ -53,16 +53,16 @@ class Selection:
 
     def take(self, max_count: int, wall: float) -> tuple[list[QueueEntry], list[QueueEntry]]:
         """Remove up to `max_count` messages. Returns them and the expired messages that were found on the way."""
-        granted: list[QueueEntry] = []
+        assigned: list[QueueEntry] = []
         expired: list[QueueEntry] = []
-        while self._waiting and len(granted) < max_count:
+        while self._waiting and len(assigned) < max_count:
             entry = self._waiting.pop(heappop(self._order)[1], None)
             if entry is not None:
                 is_expired = entry.expires_at is not None and entry.expires_at <= wall
-                (expired if is_expired else granted).append(entry)
+                (expired if is_expired else assigned).append(entry)
                 if is_expired and entry.unit is not None:
                     break  # end the batch, because the unit's next message becomes visible and may be first
-        return granted, expired
+        return assigned, expired
 
 
 def _sort_key(entry: QueueEntry) -> tuple[int, int]:

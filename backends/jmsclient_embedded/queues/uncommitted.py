@@ -69,11 +69,11 @@ class UncommittedMessages:
     def entries(self) -> Iterator[QueueEntry]:
         """Iterate over the entries of all messages. This permanently converts batches of texts to entries."""
         for texts in self._texts.values():
-            self.hold(entries_of(texts), transacted=False)
+            self.hold(create_text_entries(texts), transacted=False)
         self._texts.clear()
         return iter(self._entries.values())
 
 
-def entries_of(texts: Texts) -> list[QueueEntry]:
+def create_text_entries(texts: Texts) -> list[QueueEntry]:
     """Create an entry for each message in a batch of stored texts."""
     return [QueueEntry(number, content, stored=True) for number, content in enumerate(texts, texts.first)]

@@ -24,7 +24,7 @@ Statement: TypeAlias = tuple[str, tuple[object, ...]]
 """An SQL statement and its parameters."""
 
 _DELETE = "DELETE FROM messages WHERE sequence BETWEEN ? AND ?"
-_COUNT = "UPDATE messages SET count = ? WHERE sequence = ?"
+_UPDATE_COUNT = "UPDATE messages SET count = ? WHERE sequence = ?"
 _DEFINE = "INSERT OR REPLACE INTO queues VALUES (?, ?)"
 _UNDEFINE = "DELETE FROM queues WHERE name = ?"
 
@@ -74,7 +74,7 @@ class Changes:
         statements: list[Statement] = []
         for key, inserted in self.inserts.items():
             statements += _insertions(key, inserted)
-        statements += [(_COUNT, (count, sequence)) for sequence, count in self.counts.items()]
+        statements += [(_UPDATE_COUNT, (count, sequence)) for sequence, count in self.counts.items()]
         if self.deletes:
             statements += [(_DELETE, run) for run in runs(self.deletes)]
         for name, definition in self.definitions.items():

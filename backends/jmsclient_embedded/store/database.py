@@ -23,7 +23,7 @@ from jmsclient_embedded.settings import REDELIVERY_LIMIT
 from jmsclient_embedded.store import rows
 from jmsclient_embedded.store.changes import Changes, Definition
 from jmsclient_embedded.store.delivery_journal import DeliveryJournal
-from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT, KIND, LOCK_TIMEOUT, StoreLock, hold
+from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT, KIND, LOCK_TIMEOUT, StoreLock, lock_database
 
 _SCHEMA = """
 BEGIN IMMEDIATE;
@@ -38,7 +38,7 @@ CREATE TABLE messages (
 );
 COMMIT;
 """
-_FROM_BEFORE_3 = """
+_MIGRATE_TO_3 = """
 BEGIN IMMEDIATE;
 ALTER TABLE messages RENAME COLUMN envelope TO content;
 ALTER TABLE messages ADD COLUMN id TEXT;
@@ -48,7 +48,7 @@ ALTER TABLE messages ADD COLUMN timestamp REAL;
 PRAGMA user_version = 3;
 COMMIT;
 """
-_FROM_BEFORE_4 = """
+_MIGRATE_TO_4 = """
 BEGIN IMMEDIATE;
 ALTER TABLE store ADD COLUMN redelivery_limit INTEGER NOT NULL DEFAULT -1;
 PRAGMA user_version = 4;
@@ -104,7 +104,7 @@ class Store:
         warn_if_world_accessible(self.path, "embedded", "store")
         connection = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False, timeout=LOCK_TIMEOUT)
         try:
-            hold(connection, self.path)
+            lock_database(connection, self.path)
             make_durable(connection)
             KIND.check_name(connection, self.path)
             # Write the schema before switching to WAL mode, so that the application id is in the main file's header.
@@ -126,9 +126,9 @@ class Store:
             else:
                 record_name(connection, self.path)
             if version < 3:  # formats 1 and 2 have the same tables, so one script migrates both
-                connection.executescript(_FROM_BEFORE_3)
+                connection.executescript(_MIGRATE_TO_3)
             if version < 4:
-                connection.executescript(_FROM_BEFORE_4)
+                connection.executescript(_MIGRATE_TO_4)
             connection.execute("PRAGMA journal_mode = WAL")
         except BaseException:
             connection.close()
@@ -137,13 +137,13 @@ class Store:
 
     def _merge_journal(self) -> None:
         """Copy the delivery counts that a crash left in the journal into the rows, then start an empty journal."""
-        raised = []
+        raised_counts = []
         for sequence, count in self.journal.read().items():
             row = self._connection.execute("SELECT count FROM messages WHERE sequence = ?", (sequence,)).fetchone()
             if row is not None and row[0] < count:
-                raised.append((sequence, count))
-        self._interrupted = {sequence for sequence, _ in raised}
-        self.write(Changes(counts=dict(raised)))
+                raised_counts.append((sequence, count))
+        self._interrupted = {sequence for sequence, _ in raised_counts}
+        self.write(Changes(counts=dict(raised_counts)))
         if not self.is_snapshot:
             self.journal.start()
 

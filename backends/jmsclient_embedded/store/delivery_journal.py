@@ -26,8 +26,8 @@ _RECORD = struct.Struct("<QQ")
 _MAGIC = b"JMHO"
 _FORMAT = 2
 _OLD_FORMAT, _OLD_RECORD = 1, struct.Struct(">QI")  # a record of format 1 is (sequence, count)
-_FIRST, _STEP = _HEADER.size, _RECORD.size
-_GROWTH = 1 << 16  # bytes, a multiple of _STEP
+_FIRST_RECORD, _RECORD_SIZE = _HEADER.size, _RECORD.size
+_GROWTH_BYTES = 1 << 16  # bytes, a multiple of _RECORD_SIZE
 ROTATE_AT = 1 << 20
 """The size in bytes at which the journal is rewritten without its obsolete records."""
 
@@ -85,7 +85,7 @@ class DeliveryJournal:
             if offset == self._end:
                 self._grow()
             self._offset = (
-                offset + _STEP
+                offset + _RECORD_SIZE
                 # Advance first. If a signal handler raises in between, this leaves an empty record, not a record that the next call
                 # overwrites.
             )
@@ -105,9 +105,9 @@ class DeliveryJournal:
                     del marks[sequence]
             for sequence in deleted:
                 marks.pop(sequence, None)
-            if not marks and self._offset > _FIRST:  # restart at the front, so that the same few pages are reused
-                self._map[_FIRST : self._offset] = bytes(self._offset - _FIRST)
-                self._offset = _FIRST
+            if not marks and self._offset > _FIRST_RECORD:  # restart at the front, so that the same few pages are reused
+                self._map[_FIRST_RECORD : self._offset] = bytes(self._offset - _FIRST_RECORD)
+                self._offset = _FIRST_RECORD
 
     def rotate(self) -> None:
         """Rewrite the journal if it has grown too large. Call this only on the store's thread.
@@ -143,15 +143,15 @@ class DeliveryJournal:
     def _grow(self) -> None:
         """Extend the file and its mapping. If the disk fills up partway, the added bytes are zeros, which count as no record."""
         try:
-            _write(self._file, bytes(_GROWTH), self._end)
-            larger = mmap(self._file, self._end + _GROWTH)
+            _write(self._file, bytes(_GROWTH_BYTES), self._end)
+            new_map = mmap(self._file, self._end + _GROWTH_BYTES)
         except OSError as error:
             raise StoreError(f"delivery journal {str(self._path)!r} cannot be written: {error}") from error
-        self._map, self._end = larger, self._end + _GROWTH
+        self._map, self._end = new_map, self._end + _GROWTH_BYTES
 
     def _rewrite(self) -> None:
         data = self._header(_FORMAT) + b"".join([_RECORD.pack(sequence, count + 1) for sequence, count in self._open.items()])
-        end = _FIRST + (1 + (len(data) - _FIRST) // _GROWTH) * _GROWTH
+        end = _FIRST_RECORD + (1 + (len(data) - _FIRST_RECORD) // _GROWTH_BYTES) * _GROWTH_BYTES
         new_path = self._path.with_name(self._path.name + ".new")
         file = -1
         try:
@@ -198,7 +198,7 @@ class DeliveryJournal:
 
 
 def _records(record: struct.Struct, data: bytes) -> Iterable[tuple[int, int]]:
-    return record.iter_unpack(data[_FIRST : len(data) - (len(data) - _FIRST) % record.size])
+    return record.iter_unpack(data[_FIRST_RECORD : len(data) - (len(data) - _FIRST_RECORD) % record.size])
 
 
 def _write(file: int, data: bytes, offset: int) -> None:

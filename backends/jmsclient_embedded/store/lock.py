@@ -32,7 +32,7 @@ The wait is short, because only a tool that inspects the file releases it soon.
 """
 
 
-def hold(connection: sqlite3.Connection, path: Path) -> None:
+def lock_database(connection: sqlite3.Connection, path: Path) -> None:
     """Lock the store exclusively until `connection` closes. Call this before any read. Raises StoreInUseError."""
     connection.execute("PRAGMA locking_mode = EXCLUSIVE")
     try:

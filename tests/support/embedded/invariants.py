@@ -57,7 +57,7 @@ def _check_broker(broker: Broker) -> None:
         _check_quota(line)
         _check_stranded(line, broker.clock.wall())
         timed = line.queue.expiring or line.queue.has_delayed
-        assert not timed or line in broker.dispatcher.timed, f"J-14 {line.queue.name}: nobody looks at the clock for it"
+        assert not timed or line in broker.dispatcher.timed_queues, f"J-14 {line.queue.name}: nobody looks at the clock for it"
 
 
 def check_queue(queue: MessageQueue, holders: Iterable[MessageOwner]) -> None:

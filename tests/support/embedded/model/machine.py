@@ -123,7 +123,7 @@ class BrokerMachine(RuleBasedStateMachine):
 
     def _nothing_on_its_way(self) -> bool:
         broker = self.broker
-        if broker.dispatcher.timed:
+        if broker.dispatcher.timed_queues:
             broker._process_due()
         commits = broker.store_writer._commits
         if commits.running is not None or commits.next.changes or broker._deferred.recalls:
