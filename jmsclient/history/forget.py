@@ -1,4 +1,4 @@
-"""Removes a completed entry so that its message can run again, or explains why it cannot be removed (TR-68)."""
+"""Resets a completed entry so that its message can run again, or explains why it cannot be reset (TR-68)."""
 
 from __future__ import annotations
 

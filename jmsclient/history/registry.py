@@ -93,7 +93,7 @@ def _open_sqlite(rest: str, namespace: str, operation_timeout: float) -> Documen
 
 
 def _has_credentials(path: str) -> bool:
-    """Return whether a path looks like a connection string. Used as a file name, its secrets would appear in errors."""
+    """Return whether a path looks like a connection string, whose secrets would appear in errors as part of the file name."""
     return re.search(r"(?i)^[^/]*:[^/\\]*@|[;?&,\s](?:password|pwd|key|\w*token)=", path) is not None
 
 

@@ -13,7 +13,7 @@ import jmsclient
 from jmsclient import Delivery, Worker
 from jmsclient.events import Event
 from jmsclient.history import open_history
-from jmsclient.history.redis.encoding import MARK
+from jmsclient.history.redis.encoding import LOSS_MARK_KEY
 from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
 
@@ -26,7 +26,7 @@ COUNT = 6
 def test_a_lost_link_makes_no_message_in_doubt(broker_j_url: str, redis_url: str, events: list[Event], lost_again: bool) -> None:
     """Six messages that no handler had seen were parked when the broker restarted."""
     history: Any = open_history(redis_url, namespace=secrets.token_hex(6))
-    forget = lambda: history._servers._client.delete(MARK)  # noqa: E731  as a server that is new
+    forget = lambda: history._servers._client.delete(LOSS_MARK_KEY)  # noqa: E731  as a server that is new
     forget()
     queue = f"queue:///live.unseen.{secrets.token_hex(6)}"
     counts: dict[str, int] = {}

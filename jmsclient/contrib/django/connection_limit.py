@@ -18,7 +18,7 @@ from jmsclient.history.failures import is_exhausted
 MAX_CONNECTED_CALLS = 20
 """The maximum number of a worker's async calls that hold connections. Pooled connections use the pool's limit instead."""
 RETRY_INTERVAL = 0.5
-QUIET_TIME = 60.0
+SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a refused connection before the next refusal is logged."""
 
 
@@ -34,7 +34,7 @@ class ConnectionLimit:
         """Log that a database has no free connection, once per shortage."""
         with self._lock:
             now = time.monotonic()
-            first, self._quiet_at = now >= self._quiet_at, now + QUIET_TIME
+            first, self._quiet_at = now >= self._quiet_at, now + SHORTAGE_LOG_GAP
         if first:
             text = f"database {alias!r} has no free connection, so async handlers wait: {error}"
             emit("django", "connections_exhausted", text, level=logging.WARNING, database=alias)

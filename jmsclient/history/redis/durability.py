@@ -19,7 +19,7 @@ from jmsclient.history.redis.url import ConfirmPolicy
 
 CHECK_INTERVAL = 60.0
 EVICTING_CHECK_INTERVAL = 5.0
-QUIET_TIME = 600.0
+EVICTION_LOG_GAP = 600.0
 """The seconds that must pass without an eviction before the next eviction is reported."""
 CONFIRM_TIMEOUT_FRACTION = 0.75
 """The fraction of the operation timeout for which the server may wait for its replicas or its disk."""
@@ -127,7 +127,7 @@ class EvictionCheck:
         if not evicted:
             return
         previous_at, self._evicted_at = self._evicted_at, time.monotonic()
-        if self._evicted_at - previous_at > QUIET_TIME:
+        if self._evicted_at - previous_at > EVICTION_LOG_GAP:
             spares_persistent_keys = all(str(policy).startswith("volatile") for policy in policies)
             consequence = "have no expiry, so this policy keeps them" if spares_persistent_keys else "may be lost too"
             text = (

@@ -34,11 +34,12 @@ from jmsclient.history.entries import (
 PREFIX = "jmsclient"
 MAX_DURATION = 1e9
 """The limit for leases and times to live, in seconds (about 31 years), so that Lua's numbers represent all times exactly."""
+# The header of redis.lua explains these names of hash fields.
 ENTRY_FIELDS = ("s", "t", "f", "l", "a", "c", "u", "o", "r", "w", "h", "n", "v", "k", "q", "z")
 PARKED_FIELDS = ("p", "r", "d", "n", "w", "a", "e", "k", "q", "z", "s", "l")
 
 
-MARK = f"{PREFIX}:mark"
+LOSS_MARK_KEY = f"{PREFIX}:mark"
 ALL_ENTRIES = f"{PREFIX}:entry:{{*"
 
 
@@ -56,7 +57,7 @@ class KeyLayout:
         """The SCAN pattern that matches the key of every entry."""
         self.all_triggers = f"{PREFIX}:triggers:{{{self._namespace}:*" if is_cluster else f"{PREFIX}:triggers:{self._namespace}"
         """The key of the set of triggers with parked messages. On a cluster, the SCAN pattern that matches all such sets."""
-        self.marks = f"{MARK}:{{{self._namespace}:*"
+        self.marks = f"{LOSS_MARK_KEY}:{{{self._namespace}:*"
         """The SCAN pattern that matches every loss mark on a cluster."""
 
     def tag(self, trigger: str) -> str:
@@ -73,7 +74,7 @@ class KeyLayout:
         return _index(self._namespace, trigger)
 
     def mark(self, trigger: str) -> str:
-        return f"{PREFIX}:mark:{self.tag(trigger)}" if self._is_cluster else MARK
+        return f"{PREFIX}:mark:{self.tag(trigger)}" if self._is_cluster else LOSS_MARK_KEY
 
     def triggers(self, trigger: str) -> str:
         return f"{PREFIX}:triggers:{self.tag(trigger)}" if self._is_cluster else self.all_triggers
@@ -207,8 +208,8 @@ def decode_lookup(fields: Any, ttl_milliseconds: int, now: int) -> Entry | None:
         return Entry(state=State.UNKNOWN, version=0)
     if fields[0] is None:
         return None
-    state, fence, lease, started, updated, outcome = (fields[index] for index in (0, 2, 3, 5, 6, 7))
-    fields[2], fields[6] = fence or started, updated or started  # a new entry omits these fields
+    state, fencing_token, lease, started, updated, outcome = (fields[index] for index in (0, 2, 3, 5, 6, 7))
+    fields[2], fields[6] = fencing_token or started, updated or started  # a new entry omits these fields
     if state == b"completed":
         fields[3], fields[7] = b"0", outcome or b"done"
     elif not lease:  # without a lease end, the entry is locked until the key expires (TR-41)
@@ -217,12 +218,14 @@ def decode_lookup(fields: Any, ttl_milliseconds: int, now: int) -> Entry | None:
 
 
 def _decode_entry(fields: Sequence[Any], now: int) -> Entry:
-    state, token, fence, lease, attempt, started, updated, outcome, reason, owner, body_hash, copies, version, *decision = fields
-    decided, by, at = decision
+    state, token, fencing_token, lease, attempt, started, updated, outcome, reason, owner, body_hash, copies, version, *decision = (
+        fields
+    )
+    decided, by, decided_at = decision
     return Entry(
         state=_STATES.get(state, State.UNKNOWN),
         token=_text(token) or "",
-        fencing_token=int(fence or 0),
+        fencing_token=int(fencing_token or 0),
         lease_left=0.0 if lease == b"0" else max(0, int(lease) - now) / 1_000_000,
         attempt=int(attempt or 1),
         outcome=_text(outcome),
@@ -235,7 +238,7 @@ def _decode_entry(fields: Sequence[Any], now: int) -> Entry:
         version=int(version or 0),
         decision=_text(decided),
         decided_by=_text(by),
-        decided=_age(at, now) if decided else 0.0,
+        decided=_age(decided_at, now) if decided else 0.0,
     )
 
 
@@ -282,9 +285,8 @@ class TemplateCache:
     MAX_SIZE = 1000
 
     def __init__(self) -> None:
-        self._templates: dict[
-            int, tuple[Command, str, EncodedTemplate]
-        ] = {}  # Keyed by `id(command)`. The value references the command, so that no other object can reuse its id.
+        # Keyed by `id(command)`. The value references the command, so that no other object can reuse its id.
+        self._templates: dict[int, tuple[Command, str, EncodedTemplate]] = {}
 
     def get(self, batch: CommandBatch, keys: KeyLayout, trigger_number: int) -> tuple[str, EncodedTemplate]:
         """Return the batch's key prefix and encoded template. `trigger_number` is its trigger's position in the call, from 1."""

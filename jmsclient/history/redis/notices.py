@@ -18,16 +18,16 @@ if #ARGV > 0 then
     if redis.call('PTTL', KEYS[1]) < ttl then redis.call('PEXPIRE', KEYS[1], ARGV[3]) end
     if added == 0 then return {} end
 end
-local found, all = {}, redis.call('HGETALL', KEYS[1])
+local notices, all = {}, redis.call('HGETALL', KEYS[1])
 for index = 1, #all, 2 do
     local posted, expires, text = string.match(all[index + 1], '^(%d+) (%d+) (.*)$')
     if posted and tonumber(expires) > now then
-        found[#found + 1] = {all[index], text, now - tonumber(posted)}
+        notices[#notices + 1] = {all[index], text, now - tonumber(posted)}
     else
         redis.call('HDEL', KEYS[1], all[index])
     end
 end
-return found
+return notices
 """
 
 

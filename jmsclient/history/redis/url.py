@@ -79,9 +79,8 @@ def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Add
         raise
     except (ValueError, TypeError, IndexError):  # the error's text may contain part of the password
         name = url.partition(":")[0]
-        expected_address = {"": "HOST[:PORT][/DB]", "sentinel": "HOST[:PORT][,…]/SERVICE[/DB]", "cluster": "HOST[:PORT][,…]"}.get(
-            kind, "HOST"
-        )
+        forms = {"": "HOST[:PORT][/DB]", "sentinel": "HOST[:PORT][,…]/SERVICE[/DB]", "cluster": "HOST[:PORT][,…]"}
+        expected_address = forms.get(kind, "HOST")
         raise ConfigurationError(
             f"history {name + '://…'!r}: the URL is invalid; "
             f"expected {name}://[USER:PASSWORD@]{expected_address}, user and password percent-encoded"

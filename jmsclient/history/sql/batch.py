@@ -54,9 +54,8 @@ class EntryBatch:
         replies: list[Reply | None] = [None] * len(commands)
         cautious = [since_loss < command.history_ttl and isinstance(command, Claim) for command in commands]
         if not all(cast("Claim", command).undeterred for command in compress(commands, cautious)):
-            postgresql.lock(
-                self._connection, self._namespace, commands, preamble
-            )  # Skip the fast paths below, because they would claim any id that has no entry.
+            # Skip the fast paths below, because they would claim any id that has no entry.
+            postgresql.lock(self._connection, self._namespace, commands, preamble)
         elif len(commands) == 1 and isinstance(claim := commands[0], Claim) and not claim.decided:
             if reply := shortcuts.claim_new(self._connection, self._key(claim), claim, self._store_clock, preamble):
                 reply.cautious = cautious[0]

@@ -37,9 +37,11 @@ def claim_new(connection: Any, key: Key, claim: Claim, store_clock: StoreClock, 
     owner = (claim.token, claim.owner, claim.body_hash)
     if driver_of(connection) == "sqlite3":
         now = store_clock.now(connection)
-        fence, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
-        inserted = run(connection, _SQLITE_CLAIM, (*key, *owner, fence, lease_until, now, now, now + claim.history_ttl)).count
-        return Reply(done=True, token=claim.token, fencing_token=fence) if inserted else None
+        fencing_token, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
+        inserted = run(
+            connection, _SQLITE_CLAIM, (*key, *owner, fencing_token, lease_until, now, now, now + claim.history_ttl)
+        ).count
+        return Reply(done=True, token=claim.token, fencing_token=fencing_token) if inserted else None
     parts = list(map(escape, key))
     values = ("\x1f".join(parts), *parts, *owner, *_untyped(claim.lease, claim.history_ttl, store_clock.extra_seconds()))
     rows = run_script(connection, [*preamble, _LOCK, _POSTGRESQL_CLAIM], values)

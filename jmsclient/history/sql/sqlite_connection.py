@@ -58,7 +58,7 @@ class SqliteConnection:
         try:
             self._offset = prepare(connection, self.path, self._clock, migrate=self.migrates)
             self._lost_at = self._read_loss(self._in_current_format(connection))
-            self._in_place = ReplacementDetector(self.path, wal_path(self.path), shared_memory_of(self.path))
+            self._replacement_detector = ReplacementDetector(self.path, wal_path(self.path), shared_memory_of(self.path))
         except BaseException:
             connection.close()
             raise
@@ -151,7 +151,7 @@ class SqliteConnection:
             _INHERITED_CONNECTIONS.append(self._connection)
             self._connection = connect(self.path, self._timeout)
             self._process = os.getpid()
-        missing = self._in_place.missing()
+        missing = self._replacement_detector.missing()
         if missing is None and self._connection is not None:
             return self._connection
         # Do not create a new file. The old file may be moved back, and would then overwrite the new entries.

@@ -22,7 +22,7 @@ class _PooledConnection:
     def __init__(self, connection: sqlite3.Connection, path: Path, wait: float | None) -> None:
         self.connection = connection
         self.in_use = True
-        self._in_place = ReplacementDetector(path)
+        self._replacement_detector = ReplacementDetector(path)
         self._process = os.getpid()
         [(self._timeout,)] = run(connection, "PRAGMA busy_timeout").rows
         self._set_timeout(wait)  # the next two queries may wait for a lock
@@ -35,7 +35,7 @@ class _PooledConnection:
         self.close.atexit = False
 
     def is_current(self) -> bool:
-        return self._process == os.getpid() and self._in_place.missing() is None
+        return self._process == os.getpid() and self._replacement_detector.missing() is None
 
     def _set_timeout(self, wait: float | None) -> None:
         self.connection.execute(f"PRAGMA busy_timeout = {self._timeout if wait is None else int(wait * 1000)}")

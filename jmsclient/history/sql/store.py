@@ -52,9 +52,9 @@ SWEEP_BATCH_SIZE = 500
 """The number of rows that a sweep deletes in one transaction, so that it does not block other writers for long."""
 NO_ROW_LIMIT = 2**31 - 1
 MAX_OWN_CONNECTIONS = 8
-"""The limit on the history's own concurrent calls. Without it, a stalled database would cause a connection per trigger."""
+"""The limit on the history's own concurrent calls. Without it, a stalled database would open one connection per trigger."""
 DEFAULT_LEASE = 30.0
-QUIET_TIME = 60.0
+SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a shortage of connections before the next shortage is logged."""
 # The time limit of a call grows by one operation timeout for each of these amounts of outgoing messages.
 MESSAGES_PER_LIMIT = 2000
@@ -252,8 +252,7 @@ class SqlHistory(DocumentHistory):
             yield HistoryTransaction(connection)
 
     def _begin(self, lend: Lender, completion: Complete | None) -> tuple[ExitStack, Any, AbstractContextManager[None]]:
-        """Begin a handler's transaction. Wait while the server has no free connection, and retry lost connections for up to a
-        lease.
+        """Begin a handler's transaction. Wait for a free connection, and retry lost connections for up to one lease.
 
         Returns:
             The context manager that ends the transaction, its connection, and the context manager to run the handler in.
@@ -416,7 +415,7 @@ class SqlHistory(DocumentHistory):
     def _report_shortage(self, error: Exception) -> None:
         self.transaction_standstill = self.transaction_standstill or Standstill(SYSTEM_CLOCK, str(error))
         now = time.monotonic()
-        is_new, self._shortage_over_at = now >= self._shortage_over_at, now + QUIET_TIME
+        is_new, self._shortage_over_at = now >= self._shortage_over_at, now + SHORTAGE_LOG_GAP
         if is_new:
             emit("history", "connections_exhausted", f"handlers wait for a free connection: {error}", level=logging.WARNING)
 
@@ -464,8 +463,9 @@ class SqlHistory(DocumentHistory):
         return self._limited_transaction(writes=writes)
 
     def prepare(self) -> None:
-        """Create missing tables and read SQLite's clock offset, once. This takes a transaction of its own, because it holds a lock
-        that other transactions wait for.
+        """Create missing tables and read SQLite's clock offset, once.
+
+        This runs in a separate transaction, because it holds a lock that other transactions wait for.
 
         Raises:
             HistoryUnavailableError: The database failed.
