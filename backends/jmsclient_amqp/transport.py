@@ -43,7 +43,7 @@ from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues
 from jmsclient_amqp.links.temporary import TemporaryNode
 from jmsclient_amqp.primitives import encode_map, symbol, text
-from jmsclient_amqp.products.measured import Measurements, read_measurements
+from jmsclient_amqp.products.measurements import Measurements, read_measurements
 from jmsclient_amqp.products.profiles import effective_capabilities, select_profile
 from jmsclient_amqp.session import AmqpSession
 

@@ -179,7 +179,7 @@ def configuration():
     from jmsclient.transport.capabilities import Capabilities
     from jmsclient.transport.failover import NAMES
     from jmsclient_amqp.connection.settings import _PARAMETERS
-    from jmsclient_amqp.products.measured import QUIRKS, build_document
+    from jmsclient_amqp.products.measurements import QUIRKS, build_document
     from jmsclient_embedded.parameters import ALLOWED
 
     yield from (f"setting {name}" for name in VARIABLES)

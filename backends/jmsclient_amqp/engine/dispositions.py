@@ -14,7 +14,7 @@ from jmsclient_amqp.engine.delivery_states import ACCEPTED_OUTCOME, UNKNOWN_OUTC
 from jmsclient_amqp.engine.frames import FRAME_HEADER, FastPath
 from jmsclient_amqp.engine.performatives import Disposition, encode_composite
 from jmsclient_amqp.engine.serial import MASK, unwrap_serial
-from jmsclient_amqp.engine.undecided import UnsettledDeliveries
+from jmsclient_amqp.engine.unsettled import UnsettledDeliveries
 
 _FIRST_ID_OFFSET: Final = 8
 """The offset of the first delivery id in the body of a disposition frame with the usual encoding."""

@@ -12,7 +12,7 @@ from jmsclient.transport.probe import Finding, ProbeReport, ProbeRequest, Value
 from jmsclient_amqp.probing.harness import MARKER_PROPERTY, SHORT_WAIT, Connect, ForeignMessageError, ProbeHarness
 from jmsclient_amqp.probing.observation import Observation, Observations
 from jmsclient_amqp.probing.scenarios import SCENARIOS, Scenario
-from jmsclient_amqp.products.measured import build_document
+from jmsclient_amqp.products.measurements import build_document
 
 _DRAIN_TIMEOUT: Final = "2"
 """The drain timeout in seconds. It is short so that a broker that ignores drains does not delay the probe."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from jmsclient_amqp.engine.undecided import UnsettledDeliveries
+from jmsclient_amqp.engine.unsettled import UnsettledDeliveries
 
 _MOVES = st.lists(
     st.one_of(

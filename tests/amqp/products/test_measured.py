@@ -12,7 +12,7 @@ import jmsclient
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import Event
 from jmsclient.transport.contract import Peer
-from jmsclient_amqp.products.measured import build_document, read_measurements
+from jmsclient_amqp.products.measurements import build_document, read_measurements
 from jmsclient_amqp.products.profiles import GENERIC
 from tests.support.amqp.peer import Peer as ScriptedPeer
 

@@ -19,7 +19,7 @@ from jmsclient.history.sql.store import SqlHistory
 from jmsclient.message import envelope
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.processes import WorkerProcesses
-from jmsclient_amqp.products.measured import read_measurements
+from jmsclient_amqp.products.measurements import read_measurements
 from tests.scenarios.formats.contents import BODIES, HISTORY, PROPERTIES, STORE, check_history, drain, query
 
 
