@@ -36,7 +36,7 @@ from jmsclient.operations.dead_letters import (
     park_for_trigger,
     peek_messages,
 )
-from jmsclient.trigger.execution.dead_letters import LONGEST_TEXT, TRIGGER
+from jmsclient.trigger.execution.dead_letters import MAX_ERROR_LENGTH, TRIGGER
 
 if TYPE_CHECKING:
     from jmsclient.destination import Destination
@@ -368,4 +368,4 @@ def _summary(message: Message) -> dict[str, Any]:
 
 
 def _cell(value: Any) -> str:
-    return "-" if value is None else str(value)[:LONGEST_TEXT]
+    return "-" if value is None else str(value)[:MAX_ERROR_LENGTH]

@@ -313,7 +313,7 @@ class ResolverRequest:
     id: str | None
     """The id used for duplicate detection, or None if the message has none."""
     source: str | None
-    """Where the id came from, such as "JMSMessageID"."""
+    """The source of the id, such as "JMSMessageID"."""
     trigger: str
     message: Message
     delivery_count: int

@@ -280,8 +280,8 @@ class RunningTrigger:
         Returns:
             The previous values.
         """
-        before, self._swept_at_reset = self._swept_at_reset, self._swept
-        return {**total([counters.reset() for counters in self._counters]), "sweeper_removed": self._swept_at_reset - before}
+        previous, self._swept_at_reset = self._swept_at_reset, self._swept
+        return {**total([counters.reset() for counters in self._counters]), "sweeper_removed": self._swept_at_reset - previous}
 
     @property
     def _swept(self) -> int:
@@ -428,8 +428,8 @@ class RunningTrigger:
                     lane.pipeline.stop(0.0)
                     lane.join()
             raise
-        before = self.buffer
-        self._closed_buffers = {name: 0 if name in GAUGE_NAMES else value for name, value in before.items()}
+        previous = self.buffer
+        self._closed_buffers = {name: 0 if name in GAUGE_NAMES else value for name, value in previous.items()}
         self._pools = pools
 
     def _freeze(self) -> None:
@@ -475,12 +475,12 @@ class RunningTrigger:
 
 def _log_order_scope(name: str, order_by: str) -> None:
     """Log that `order_by` holds only within this worker, because brokers keep order only for message groups (TR-71)."""
-    unless = (
+    caveat = (
         ", unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do" if order_by == GROUP_ID else ""
     )
     text = (
         f"trigger {name!r} keeps messages with the same {order_by!r} in order within this worker; "
-        f"other workers may run them concurrently{unless}"
+        f"other workers may run them concurrently{caveat}"
     )
     emit("trigger", "order_within_worker", text, trigger=name, order_by=order_by)
 

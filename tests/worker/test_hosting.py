@@ -222,7 +222,9 @@ async def test_wait_stopped_returns_after_a_request_and_raises_a_loss(backend: S
 async def test_a_cancelled_application_gives_its_handlers_the_grace_period(
     backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, then: str, verb: Verb
 ) -> None:
-    monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.LAST_MOMENT", 30.0)  # they need none of it, unless the machine is busy
+    monkeypatch.setattr(
+        "jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 30.0
+    )  # they need none of it, unless the machine is busy
     worker = Worker(backend.url, grace=0.01 if then == "grace ends" else 600)
     begun, go_on = asyncio.Event(), asyncio.Event()
 

@@ -35,7 +35,7 @@ DELIVERIES = "JMS_jmsclient_deliveries"
 FAILED_AT = origin.FAILED_AT
 FAILED_RUN = "JMS_jmsclient_failed_run"
 """The property with the history token of the failed run. The token identifies a dead letter that is requeued later (TR-70)."""
-LONGEST_TEXT = 500
+MAX_ERROR_LENGTH = 500
 CAPACITY_TIMEOUT = 30.0
 """Seconds that a copy may wait for send capacity.
 
@@ -158,6 +158,6 @@ def failure_properties(
         properties[FAILED_RUN] = failed_run
     if error is not None:
         properties[ERROR_TYPE] = type(error).__name__
-        properties[ERROR_AT] = printable(" > ".join(frames_of(error)), LONGEST_TEXT)
-        properties[ERROR_TEXT] = describe_error(error, LONGEST_TEXT)  # one line, because a line feed would break a STOMP header
+        properties[ERROR_AT] = printable(" > ".join(frames_of(error)), MAX_ERROR_LENGTH)
+        properties[ERROR_TEXT] = describe_error(error, MAX_ERROR_LENGTH)  # one line, because a line feed would break a STOMP header
     return properties

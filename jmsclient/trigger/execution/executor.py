@@ -213,7 +213,7 @@ class HandlerExecutor:
     def _execute_with_message(self, item: Any) -> None:
         """Call a handler that takes only the message or its body.
 
-        This is the fast path of `_execute`. For speed, it detects a forked child process itself instead of using `contained`.
+        This is the fast path of `_execute`. For speed, it detects a forked child process without using `call_contained`.
         """
         call, fork_count = item.call, forks.number
         call.thread = get_ident()

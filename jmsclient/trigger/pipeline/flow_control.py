@@ -32,14 +32,16 @@ DRAIN_RETRY_DELAY = 1.0
 class PrefetchPacer:
     """Adapts the number of prefetched messages to the handlers' throughput.
 
-    With an explicit `prefetch` or with read ahead (`takes`), the whole window is requested at once, unless there is a rate limit.
+    With an explicit `prefetch` or with read ahead (`read_ahead`), the whole window is requested at once, unless there is a rate limit.
     """
 
-    def __init__(self, declaration: Declaration, buffer: Buffer, *, takes: bool, rate_limiter: RateLimiter | None = None) -> None:
+    def __init__(
+        self, declaration: Declaration, buffer: Buffer, *, read_ahead: bool, rate_limiter: RateLimiter | None = None
+    ) -> None:
         self._buffer = buffer
         self._min_prefetch = declaration.batch
         self._max_prefetch = None if rate_limiter is None else int(rate_limiter.per_second * PACING_PERIOD)
-        self.is_active = rate_limiter is not None or (declaration.prefetch is None and not takes)
+        self.is_active = rate_limiter is not None or (declaration.prefetch is None and not read_ahead)
         self._period_start = 0.0
         self._taken_at_start = 0  # messages taken from the buffer before the current period
         self._taken_last_period = 0
@@ -80,7 +82,7 @@ class FlowControl:
             intake, capabilities, idle_timeout, area="trigger", owner=f"trigger {name!r}", fields={"trigger": name}
         )
         self._pacer = PrefetchPacer(
-            context.declaration, intake.buffer, takes=intake.take_on_arrival, rate_limiter=context.rate_limiter
+            context.declaration, intake.buffer, read_ahead=intake.take_on_arrival, rate_limiter=context.rate_limiter
         )
         self._rate_limited = context.rate_limiter is not None
         self._max_hold = self._overdue.max_hold_time

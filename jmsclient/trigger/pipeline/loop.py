@@ -299,7 +299,7 @@ class Pipeline:
         return True
 
     def _watchdog_step(self) -> float | None:
-        """Do what is due while an inline handler runs, on the watchdog's thread. Return the seconds until the next timer."""
+        """Run due requests and timers on the watchdog's thread, during an inline handler. Return the seconds until the next timer."""
         parts = self._parts
         if not parts.waker.in_handler or not self._lock.acquire(blocking=False):
             return None
@@ -383,7 +383,7 @@ class Pipeline:
     # -- shutdown, under the pipeline lock --------------------------------------------------------------------------
 
     def _park_sends(self) -> None:
-        """Save the unconfirmed outgoing messages in the history, because the trigger has lost its receiver for good."""
+        """Save the unconfirmed outgoing messages in the history, because the trigger has permanently lost its receiver."""
         parts = self._parts
         if parts.sends:
             parts.sends.withdraw(force=True)

@@ -123,8 +123,8 @@ class PolicyRunner:
 
     def interrupt(self) -> None:
         """End the interruptible waits, because the trigger is stopping."""
-        for item, (_, pause) in list(self._waits.items()):
-            if pause.interruptible:
+        for item, (_, wait) in list(self._waits.items()):
+            if wait.interruptible:
                 del self._waits[item]
                 self._resume(item, False)
 

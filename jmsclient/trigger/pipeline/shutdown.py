@@ -1,7 +1,7 @@
 """Stops a pipeline: waits for handlers during the grace period, releases messages and reports unfinished work.
 
-Any thread may call `ask` and `wait_until_released`. `report` is for the thread that waits for the stop. The rest requires the
-pipeline lock.
+Any thread may call `request` and `wait_until_released`. `report` is for the thread that waits for the stop. The other methods
+require the pipeline lock.
 
 Rules: TR-61, TR-66.
 """
@@ -292,9 +292,7 @@ class Shutdown:
         return [item.arrival for item in items if item.arrival.settled and item.parked is None]
 
     def _cancel_after_grace(self, now: float) -> bool:
-        """Cancel the async handlers, and allow them `LAST_MOMENT` seconds to finish. Return True when there is no need to wait
-        more.
-        """
+        """Cancel the async handlers, and allow them `CLEANUP_TIMEOUT` seconds to finish. Return True when the wait is over."""
         if self._cancelled_at is None:
             self._cancelled_at = now
             self._cut_short = bool(self._intake.buffered_taken)

@@ -31,7 +31,15 @@ from jmsclient.message.envelope import decode
 from jmsclient.message.unreadable import envelope_of, readable
 from jmsclient.transport.contract import RELEASE, RETRY, NotAQueueError, Outcome, Verb
 from jmsclient.trigger.declaration.joins import SetContent, with_source
-from jmsclient.trigger.execution.dead_letters import ERROR_TEXT, ERROR_TYPE, KEY, LONGEST_TEXT, REASON, TRIGGER, failure_properties
+from jmsclient.trigger.execution.dead_letters import (
+    ERROR_TEXT,
+    ERROR_TYPE,
+    KEY,
+    MAX_ERROR_LENGTH,
+    REASON,
+    TRIGGER,
+    failure_properties,
+)
 from jmsclient.trigger.policies import in_doubt_text
 from jmsclient.trigger.policies.dead_letter_loops import DeadLetterLoop
 from jmsclient.trigger.state.context import TriggerContext
@@ -130,9 +138,9 @@ class Disposal:
             reason, destinations = "delivery_limit", self.loop_of(item).exits()
         if destinations:
             yield from self.release(item, State.FAILED, reason=reason if reason.startswith(IN_DOUBT) else None)
-            refused = yield from self._copy(item, destinations, reason, error)
-            if refused is not None:
-                return refused
+            refusal = yield from self._copy(item, destinations, reason, error)
+            if refusal is not None:
+                return refusal
             return MarkCompleted(LEGACY_FAILED if _stays_without_token(item) else DEAD_LETTERED)
         return (yield from self._reject_or_park(item, reason, error))
 
@@ -167,7 +175,7 @@ class Disposal:
         )
 
     def _reject_or_park(
-        self, item: WorkItem, reason: str, error: BaseException | None = None, refused: JmsClientError | None = None
+        self, item: WorkItem, reason: str, error: BaseException | None = None, refusal: JmsClientError | None = None
     ) -> PolicySteps:
         """Reject the message so that the broker dead-letters it, or else park it, because no queue accepts a copy."""
         if item.parked is None and self._may_reject():
@@ -175,13 +183,13 @@ class Disposal:
             return self._reject(item, reason, error)
         if item.parked is not None or self._declaration.durable:
             properties: dict[str, PropertyValue] = {}
-            if refused is not None:
+            if refusal is not None:
                 properties = {
                     name: value
                     for name, value in self._failure_properties(item, reason, error).items()
                     if name in (REASON, ERROR_TYPE, ERROR_TEXT)
                 }
-                properties[COPY_REFUSED] = describe_error(refused, LONGEST_TEXT)
+                properties[COPY_REFUSED] = describe_error(refusal, MAX_ERROR_LENGTH)
             return (
                 yield from self.park(
                     item, reason.removeprefix(IN_DOUBT) if reason.startswith(IN_DOUBT) else "failed", properties=properties
@@ -201,21 +209,21 @@ class Disposal:
     ) -> Generator[Any, Any, FinalAction | MarkCompleted | Redeliver | Defer | None]:
         """Copy the message to an error destination. Return None once it is on a queue, or else the message's outcome.
 
-        The message stays unsettled between attempts: redeliveries would use up the provider's limit, which may delete it."""
+        The message stays unsettled between attempts, because the broker may delete it after too many redeliveries."""
         item.copying = True
         destinations, delay = list(destinations), COPY_RETRY_DELAY
-        while (refused := (yield from self._attempt_copy(item, destinations, reason, error))) is not None:
+        while (refusal := (yield from self._attempt_copy(item, destinations, reason, error))) is not None:
             taken = item.arrival.settled and not self._declaration.transacted
-            if (_is_permanent(refused) or taken) and (self._declaration.durable or (self._may_reject() and not taken)):
+            if (_is_permanent(refusal) or taken) and (self._declaration.durable or (self._may_reject() and not taken)):
                 item.copying = False
-                return (yield from self._reject_or_park(item, reason, error, refused))
-            item.unsendable = _is_unacceptable(refused)
+                return (yield from self._reject_or_park(item, reason, error, refusal))
+            item.unsendable = _is_unacceptable(refusal)
             addresses = " or ".join(destination.address for destination in destinations)
-            text = f"cannot be sent to {addresses}: {refused}; it stays unacknowledged until a copy succeeds"
+            text = f"cannot be sent to {addresses}: {refusal}; it stays unacknowledged until a copy succeeds"
             self._emit("dead_letter_failed", item, logging.ERROR, text)
             if self._in_flight.stopping:
                 return Redeliver(RELEASE)
-            redelivered = isinstance(refused, ConnectionLostError) and item.claimed and item.arrival.handed_over and not taken
+            redelivered = isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not taken
             if item.parked is not None or redelivered:  # the entry is `failed`, so the next delivery continues here
                 return Redeliver(RETRY)
             if not (yield Wait(delay, interruptible=True)) or (self._in_flight.detached and not taken):
@@ -229,26 +237,26 @@ class Disposal:
         """Try the destinations in order while they refuse permanently. Return the last error, or None on success.
 
         A topic is removed from `destinations`, so that later attempts do not publish the message again."""
-        refused: JmsClientError | None = None
+        refusal: JmsClientError | None = None
         for destination in list(destinations):
-            until, refused = self._refusals.get(destination, (0.0, None))
-            if refused is not None and self._clock.monotonic() < until:
+            until, refusal = self._refusals.get(destination, (0.0, None))
+            if refusal is not None and self._clock.monotonic() < until:
                 continue
-            refused = yield SendCopy(destination, self._failure_properties(item, reason, error))
-            if refused is None:
+            refusal = yield SendCopy(destination, self._failure_properties(item, reason, error))
+            if refusal is None:
                 self._report_dead_letter(item, reason, destination.address)
-            if refused is None or not _is_permanent(refused):
+            if refusal is None or not _is_permanent(refusal):
                 break
-            self._warn_of_refusal(destination, refused, destinations)
-            if _is_unacceptable(refused):
+            self._warn_of_refusal(destination, refusal, destinations)
+            if _is_unacceptable(refusal):
                 continue  # the destination may take the next message
-            if isinstance(refused.__cause__, NotAQueueError):
+            if isinstance(refusal.__cause__, NotAQueueError):
                 continue  # an exchange routed this message nowhere, but may route the next
-            if not isinstance(refused, NotAQueueError):
-                self._refusals[destination] = (self._clock.monotonic() + MAX_COPY_DELAY, refused)
+            if not isinstance(refusal, NotAQueueError):
+                self._refusals[destination] = (self._clock.monotonic() + MAX_COPY_DELAY, refusal)
             elif len(destinations) > 1:
                 destinations.remove(destination)
-        return refused
+        return refusal
 
     def _reject(self, item: WorkItem, reason: str, error: BaseException | None = None) -> Redeliver:
         """Reject the message, so that the broker dead-letters it.
@@ -274,8 +282,8 @@ class Disposal:
         if entry is None or entry.state is not State.PROCESSING or entry.lease_alive:
             return None
         # A different message has reused the id (TR-47).
-        is_another = item.body_hash is not None and entry.body_hash not in (None, item.body_hash)
-        return None if is_another else entry.token
+        is_other_message = item.body_hash is not None and entry.body_hash not in (None, item.body_hash)
+        return None if is_other_message else entry.token
 
     # -- parking in the history (TR-34) --------------------------------------------------------------------------------
 
@@ -320,8 +328,8 @@ class Disposal:
             return Redeliver(RELEASE)
         return (yield from self._entry_changed(item, reply))
 
-    def _envelope_to_park(self, content: Content, added: dict[str, PropertyValue] | None) -> bytes:
-        envelope, join = _envelope(content, added), self._declaration.join
+    def _envelope_to_park(self, content: Content, added_properties: dict[str, PropertyValue] | None) -> bytes:
+        envelope, join = _envelope(content, added_properties), self._declaration.join
         if join is None or isinstance(content, SetContent):
             return envelope
         return with_source(envelope, self._declaration.destination, join)
@@ -390,7 +398,7 @@ class Disposal:
             level, text = logging.WARNING, f"is parked as In Doubt (failed). {instructions}"
         self._emit("parked", item, level, text, reason=reason)
 
-    def _warn_of_refusal(self, destination: Destination, refused: JmsClientError, destinations: list[Destination]) -> None:
+    def _warn_of_refusal(self, destination: Destination, refusal: JmsClientError, destinations: list[Destination]) -> None:
         """Warn once per destination that it refuses dead letters, and explain what happens to failed messages instead."""
         if destination.address in self._reported_refusals:
             return
@@ -404,8 +412,8 @@ class Disposal:
             alternative = "parked in the history"
         else:
             alternative = "left unacknowledged, which can block the trigger; give it a writable error queue or a durable history"
-        qualifier = "some " if _is_unacceptable(refused) else ""
-        text = f"trigger {name!r}: {qualifier}failed messages cannot be copied to {destination.address} ({refused}): they are {alternative}"
+        qualifier = "some " if _is_unacceptable(refusal) else ""
+        text = f"trigger {name!r}: {qualifier}failed messages cannot be copied to {destination.address} ({refusal}): they are {alternative}"
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
 
     def _report_dead_letter(self, item: WorkItem, reason: str, address: str) -> None:
@@ -425,12 +433,12 @@ def _is_unacceptable(error: BaseException | None) -> bool:
     return error is not None and (isinstance(error, _UNACCEPTABLE) or _is_unacceptable(error.__cause__))
 
 
-def _envelope(content: Content, added: dict[str, PropertyValue] | None) -> bytes:
+def _envelope(content: Content, added_properties: dict[str, PropertyValue] | None) -> bytes:
     envelope = envelope_of(content)
-    if not added or isinstance(content, SetContent):
+    if not added_properties or isinstance(content, SetContent):
         return envelope
     copy = decode(envelope).plain()
-    copy._properties = {**copy.properties(), **added}
+    copy._properties = {**copy.properties(), **added_properties}
     return envelope_of(copy)
 
 

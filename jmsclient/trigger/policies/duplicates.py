@@ -108,7 +108,7 @@ class DuplicatePolicy:
                     return (yield from self.failure_policy.send_policy.send_again(item))
             elif self.join_spec is not None and reply.entry is not None:  # a requeued member has to restart its set (TR-70)
                 item.failed_run = failed_run(item.arrival.content.properties())
-            return (yield from self._new(item))
+            return (yield from self._handle_new(item))
         if reply is not None and reply.entry is not None and item.failed_run is None and item.parked is None:
             item.failed_run = failed_run(item.arrival.content.properties())
             if item.failed_run is not None:  # a requeued dead letter, which may run again if it names the entry's run (TR-70)
@@ -136,10 +136,10 @@ class DuplicatePolicy:
     def _apply_decision(self, item: WorkItem, decision: Decision) -> PolicySteps:
         match decision:
             case New():
-                return (yield from self._new(item))
+                return (yield from self._handle_new(item))
             # Wait, to avoid sending two dead letters.
             case Duplicate(unfinished=True) if self._in_flight.is_being_dead_lettered(item):
-                return (yield from self._in_progress(item, self._declaration.options.in_progress_delay))
+                return (yield from self._handle_in_progress(item, self._declaration.options.in_progress_delay))
             case Duplicate(unfinished=True):
                 _adopt_claim(item)
                 return (yield from self.disposal.resume_dead_letter(item))
@@ -162,7 +162,7 @@ class DuplicatePolicy:
             case InDoubt(reason=reason):
                 return (yield from self.in_doubt(item, reason))
             case InProgress(until=until):
-                return (yield from self._in_progress(item, until))
+                return (yield from self._handle_in_progress(item, until))
             case AskResolver():
                 return (yield from self._resolve(item, decision))
 
@@ -181,12 +181,12 @@ class DuplicatePolicy:
         """
         self._in_flight.replacing += 1
         try:
-            refused = yield SendCopy(Queue(self._declaration.destination.name), self.disposal.loop_of(item).renewal_properties())
+            refusal = yield SendCopy(Queue(self._declaration.destination.name), self.disposal.loop_of(item).renewal_properties())
         finally:
             self._in_flight.replacing -= 1
-        if refused is None:
+        if refusal is None:
             return FinalAction.REPLACED  # acknowledge at once, because a crash in the copy's handler would redeliver the original
-        if is_outage(refused) or is_backpressure(refused):
+        if is_outage(refusal) or is_backpressure(refusal):
             return Redeliver(RELEASE, COPY_RETRY_DELAY)
         if isinstance(decision, AskResolver):
             return (yield from self._resolve(item, decision))
@@ -207,7 +207,7 @@ class DuplicatePolicy:
             failed_run=item.failed_run,
         )
 
-    def _new(self, item: WorkItem) -> PolicySteps:
+    def _handle_new(self, item: WorkItem) -> PolicySteps:
         """Run a New message, or add it to its join set.
 
         A message beyond the delivery limit is disposed of instead, unless it is a parked copy with a decision to run it (TR-58).
@@ -244,7 +244,7 @@ class DuplicatePolicy:
             return (yield from self._join_policy.join(item, self.join_spec))
         return FinalAction.RUN
 
-    def _in_progress(self, item: WorkItem, until: float) -> PolicySteps:
+    def _handle_in_progress(self, item: WorkItem, until: float) -> PolicySteps:
         """Defer a message, or treat it as In Doubt, because another delivery of it is running (TR-35)."""
         if item.parked is not None:
             return Redeliver(RELEASE)
@@ -369,7 +369,7 @@ class DuplicatePolicy:
                     yield from self.disposal.release(item, State.RETRYING)
                 return Redeliver(replace(RETRY, reason=reason), REDELIVERY_DELAY, counted=True)
             case "run":
-                return (yield from self._new(item))
+                return (yield from self._handle_new(item))
             case "dead_letter":
                 return (yield from self.disposal.dead_letter_in_doubt(item, reason))
 

@@ -83,8 +83,8 @@ class FailurePolicy:
             DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
         )  # log a repeated error quietly only if the message will be redelivered
         text = f"failed: {type(error).__name__}: {describe_error(error)}{self._explain_no_retry(item, error)}"
-        traced = error if failure.with_traceback and not _is_invalid_body_error(error) else None
-        self._emit("handler_failed", item, level, text, error=error, traceback_of=traced, at=frames_of(error))
+        traceback_error = error if failure.with_traceback and not _is_invalid_body_error(error) else None
+        self._emit("handler_failed", item, level, text, error=error, traceback_of=traceback_error, at=frames_of(error))
         match on_error:
             case "dead_letter":
                 return (yield from self._disposal.dead_letter(item, "handler_failed", error))
@@ -189,7 +189,7 @@ class FailurePolicy:
         self._emit("retrying", item, level, text, error=error)
         store_errors = self._counters.store_errors
         yield from self._disposal.release(item, State.RETRYING, lease=declaration.lease)
-        sent_twice = self._counters.store_errors != store_errors
+        was_resent = self._counters.store_errors != store_errors
         if not (yield Wait(delay, interruptible=redeliverable, jitter=requested_delay is None)):
             return (yield from self._disposal.postpone(item, error))
         limiter = self._context.rate_limiter
@@ -197,7 +197,7 @@ class FailurePolicy:
             return (yield from self._disposal.postpone(item, error))
         item.attempt += 1
         if item.claimed:
-            if sent_twice:
+            if was_resent:
                 yield from self._change_token(item)
             reply = yield QueryHistory(self._context.commands.claim(item, take_over=False, despite_loss=False))
             while not reply.done:

@@ -51,9 +51,9 @@ class Counters:
 
         The attributes are not changed, because only the pipeline may write them. A concurrent increment is therefore not lost.
         """
-        now = self.since_start()
-        before, self._at_reset = self._at_reset, now
-        return {name: value - before.get(name, 0) for name, value in now.items()}
+        current = self.since_start()
+        previous, self._at_reset = self._at_reset, current
+        return {name: value - previous.get(name, 0) for name, value in current.items()}
 
 
 NAMES = tuple(counter.name for counter in fields(Counters) if not counter.name.startswith("_"))

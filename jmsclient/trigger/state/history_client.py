@@ -123,7 +123,7 @@ class HistoryClient:
 
     def forget(self, token: str) -> bool:
         """Remove the queued commands with this token (TR-50). Return whether there were any."""
-        before, waiting = self._command_count, self._waiting
+        previous_count, waiting = self._command_count, self._waiting
         self._waiting, self._command_count = [], 0
         for batch, items, on_replies, on_unconfirmed in waiting:
             if token not in batch.tokens:
@@ -132,7 +132,7 @@ class HistoryClient:
             for index, (other, item) in enumerate(zip(batch.tokens, items, strict=True)):
                 if other != token:
                     self._enqueue(batch.part(index, index + 1), [item], on_replies, on_unconfirmed)
-        return self._command_count < before
+        return self._command_count < previous_count
 
     def exchange(self, on_refused: OnRefused | None = None) -> None:
         """Send all queued commands, including those that the reply callbacks add, until none is left.
@@ -206,12 +206,12 @@ class HistoryClient:
 
     def _requeue_unconfirmed(self, group: list[QueuedCommands]) -> None:
         """Requeue a group that the store did not confirm, and all groups sent after it. Call their `on_unconfirmed` callbacks."""
-        later, self._waiting, self._command_count = self._waiting, [], 0
+        queued_later, self._waiting, self._command_count = self._waiting, [], 0
         for other, sent in self._sent:
             sent.abandon()
             group += other
         self._sent.clear()
-        for queued in (*map(_to_resend, group), *later):
+        for queued in (*map(_to_resend, group), *queued_later):
             self._enqueue(*queued)
         for _, items, _, on_unconfirmed in group:
             if on_unconfirmed is not None:

@@ -280,7 +280,7 @@ class InFlight:
             intake.request_window()
 
     def accept_now(self, item: WorkItem) -> None:
-        """Acknowledge the message, and wait until the provider has processed that."""
+        """Acknowledge the message, and wait until the broker has processed the acknowledgement."""
         self.accept(item)
         self.settle()
         with suppress(JmsClientError):

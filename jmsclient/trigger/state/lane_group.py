@@ -91,7 +91,7 @@ class LaneReasons:
     def begin(self, reason: str, lane: object) -> bool:
         """Add a lane's reason. Return whether no other lane has this reason."""
         with self._lock:
-            first = all(known != reason for known, _ in self._reasons)
+            first = all(existing != reason for existing, _ in self._reasons)
             self._reasons.append((reason, lane))
             return first
 

@@ -50,7 +50,7 @@ def handlers(begin, release):
 
 @pytest.mark.parametrize("kind", ["plain", "awaiting", "batch", "session", "async_session", "busy"])
 def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(shop, release, monkeypatch, kind):
-    monkeypatch.setattr(shutdown, "LAST_MOMENT", 1.0 if kind == "async_session" else 0.05)
+    monkeypatch.setattr(shutdown, "CLEANUP_TIMEOUT", 1.0 if kind == "async_session" else 0.05)
     backend, reruns = shop.backend, []
 
     def begin(delivery):

@@ -161,7 +161,7 @@ def test_resolvers_and_handlers_may_be_async_or_not(
 def test_an_async_resolver_that_takes_too_long_is_ended_and_the_message_is_in_doubt(
     backend: ScriptedBackend, history: DocumentHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.trigger.execution.executor.LAST_MOMENT", 0.05)
+    monkeypatch.setattr("jmsclient.trigger.execution.executor.CLEANUP_TIMEOUT", 0.05)
     history.claim(Q, "1", source="uuid", lease=0.0)
     ended = threading.Event()
     ran: list[str] = []
@@ -214,7 +214,9 @@ def test_async_handlers_may_finish_within_the_grace(
 def test_what_outlasts_the_grace_is_cancelled_not_acknowledged_and_in_doubt_later(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.LAST_MOMENT", 20.0)  # they need none of it, unless the machine is busy
+    monkeypatch.setattr(
+        "jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 20.0
+    )  # they need none of it, unless the machine is busy
     cleaned_up: list[str] = []
     started = threading.Barrier(2)
     worker = Worker(backend.url, history=history)
@@ -248,7 +250,7 @@ def test_what_outlasts_the_grace_is_cancelled_not_acknowledged_and_in_doubt_late
 def test_a_handler_that_ignores_its_cancellation_does_not_keep_the_worker(
     backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.LAST_MOMENT", 0.1)
+    monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 0.1)
     started, let_go = threading.Event(), threading.Event()
     worker = Worker(backend.url)
 
