@@ -153,9 +153,8 @@ class SqlOutbox(OutboxStore):
             if not head:
                 return []
             limit = 1 + bisect_left(list(accumulate(size for _, size in head)), BATCH_BYTES)
-            batch = _id_condition(
-                [position for position, _ in head[:limit]]
-            )  # a second scan of the head would reread its deleted rows
+            # Select by id, because a second scan of the head would reread its deleted rows.
+            batch = _id_condition([position for position, _ in head[:limit]])
             rows = _seek(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
             blocked = self._blocked(connection, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
