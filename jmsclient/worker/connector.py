@@ -67,7 +67,7 @@ class Connector:
             StoppedEarly: `stop` was called.
             ConnectionLostError: All attempts have failed.
         """
-        policy = self._urls.tries
+        policy = self._urls.policy
         delays = policy.delays(random.random) if policy is not None else iter(())
         attempts = 0
         while True:

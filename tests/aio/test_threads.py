@@ -25,7 +25,7 @@ def no_thread_waits() -> Iterator[None]:
     """Fails where the main thread, which is the loop's, waits for a bell, or a step is left to the pool."""
     with (
         patch.object(thread_pool.ThreadPool, "submit", autospec=True, side_effect=thread_pool.ThreadPool.submit) as pooled,
-        patch.object(SystemWakeup, "_wait_hearing_signals", side_effect=AssertionError("the loop waits")),
+        patch.object(SystemWakeup, "_wait_on_main_thread", side_effect=AssertionError("the loop waits")),
     ):
         yield
     assert pooled.call_args_list == []

@@ -180,7 +180,7 @@ def with_overrides(
         reply_to=source.header("reply_to") if reply_to is None else reply_to,
         type=source.header("type") if type is None else type,
     )
-    content = copy._own()
+    content = copy._writable_content()
     content.wire = _wire_to_send(source)
     copy._body = content._body = checked_body(source.body(), source.kind, nested=content.wire is not None)[1]
     content._properties = {**message._properties_to_send(), **content.properties()}
