@@ -249,7 +249,7 @@ def passing(clock: ManualClock) -> Iterator[None]:
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_whatever_happens_each_message_is_done_once_or_in_doubt(clock: ManualClock, by_hand: ByHand, seed: int) -> None:
+def test_message_runs_once_or_is_in_doubt_despite_random_faults(clock: ManualClock, by_hand: ByHand, seed: int) -> None:
     run = Run(seed, clock, by_hand)
     with ScriptedBackend(run.capabilities) as backend, passing(clock):
         settings = "initial_reconnect_delay=0.001&max_reconnect_delay=0.01"

@@ -15,7 +15,7 @@ Q = "queue:///orders"
 DLQ = "queue:///DLQ"
 
 
-def test_a_message_at_its_redelivery_limit_says_why_it_is_on_the_error_destination() -> None:
+def test_dead_letter_at_redelivery_limit_has_error_properties() -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, on_error="redeliver")
@@ -47,7 +47,7 @@ def test_a_message_at_its_redelivery_limit_says_why_it_is_on_the_error_destinati
         assert again.properties["JMS_jmsclient_deliveries"] == 2
 
 
-def test_the_shortened_text_of_an_error_is_one_line() -> None:
+def test_error_text_is_truncated_to_one_line() -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, on_error="redeliver")
@@ -64,7 +64,7 @@ def test_the_shortened_text_of_an_error_is_one_line() -> None:
 
 
 @pytest.mark.rule("TR-57")
-def test_a_copy_waits_while_the_first_waits_for_its_retry_and_is_then_a_duplicate() -> None:
+def test_copy_waits_during_retry_of_original_then_is_duplicate() -> None:
     attempts: list[int] = []
     worker = Worker(history="memory:")
 

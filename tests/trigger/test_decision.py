@@ -23,7 +23,7 @@ def expected_without_history(count: int, resolver: bool) -> object:
 @pytest.mark.rule("TR-30")
 @pytest.mark.parametrize(("count", "resolver"), list(product(COUNTS, (False, True))))
 @pytest.mark.parametrize("entry", [None, ABANDONED])
-def test_without_a_history_count_and_resolver_decide(count: int, resolver: bool, entry: Entry | None) -> None:
+def test_delivery_count_and_resolver_decide_without_history(count: int, resolver: bool, entry: Entry | None) -> None:
     # whatever an entry said, there is no history to have said it
     assert classify(count, entry, has_history=False, has_resolver=resolver) == expected_without_history(count, resolver)
 
@@ -55,7 +55,7 @@ WITH_ENTRY = {
 @pytest.mark.rule("TR-30")
 @pytest.mark.parametrize(("count", "resolver", "cautious"), list(product(COUNTS, (False, True), (False, True))))
 @pytest.mark.parametrize("name", WITH_ENTRY)
-def test_with_an_entry_the_history_decides(name: str, count: int, resolver: bool, cautious: bool) -> None:
+def test_history_entry_determines_decision(name: str, count: int, resolver: bool, cautious: bool) -> None:
     entry, without, with_resolver = WITH_ENTRY[name]
     decision = classify(count, entry, has_history=True, has_resolver=resolver, cautious=cautious, body_hash=b"this")
     assert decision == (with_resolver if resolver else without)
@@ -63,7 +63,7 @@ def test_with_an_entry_the_history_decides(name: str, count: int, resolver: bool
 
 @pytest.mark.rule("TR-31")
 @pytest.mark.parametrize(("count", "resolver", "cautious"), list(product(COUNTS, (False, True), (False, True))))
-def test_without_an_entry_it_is_new_unless_the_store_is_cautious(count: int, resolver: bool, cautious: bool) -> None:
+def test_message_without_entry_is_new_unless_store_is_cautious(count: int, resolver: bool, cautious: bool) -> None:
     decision = classify(count, None, has_history=True, has_resolver=resolver, cautious=cautious)
     if cautious and count != 1:  # TR-53
         assert decision == (AskResolver("history_lost") if resolver else InDoubt("history_lost"))
@@ -92,7 +92,7 @@ DEAD_LETTERS = {
 
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize(("count", "resolver", "name"), list(product(COUNTS, (False, True), DEAD_LETTERS)))
-def test_a_dead_letter_that_is_put_back_is_new_over_the_run_that_it_names(count: int, resolver: bool, name: str) -> None:
+def test_requeued_dead_letter_is_new_if_it_matches_failed_run(count: int, resolver: bool, name: str) -> None:
     entry, failed_run, decision = DEAD_LETTERS[name]
     assert classify(count, entry, has_history=True, has_resolver=resolver, body_hash=b"this", failed_run=failed_run) == decision
 
@@ -100,7 +100,7 @@ def test_a_dead_letter_that_is_put_back_is_new_over_the_run_that_it_names(count:
 @pytest.mark.rule("TR-36")
 @pytest.mark.parametrize("option", ["same_transaction", "retry_abandoned"])
 @pytest.mark.parametrize("resolver", [False, True])
-def test_abandoned_is_new_where_no_effect_can_be_there_or_the_risk_is_asked_for(option: str, resolver: bool) -> None:
+def test_abandoned_message_is_new_with_same_transaction_or_retry_option(option: str, resolver: bool) -> None:
     assert classify(2, ABANDONED, has_history=True, has_resolver=resolver, **{option: True}) == New(3)
 
 
@@ -109,20 +109,20 @@ def test_abandoned_is_new_where_no_effect_can_be_there_or_the_risk_is_asked_for(
     ("answer", "decision"),
     [(Status.NEW, New(3)), (Status.DUPLICATE, Duplicate()), (Status.IN_DOUBT, InDoubt("resolver"))],
 )
-def test_the_resolver_finishes_the_decision(answer: Status, decision: object) -> None:
+def test_resolver_result_determines_decision(answer: Status, decision: object) -> None:
     asked = classify(2, ABANDONED, has_history=True, has_resolver=True)
     assert isinstance(asked, AskResolver)
     assert asked.after_resolver(answer) == decision
 
 
 @pytest.mark.rule("TR-55")
-def test_another_answer_is_an_error() -> None:
+def test_invalid_resolver_result_raises() -> None:
     with pytest.raises(IllegalStateError, match="expected Status"):
         AskResolver("abandoned").after_resolver("NEW")  # type: ignore[arg-type]
 
 
 @pytest.mark.rule("TR-30")
-def test_each_decision_has_the_status_it_stands_for() -> None:
+def test_each_decision_has_matching_status() -> None:
     assert [one.status for one in (New(), Duplicate(), InDoubt("x"), InProgress(1), AskResolver("x"))] == [
         Status.NEW,
         Status.DUPLICATE,
@@ -134,12 +134,12 @@ def test_each_decision_has_the_status_it_stands_for() -> None:
 
 @pytest.mark.rule("TR-29")
 @pytest.mark.parametrize("count", [0, -1, -7])
-def test_a_count_below_one_is_an_unknown_count(count: int) -> None:
+def test_delivery_count_below_one_is_unknown(count: int) -> None:
     assert classify(count, None, has_history=False, has_resolver=False) == New()
     assert classify(count, None, has_history=False, has_resolver=True) == AskResolver("count_unknown")
 
 
 @pytest.mark.rule("TR-29")
 @pytest.mark.parametrize("count", [2, 2**31, 10**12])
-def test_no_upper_limit_of_a_count_is_assumed(count: int) -> None:
+def test_delivery_count_has_no_upper_limit(count: int) -> None:
     assert classify(count, None, has_history=False, has_resolver=False) == InDoubt("redelivered")

@@ -20,7 +20,7 @@ OUT = "queue:///invoices"
 
 @pytest.mark.rule("TR-61")
 @pytest.mark.parametrize("sends", ["nothing", "by delivery", "by session", "is awaited"])
-def test_what_a_disable_rolled_back_is_new_again_and_no_failure(events: list[Event], sends: str) -> None:
+def test_message_rolled_back_by_disable_is_new_and_not_failed(events: list[Event], sends: str) -> None:
     history = open_history("memory:")
     attempts: list[int] = []
     worker = Worker(history=history)
@@ -60,7 +60,7 @@ def test_what_a_disable_rolled_back_is_new_again_and_no_failure(events: list[Eve
 
 
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "transacted"])
-def test_a_handler_that_stops_its_own_worker_is_told_what_to_call(mode: str) -> None:
+def test_stop_from_own_handler_raises_and_suggests_request_stop(mode: str) -> None:
     told: list[str] = []
     worker = Worker(history="memory:", grace=600.0)  # what it would have waited for itself
 
@@ -87,7 +87,7 @@ def test_a_handler_that_stops_its_own_worker_is_told_what_to_call(mode: str) -> 
         assert not broker.messages(Q)
 
 
-def test_a_handler_may_stop_another_worker() -> None:
+def test_handler_can_stop_another_worker() -> None:
     stopped = threading.Event()
     with TestBroker() as broker:
         other = Worker(broker.url)

@@ -35,11 +35,11 @@ def attempts_and_letter(jms, error, retry):
         (group(ValueError(), RequestTimeoutError("no reply")), Retry(1, on=(Exception,)), 1),
     ],
 )
-def test_a_group_is_retried_if_all_members_would_be(jms, error, retry, attempts):
+def test_exception_group_is_retried_if_all_members_are_retryable(jms, error, retry, attempts):
     assert attempts_and_letter(jms, error, retry)[0] == attempts
 
 
-def test_the_dead_letter_names_the_members(jms):
+def test_dead_letter_lists_exception_group_members(jms):
     _, letter = attempts_and_letter(jms, group(ConnectionError("down"), group(ValueError("no price"))), None)
     text = letter.properties["JMS_jmsclient_error_text"]
     assert "ConnectionError: down" in text

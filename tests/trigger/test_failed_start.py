@@ -10,7 +10,7 @@ from jmsclient.trigger.lane_pool import LanePool
 from tests.support.waiting import wait_until
 
 
-def test_a_join_whose_first_lane_has_already_sent_ends_its_publisher(backend, monkeypatch):
+def test_failed_join_start_stops_publisher_thread(backend, monkeypatch):
     real, worker = LanePool.open, Worker(backend.url, history="memory:")
 
     def open_only_the_first(pool):

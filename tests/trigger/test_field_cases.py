@@ -27,9 +27,7 @@ Q = "queue:///orders"
 
 @pytest.mark.real
 @pytest.mark.parametrize("resolves", [False, True])
-def test_a_killed_workers_marker_holds_for_its_lease_and_not_for_the_history_ttl(
-    redis_url: str, tmp_path: Path, resolves: bool
-) -> None:
+def test_claim_of_killed_worker_expires_with_lease_not_history_ttl(redis_url: str, tmp_path: Path, resolves: bool) -> None:
     store, effects, trigger = tmp_path / "shop.db", tmp_path / "effects", f"orders-{uuid4().hex}"
     uuid = uuid4().hex
     with connect(f"embedded:kill?store={store}") as connection:
@@ -71,7 +69,7 @@ def test_a_killed_workers_marker_holds_for_its_lease_and_not_for_the_history_ttl
 
 
 @pytest.mark.real
-def test_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_url: str, tmp_path: Path) -> None:
+def test_handler_outlasting_lease_runs_once_while_copy_waits(redis_url: str, tmp_path: Path) -> None:
     entered: list[str] = []
     workers = [Worker(history=redis_url, name=tmp_path.name) for _ in range(2)]
 
@@ -100,7 +98,7 @@ def test_a_handler_longer_than_its_lease_runs_once_and_its_copy_waits(redis_url:
     assert entered == ["slow"]
 
 
-def test_each_message_waits_as_its_own_count_says() -> None:
+def test_redelivery_delay_follows_each_messages_delivery_count() -> None:
     seen: dict[str, list[tuple[int, float]]] = {}
     worker = Worker(history="memory:")
 

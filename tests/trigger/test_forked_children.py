@@ -44,7 +44,7 @@ def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
         ("listener", ENDED, False),
     ],
 )
-def test_a_forked_child_ends_where_it_comes_back(folder: Path, place: str, codes: dict[str, int], sends: bool) -> None:
+def test_forked_child_exits_on_return_from_application_code(folder: Path, place: str, codes: dict[str, int], sends: bool) -> None:
     expected = [f"ran {body}" for body in codes] + [f"{body} {code}" for body, code in codes.items()]
     expected += ["left []", f"sent {sorted(codes) if sends else []}"]
     assert sorted((folder / place).read_text().splitlines()) == sorted(expected)

@@ -50,7 +50,7 @@ EXPECTED = {
 
 @pytest.mark.rule("TR-37")
 @pytest.mark.parametrize("step", EXPECTED)
-def test_a_kill_after_each_step_is_told_apart(step: str, history_url: str, tmp_path: Path) -> None:
+def test_kill_at_each_step_leads_to_expected_status(step: str, history_url: str, tmp_path: Path) -> None:
     trigger = f"orders-{uuid4().hex}"  # a Redis server is shared by the tests
     store, effects = tmp_path / "shop.db", tmp_path / "effects"
     with connect(f"embedded:kill?store={store}") as connection:
@@ -91,7 +91,7 @@ CARRIED_OUT = {
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("step", CARRIED_OUT)
-def test_a_kill_while_a_decision_is_carried_out_leaves_it_decidable_or_done(step: str, history_url: str, tmp_path: Path) -> None:
+def test_kill_during_decided_run_leaves_message_parked_or_completed(step: str, history_url: str, tmp_path: Path) -> None:
     trigger = f"orders-{uuid4().hex}"
     store, effects = tmp_path / "shop.db", tmp_path / "effects"
     content = PlainContent(kind=MessageKind.TEXT, body="one", message_id="ID:1", destination="queue:///orders")
@@ -181,7 +181,7 @@ def shop(history_url: str, tmp_path: Path, request: pytest.FixtureRequest) -> Sh
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("shop", ["retries"], indirect=True)
-def test_killed_in_the_pause_between_retries_it_is_the_next_attempt(shop: Shop) -> None:
+def test_kill_during_retry_delay_resumes_with_next_attempt(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     shop.dies("after_retrying")
@@ -196,7 +196,7 @@ def test_killed_in_the_pause_between_retries_it_is_the_next_attempt(shop: Shop) 
 @pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("shop", ["fails"], indirect=True)
 @pytest.mark.parametrize(("step", "copies"), [("after_failed", 1), ("before_complete", 2)])
-def test_killed_while_it_is_dead_lettered_that_is_finished_and_nothing_runs(shop: Shop, step: str, copies: int) -> None:
+def test_dead_lettering_interrupted_by_kill_is_finished_without_rerun(shop: Shop, step: str, copies: int) -> None:
     """Killed after the copy was sent, it is sent again: both say which message they are."""
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
@@ -212,7 +212,7 @@ def test_killed_while_it_is_dead_lettered_that_is_finished_and_nothing_runs(shop
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("shop", ["fails"], indirect=True)
 @pytest.mark.parametrize("step", ["after_failed", "before_complete", "after_complete"])
-def test_killed_while_it_is_dead_lettered_it_runs_once_when_the_bug_is_mended(shop: Shop, step: str) -> None:
+def test_dead_letter_interrupted_by_kill_runs_once_when_requeued(shop: Shop, step: str) -> None:
     """However many copies there are, and whenever they are put back."""
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
@@ -239,7 +239,7 @@ def test_killed_while_it_is_dead_lettered_it_runs_once_when_the_bug_is_mended(sh
         ("after_complete", 1, 0),
     ],
 )
-def test_killed_while_a_dead_letter_runs_it_is_told_apart_as_any_other(shop: Shop, step: str, effects: int, in_doubt: int) -> None:
+def test_kill_while_requeued_dead_letter_runs_leads_to_expected_status(shop: Shop, step: str, effects: int, in_doubt: int) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     assert shop.lives()["dead_lettered"] == 1
@@ -256,7 +256,7 @@ def test_killed_while_a_dead_letter_runs_it_is_told_apart_as_any_other(shop: Sho
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("shop", ["plain"], indirect=True)
-def test_killed_between_the_parked_copy_and_its_acknowledge_it_is_counted_and_acknowledged(shop: Shop) -> None:
+def test_kill_between_parking_and_acknowledgement_counts_one_copy(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     shop.dies("after_claim")
@@ -270,7 +270,7 @@ def test_killed_between_the_parked_copy_and_its_acknowledge_it_is_counted_and_ac
 
 @pytest.mark.rule("TR-37")
 @pytest.mark.parametrize("shop", ["transacted"], indirect=True)
-def test_killed_before_its_commit_nothing_was_sent_and_it_is_in_doubt(shop: Shop) -> None:
+def test_kill_before_commit_sends_nothing_and_leaves_message_in_doubt(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     shop.dies("after_effect")
@@ -283,7 +283,7 @@ def test_killed_before_its_commit_nothing_was_sent_and_it_is_in_doubt(shop: Shop
 
 @pytest.mark.rule("TR-37")
 @pytest.mark.parametrize("shop", ["transacted"], indirect=True)
-def test_killed_after_its_commit_it_is_gone_and_a_second_copy_is_in_doubt(shop: Shop) -> None:
+def test_kill_after_commit_makes_later_copy_in_doubt(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     shop.dies("before_complete")
@@ -298,7 +298,7 @@ def test_killed_after_its_commit_it_is_gone_and_a_second_copy_is_in_doubt(shop: 
 @pytest.mark.rule("TR-63")
 @pytest.mark.parametrize("shop", ["joins"], indirect=True)
 @pytest.mark.parametrize("step", ["before_join", "after_join"])
-def test_killed_while_it_joins_it_joins_again_and_the_set_runs_once(shop: Shop, step: str) -> None:
+def test_kill_during_join_still_runs_set_once(shop: Shop, step: str) -> None:
     order, payment = uuid4().hex, uuid4().hex
     shop.send("orders", "order", order, activation="a1")
     shop.dies(step)

@@ -24,7 +24,7 @@ MESSAGES = 400
 
 @pytest.mark.rule("TR-37")
 @pytest.mark.parametrize("concurrency", [1, 4])
-def test_after_a_kill_at_most_one_message_a_handler_is_in_doubt(tmp_path: Path, concurrency: int) -> None:
+def test_kill_leaves_at_most_one_message_per_handler_in_doubt(tmp_path: Path, concurrency: int) -> None:
     store, effects, url = tmp_path / "shop.db", tmp_path / "effects", f"sqlite:{tmp_path / 'history.db'}"
     with connect(f"embedded:kill?store={store}") as connection:
         producer = connection.create_session().create_producer(Q)

@@ -48,7 +48,7 @@ def shop(monkeypatch):
             shop.go.set()
 
 
-def test_lanes_follow_the_load_and_their_counts_remain(shop):
+def test_lanes_scale_with_load_and_keep_their_counters(shop):
     for burst in (1, 2):
         assert shop.lanes == 1
         shop.go.clear()
@@ -60,12 +60,12 @@ def test_lanes_follow_the_load_and_their_counts_remain(shop):
     assert (len(shop.started), shop.trigger.buffer["fetched"], shop.trigger.running) == (20, 20, True)
 
 
-def test_one_lane_waits_beside_the_occupied_ones(shop):
+def test_one_spare_lane_is_open_beside_busy_lanes(shop):
     shop.deliver(2)
     wait_until(lambda: len(shop.started) == 2 and shop.lanes == 3)
 
 
-def test_a_suspended_trigger_closes_its_spare_lanes_and_resumes(shop):
+def test_suspended_trigger_closes_spare_lanes_and_resumes(shop):
     shop.deliver(10)
     wait_until(lambda: len(shop.started) == CONCURRENCY)
     shop.trigger.suspend()
@@ -80,7 +80,7 @@ def test_a_suspended_trigger_closes_its_spare_lanes_and_resumes(shop):
 @pytest.mark.parametrize(
     "halt", [lambda trigger: trigger.suspend(), lambda trigger: trigger.disable(0)], ids=["suspend", "disable"]
 )
-def test_a_lane_that_opens_while_the_trigger_halts_runs_nothing(shop, monkeypatch, halt):
+def test_lane_opened_during_suspend_or_disable_is_discarded(shop, monkeypatch, halt):
     discarded = threading.Event()
 
     class LateLane(running.Lane):
@@ -98,7 +98,7 @@ def test_a_lane_that_opens_while_the_trigger_halts_runs_nothing(shop, monkeypatc
     assert (shop.lanes, set(shop.started) - {"0"}) == (1, set())
 
 
-def test_a_lane_that_cannot_open_is_reported_and_tried_again(shop, monkeypatch, events):
+def test_failure_to_open_lane_is_reported_and_retried(shop, monkeypatch, events):
     def refuse(*_, **__):
         raise JmsClientError("no room")
 

@@ -26,7 +26,7 @@ def told(events: list[Event], *names: str) -> list[tuple[str, Any]]:
 
 
 @pytest.mark.rule("TR-59")
-def test_used_up_retries_suspend_all_lanes_in_one_event_and_one_monitor_is_asked(
+def test_exhausted_retries_suspend_all_lanes_with_one_event_and_monitor(
     backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     ready = threading.Event()
@@ -64,7 +64,7 @@ def test_used_up_retries_suspend_all_lanes_in_one_event_and_one_monitor_is_asked
 
 
 @pytest.mark.rule("TR-59")
-def test_the_application_suspends_and_resumes_it_in_one_event_each(backend: ScriptedBackend, events: list[Event]) -> None:
+def test_suspend_and_resume_emit_one_event_each(backend: ScriptedBackend, events: list[Event]) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, transacted=True, concurrency=LANES)(lambda: None)
     with worker:
@@ -79,7 +79,7 @@ def test_the_application_suspends_and_resumes_it_in_one_event_each(backend: Scri
 
 @pytest.mark.rule("TR-49")
 @pytest.mark.parametrize(("policy", "names"), [("suspend", ("suspended", "resumed")), ("run", ("history_outage", "history_back"))])
-def test_an_outage_is_told_once_though_each_lane_finds_out(
+def test_history_outage_is_reported_once_for_all_lanes(
     backend: ScriptedBackend,
     by_hand: ByHand,
     clock: ManualClock,
@@ -117,7 +117,7 @@ def test_an_outage_is_told_once_though_each_lane_finds_out(
 
 
 @pytest.mark.rule("TR-59")
-def test_it_is_suspended_when_a_lane_other_than_the_first_is(backend: ScriptedBackend, events: list[Event]) -> None:
+def test_trigger_is_suspended_if_any_lane_is_suspended(backend: ScriptedBackend, events: list[Event]) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, transacted=True, concurrency=LANES)(lambda: None)
     with worker:
@@ -133,7 +133,7 @@ def test_it_is_suspended_when_a_lane_other_than_the_first_is(backend: ScriptedBa
 
 
 @pytest.mark.rule("TR-67")
-def test_in_a_concurrent_transacted_trigger_a_held_copy_delays_no_other_message(backend: ScriptedBackend, by_hand: ByHand) -> None:
+def test_deferred_copy_does_not_delay_concurrent_transacted_trigger(backend: ScriptedBackend, by_hand: ByHand) -> None:
     """Nor does one that waits for its retry (TR-57): each lane has one handler, but the trigger is not serial."""
     history = open_history("memory:")
     history.claim(Q, "held", source="uuid", lease=1000.0)
@@ -157,7 +157,7 @@ def test_in_a_concurrent_transacted_trigger_a_held_copy_delays_no_other_message(
 
 
 @pytest.mark.rule("TR-67")
-def test_a_copy_in_another_lane_is_decided_when_its_original_has_ended(backend: ScriptedBackend, by_hand: ByHand) -> None:
+def test_copy_in_other_lane_is_decided_when_original_finishes(backend: ScriptedBackend, by_hand: ByHand) -> None:
     go_on = threading.Event()
     ran: list[str] = []
     worker = by_hand(Worker(backend.url, history="memory:"))
@@ -194,7 +194,7 @@ class Slow(MemoryHistory):
 
 @pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("kind", ["transacted", "join"])
-def test_a_copy_answered_as_its_original_leaves_another_lane_is_decided_at_once(
+def test_stale_in_progress_reply_is_rechecked_immediately(
     backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, kind: str
 ) -> None:
     """The store said that it runs; it had ended, and left, before that answer was read: there is nobody left to tell."""
@@ -231,7 +231,7 @@ def test_a_copy_answered_as_its_original_leaves_another_lane_is_decided_at_once(
 
 
 @pytest.mark.rule("TR-67")
-def test_a_run_that_left_its_entry_as_it_was_is_waited_for_like_any_other(
+def test_entry_with_own_token_is_rechecked_once_then_deferred(
     backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock
 ) -> None:
     """An entry with this trigger's own token is checked once more, in case its run has just ended, but not in a loop."""

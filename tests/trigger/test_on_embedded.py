@@ -21,7 +21,7 @@ When = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 
 @pytest.mark.rule("TR-45")
-def test_a_failed_message_is_on_the_queues_error_destination_and_completed_in_the_history(tmp_path: Path) -> None:
+def test_failed_message_is_dead_lettered_and_completed_in_history(tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     worker = Worker(history=history)
 
@@ -49,7 +49,7 @@ def test_a_failed_message_is_on_the_queues_error_destination_and_completed_in_th
 
 
 @pytest.mark.rule("TR-67")
-def test_a_copy_in_progress_waits_at_the_broker_and_is_then_a_duplicate() -> None:
+def test_copy_in_progress_waits_at_broker_then_is_duplicate() -> None:
     history = open_history("memory:")
     claim = history.claim(Q, "1", source="uuid", token="somebody", lease=2.0)
     ran: list[str] = []
@@ -70,7 +70,7 @@ def test_a_copy_in_progress_waits_at_the_broker_and_is_then_a_duplicate() -> Non
 
 
 @pytest.mark.parametrize(("policy", "ran_all"), [("DELIVER_ALL", True), ("DELIVER_CURRENT", False)])
-def test_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: bool, when: When) -> None:
+def test_taken_messages_follow_close_policy(policy: str, ran_all: bool, when: When) -> None:
     started, go_on = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker()
@@ -98,7 +98,7 @@ def test_taken_messages_end_as_the_close_policy_says(policy: str, ran_all: bool,
 
 
 @pytest.mark.rule("TR-28")
-def test_with_a_history_nothing_is_taken_ahead_unless_bypassed() -> None:
+def test_history_inhibits_read_ahead() -> None:
     """TR-64: every buffered message of a checking trigger is still held by the broker."""
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(history="memory:")
@@ -121,7 +121,7 @@ def test_with_a_history_nothing_is_taken_ahead_unless_bypassed() -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_a_taken_message_whose_handler_failed_is_gone_and_said_to_be(events: list[Event]) -> None:
+def test_failed_taken_message_is_reported_as_lost(events: list[Event]) -> None:
     worker = Worker()
 
     @worker.trigger(f"{Q}?readAheadAllowed=YES", on_error="redeliver")
@@ -135,7 +135,7 @@ def test_a_taken_message_whose_handler_failed_is_gone_and_said_to_be(events: lis
         assert broker.messages(Q) == []
 
 
-def test_a_dead_pipeline_ends_the_run_and_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pipeline_crash_ends_run_and_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = Worker()
 
     @worker.trigger(Q)

@@ -29,7 +29,7 @@ YES = WorkerOptions(default_read_ahead=DefaultReadAhead.YES)
         (ASKED, {"history": "memory:"}, {"non_persistent": "bypass"}, "YES", "readAheadAllowed=YES", logging.INFO),
     ],
 )
-def test_a_trigger_says_whether_it_reads_ahead_and_why(
+def test_trigger_reports_read_ahead_status_and_reason(
     backend: ScriptedBackend,
     events: list[Event],
     queue: str,

@@ -35,7 +35,9 @@ def lose(backend: ScriptedBackend, worker: Worker) -> None:
     wait_until(lambda: link_of(worker).present not in (None, dead))
 
 
-def test_a_message_in_hand_completes_and_its_copy_is_a_duplicate(backend: ScriptedBackend, events: list[Event]) -> None:
+def test_running_message_completes_after_reconnect_and_redelivery_is_duplicate(
+    backend: ScriptedBackend, events: list[Event]
+) -> None:
     ran: list[str] = []
     running, go_on = threading.Event(), threading.Event()
     worker = Worker(url_of(backend), history="memory:")
@@ -64,7 +66,7 @@ def test_a_message_in_hand_completes_and_its_copy_is_a_duplicate(backend: Script
 
 @pytest.mark.parametrize("concurrency", [1, 3])
 @pytest.mark.timeout(60)
-def test_each_message_runs_once_through_many_losses(concurrency: int, backend: ScriptedBackend) -> None:
+def test_each_message_runs_once_despite_many_reconnects(concurrency: int, backend: ScriptedBackend) -> None:
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
     chance = random.Random(seed)
@@ -92,7 +94,7 @@ def test_each_message_runs_once_through_many_losses(concurrency: int, backend: S
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.timeout(60)
-def test_a_transacted_trigger_sends_once_through_many_losses(backend: ScriptedBackend) -> None:
+def test_transacted_trigger_sends_once_despite_many_reconnects(backend: ScriptedBackend) -> None:
     """What was received over one link and sent over the next is rolled back; the message comes again, and is New."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
@@ -120,7 +122,7 @@ def test_a_transacted_trigger_sends_once_through_many_losses(backend: ScriptedBa
 
 
 @pytest.mark.rule("TR-62")
-def test_a_loss_between_receiving_and_sending_rolls_back(backend: ScriptedBackend) -> None:
+def test_connection_loss_between_receive_and_send_rolls_back(backend: ScriptedBackend) -> None:
     worker = Worker(url_of(backend), history="memory:")
     ran: list[int] = []
 
@@ -139,7 +141,7 @@ def test_a_loss_between_receiving_and_sending_rolls_back(backend: ScriptedBacken
     assert len(backend.waiting("R")) == 1
 
 
-def test_a_commit_in_doubt_stays_so(backend: ScriptedBackend, events: list[Event]) -> None:
+def test_in_doubt_commit_is_not_repeated_after_reconnect(backend: ScriptedBackend, events: list[Event]) -> None:
     worker = Worker(url_of(backend), history="memory:")
 
     @worker.trigger("Q", transacted=True, in_doubt="dead_letter")
@@ -155,7 +157,7 @@ def test_a_commit_in_doubt_stays_so(backend: ScriptedBackend, events: list[Event
         assert len(backend.waiting("R")) == 1
 
 
-def test_a_worker_stops_during_an_outage(backend: ScriptedBackend) -> None:
+def test_worker_stops_during_broker_outage(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(url_of(backend), history="memory:", grace=5.0)
     before = set(threading.enumerate())
@@ -175,7 +177,7 @@ def test_a_worker_stops_during_an_outage(backend: ScriptedBackend) -> None:
     wait_until(lambda: not [one for one in set(threading.enumerate()) - before if "reconnect" in one.name])
 
 
-def test_a_worker_ends_when_the_tries_are_used_up(backend: ScriptedBackend) -> None:
+def test_worker_fails_when_reconnect_attempts_are_exhausted(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(url_of(backend, "&max_reconnect_attempts=2"), history="memory:")
 
@@ -206,7 +208,7 @@ def counting(worker: Worker) -> list[str]:
     return ran
 
 
-def test_a_worker_that_runs_waits_for_its_first_broker(backend: ScriptedBackend) -> None:
+def test_run_waits_for_initial_connection(backend: ScriptedBackend) -> None:
     worker = Worker(url_of(backend), history="memory:")
     ran = counting(worker)
     told: list[Event] = []
@@ -229,7 +231,7 @@ def test_a_worker_that_runs_waits_for_its_first_broker(backend: ScriptedBackend)
     assert "nobody listens" in waits[0].text
 
 
-def test_a_stop_ends_the_wait_for_the_first_broker(backend: ScriptedBackend) -> None:
+def test_stop_ends_wait_for_initial_connection(backend: ScriptedBackend) -> None:
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=1000&max_reconnect_delay=1000", history="memory:")
     counting(worker)
     told: list[str] = []
@@ -258,7 +260,9 @@ def test_a_stop_ends_the_wait_for_the_first_broker(backend: ScriptedBackend) -> 
     ],
     ids=["tries used up", "not to be tried", "nothing that time mends"],
 )
-def test_a_first_broker_that_is_not_waited_for(backend: ScriptedBackend, parameters: str, error: JmsClientError, says: str) -> None:
+def test_initial_connection_error_is_raised_when_retrying_is_not_possible(
+    backend: ScriptedBackend, parameters: str, error: JmsClientError, says: str
+) -> None:
     worker = Worker(url_of(backend, parameters), history="memory:")
     ran = counting(worker)
     before = set(threading.enumerate())
@@ -275,7 +279,7 @@ def test_a_first_broker_that_is_not_waited_for(backend: ScriptedBackend, paramet
 # -- to another product -------------------------------------------------------------------------------------------------
 
 
-def test_after_a_failover_nothing_is_given_back_later_where_the_provider_cannot_delay() -> None:
+def test_delayed_release_is_not_used_after_failover_to_provider_without_it() -> None:
     """TR-67: what the present provider can do decides, not what the first one could."""
     seen: list[str] = []
     with (

@@ -10,7 +10,7 @@ from jmsclient.testing import TestBroker
 from tests.support.waiting import wait_until
 
 
-def test_it_handles_only_what_it_selects_and_the_rest_waits() -> None:
+def test_trigger_handles_only_messages_matching_selector() -> None:
     worker = Worker()
     handled: list[object] = []
 
@@ -31,7 +31,7 @@ def test_it_handles_only_what_it_selects_and_the_rest_waits() -> None:
     assert sorted(handled, key=str) == [150, 170, "small 50", "small 70"]
 
 
-def test_a_broken_selector_names_its_trigger() -> None:
+def test_invalid_selector_error_names_trigger() -> None:
     worker = Worker()
 
     @worker.trigger("orders", name="billing", selector="amount >> 100")

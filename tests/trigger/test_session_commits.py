@@ -27,7 +27,7 @@ def backend():
 @pytest.mark.parametrize(
     ("mode", "prefetch", "window"), [("AUTO", None, 0), ("AUTO", 8, 8), ("TRANSACTED", 50, 0), ("CLIENT", 50, 0), ("DUPS_OK", 5, 0)]
 )
-def test_the_window_of_a_consumer(backend, mode, prefetch, window):
+def test_consumer_window_depends_on_acknowledge_mode(backend, mode, prefetch, window):
     with connect(backend.url) as connection:
         assert (
             connection.create_session(AcknowledgeMode[mode]).create_consumer(Q, prefetch=prefetch)._core.intake.buffer.window
@@ -36,7 +36,7 @@ def test_the_window_of_a_consumer(backend, mode, prefetch, window):
 
 
 @pytest.mark.parametrize("settings", [{}, {"prefetch": 5}, {"batch": 4}])
-def test_a_transacted_trigger_never_has_its_commit_refused(backend, settings):
+def test_transacted_trigger_commits_without_redeliveries(backend, settings):
     worker, calls = Worker(backend.url, history="memory:"), []
 
     @worker.trigger(Q, transacted=True, **settings)
@@ -49,7 +49,7 @@ def test_a_transacted_trigger_never_has_its_commit_refused(backend, settings):
     assert [one.delivery_count for one in backend.settlements] == [1] * 40
 
 
-def test_a_trigger_fetches_no_more_than_its_handlers_can_run(backend):
+def test_trigger_fetches_no_more_than_handlers_can_run(backend):
     worker, held = Worker(backend.url), []
 
     @worker.trigger(Q, concurrency=3)
@@ -62,7 +62,7 @@ def test_a_trigger_fetches_no_more_than_its_handlers_can_run(backend):
 
 
 @pytest.mark.parametrize("settings", [{"concurrency": 9}, {"prefetch": 9}, {"concurrency": 3, "batch": 3}])
-def test_a_trigger_beyond_the_limit_is_refused(backend, settings):
+def test_trigger_exceeding_unsettled_limit_is_rejected(backend, settings):
     worker = Worker(backend.url)
 
     @worker.trigger(Q, **settings)
@@ -73,6 +73,6 @@ def test_a_trigger_beyond_the_limit_is_refused(backend, settings):
         pass
 
 
-def test_consumers_that_could_not_work_are_refused(backend):
+def test_consumer_exceeding_unsettled_limit_is_rejected(backend):
     with connect(backend.url) as connection, pytest.raises(ConfigurationError, match="allows 8"):
         connection.create_session().create_consumer(Q, prefetch=9)

@@ -27,7 +27,9 @@ def changes(events: list[Event]) -> list[tuple[str, str, str]]:
 
 
 @pytest.mark.rule("TR-59")
-def test_suspended_fetches_nothing_and_runs_what_is_buffered(backend: ScriptedBackend, when: When, events: list[Event]) -> None:
+def test_suspended_trigger_stops_fetching_and_runs_buffered_messages(
+    backend: ScriptedBackend, when: When, events: list[Event]
+) -> None:
     ran: list[str] = []
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
@@ -61,7 +63,7 @@ def test_suspended_fetches_nothing_and_runs_what_is_buffered(backend: ScriptedBa
 
 
 @pytest.mark.rule("TR-61")
-def test_disable_waits_for_the_grace_and_closes_the_receiver(backend: ScriptedBackend, when: When, events: list[Event]) -> None:
+def test_disable_waits_for_handler_and_closes_receiver(backend: ScriptedBackend, when: When, events: list[Event]) -> None:
     ran: list[str] = []
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
@@ -93,7 +95,7 @@ def test_disable_waits_for_the_grace_and_closes_the_receiver(backend: ScriptedBa
 
 @pytest.mark.rule("TR-61")
 @pytest.mark.parametrize("durable", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_a_handler_that_outlasts_the_grace_completes_and_its_copy_is_a_duplicate(
+def test_handler_outlasting_disable_completes_and_redelivery_is_duplicate(
     backend: ScriptedBackend,
     events: list[Event],
     by_hand: Callable[[Worker], Worker],
@@ -136,7 +138,7 @@ def test_a_handler_that_outlasts_the_grace_completes_and_its_copy_is_a_duplicate
 
 
 @pytest.mark.rule("TR-61")
-def test_a_stop_ends_what_lingers_after_a_disable(backend: ScriptedBackend) -> None:
+def test_stop_reports_handler_still_running_after_disable(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
@@ -155,7 +157,7 @@ def test_a_stop_ends_what_lingers_after_a_disable(backend: ScriptedBackend) -> N
 
 
 @pytest.mark.rule("TR-61")
-def test_a_handler_may_disable_its_own_trigger(backend: ScriptedBackend) -> None:
+def test_handler_can_disable_its_own_trigger(backend: ScriptedBackend) -> None:
     said: list[int] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -170,7 +172,7 @@ def test_a_handler_may_disable_its_own_trigger(backend: ScriptedBackend) -> None
 
 
 @pytest.mark.rule("TR-65")
-def test_a_reset_gives_the_old_values_back_and_loses_nothing(backend: ScriptedBackend) -> None:
+def test_reset_counters_returns_old_values_and_loses_no_count(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, resolver=lambda request: None)(lambda: None)
     with worker:
@@ -190,7 +192,7 @@ def test_a_reset_gives_the_old_values_back_and_loses_nothing(backend: ScriptedBa
 
 
 @pytest.mark.rule("TR-65")
-def test_times_and_what_the_sweeper_removed(backend: ScriptedBackend) -> None:
+def test_counters_report_store_time_and_swept_entries(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     worker = Worker(backend.url, history=history)
 
@@ -208,7 +210,7 @@ def test_times_and_what_the_sweeper_removed(backend: ScriptedBackend) -> None:
 
 
 @pytest.mark.rule("TR-56")
-def test_a_resolver_that_never_returns_keeps_nobody_who_disables_or_stops(backend: ScriptedBackend) -> None:
+def test_hung_resolver_does_not_block_disable_or_stop(backend: ScriptedBackend) -> None:
     """Its message was decided without it."""
     go_on = threading.Event()
     history = open_history("memory:")

@@ -64,9 +64,7 @@ def raises(message: Message) -> None:
 @pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("raw", [RAW, None], ids=["raw", "no raw"])
 @pytest.mark.parametrize("part", PARTS)
-def test_the_copy_that_goes_to_the_error_destination_has_the_bytes_as_they_came(
-    backend: ScriptedBackend, part: str, raw: bytes | None
-) -> None:
+def test_dead_letter_of_unreadable_message_has_raw_bytes(backend: ScriptedBackend, part: str, raw: bytes | None) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, error_destination=ERRORS)(raises)
     with worker:
@@ -83,7 +81,7 @@ def test_the_copy_that_goes_to_the_error_destination_has_the_bytes_as_they_came(
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("part", ["body", "header"])
-def test_one_that_is_in_doubt_is_parked_as_it_came_and_can_be_decided(
+def test_unreadable_in_doubt_message_is_parked_raw_and_decidable(
     backend: ScriptedBackend, part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", 0.05)
@@ -110,7 +108,7 @@ def test_one_that_is_in_doubt_is_parked_as_it_came_and_can_be_decided(
 
 @pytest.mark.rule("TR-63")
 @pytest.mark.parametrize("part", PARTS)
-def test_one_cannot_be_joined_and_is_dead_lettered(backend: ScriptedBackend, part: str, tmp_path: Path) -> None:
+def test_unreadable_join_member_is_dead_lettered(backend: ScriptedBackend, part: str, tmp_path: Path) -> None:
     worker = Worker(backend.url, history=f"sqlite:{tmp_path / 'history.db'}")
 
     @worker.join([Q, "queue:///payments"], "and", lambda message: "x", error_destination=ERRORS)
@@ -125,7 +123,7 @@ def test_one_cannot_be_joined_and_is_dead_lettered(backend: ScriptedBackend, par
 
 
 @pytest.mark.rule("TR-47")
-def test_one_whose_id_is_of_a_body_that_can_be_read_is_dead_lettered(backend: ScriptedBackend) -> None:
+def test_unreadable_body_with_body_check_is_dead_lettered(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, error_destination=ERRORS, options=TriggerOptions(body_check=True))(raises)
     with worker:
@@ -135,7 +133,7 @@ def test_one_whose_id_is_of_a_body_that_can_be_read_is_dead_lettered(backend: Sc
 
 
 @pytest.mark.rule("TR-45")
-def test_one_that_no_handler_saw_goes_back_counted_so_that_the_providers_limit_ends_it(backend: ScriptedBackend) -> None:
+def test_redelivery_of_unreadable_message_counts_towards_limit(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, on_error="redeliver")(raises)
     with worker:

@@ -86,7 +86,7 @@ def taking(annotation: Any) -> Callable[[Any], Any]:
     return lambda body: call(Message(body, kind=kinds.get(type(body))), Delivery.__new__(Delivery))
 
 
-def test_text_bytes_and_dictionaries_come_as_they_are() -> None:
+def test_str_bytes_and_dict_bodies_are_passed_to_handler() -> None:
     assert taking(str)("é") == "é"
     assert taking(bytes)(b"\0") == b"\0"
     assert taking(bytes)("é") == "é".encode()
@@ -107,7 +107,7 @@ ORDER = {
 }
 
 
-def test_a_dataclass_is_made_with_what_is_in_it() -> None:
+def test_dataclass_is_built_from_nested_json() -> None:
     order = taking(Order)(json.dumps(ORDER))
     assert order == Order(
         id=1,
@@ -157,7 +157,7 @@ class Route:
     rest: tuple = ()  # type: ignore[type-arg]  # of anything
 
 
-def test_tuples_sets_and_typed_dictionaries_are_read_from_what_json_has() -> None:
+def test_tuples_sets_and_typed_dicts_are_read_from_json() -> None:
     """No message could ever fill such a field, or it was given a list."""
     text = {"places": [{"x": 1, "inside": {"x": 2, "name": "b"}}], "size": [1, 2], "tags": ["a", "a"], "days": ["2026-02-01"]}
     assert taking(Route)(json.dumps({**text, "rest": [1, "x"]})) == Route(
@@ -166,7 +166,7 @@ def test_tuples_sets_and_typed_dictionaries_are_read_from_what_json_has() -> Non
 
 
 @pytest.mark.parametrize("kind", [StructOrder, ModelOrder])
-def test_a_struct_and_a_model_are_made_by_their_libraries(kind: Any) -> None:
+def test_msgspec_struct_and_pydantic_model_are_built_from_body(kind: Any) -> None:
     order = taking(kind)('{"id": 1, "lines": [{"article": "tea"}]}')
     assert type(order) is kind
     assert (order.id, order.lines[0].article) == (1, "tea")
@@ -236,7 +236,7 @@ def test_a_struct_and_a_model_are_made_by_their_libraries(kind: Any) -> None:
         (ModelOrder, f'{{"id": 1, "lines": [{{"article": ["{SECRET}"]}}]}}', "field 'lines.0.article'"),
     ],
 )
-def test_what_does_not_fit_is_said_by_field_and_without_its_value(annotation: Any, body: Any, says: str) -> None:
+def test_invalid_body_error_names_field_but_not_value(annotation: Any, body: Any, says: str) -> None:
     with pytest.raises(MessageFormatError) as caught:
         taking(annotation)(body)
     assert says in str(caught.value)
@@ -249,7 +249,7 @@ class Unresolved:
 
 
 @pytest.mark.parametrize("annotation", [int, list[str], object, Order | int, set, Unresolved])
-def test_what_no_body_can_become_is_refused_when_it_is_declared(annotation: Any) -> None:
+def test_unsupported_annotation_is_rejected_at_declaration(annotation: Any) -> None:
     with pytest.raises(ConfigurationError, match="annotat"):
         taking(annotation)
 
@@ -257,7 +257,7 @@ def test_what_no_body_can_become_is_refused_when_it_is_declared(annotation: Any)
 @pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("kind", [Order, StructOrder, ModelOrder])
 @pytest.mark.parametrize("is_async", [False, True])
-def test_a_body_that_does_not_fit_is_dead_lettered_and_the_trigger_goes_on(kind: Any, is_async: bool) -> None:
+def test_invalid_body_is_dead_lettered_and_trigger_continues(kind: Any, is_async: bool) -> None:
     booked: list[int] = []
     worker = Worker(history="memory:")
 
@@ -284,7 +284,7 @@ def test_a_body_that_does_not_fit_is_dead_lettered_and_the_trigger_goes_on(kind:
     assert "id" in str(dead[0].properties["JMS_jmsclient_error_text"])
 
 
-def test_a_handler_that_takes_nothing_gets_nothing(backend: ScriptedBackend) -> None:
+def test_body_is_not_decoded_without_body_parameter(backend: ScriptedBackend) -> None:
     """So a body that nobody reads is never in the way."""
     calls: list[int] = []
     worker = Worker(backend.url)
@@ -300,7 +300,7 @@ def test_a_handler_that_takes_nothing_gets_nothing(backend: ScriptedBackend) -> 
 
 @pytest.mark.parametrize("kind", [BatchCall, SetCall])
 @pytest.mark.parametrize("annotation", [HistoryTransaction, list[HistoryTransaction]])
-def test_a_batch_or_a_set_is_not_offered_a_history_transaction(kind, annotation):
+def test_batch_and_join_handlers_cannot_take_history_transaction(kind, annotation):
     def handle(transaction): ...
 
     handle.__annotations__ = {"transaction": annotation}

@@ -32,7 +32,7 @@ def one(body: Any, **properties: Any) -> Message:
 
 
 @pytest.mark.rule("TR-47")
-def test_the_same_id_with_another_body_is_parked_under_a_key_of_its_own(
+def test_reused_id_with_different_body_is_parked_separately(
     backend: ScriptedBackend, history: DocumentHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(parked, "POLL_INTERVAL", 0.03)
@@ -64,7 +64,7 @@ def test_the_same_id_with_another_body_is_parked_under_a_key_of_its_own(
 
 
 @pytest.mark.rule("TR-47")
-def test_parts_of_a_message_chosen_by_a_function(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_body_check_function_selects_compared_parts(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -80,9 +80,7 @@ def test_parts_of_a_message_chosen_by_a_function(backend: ScriptedBackend, histo
     assert ran == ["a"]
 
 
-def test_an_entry_of_an_unknown_version_is_left_alone_and_its_copy_parked_without_a_loop(
-    backend: ScriptedBackend, tmp_path: Path
-) -> None:
+def test_entry_of_unknown_version_is_preserved_and_message_parked(backend: ScriptedBackend, tmp_path: Path) -> None:
     import sqlite3
 
     path = tmp_path / "history.db"
@@ -107,7 +105,7 @@ def test_an_entry_of_an_unknown_version_is_left_alone_and_its_copy_parked_withou
 
 
 @pytest.mark.rule("TR-34")
-def test_redeliver_counts_so_that_the_providers_limit_ends_it(backend: ScriptedBackend) -> None:
+def test_in_doubt_redeliver_counts_towards_delivery_limit(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     history.exchange([Claim(trigger=Q, id="1", source="uuid", token="gone", lease=0.0)])
     worker = Worker(backend.url, history=history)
@@ -120,6 +118,6 @@ def test_redeliver_counts_so_that_the_providers_limit_ends_it(backend: ScriptedB
     assert set(verbs(backend)[:-1]) == {Verb.RETRY}
 
 
-def test_a_body_check_that_is_none_is_refused() -> None:
+def test_invalid_body_check_value_is_rejected() -> None:
     with pytest.raises(ConfigurationError, match="body_check"):
         TriggerOptions(body_check="sha256")  # type: ignore[arg-type]

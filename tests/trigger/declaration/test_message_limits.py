@@ -31,7 +31,7 @@ def book(message: Message) -> None: ...
     ids=["depth", "length", "objects", "values", "members"],
 )
 @pytest.mark.parametrize("setting", ["id_from", "order_by"])
-def test_a_message_beyond_a_limit_is_dead_lettered_with_the_reason(jms, setting, body, encoding, reason):
+def test_message_over_limit_is_dead_lettered_with_reason(jms, setting, body, encoding, reason):
     worker = Worker(history="memory:")
     worker.trigger("orders", **{setting: "body.id"})(book)
     jms.run(worker)
@@ -40,7 +40,7 @@ def test_a_message_beyond_a_limit_is_dead_lettered_with_the_reason(jms, setting,
     assert reason in letter.properties["JMS_jmsclient_error_text"]
 
 
-def test_a_nested_key_within_the_limits_keeps_its_stored_form():
+def test_nested_key_within_limits_keeps_its_stored_form():
     assert key_function("id_from", "body.id")(Message({"id": [1, ["a", 2]]})) == r'["1","[\"a\",\"2\"]"]'
 
 
@@ -65,7 +65,7 @@ def test_gzip_members_padding_and_layers_are_read():
 
 
 @pytest.mark.parametrize("setting", ["id_from", "order_by", "body_check"])
-def test_key_functions_are_not_called_again_for_a_message_that_kills_workers(jms, setting):
+def test_key_functions_are_skipped_for_message_over_delivery_limit(jms, setting):
     jms.send("orders", "poison")
     for _ in range(4):
         with connect() as connection:

@@ -28,12 +28,12 @@ def key_of(order_by, message):
         ("tenant.id", None),
     ],
 )
-def test_the_key(order_by, key):
+def test_order_by_expression_returns_key(order_by, key):
     properties = {"region": "north", "type": "a property"}
     assert key_of(order_by, Message({"customer": "Ada"}, properties=properties, correlation_id="c1", type="a header")) == key
 
 
 @pytest.mark.parametrize("order_by", ["body.order-id", "body.", "[bdy.customer]"])
-def test_a_wrong_expression_is_refused(order_by):
+def test_invalid_order_by_expression_is_rejected(order_by):
     with pytest.raises(ConfigurationError, match="order_by="):
         key_of(order_by, Message("x"))

@@ -68,7 +68,7 @@ def handled(hint, body):
         (Price | str, "hello", "hello"),
     ],
 )
-def test_valid_bodies(hint, body, expected):
+def test_valid_body_is_converted_to_annotated_type(hint, body, expected):
     assert handled(hint, body) == expected
 
 
@@ -80,5 +80,5 @@ def test_invalid_bodies_name_the_field_without_its_value(hint, body):
     assert "hush" not in text
 
 
-def test_other_numbers_beside_a_decimal_stay_floats():
+def test_floats_next_to_decimal_field_stay_floats():
     assert type(handled(Price, '{"net": 1.5, "extra": {"a": [2.5]}}').extra["a"][0]) is float

@@ -49,7 +49,7 @@ def handlers(begin, release):
 
 
 @pytest.mark.parametrize("kind", ["plain", "awaiting", "batch", "session", "async_session", "busy"])
-def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(shop, release, monkeypatch, kind):
+def test_stop_during_outage_leaves_only_busy_handler_in_doubt(shop, release, monkeypatch, kind):
     monkeypatch.setattr(shutdown, "CLEANUP_TIMEOUT", 1.0 if kind == "async_session" else 0.05)
     backend, reruns = shop.backend, []
 
@@ -88,7 +88,7 @@ def test_a_stop_during_an_outage_leaves_in_doubt_only_a_handler_that_is_busy(sho
 
 @pytest.mark.parametrize("kind", ["plain", "async"])
 @pytest.mark.parametrize("outage", [True, False])
-def test_a_connection_error_in_a_handler_is_a_rollback_only_during_an_outage(shop, events, kind, outage):
+def test_connection_error_counts_as_rollback_only_during_outage(shop, events, kind, outage):
     backend, worker = shop.backend, Worker(f"failover:({shop.backend.url})?max_reconnect_delay=0.05", history=shop.history)
 
     def plain(delivery: Delivery):
@@ -113,7 +113,7 @@ def test_a_connection_error_in_a_handler_is_a_rollback_only_during_an_outage(sho
     assert (shop.ran, shop.bodies("DLQ")) == (([False, True], []) if outage else ([False], ["order"]))
 
 
-def test_a_transacted_call_waits_for_a_paused_destination(shop, events):
+def test_transacted_handler_waits_for_paused_destination(shop, events):
     shop.fault = raising(errors.DestinationPausedError("paused"))
     shop.order("first bad")
     with shop.worker(transacted=True):
@@ -153,7 +153,7 @@ def invoice(delivery):
     delivery.send("bad", delivery.message.body)
 
 
-def test_the_next_worker_sends_what_a_commit_callback_left_at_a_stop(shop, committing, events):
+def test_next_worker_sends_commit_callback_messages_after_stop(shop, committing, events):
     shop.fault = FULL
     shop.order("a", "b")
     with committing(invoice, concurrency=2) as worker:
@@ -167,7 +167,7 @@ def test_the_next_worker_sends_what_a_commit_callback_left_at_a_stop(shop, commi
 
 
 @pytest.mark.parametrize("fault", [unconfirmed, raising(errors.InvalidDestinationError("missing"))])
-def test_an_unconfirmed_send_of_a_commit_callback_is_parked(shop, committing, fault):
+def test_unconfirmed_send_from_commit_callback_is_parked(shop, committing, fault):
     shop.fault = fault
     shop.order("a")
     with committing(invoice, in_doubt="acknowledge"):

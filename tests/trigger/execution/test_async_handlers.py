@@ -41,9 +41,7 @@ def state(history: DocumentHistory, uuid: str) -> State | None:
     return entry.state if entry else None
 
 
-def test_async_handlers_of_a_trigger_run_together_on_one_thread_up_to_its_concurrency(
-    backend: ScriptedBackend, history: DocumentHistory
-) -> None:
+def test_async_handlers_share_one_thread_up_to_concurrency(backend: ScriptedBackend, history: DocumentHistory) -> None:
     before = set(threading.enumerate())
     threads: set[str] = set()
     running = most = 0
@@ -73,7 +71,7 @@ def test_async_handlers_of_a_trigger_run_together_on_one_thread_up_to_its_concur
 
 
 @pytest.mark.rule("TR-62")
-def test_a_serial_async_trigger_runs_one_after_the_other_in_order(backend: ScriptedBackend) -> None:
+def test_serial_async_trigger_runs_messages_in_order(backend: ScriptedBackend) -> None:
     log: list[str] = []
     worker = Worker(backend.url)
 
@@ -90,7 +88,7 @@ def test_a_serial_async_trigger_runs_one_after_the_other_in_order(backend: Scrip
 
 
 @pytest.mark.rule("TR-45")
-def test_an_async_handler_fails_and_retries_as_any_other(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_async_handler_errors_are_retried_or_reported(backend: ScriptedBackend, history: DocumentHistory) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
 
@@ -112,7 +110,7 @@ def test_an_async_handler_fails_and_retries_as_any_other(backend: ScriptedBacken
     assert [content.body() for content in backend.waiting("queue:///invoices")] == ["good"]
 
 
-def test_a_body_that_does_not_fit_an_async_handler_is_an_error(backend: ScriptedBackend) -> None:
+def test_invalid_body_fails_async_handler(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger(Q)
@@ -128,7 +126,7 @@ def test_a_body_that_does_not_fit_an_async_handler_is_an_error(backend: Scripted
 @pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("handler_is_async", [True, False])
 @pytest.mark.parametrize("resolver_is_async", [True, False])
-def test_resolvers_and_handlers_may_be_async_or_not(
+def test_sync_and_async_resolvers_and_handlers_can_be_combined(
     backend: ScriptedBackend, history: DocumentHistory, handler_is_async: bool, resolver_is_async: bool
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -158,7 +156,7 @@ def test_resolvers_and_handlers_may_be_async_or_not(
 
 
 @pytest.mark.rule("TR-56")
-def test_an_async_resolver_that_takes_too_long_is_ended_and_the_message_is_in_doubt(
+def test_async_resolver_timeout_cancels_resolver_and_leaves_message_in_doubt(
     backend: ScriptedBackend, history: DocumentHistory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.execution.executor.CLEANUP_TIMEOUT", 0.05)
@@ -188,7 +186,7 @@ def test_an_async_resolver_that_takes_too_long_is_ended_and_the_message_is_in_do
         wait_until(lambda: ran == ["b"])
 
 
-def test_async_handlers_may_finish_within_the_grace(
+def test_async_handler_finishes_within_grace_period(
     backend: ScriptedBackend, history: DocumentHistory, when: Callable[..., None]
 ) -> None:
     started, go_on = threading.Event(), threading.Event()
@@ -211,7 +209,7 @@ def test_async_handlers_may_finish_within_the_grace(
     assert state(history, "1") is State.COMPLETED
 
 
-def test_what_outlasts_the_grace_is_cancelled_not_acknowledged_and_in_doubt_later(
+def test_handler_exceeding_grace_period_is_cancelled_and_not_acknowledged(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(
@@ -247,9 +245,7 @@ def test_what_outlasts_the_grace_is_cancelled_not_acknowledged_and_in_doubt_late
     assert [one.fields["id"] for one in events if one.name == "cancelled"] == ["1"]
 
 
-def test_a_handler_that_ignores_its_cancellation_does_not_keep_the_worker(
-    backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_handler_ignoring_cancellation_does_not_block_stop(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 0.1)
     started, let_go = threading.Event(), threading.Event()
     worker = Worker(backend.url)
@@ -273,7 +269,7 @@ def test_a_handler_that_ignores_its_cancellation_does_not_keep_the_worker(
     wait_until(lambda: not any(thread.name == f"jmsclient-{Q}-loop" for thread in threading.enumerate()))
 
 
-def test_a_loop_that_is_stopped_as_its_last_handler_ends_has_nothing_left_to_wait_for() -> None:
+def test_loop_stopped_as_last_handler_ends_closes_cleanly() -> None:
     done: list[Any] = []
     loops: list[asyncio.AbstractEventLoop] = []
     item = WorkBatch([], CallRecord())
@@ -293,7 +289,7 @@ def test_a_loop_that_is_stopped_as_its_last_handler_ends_has_nothing_left_to_wai
 
 
 @pytest.mark.rule("TR-37")
-def test_work_is_not_handed_back_while_its_rollback_runs_even_after_the_grace() -> None:
+def test_cancelled_work_is_returned_only_after_rollback_finishes() -> None:
     steps: list[str] = []
     turned = threading.Event()
 
@@ -316,7 +312,7 @@ def test_work_is_not_handed_back_while_its_rollback_runs_even_after_the_grace() 
     assert steps == ["rolled back", "handed back"]
 
 
-def test_a_callable_object_may_be_async_and_a_generator_is_refused(backend: ScriptedBackend) -> None:
+def test_async_callable_object_is_accepted_and_generator_is_rejected(backend: ScriptedBackend) -> None:
     ran: list[str] = []
 
     class Handler:

@@ -38,7 +38,7 @@ def handle(jms: Jms, handler: Any, bodies: list[str], **settings: Any) -> tuple[
 
 @pytest.mark.rule("TR-72")
 @pytest.mark.parametrize("concurrency", [1, 3])
-def test_every_way_to_send_is_committed_or_undone_with_the_message(jms: Jms, concurrency: int) -> None:
+def test_all_sends_commit_or_roll_back_with_message(jms: Jms, concurrency: int) -> None:
     rolled_back: list[str] = []
 
     async def book(body: str, session: aio.Session, delivery: Delivery) -> None:
@@ -61,7 +61,7 @@ def test_every_way_to_send_is_committed_or_undone_with_the_message(jms: Jms, con
 
 
 @pytest.mark.rule("TR-72")
-def test_what_a_handler_receives_comes_back_when_it_raises(jms: Jms) -> None:
+def test_messages_received_by_failing_handler_are_redelivered(jms: Jms) -> None:
     async def book(body: str, session: aio.Session, delivery: Delivery) -> None:
         async with session.create_consumer("stock") as stock:
             delivery.send("invoices", await stock.receive_body(str, 20))
@@ -74,7 +74,7 @@ def test_what_a_handler_receives_comes_back_when_it_raises(jms: Jms) -> None:
 
 
 @pytest.mark.rule("TR-72")
-def test_a_batch_has_one_session_which_it_can_neither_commit_nor_close(jms: Jms) -> None:
+def test_batch_handler_cannot_commit_or_close_session(jms: Jms) -> None:
     async def book(bodies: list[str], session: aio.Session) -> None:
         for call in (session.commit, session.close):
             with pytest.raises(IllegalStateError, match="the trigger does this"):
@@ -86,7 +86,7 @@ def test_a_batch_has_one_session_which_it_can_neither_commit_nor_close(jms: Jms)
 
 
 @pytest.mark.rule("TR-62")
-def test_producers_that_handlers_leave_open_do_not_pile_up(jms: Jms) -> None:
+def test_producers_left_open_by_handlers_are_reused(jms: Jms) -> None:
     left_open = set()
 
     def book(body: str, session: Session) -> None:
@@ -102,7 +102,7 @@ def test_producers_that_handlers_leave_open_do_not_pile_up(jms: Jms) -> None:
 
 
 @pytest.mark.rule("TR-72")
-def test_a_task_that_outlives_its_handler_gets_into_no_transaction(jms: Jms) -> None:
+def test_task_outliving_handler_cannot_use_session(jms: Jms) -> None:
     strays: list[asyncio.Task[None]] = []
     next_runs = asyncio.Event()
 
@@ -124,7 +124,7 @@ def test_a_task_that_outlives_its_handler_gets_into_no_transaction(jms: Jms) -> 
 
 
 @pytest.mark.rule("TR-72")
-def test_a_send_that_fails_after_the_return_fails_the_handler_on_a_private_loop_too(backend: ScriptedBackend) -> None:
+def test_send_failing_after_return_fails_handler_on_private_loop(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger("orders", transacted=True)
@@ -138,7 +138,7 @@ def test_a_send_that_fails_after_the_return_fails_the_handler_on_a_private_loop_
     assert backend.settlements[0].outcome.properties["JMS_jmsclient_error_type"] == "DestinationPausedError"
 
 
-def test_a_handler_that_cannot_have_one_is_refused_when_it_is_declared() -> None:
+def test_invalid_async_session_parameter_is_rejected_at_declaration() -> None:
     def plain(session: aio.Session) -> None: ...
 
     async def both(one: aio.Session, other: Session) -> None: ...

@@ -37,7 +37,7 @@ def state(history: DocumentHistory, number: int) -> State | None:
 
 @pytest.mark.rule("TR-48")
 @pytest.mark.parametrize("asynchronous", [False, True])
-def test_those_that_are_there_in_one_call_in_order(backend: ScriptedBackend, asynchronous: bool) -> None:
+def test_available_messages_are_batched_in_order(backend: ScriptedBackend, asynchronous: bool) -> None:
     history = open_history("memory:")
     calls: list[list[int]] = []
     worker = Worker(backend.url, history=history)
@@ -66,7 +66,7 @@ def test_those_that_are_there_in_one_call_in_order(backend: ScriptedBackend, asy
 
 
 @pytest.mark.rule("TR-48")
-def test_duplicates_and_in_doubt_ones_are_taken_out_first(backend: ScriptedBackend, tmp_path: Path) -> None:
+def test_duplicates_and_in_doubt_messages_are_excluded_from_batch(backend: ScriptedBackend, tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.complete(Q, "1", source="uuid", token="earlier")
     history.claim(Q, "2", source="uuid", lease=0.0)
@@ -89,7 +89,7 @@ def test_duplicates_and_in_doubt_ones_are_taken_out_first(backend: ScriptedBacke
 
 
 @pytest.mark.rule("TR-48")
-def test_all_that_remain_are_claimed_or_none(backend: ScriptedBackend, switchable: Callable[..., Any]) -> None:
+def test_batch_messages_are_claimed_together(backend: ScriptedBackend, switchable: Callable[..., Any]) -> None:
     history = switchable(open_history("memory:"))
     groups: list[int] = []
     calls: list[int] = []
@@ -120,7 +120,7 @@ def test_all_that_remain_are_claimed_or_none(backend: ScriptedBackend, switchabl
 
 
 @pytest.mark.rule("TR-45")
-def test_what_a_call_raises_counts_for_each_and_a_body_that_does_not_fit_fails_alone(backend: ScriptedBackend) -> None:
+def test_handler_error_fails_whole_batch_but_invalid_body_fails_alone(backend: ScriptedBackend) -> None:
     calls: list[list[int]] = []
     release = threading.Event()
     worker = Worker(backend.url, history="memory:")
@@ -145,7 +145,7 @@ def test_what_a_call_raises_counts_for_each_and_a_body_that_does_not_fit_fails_a
 
 
 @pytest.mark.rule("TR-57")
-def test_a_batch_that_fails_for_now_is_tried_again_together(backend: ScriptedBackend) -> None:
+def test_batch_with_transient_error_is_retried_together(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     calls: list[list[int]] = []
     worker = Worker(backend.url, history=history)
@@ -163,7 +163,7 @@ def test_a_batch_that_fails_for_now_is_tried_again_together(backend: ScriptedBac
 
 
 @pytest.mark.rule("TR-62")
-def test_a_batch_is_taken_only_for_a_handler_that_is_free(backend: ScriptedBackend) -> None:
+def test_batch_is_claimed_only_when_handler_is_free(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     go_on, calls = threading.Event(), list[int]()
     worker = Worker(backend.url, history=history)
@@ -183,7 +183,7 @@ def test_a_batch_is_taken_only_for_a_handler_that_is_free(backend: ScriptedBacke
 
 
 @pytest.mark.parametrize("annotation", [str, list, "list[set]", dict])
-def test_a_batch_handler_takes_lists(annotation: Any) -> None:
+def test_batch_handler_requires_list_annotation(annotation: Any) -> None:
     worker = Worker()
 
     def book(orders: Any) -> None: ...

@@ -24,7 +24,7 @@ def batch_worker(shop, size, **settings):
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_parked_sends_go_out_in_the_order_of_their_batch(shop, monkeypatch, workers):
+def test_parked_sends_keep_batch_order(shop, monkeypatch, workers):
     monkeypatch.setattr(parked, "POLL_LIMIT", 2)
     monkeypatch.setattr(Publisher, "_mode", lambda _: SendMode.SINGLY)
     shop.fault = FULL
@@ -41,7 +41,7 @@ def test_parked_sends_go_out_in_the_order_of_their_batch(shop, monkeypatch, work
     assert shop.bodies("bad") == [name for name in shop.ran for _ in range(2)]
 
 
-def test_new_messages_wait_for_the_parked_sends_of_a_batch(shop):
+def test_new_messages_wait_for_parked_sends_of_batch(shop):
     shop.fault = FULL
     shop.order(*["bad"] * 6)
     with batch_worker(shop, 3) as worker:
@@ -63,7 +63,7 @@ def too_large(*names):
 
 @pytest.mark.parametrize("mode", [SendMode.PIPELINED, SendMode.SINGLY])
 @pytest.mark.parametrize("refused", [["m0"], ["m1"], ["m3"], ["m1", "m2"], ["m0", "m1", "m2", "m3"]], ids=str)
-def test_a_refused_send_fails_only_its_own_message(shop, monkeypatch, mode, refused):
+def test_refused_send_fails_only_its_own_message(shop, monkeypatch, mode, refused):
     monkeypatch.setattr(Publisher, "_mode", lambda _: mode)
     shop.fault = too_large(*refused)
     shop.order(*["bad last"] * 4)
@@ -75,7 +75,7 @@ def test_a_refused_send_fails_only_its_own_message(shop, monkeypatch, mode, refu
 
 
 @pytest.mark.parametrize("fault", [too_large("m1"), unconfirmed])
-def test_only_a_message_with_unconfirmed_sends_is_parked(shop, fault):
+def test_only_message_with_unconfirmed_sends_is_parked(shop, fault):
     shop.fault = fault
     shop.order("first", "first bad", "first")
     with batch_worker(shop, 3):
@@ -84,7 +84,7 @@ def test_only_a_message_with_unconfirmed_sends_is_parked(shop, fault):
 
 
 @pytest.mark.parametrize("interruptions", [0, 1])
-def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered(shop, interruptions):
+def test_refused_send_in_transacted_batch_redelivers_other_messages(shop, interruptions):
     timeouts = [errors.RequestTimeoutError("no answer")] * interruptions
 
     def fault(contents, send):
@@ -103,7 +103,7 @@ def test_a_refused_send_of_a_transacted_batch_has_the_other_messages_redelivered
 @pytest.mark.real
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("refusing", ["absent", "forbidden"])
-def test_a_queue_that_artemis_refuses_fails_one_message_of_a_batch(artemis_url, refusing, transacted):
+def test_queue_refused_by_artemis_fails_one_message_of_batch(artemis_url, refusing, transacted):
     source, target, failed, bad = (f"{name}.{uuid.uuid4().hex}" for name in ("orders", "invoices", "failed", refusing))
     worker = Worker(artemis_url, history="memory:")
 

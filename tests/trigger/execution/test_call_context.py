@@ -46,7 +46,9 @@ async def through_a_thread(message: Message) -> None:
 @pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 3}, {"transacted": True}], ids=str)
 @pytest.mark.parametrize("handler", [plain, through_a_thread])
-def test_each_record_names_its_own_message(jms: Jms, lines: list[str], handler: Any, settings: dict[str, Any]) -> None:
+def test_log_record_includes_trigger_message_id_and_attempt(
+    jms: Jms, lines: list[str], handler: Any, settings: dict[str, Any]
+) -> None:
     worker = Worker()
     worker.trigger("orders", name="book", retry=Retry(1, first=0.001), **settings)(handler)
     jms.run(worker)
@@ -57,7 +59,7 @@ def test_each_record_names_its_own_message(jms: Jms, lines: list[str], handler: 
 
 
 @pytest.mark.rule("TR-74")
-def test_a_batch_names_all_its_messages(jms: Jms, lines: list[str]) -> None:
+def test_batch_log_record_includes_all_message_ids(jms: Jms, lines: list[str]) -> None:
     worker = Worker()
 
     @worker.trigger("orders", name="book", batch=3)
@@ -71,7 +73,7 @@ def test_a_batch_names_all_its_messages(jms: Jms, lines: list[str]) -> None:
 
 
 @pytest.mark.rule("TR-74")
-def test_a_resolver_is_served_too_and_an_id_forges_no_line(backend: ScriptedBackend, lines: list[str]) -> None:
+def test_resolver_log_record_has_context_with_escaped_id(backend: ScriptedBackend, lines: list[str]) -> None:
     def ask(request: ResolverRequest) -> Status:
         log.warning("asked")
         return Status.DUPLICATE
@@ -99,7 +101,7 @@ def book() -> None:
 
 @pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("form", ["text", "json"])
-def test_the_command_line_needs_no_line_of_code_for_it(tmp_path: Path, form: str) -> None:
+def test_run_command_adds_log_context_automatically(tmp_path: Path, form: str) -> None:
     (tmp_path / "app.py").write_text(APP)
     done = run_python("-m", "jmsclient", "run", "app:worker", "--log-format", form, folder=tmp_path)
     (line,) = [line for line in done.stderr.splitlines() if "booked" in line]

@@ -42,7 +42,7 @@ def sent(backend, queue="out"):
 
 
 @pytest.mark.parametrize("kind", ["plain", "async", "batch"])
-def test_messages_that_middleware_changed_are_parked_with_their_own_message(shop, kind):
+def test_parked_sends_keep_changes_made_by_middleware(shop, kind):
     shop.fault = unconfirmed
     shop.order("first bad last", "first bad")
     with shop.worker(kind, middleware=[Recorder("stamp", [])]):
@@ -76,7 +76,7 @@ def database(tmp_path):
 
 @each_kind
 @pytest.mark.parametrize("settings", [{}, {"transacted": True}, {"outbox": True}], ids=str)
-def test_a_suppressed_error_of_send_middleware_sends_nothing(jms, kind, settings):
+def test_suppressed_send_middleware_error_sends_nothing(jms, kind, settings):
     run(jms, worker_of(kind, echo, middleware=[Using(lambda: suppress(ValueError)), FailsAfterSend()], **settings), "a")
     assert (jms.dead_letters, jms.messages("out")) == ([], [])
 
@@ -90,12 +90,12 @@ def fails_at_exit():  # as a database transaction does when its commit fails
 @each_kind
 @pytest.mark.parametrize("inner", [fails_at_exit, lambda: int("before")], ids=["after", "before"])
 @pytest.mark.parametrize("settings", [{}, {"outbox": True}], ids=str)
-def test_a_suppressed_error_of_inner_middleware_sends_nothing(jms, kind, inner, settings):
+def test_suppressed_inner_middleware_error_sends_nothing(jms, kind, inner, settings):
     run(jms, worker_of(kind, echo, middleware=[Using(lambda: suppress(ValueError)), Using(inner)], **settings), "a")
     assert (jms.dead_letters, jms.messages("in"), jms.messages("out")) == ([], [], [])
 
 
-def test_an_error_of_send_middleware_comes_before_the_sends_of_a_history_transaction(backend, database):
+def test_send_middleware_error_prevents_sends_of_history_transaction(backend, database):
     worker = Worker(backend.url, history=database, middleware=[FailsAfterSend()])
 
     @worker.trigger("in", error_destination="DLQ")
@@ -157,7 +157,7 @@ def outage(backend, tmp_path, monkeypatch):
         yield worker_of("plain", handle, url=backend.url, history=history, outbox=True, lease=0.05), down, ran
 
 
-def test_a_finished_call_outlasts_a_history_outage(backend, outage):
+def test_finished_call_is_recorded_after_history_outage(backend, outage):
     worker, down, ran = outage
     with worker:
         wait_until(lambda: worker.triggers["t"].counters["store_errors"] > 4)
@@ -167,7 +167,7 @@ def test_a_finished_call_outlasts_a_history_outage(backend, outage):
     assert ran == sent(backend) == ["a"]
 
 
-def test_a_stop_during_the_outage_reports_the_dropped_sends(outage, events):
+def test_stop_during_history_outage_reports_dropped_sends(outage, events):
     worker, _, _ = outage
     with worker:
         wait_until(lambda: worker.triggers["t"].counters["store_errors"])
@@ -180,7 +180,7 @@ def test_a_stop_during_the_outage_reports_the_dropped_sends(outage, events):
 
 
 @pytest.mark.parametrize("settings", [{}, {"transacted": True}, {"outbox": True}, {"middleware": [Recorder("stamp", [])]}])
-def test_a_message_is_sent_as_it_was_given(jms, settings):
+def test_changes_after_send_do_not_affect_sent_message(jms, settings):
     def handle(delivery):
         row, data, properties, message = {"ids": [0]}, bytearray(b"0"), {"n": 0}, Message({"ids": [0]})
         received = delivery.message.body
@@ -214,7 +214,7 @@ def splitter(url, count, source="in", target="out", **settings):
 
 
 @pytest.mark.parametrize("mode", [SendMode.SINGLY, SendMode.ATOMIC])
-def test_a_refused_message_is_not_overtaken(monkeypatch, mode):
+def test_refused_message_is_not_overtaken_by_later_sends(monkeypatch, mode):
     real, refused = SenderCache.send, set()
 
     def send(cache, destination, contents, deadline=None):
@@ -235,7 +235,7 @@ def test_a_refused_message_is_not_overtaken(monkeypatch, mode):
         assert bodies(broker.messages("out")) == [str(number) for number in range(30)]
 
 
-def test_a_destination_with_little_room_is_offered_each_message_only_a_few_times(backend, monkeypatch):
+def test_nearly_full_destination_causes_few_repeated_sends(backend, monkeypatch):
     real, offered = SenderCache.send, []
 
     def send(cache, destination, contents, deadline=None):
@@ -262,7 +262,7 @@ def receive_split(url, target, count):
 
 @pytest.mark.real
 @pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")
-def test_a_calls_messages_keep_their_order_in_a_rabbitmq_queue_that_overflows(rabbitmq42_url):
+def test_sends_keep_order_in_overflowing_rabbitmq_queue(rabbitmq42_url):
     import pika
 
     target = f"lines-{uuid.uuid4().hex}"
@@ -272,7 +272,7 @@ def test_a_calls_messages_keep_their_order_in_a_rabbitmq_queue_that_overflows(ra
 
 
 @pytest.mark.real
-def test_a_call_sends_more_than_an_artemis_address_holds(artemis_url):
+def test_handler_sends_more_than_artemis_address_holds(artemis_url):
     assert receive_split(artemis_url, f"full.{uuid.uuid4().hex}", 1500) == list(range(1500))
 
 
@@ -301,7 +301,7 @@ async def and_raises_its_own_error(job):
         and_raises_its_own_error,
     ],
 )
-def test_an_async_handler_that_leaves_a_thread_running_is_not_retried(jms, release, start, transacted):
+def test_timed_out_async_handler_with_running_thread_is_not_retried(jms, release, start, transacted):
     ran = []
 
     async def handle(delivery):
@@ -318,7 +318,7 @@ def test_an_async_handler_that_leaves_a_thread_running_is_not_retried(jms, relea
     assert (ran, jms.messages("out")) == ([1], [])
 
 
-def test_an_async_handler_whose_threads_have_ended_is_retried(jms):
+def test_timed_out_async_handler_with_finished_threads_is_retried(jms):
     waiting = []
 
     async def handle(delivery):
@@ -334,7 +334,7 @@ def test_an_async_handler_whose_threads_have_ended_is_retried(jms):
 
 
 @pytest.mark.parametrize("kind", ["plain", "async"])
-def test_a_dead_letter_shows_where_the_handler_waited(jms, release, kind):
+def test_timeout_dead_letter_includes_handler_location(jms, release, kind):
     waiting = []
 
     def waits_plain(delivery):
@@ -353,7 +353,7 @@ def test_a_dead_letter_shows_where_the_handler_waited(jms, release, kind):
     assert f"waits_{kind}" in letter.properties[ERROR_AT], letter.properties[REASON]
 
 
-def test_a_timeout_around_a_sqlite_transaction_is_refused(backend, database):
+def test_timeout_with_sqlite_history_transaction_is_rejected(backend, database):
     worker = Worker(backend.url, history=database)
 
     @worker.trigger("in", timeout=1)

@@ -66,7 +66,7 @@ def full() -> Iterator[TestBroker]:
 
 
 @pytest.mark.rule("TR-45")
-def test_while_a_copy_waits_for_room_others_run_complete_and_keep_their_leases(full: TestBroker) -> None:
+def test_blocked_dead_letter_does_not_block_other_messages(full: TestBroker) -> None:
     history = Noting()
     go_on = threading.Event()
     ran: list[str] = []
@@ -106,7 +106,7 @@ def test_while_a_copy_waits_for_room_others_run_complete_and_keep_their_leases(f
 
 
 @pytest.mark.rule("TR-37")
-def test_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanwhile(full: TestBroker) -> None:
+def test_dead_letter_send_does_not_commit_running_handlers_sends(full: TestBroker) -> None:
     """Both are in the lane's one transaction: what the handler sent would be there although it raises."""
     holds, sends, raises, hold = (threading.Event() for _ in range(4))
     worker = Worker(full.url, history="memory:")
@@ -146,7 +146,7 @@ def test_a_copy_that_is_sent_commits_nothing_of_the_handler_that_runs_meanwhile(
 
 
 @pytest.mark.rule("TR-62")
-def test_a_serial_trigger_waits_behind_a_message_whose_copy_is_on_its_way(full: TestBroker) -> None:
+def test_serial_trigger_waits_for_pending_dead_letter(full: TestBroker) -> None:
     """It may go back, and would then come after those behind it."""
     ran: list[str] = []
     history = Noting()
@@ -173,7 +173,7 @@ def test_a_serial_trigger_waits_behind_a_message_whose_copy_is_on_its_way(full: 
 
 
 @pytest.mark.rule("TR-45")
-def test_an_error_destination_that_is_paused_keeps_its_own_messages_waiting_and_no_others() -> None:
+def test_paused_error_destination_delays_only_failed_messages() -> None:
     """The embedded broker refuses such a send at once: it is tried again after a while, not in a circle."""
     worker = Worker(history="memory:")
 
@@ -201,7 +201,7 @@ def test_an_error_destination_that_is_paused_keeps_its_own_messages_waiting_and_
 
 @pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("concurrency", [1, 2])
-def test_a_copy_that_is_refused_is_tried_again_after_a_while(
+def test_refused_dead_letter_is_resent_after_delay(
     backend: ScriptedBackend,
     history: Noting,
     by_hand: ByHand,
@@ -234,7 +234,7 @@ def test_a_copy_that_is_refused_is_tried_again_after_a_while(
 
 
 @pytest.mark.rule("TR-45")
-def test_a_second_delivery_meanwhile_waits_and_is_a_duplicate(backend: ScriptedBackend, history: Noting, by_hand: ByHand) -> None:
+def test_redelivery_during_dead_letter_send_becomes_duplicate(backend: ScriptedBackend, history: Noting, by_hand: ByHand) -> None:
     """It finds `failed`, as after a kill; but the copy is on its way, and must not be sent twice."""
     worker = by_hand(Worker(backend.url, history=history))
 
@@ -257,7 +257,7 @@ def test_a_second_delivery_meanwhile_waits_and_is_a_duplicate(backend: ScriptedB
 
 
 @pytest.mark.rule("TR-56")
-def test_a_resolver_that_has_answered_does_not_time_out_while_its_copy_is_sent(
+def test_finished_resolver_does_not_time_out_during_dead_letter_send(
     backend: ScriptedBackend, history: Noting, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -293,7 +293,7 @@ def test_a_resolver_that_has_answered_does_not_time_out_while_its_copy_is_sent(
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
-def test_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, concurrency: int) -> None:
+def test_dead_letter_unsent_at_stop_is_sent_by_next_worker(full: TestBroker, concurrency: int) -> None:
     """Its original comes back, is not run again, and its copy is sent by whoever gets it: once."""
     history = Noting()
     ran: list[int] = []
@@ -322,7 +322,7 @@ def test_a_copy_that_outlasts_the_grace_loses_nothing(full: TestBroker, concurre
     assert ran == [1]
 
 
-def test_a_copy_has_the_grace_to_be_confirmed(
+def test_stop_waits_for_dead_letter_confirmation(
     backend: ScriptedBackend, history: Noting, by_hand: ByHand, clock: ManualClock
 ) -> None:
     worker = by_hand(Worker(backend.url, history=history))
@@ -346,7 +346,7 @@ def test_a_copy_has_the_grace_to_be_confirmed(
 
 
 @pytest.mark.rule("TR-61")
-def test_a_copy_that_outlasts_a_disable_is_completed_all_the_same(
+def test_dead_letter_confirmed_after_disable_is_completed(
     backend: ScriptedBackend, history: Noting, by_hand: ByHand, events: list[Event]
 ) -> None:
     worker = by_hand(Worker(backend.url, history=history))
@@ -395,7 +395,7 @@ def sent() -> Sent:
 
 
 @pytest.mark.rule("TR-45")
-def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_order(sent: Sent, clock: ManualClock) -> None:
+def test_queued_dead_letters_time_out_together_and_report_in_order(sent: Sent, clock: ManualClock) -> None:
     wakes: list[int] = []
     answers: list[tuple[str, bool]] = []
     copies = DeadLetterSender("t", clock, sent, lambda: wakes.append(1))
@@ -421,7 +421,7 @@ def test_those_behind_a_blocked_one_wait_no_longer_than_it_and_answers_come_in_o
 
 
 @pytest.mark.rule("TR-66")
-def test_what_is_no_error_of_a_send_ends_the_pipeline_and_not_a_thread_unseen(sent: Sent, clock: ManualClock) -> None:
+def test_unexpected_sender_error_is_raised_in_pipeline(sent: Sent, clock: ManualClock) -> None:
     wakes: list[int] = []
     copies = DeadLetterSender("t", clock, sent, lambda: wakes.append(1))
     sent.error = TypeError("a fault of ours")
@@ -432,7 +432,7 @@ def test_what_is_no_error_of_a_send_ends_the_pipeline_and_not_a_thread_unseen(se
         copies.tick()
 
 
-def test_a_stopped_trigger_begins_with_no_further_copy(sent: Sent, clock: ManualClock) -> None:
+def test_stopped_sender_starts_no_further_dead_letter(sent: Sent, clock: ManualClock) -> None:
     wakes: list[int] = []
     copies = DeadLetterSender("t", clock, sent, lambda: wakes.append(1))
     for body in ("a", "b"):

@@ -100,7 +100,7 @@ def test_retries_keep_the_order_of_a_key(jms, kind, settings):
 
 
 @each_setting
-def test_a_stop_loses_and_repeats_nothing(jms, kind, settings):
+def test_stop_loses_and_repeats_no_message(jms, kind, settings):
     def handle(delivery):
         echo(delivery)
         if delivery.message.body == "b1":
@@ -126,7 +126,7 @@ def is_drained(backend):
 
 
 @each_setting
-def test_a_reconnect_loses_and_repeats_nothing(backend, kind, settings):
+def test_reconnect_loses_and_repeats_no_message(backend, kind, settings):
     ran = []
 
     def handle(delivery):
@@ -141,7 +141,7 @@ def test_a_reconnect_loses_and_repeats_nothing(backend, kind, settings):
 
 
 @each_setting
-def test_a_crash_loses_and_repeats_nothing(jms, kind, settings):
+def test_crash_loses_and_repeats_no_message(jms, kind, settings):
     ran = []
 
     def handle(delivery):
@@ -232,7 +232,7 @@ def test_async_middleware_can_make_an_error_transient(jms):
 
 
 @pytest.mark.parametrize("finish", [lambda coroutine: coroutine, asyncio.run])
-def test_a_plain_decorator_on_an_async_handler_works_or_fails_at_once(jms, finish):
+def test_sync_decorator_on_async_handler_requires_functools_wraps(jms, finish):
     async def handle(text: str, delivery: Delivery):
         await asyncio.sleep(0)
         delivery.send("out", str(int(text)))
@@ -265,7 +265,7 @@ def test_failed_and_unparsable_messages_fail_alone(jms, kind, transacted):
     assert bodies(jms.messages("out")) == ["a", "b"]
 
 
-def test_batch_wait_ends_when_the_batch_is_full_or_the_time_is_over(jms):
+def test_batch_wait_ends_when_batch_is_full_or_time_expires(jms):
     batches, worker = [], Worker()
 
     @worker.trigger("in", name="t", batch=3, batch_wait=20)
@@ -286,7 +286,7 @@ def test_batch_wait_ends_when_the_batch_is_full_or_the_time_is_over(jms):
 
 @pytest.mark.parametrize("kind", ["async", "async batch"])
 @pytest.mark.parametrize("transacted", [False, True])
-def test_an_async_handler_is_cancelled_and_retried(jms, kind, transacted):
+def test_timed_out_async_handler_is_cancelled_and_retried(jms, kind, transacted):
     cancelled = []
 
     async def handle(delivery):
@@ -316,7 +316,7 @@ def expire(jms, worker, ran):
         {"middleware": [Using(lambda: suppress(Exception))]},
     ],
 )
-def test_a_hung_thread_is_abandoned_and_never_rerun(jms, events, release, kind, settings):
+def test_hung_handler_thread_is_abandoned_and_never_rerun(jms, events, release, kind, settings):
     ran = []
 
     def handle(delivery):
@@ -338,7 +338,7 @@ def test_a_hung_thread_is_abandoned_and_never_rerun(jms, events, release, kind, 
     assert (ran, bodies(jms.sent("out")), len(jms.in_doubt)) == (["hangs", "next"], ["next"], 1)
 
 
-def test_a_handler_that_hangs_in_its_session_is_rolled_back(jms):
+def test_handler_hanging_in_session_is_rolled_back(jms):
     ran, worker = [], Worker(history="memory:")
 
     @worker.trigger("in", name="t", timeout=100, transacted=True)
@@ -358,7 +358,7 @@ def test_a_handler_that_hangs_in_its_session_is_rolled_back(jms):
 
 
 @pytest.mark.parametrize("history", [None, "memory:"])
-def test_an_abandoned_message_survives_a_reconnect_and_does_not_delay_a_stop(backend, release, history):
+def test_abandoned_message_survives_reconnect_and_does_not_delay_stop(backend, release, history):
     ran = []
 
     def handle(delivery):
@@ -389,7 +389,7 @@ def id_of(order: Order):
 @pytest.mark.parametrize(
     "id_from", ["body.id", "properties.No", "correlation_id", "[body.id, properties.No]", lambda message: message.body["id"], id_of]
 )
-def test_a_business_key_detects_duplicates(jms, id_from):
+def test_business_key_detects_duplicates(jms, id_from):
     for number in (0, 1, 0):
         jms.send("in", {"id": number}, properties={"No": number, "uuid": "ignored"}, correlation_id=str(number))
     run(jms, worker_of("batch", echo, id_from=id_from), {}, {})
@@ -397,7 +397,7 @@ def test_a_business_key_detects_duplicates(jms, id_from):
     assert [one.properties[REASON] for one in jms.dead_letters] == ["no_key"] * 2
 
 
-def test_equal_numbers_match_and_unusable_keys_match_nothing(jms):
+def test_equal_numeric_keys_match_and_unusable_keys_are_dead_lettered(jms):
     unusable = [f'{{"id": {key}}}' for key in ("null", '""', '" "', "[]", "{}", "true", "NaN", "[1, null]", f'"{"0" * 32}"', "")]
     equal = ['{"id": 70}', b'{"id": 70.0}', {"id": "70"}]
     run(jms, worker_of("plain", echo, id_from="body.id", on_error="acknowledge"), *equal, *unusable)
@@ -413,14 +413,14 @@ def test_equal_numbers_match_and_unusable_keys_match_nothing(jms):
     ],
     ids=["gzip", "charset", "byte order mark"],
 )
-def test_an_expression_reads_every_body_that_a_handler_reads(jms, body, headers):
+def test_id_expression_decodes_compressed_and_encoded_bodies(jms, body, headers):
     jms.send("in", Message(body, **headers))
     jms.send("in", {"id": "é"})
     run(jms, worker_of("plain", echo, id_from="body.id"))
     assert (len(jms.sent("out")), jms.dead_letters) == (1, [])
 
 
-def test_a_dead_letter_is_found_and_replayed_by_its_key(jms):
+def test_dead_letter_is_found_and_replayed_by_business_key(jms):
     history, divisors = MemoryHistory(clock=jms.clock), [1, 0]
     history.durable = True
     jms.run(worker_of("plain", lambda delivery: (1 / divisors.pop(), echo(delivery)), id_from="body.id"), history=history)
@@ -432,7 +432,7 @@ def test_a_dead_letter_is_found_and_replayed_by_its_key(jms):
     assert history.lookup("t", "7", source="key").outcome == "done"
 
 
-def test_the_members_of_a_join_may_share_a_key(jms):
+def test_join_members_may_share_business_key(jms):
     sets, worker = [], Worker(history="sqlite:replaced-by-the-fixture.db")
 
     @worker.join(["in", "payments"], "and", lambda message: message.body, id_from="body")
@@ -449,7 +449,7 @@ def test_the_members_of_a_join_may_share_a_key(jms):
 
 @each_kind
 @pytest.mark.parametrize("transacted", [False, pytest.param(True, marks=slow)])
-def test_a_rate_limit_spaces_calls_and_retries(jms, kind, transacted):
+def test_rate_limit_spaces_calls_and_retries(jms, kind, transacted):
     calls, started = [], jms.clock.monotonic()
 
     def handle(delivery):
@@ -471,7 +471,7 @@ def test_duplicates_use_no_permit_and_waiting_messages_stay_on_the_broker(jms):
     assert worker.triggers["t"].buffer["fetched"] <= 5
 
 
-def test_a_low_rate_resumes_after_a_reconnect_and_does_not_delay_a_stop(backend):
+def test_low_rate_limit_survives_reconnect_and_does_not_delay_stop(backend):
     ran = []
     with worker_of("plain", ran.append, url=reconnecting(backend), history="memory:", rate_limit="1/h") as worker:
         backend.lose_link()
@@ -484,7 +484,7 @@ def test_a_low_rate_resumes_after_a_reconnect_and_does_not_delay_a_stop(backend)
 # -- with databases and brokers -----------------------------------------------------------------------------------------
 
 
-def test_an_abandoned_thread_cannot_commit_its_history_transaction(backend, events, release, tmp_path, monkeypatch):
+def test_abandoned_thread_cannot_commit_history_transaction(backend, events, release, tmp_path, monkeypatch):
     monkeypatch.setattr(SqlHistory, "has_single_writer", lambda _: False)  # SQLite stands in for a server
     connect = functools.partial(sqlite3.connect, tmp_path / "shop.db")
     with closing(connect()) as database, SqlHistory(connect) as history:

@@ -43,7 +43,7 @@ def test_idle_threads_end_and_no_work_is_missed(threads, done, monkeypatch):
     wait_until(lambda: not running())
 
 
-def test_the_running_threads_do_the_work_if_no_more_can_start(threads, done, monkeypatch):
+def test_existing_threads_do_the_work_if_thread_start_fails(threads, done, monkeypatch):
     gate = threading.Event()
     threads.start([gate.wait])
 

@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 Q = "queue:///orders"
 
 
-def test_a_serial_handler_runs_on_the_pipeline_thread_and_a_resolver_gets_threads(backend: ScriptedBackend) -> None:
+def test_serial_handler_runs_inline_unless_trigger_has_resolver(backend: ScriptedBackend) -> None:
     before = set(threading.enumerate())
     names: list[str] = []
     worker = Worker(backend.url, history="memory:")
@@ -42,7 +42,7 @@ def test_a_serial_handler_runs_on_the_pipeline_thread_and_a_resolver_gets_thread
     assert not [one for one in set(threading.enumerate()) - before if one.name.endswith("watchdog")]
 
 
-def test_a_stop_ends_at_its_grace_though_an_inline_handler_hangs_and_what_it_does_later_changes_nothing(
+def test_stop_abandons_hung_inline_handler_after_grace_period(
     backend: ScriptedBackend,
 ) -> None:
     history = open_history("memory:")
@@ -73,7 +73,7 @@ def test_a_stop_ends_at_its_grace_though_an_inline_handler_hangs_and_what_it_doe
     assert history.statistics() == {"processing": 1}
 
 
-def test_what_waits_goes_back_as_soon_as_a_stop_is_asked_for(backend: ScriptedBackend) -> None:
+def test_stop_request_releases_buffered_messages_while_handler_runs(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
@@ -93,7 +93,7 @@ def test_what_waits_goes_back_as_soon_as_a_stop_is_asked_for(backend: ScriptedBa
 
 
 @pytest.mark.rule("TR-40")
-def test_the_stand_in_keeps_the_lease_and_the_history_is_told_of_a_loss(
+def test_watchdog_renews_lease_of_inline_handler(
     backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any
 ) -> None:
     started, go_on = threading.Event(), threading.Event()
@@ -113,7 +113,7 @@ def test_the_stand_in_keeps_the_lease_and_the_history_is_told_of_a_loss(
         wait_until(lambda: leased.lookup(Q, id_).state is State.COMPLETED)
 
 
-def test_the_stand_in_looks_when_rung_and_when_something_is_due() -> None:
+def test_watchdog_polls_on_wakeup_and_at_deadline() -> None:
     looked: list[float] = []
     enough = threading.Event()
 

@@ -31,7 +31,7 @@ def release():
         ("blocks", {}),
     ],
 )
-def test_a_running_handler_is_located_without_reading_live_frames(jms, release, monkeypatch, form, settings):
+def test_running_handler_is_located_without_reading_live_frames(jms, release, monkeypatch, form, settings):
     def plain(body: str):
         release.wait(30)
 
@@ -58,7 +58,7 @@ def test_a_running_handler_is_located_without_reading_live_frames(jms, release, 
 
 
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"timeout": 600}, {"transacted": True}, {"batch": 2}])
-def test_an_installed_handler_is_located_by_its_callers_frame(jms, release, monkeypatch, settings):
+def test_handler_from_installed_package_is_located_by_caller_frame(jms, release, monkeypatch, settings):
     """No frame is the application's own, so the result depends on recognizing the frame that calls the handler."""
 
     def single(body: str):

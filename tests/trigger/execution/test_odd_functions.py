@@ -67,7 +67,7 @@ def handler(mode: str, error: BaseException) -> Callable[..., Any]:
 @pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "batch", "transacted"])
 @pytest.mark.parametrize("error", ODD, ids=lambda one: type(one).__name__)
-def test_whatever_a_handler_raises_its_message_is_dead_lettered_and_the_trigger_goes_on(
+def test_any_handler_exception_dead_letters_message_and_trigger_continues(
     backend: ScriptedBackend, events: list[Event], error: BaseException, mode: str
 ) -> None:
     worker = Worker(backend.url, history="memory:")
@@ -86,7 +86,7 @@ def test_whatever_a_handler_raises_its_message_is_dead_lettered_and_the_trigger_
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("after", [None, 0, "soon", float("nan"), float("inf"), -1, True, timedelta(milliseconds=1)], ids=repr)
-def test_a_transient_error_of_an_applications_own_kind_is_retried(backend: ScriptedBackend, after: Any) -> None:
+def test_transient_error_subclass_is_retried_with_any_retry_after(backend: ScriptedBackend, after: Any) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -106,9 +106,7 @@ def test_a_transient_error_of_an_applications_own_kind_is_retried(backend: Scrip
 
 @pytest.mark.rule("TR-60")
 @pytest.mark.parametrize("error", [SystemExit(1), KeyboardInterrupt(), SpeechlessError()], ids=lambda one: type(one).__name__)
-def test_whatever_a_monitor_raises_is_false_and_it_is_asked_again(
-    backend: ScriptedBackend, events: list[Event], error: BaseException
-) -> None:
+def test_monitor_is_called_again_after_any_exception(backend: ScriptedBackend, events: list[Event], error: BaseException) -> None:
     asked: list[int] = []
 
     def monitor() -> bool:
@@ -132,7 +130,7 @@ def test_whatever_a_monitor_raises_is_false_and_it_is_asked_again(
 
 
 @pytest.mark.rule("TR-48")
-def test_one_body_that_raises_what_is_no_exception_fails_alone(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_system_exit_in_body_conversion_fails_only_that_message(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
     def converter(hint: Any) -> Callable[[Any], Any]:
         def convert(body: Any) -> Any:
             if body == "bad":
@@ -157,9 +155,7 @@ def test_one_body_that_raises_what_is_no_exception_fails_alone(backend: Scripted
 
 
 @pytest.mark.rule("TR-63")
-def test_an_activation_function_that_raises_what_is_no_exception_fails_its_message_only(
-    backend: ScriptedBackend, tmp_path: Path
-) -> None:
+def test_system_exit_in_activation_function_fails_only_its_message(backend: ScriptedBackend, tmp_path: Path) -> None:
     def activation(message: Message) -> str:
         raise SystemExit(1)
 
@@ -190,7 +186,7 @@ async def async_generator() -> AsyncGenerator[int]:
 @pytest.mark.rule("TR-37")
 @pytest.mark.parametrize("concurrency", [1, 2])
 @pytest.mark.parametrize("make", [lambda: coroutine(), generator, async_generator])
-def test_a_plain_function_that_returns_what_has_not_run_has_failed(
+def test_sync_handler_returning_coroutine_or_generator_fails(
     backend: ScriptedBackend, make: Callable[[], Any], concurrency: int
 ) -> None:
     worker = Worker(backend.url, history="memory:")
@@ -221,9 +217,7 @@ def test_a_plain_function_that_returns_what_has_not_run_has_failed(
 
 
 @pytest.mark.rule("TR-55")
-def test_a_resolver_that_returns_a_coroutine_or_what_has_no_repr_leaves_its_message_in_doubt(
-    backend: ScriptedBackend, events: list[Event]
-) -> None:
+def test_invalid_resolver_result_leaves_message_in_doubt(backend: ScriptedBackend, events: list[Event]) -> None:
     class Unspeakable:
         def __repr__(self) -> str:
             raise SystemExit(1)
@@ -251,7 +245,7 @@ class Handler:
 @pytest.mark.parametrize(
     "function", [dict, int, Handler, 3, None, Handler.book], ids=lambda one: getattr(one, "__name__", repr(one))
 )
-def test_what_is_no_handler_is_refused_in_words(function: Any) -> None:
+def test_invalid_handler_raises_configuration_error(function: Any) -> None:
     with pytest.raises(ConfigurationError, match="expected"):
         Worker("embedded:").trigger(Q)(function)
 
@@ -286,7 +280,7 @@ async def later() -> bool:
     ],
     ids=lambda one: getattr(one, "__name__", repr(one)),
 )
-def test_a_setting_of_a_wrong_kind_is_refused_by_its_name(setting: str, value: Any) -> None:
+def test_setting_of_wrong_type_is_named_in_error(setting: str, value: Any) -> None:
     worker = Worker("embedded:", history="memory:")
     settings: dict[str, Any] = {setting: value} | ({"on_retry_failure": "suspend"} if setting == "monitor" else {})
 
@@ -300,7 +294,7 @@ def test_a_setting_of_a_wrong_kind_is_refused_by_its_name(setting: str, value: A
 
 @pytest.mark.rule("TR-33")
 @pytest.mark.parametrize("name", [5, b"shop", "\ud800"], ids=repr)
-def test_a_name_that_no_history_can_keep_is_refused(name: Any) -> None:
+def test_invalid_worker_name_and_namespace_are_rejected(name: Any) -> None:
     with pytest.raises(ConfigurationError, match=r"^name="):
         Worker("embedded:", name=name)
     with pytest.raises(ConfigurationError, match=r"^namespace="):
@@ -308,7 +302,7 @@ def test_a_name_that_no_history_can_keep_is_refused(name: Any) -> None:
 
 
 @pytest.mark.rule("TR-47")
-def test_a_body_check_that_raises_what_is_no_exception_fails_its_message_only(backend: ScriptedBackend) -> None:
+def test_system_exit_in_body_check_fails_only_its_message(backend: ScriptedBackend) -> None:
     def parts(message: Message) -> bytes:
         raise SystemExit(1)
 
@@ -320,7 +314,7 @@ def test_a_body_check_that_raises_what_is_no_exception_fails_its_message_only(ba
         assert worker.triggers[Q].error is None
 
 
-def test_a_worker_of_a_wrong_kind_of_history_or_options_is_refused() -> None:
+def test_worker_rejects_history_or_options_of_wrong_type() -> None:
     wrong: Any = 5
     with pytest.raises(ConfigurationError, match="history=<int>"):
         Worker("embedded:", history=wrong)
@@ -341,9 +335,7 @@ def test_a_worker_of_a_wrong_kind_of_history_or_options_is_refused() -> None:
     ],
     ids=repr,
 )
-def test_what_cannot_be_sent_is_refused_in_the_handler_and_not_when_its_work_is_done(
-    backend: ScriptedBackend, wrong: dict[str, Any]
-) -> None:
+def test_invalid_send_option_raises_inside_handler(backend: ScriptedBackend, wrong: dict[str, Any]) -> None:
     told: list[str] = []
     worker = Worker(backend.url, history="memory:")
 

@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("kind", ["plain", "async", "batch"])
-def test_handlers_share_sends_and_keep_their_slots_until_the_confirmation(shop, kind):
+def test_handlers_share_sender_and_hold_slots_until_confirmation(shop, kind):
     slots = 40 if kind == "batch" else 20
     shop.backend.hold_confirmations()
     shop.order(*["out"] * 60)
@@ -45,7 +45,7 @@ def test_handlers_share_sends_and_keep_their_slots_until_the_confirmation(shop, 
         SendError,
     ],
 )
-def test_unsent_messages_go_out_later_without_another_run(shop, events, error):
+def test_unsent_messages_are_resent_without_rerunning_handler(shop, events, error):
     shop.fault = raising(error("not now"))
     shop.order("first bad last")
     with shop.worker(retry=3):
@@ -71,7 +71,7 @@ def test_partial_sends_keep_the_order_of_each_key(shop):
         assert [n for n in numbers if n % 3 == key] == sorted(2 * [*range(key, 12, 3)])
 
 
-def test_blocked_destinations_do_not_block_another(shop):
+def test_blocked_destinations_do_not_block_other_destinations(shop):
     shop.fault = FULL
     shop.order(*[f"bad{n}" for n in range(10)], *["out"] * 10)
     with shop.worker(concurrency=12):
@@ -82,7 +82,7 @@ def test_blocked_destinations_do_not_block_another(shop):
 
 
 @pytest.mark.parametrize("error", [errors.MessageTooLargeError, errors.MessageFormatError, errors.InvalidDestinationError])
-def test_a_message_that_can_never_be_sent_fails_only_its_own_call(shop, error):
+def test_permanently_refused_send_fails_only_its_own_call(shop, error):
     def refuse_one(contents, send):
         if any(one.body() == "m2" for one in contents):
             raise error("never")
@@ -107,7 +107,7 @@ def test_a_message_that_can_never_be_sent_fails_only_its_own_call(shop, error):
         ("plain", raising(SendError("rejected without a reason"))),
     ],
 )
-def test_an_unconfirmed_send_is_parked_at_once_and_can_be_sent_again(shop, monkeypatch, kind, fault):
+def test_unconfirmed_send_is_parked_and_can_be_resent(shop, monkeypatch, kind, fault):
     monkeypatch.setattr(send_queue, "REFUSAL_TIMEOUT", 0.01)
     shop.fault = fault
     shop.order("first bad last", "first bad")
@@ -128,7 +128,7 @@ def test_an_unconfirmed_send_is_parked_at_once_and_can_be_sent_again(shop, monke
     assert (last.priority, last.properties()) == (7, {"tenant": "é"})
 
 
-def test_a_join_is_parked_with_its_outgoing_messages(shop):
+def test_join_is_parked_with_its_outgoing_messages(shop):
     worker = Worker(shop.backend.url, history=shop.history)
 
     @worker.join(["left", "right"], kind="and", activation="order")
@@ -156,7 +156,7 @@ def test_send_again_needs_stored_messages(shop):
 
 
 @pytest.mark.parametrize(("policy", "sent", "dead"), [("run", 1, 0), ("acknowledge", 0, 0), ("dead_letter", 0, 1)])
-def test_other_in_doubt_policies_apply_at_once_without_another_run(shop, policy, sent, dead):
+def test_in_doubt_policy_applies_to_unconfirmed_send_without_rerun(shop, policy, sent, dead):
     shop.fault = unconfirmed
     shop.order("bad")
     with shop.worker(in_doubt=policy, lease=600):
@@ -166,7 +166,7 @@ def test_other_in_doubt_policies_apply_at_once_without_another_run(shop, policy,
     assert (shop.ran, len(shop.bodies("bad")), len(shop.bodies("DLQ"))) == (["m0"], sent, dead)
 
 
-def test_the_next_worker_sends_what_a_stop_left_unsent(shop):
+def test_next_worker_sends_messages_left_unsent_by_stop(shop):
     shop.fault = FULL
     shop.order("first bad")
     with shop.worker() as worker:
@@ -180,7 +180,7 @@ def test_the_next_worker_sends_what_a_stop_left_unsent(shop):
 
 
 @pytest.mark.slow
-def test_a_stop_parks_a_send_whose_confirmation_is_outstanding(shop):
+def test_stop_parks_unconfirmed_send(shop):
     shop.backend.hold_confirmations()
     shop.order("out")
     with shop.worker() as worker:
@@ -191,7 +191,7 @@ def test_a_stop_parks_a_send_whose_confirmation_is_outstanding(shop):
 
 
 @pytest.mark.parametrize(("fault", "runs"), [(FULL, 1), (unconfirmed, 2)])
-def test_a_history_transaction_commits_only_after_the_confirmation(shop, tmp_path, fault, runs):
+def test_history_transaction_commits_only_after_send_confirmation(shop, tmp_path, fault, runs):
     def once(contents, send):
         shop.fault = None
         fault(contents, send)
@@ -213,7 +213,7 @@ def test_a_history_transaction_commits_only_after_the_confirmation(shop, tmp_pat
 
 @pytest.mark.real
 @pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")
-def test_more_handlers_than_rabbitmq_has_sessions_send_to_a_queue_that_overflows(rabbitmq42_url, events):
+def test_many_handlers_send_to_overflowing_rabbitmq_queue(rabbitmq42_url, events):
     import pika
 
     source, target, ran = f"orders-{uuid.uuid4().hex}", f"invoices-{uuid.uuid4().hex}", []

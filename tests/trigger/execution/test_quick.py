@@ -111,7 +111,7 @@ def calls(number: int) -> list[Callable[[], None]]:
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_after_some_quick_groups_the_next_ones_are_run_by_the_thread_that_has_them() -> None:
+def test_groups_run_inline_after_several_fast_groups() -> None:
     groups = [calls(3) for _ in range(MIN_FAST_GROUPS + 5)]
     giver = Giver(2, groups)
     giver.begin()
@@ -124,7 +124,7 @@ def test_after_some_quick_groups_the_next_ones_are_run_by_the_thread_that_has_th
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_a_call_that_is_not_quick_keeps_nobody_waiting_and_no_more_run_at_once_than_may() -> None:
+def test_slow_inline_call_triggers_takeover_within_concurrency_limit() -> None:
     go_on, behind, later = threading.Event(), threading.Event(), threading.Event()
     slow = [*calls(1), lambda: _waited(go_on), behind.set]
     groups = [*[calls(3) for _ in range(MIN_FAST_GROUPS)], slow, [lambda: _waited(later), go_on.set]]
@@ -143,7 +143,7 @@ def test_a_call_that_is_not_quick_keeps_nobody_waiting_and_no_more_run_at_once_t
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_whoever_changed_places_as_many_run_at_once_as_before() -> None:
+def test_takeover_preserves_concurrency() -> None:
     go_on, behind, both = threading.Event(), threading.Event(), threading.Barrier(2, timeout=LONG)
     groups = [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: _waited(go_on), behind.set]]
     meet = [lambda: bool(both.wait()), lambda: bool(both.wait())]
@@ -158,7 +158,7 @@ def test_whoever_changed_places_as_many_run_at_once_as_before() -> None:
 
 
 @pytest.mark.usefixtures("threads_before")
-def test_calls_of_which_each_is_quick_are_left_to_the_thread_that_runs_them(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_group_of_fast_calls_is_not_taken_over(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "CHECK_INTERVAL", 0.4)
     giver = Giver(2, [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: time.sleep(0.1) for _ in range(12)]])
     giver.begin()
@@ -168,7 +168,7 @@ def test_calls_of_which_each_is_quick_are_left_to_the_thread_that_runs_them(monk
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_whoever_is_slow_and_however_often_each_call_is_made_once() -> None:
+def test_each_call_runs_once_despite_random_slow_calls() -> None:
     chance = random.Random(62)
     slow: list[Callable[[], None]] = []
 
@@ -189,7 +189,7 @@ def test_whoever_is_slow_and_however_often_each_call_is_made_once() -> None:
 
 
 @pytest.mark.usefixtures("threads_before")
-def test_a_thread_whose_place_was_taken_and_that_comes_back_after_the_end_ends_too() -> None:
+def test_replaced_pipeline_thread_exits_after_stop() -> None:
     go_on, stopped = threading.Event(), threading.Event()
     threads: HandlerThreads
 
@@ -218,7 +218,7 @@ def test_a_thread_whose_place_was_taken_and_that_comes_back_after_the_end_ends_t
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
-def test_a_handler_thread_that_has_not_looked_since_its_last_call_takes_nothing_from_the_pipelines_group() -> None:
+def test_late_handler_thread_takes_no_call_from_inline_group() -> None:
     """It would be one call at once too many, with all who could watch inside calls."""
     number, go_on, late = 2, threading.Event(), threading.Event()
     inside, lock, most = [0], threading.Lock(), [0]
@@ -277,7 +277,7 @@ def test_a_handler_thread_that_has_not_looked_since_its_last_call_takes_nothing_
 
 @pytest.mark.rule("TR-40")
 @pytest.mark.usefixtures("threads_before")
-def test_a_group_that_takes_long_is_shared_though_each_of_its_calls_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_group_of_fast_calls_is_taken_over(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "MAX_CHECKS_PER_GROUP", 1)
     shared = threading.Event()
     giver: Giver
@@ -296,7 +296,7 @@ def test_a_group_that_takes_long_is_shared_though_each_of_its_calls_is_quick(mon
 
 
 @pytest.mark.usefixtures("threads_before")
-def test_what_waits_behind_handlers_that_outlast_the_end_is_not_begun_after_it() -> None:
+def test_queued_calls_do_not_start_after_stop() -> None:
     begun, go_on, behind = threading.Semaphore(0), threading.Event(), threading.Event()
     finished: deque[Any] = deque()
     threads = HandlerThreads("test", 2, chain_of(), finished, lambda: None)
@@ -315,7 +315,7 @@ def test_what_waits_behind_handlers_that_outlast_the_end_is_not_begun_after_it()
     assert not behind.is_set()
 
 
-def test_what_is_not_quick_in_a_row_begins_anew(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_group_resets_fast_group_count(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(quick, "FAST_GROUP_SECONDS", 0.001)
     now = [0.0]
     one = InlineMode(lambda: now[0])
@@ -336,7 +336,7 @@ def test_what_is_not_quick_in_a_row_begins_anew(monkeypatch: pytest.MonkeyPatch)
     assert not one.on_group_finished(), "nothing was given"
 
 
-def test_the_pipeline_is_taken_over_once_and_by_nobody_while_no_group_runs() -> None:
+def test_takeover_succeeds_once_and_only_while_group_runs() -> None:
     one = InlineMode()
     assert not one.take_over()
     one.enter()
@@ -361,7 +361,7 @@ def test_the_pipeline_is_taken_over_once_and_by_nobody_while_no_group_runs() -> 
     assert results == [True]
 
 
-def test_whoever_has_the_pipeline_hears_of_a_call_that_a_thread_ends_which_had_it_before() -> None:
+def test_replaced_thread_wakes_pipeline_when_its_call_ends() -> None:
     wakes: list[bool] = []
 
     def another_runs_a_group(_: Any) -> None:
@@ -412,9 +412,7 @@ def book() -> Iterator[Book]:
 
 
 @pytest.mark.rule("TR-62")
-def test_a_trigger_runs_and_acknowledges_others_while_a_handler_hangs_on_its_pipelines_thread(
-    backend: ScriptedBackend, book: Book
-) -> None:
+def test_trigger_handles_other_messages_while_inline_handler_hangs(backend: ScriptedBackend, book: Book) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     worker.trigger(Q, concurrency=4, prefetch=200)(book)
     with worker:
@@ -430,7 +428,7 @@ def test_a_trigger_runs_and_acknowledges_others_while_a_handler_hangs_on_its_pip
 
 
 @pytest.mark.rule("TR-40")
-def test_the_lease_of_a_handler_that_hangs_on_its_pipelines_thread_is_kept(
+def test_lease_of_hung_inline_handler_is_renewed(
     backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any, book: Book
 ) -> None:
     worker = by_hand(Worker(backend.url, history=leased))
@@ -444,7 +442,7 @@ def test_the_lease_of_a_handler_that_hangs_on_its_pipelines_thread_is_kept(
         wait_until(lambda: leased.lookup(Q, book.hung).state is State.COMPLETED)
 
 
-def test_a_stop_ends_at_its_grace_though_a_handler_hangs_on_the_pipelines_thread(backend: ScriptedBackend, book: Book) -> None:
+def test_stop_returns_after_grace_period_despite_hung_inline_handler(backend: ScriptedBackend, book: Book) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     worker.trigger(Q, concurrency=2, prefetch=200)(book)
     worker.start()
@@ -463,7 +461,7 @@ def test_a_stop_ends_at_its_grace_though_a_handler_hangs_on_the_pipelines_thread
 
 
 @pytest.mark.rule("TR-59")
-def test_a_handler_on_the_pipelines_thread_may_wait_until_its_trigger_is_suspended(backend: ScriptedBackend) -> None:
+def test_inline_handler_can_wait_for_its_trigger_to_suspend(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     disabled = threading.Event()
 
@@ -484,7 +482,7 @@ def test_a_handler_on_the_pipelines_thread_may_wait_until_its_trigger_is_suspend
 
 
 @pytest.mark.rule("TR-62")
-def test_where_messages_come_one_by_one_each_has_a_handler_thread(backend: ScriptedBackend) -> None:
+def test_messages_arriving_singly_run_on_handler_threads(backend: ScriptedBackend) -> None:
     names: list[str] = []
     worker = Worker(backend.url, history=open_history("memory:"))
 

@@ -68,7 +68,7 @@ STARTS = {
 
 
 @pytest.mark.parametrize("start", STARTS.values(), ids=STARTS)
-def test_a_handler_that_waits_for_a_thread_is_in_doubt_after_its_timeout(jms, release, start):
+def test_handler_awaiting_thread_is_in_doubt_after_timeout(jms, release, start):
     ran = []
 
     async def handle(delivery):
@@ -95,7 +95,7 @@ async def receives(job):
 
 
 @pytest.mark.parametrize("handle", [after_finished_jobs, lambda job: Database(job).idles(), receives])
-def test_other_waits_leave_no_job(release, handle):
+def test_waits_without_running_thread_job_are_not_tracked(release, handle):
     async def main():
         started, loop = asyncio.Event(), asyncio.get_running_loop()
 
@@ -116,7 +116,7 @@ def test_other_waits_leave_no_job(release, handle):
     asyncio.run(main())
 
 
-def test_a_name_lookup_is_no_job():
+def test_dns_lookup_is_not_tracked_as_thread_job():
     async def main():
         loop = asyncio.get_running_loop()
         loop.set_default_executor(pool := ThreadPoolExecutor(1))

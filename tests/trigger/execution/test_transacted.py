@@ -29,7 +29,7 @@ def bodies(broker: TestBroker, queue: str) -> list[Any]:
 
 
 @pytest.mark.rule("TR-62")
-def test_what_a_handler_sends_and_its_acknowledge_are_one_transaction() -> None:
+def test_sends_and_acknowledgement_share_one_transaction() -> None:
     history = open_history("memory:")
     inside: list[tuple[list[Any], State | None]] = []
     worker = Worker(history=history)
@@ -54,7 +54,7 @@ def test_what_a_handler_sends_and_its_acknowledge_are_one_transaction() -> None:
 
 
 @pytest.mark.rule("TR-46")
-def test_a_handler_that_raised_leaves_nothing_of_what_it_sent() -> None:
+def test_handler_error_rolls_back_sends() -> None:
     history = open_history("memory:")
     attempts: list[int] = []
     worker = Worker(history=history)
@@ -77,7 +77,7 @@ def test_a_handler_that_raised_leaves_nothing_of_what_it_sent() -> None:
 
 
 @pytest.mark.rule("TR-57")
-def test_retries_in_place_are_transactions_of_their_own() -> None:
+def test_each_retry_has_its_own_transaction() -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, transacted=True, retry=Retry(1, first=0.01, factor=1))
@@ -93,7 +93,7 @@ def test_retries_in_place_are_transactions_of_their_own() -> None:
 
 
 @pytest.mark.rule("TR-45")
-def test_duplicates_and_dead_letters_are_committed_too(tmp_path: Path) -> None:
+def test_duplicates_and_dead_letters_are_committed(tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.complete(Q, "done", source="uuid", token="earlier")
     history.claim(Q, "doubt", source="uuid", lease=0.0)
@@ -119,7 +119,7 @@ def test_duplicates_and_dead_letters_are_committed_too(tmp_path: Path) -> None:
 
 
 @pytest.mark.rule("TR-62")
-def test_each_handler_has_a_session_and_a_window_of_its_own(backend: ScriptedBackend) -> None:
+def test_each_handler_has_its_own_session_and_window(backend: ScriptedBackend) -> None:
     sessions: set[int] = set()
     together = threading.Barrier(3)
     worker = Worker(backend.url, history="memory:")
@@ -140,7 +140,7 @@ def test_each_handler_has_a_session_and_a_window_of_its_own(backend: ScriptedBac
 
 @pytest.mark.rule("TR-59")
 @pytest.mark.parametrize("concurrency", [1, 3])
-def test_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(backend: ScriptedBackend, concurrency: int) -> None:
+def test_suspension_and_disable_apply_to_all_lanes(backend: ScriptedBackend, concurrency: int) -> None:
     ready = threading.Event()
     ran: list[str] = []
     worker = Worker(backend.url, history="memory:")
@@ -173,7 +173,7 @@ def test_used_up_retries_suspend_all_of_it_and_a_disable_closes_all(backend: Scr
         (TransactionRolledBackError("undone"), State.RETRYING, "commit_rolled_back"),
     ],
 )
-def test_a_commit_in_doubt_stays_processing_and_one_undone_is_planned_again(
+def test_in_doubt_commit_stays_processing_and_rolled_back_commit_retries(
     events: list[Event], monkeypatch: pytest.MonkeyPatch, error: Exception, state: State, event: str
 ) -> None:
     history = open_history("memory:")
@@ -207,7 +207,7 @@ def test_a_commit_in_doubt_stays_processing_and_one_undone_is_planned_again(
     assert ran == [1]
 
 
-def test_a_handlers_session_is_the_triggers() -> None:
+def test_handler_cannot_commit_or_close_session() -> None:
     refused: list[str] = []
     worker = Worker(history="memory:")
 
@@ -226,7 +226,7 @@ def test_a_handlers_session_is_the_triggers() -> None:
 
 @pytest.mark.rule("TR-48")
 @pytest.mark.parametrize("asynchronous", [False, True])
-def test_a_batch_is_one_transaction(asynchronous: bool) -> None:
+def test_batch_is_one_transaction(asynchronous: bool) -> None:
     worker = Worker(history="memory:")
     sizes: list[int] = []
 
@@ -251,7 +251,7 @@ def test_a_batch_is_one_transaction(asynchronous: bool) -> None:
 
 
 @pytest.mark.rule("TR-62")
-def test_a_session_without_a_transaction_and_a_provider_without_them_are_refused() -> None:
+def test_session_parameter_requires_transacted_trigger_and_provider_support() -> None:
     worker = Worker()
 
     def book(session: Session) -> None: ...
@@ -266,7 +266,7 @@ def test_a_session_without_a_transaction_and_a_provider_without_them_are_refused
 
 
 @pytest.mark.rule("TR-37")
-def test_of_a_commit_that_happened_unseen_a_second_copy_is_in_doubt(backend: ScriptedBackend, tmp_path: Path) -> None:
+def test_copy_after_unconfirmed_commit_is_in_doubt(backend: ScriptedBackend, tmp_path: Path) -> None:
     """As after a kill between commit and `completed`: the message is gone, its effects are there."""
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     worker = Worker(backend.url, history=history)
@@ -289,7 +289,7 @@ def test_of_a_commit_that_happened_unseen_a_second_copy_is_in_doubt(backend: Scr
 
 
 @pytest.mark.rule("TR-37")
-def test_a_rollback_of_the_handlers_other_transaction_does_not_acknowledge_its_message() -> None:
+def test_rollback_of_unrelated_transaction_does_not_acknowledge_message() -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, transacted=True)

@@ -46,7 +46,7 @@ def limited() -> Any:
 @pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("settings", [{"micro_batch": 4}, {"batch": 4}, {"concurrency": 4}], ids=str)
 @pytest.mark.parametrize("fails", [False, True])
-def test_copies_of_what_runs_here_are_decided_when_it_has_ended(
+def test_deferred_copies_are_decided_when_original_finishes(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, settings: dict[str, int], fails: bool
 ) -> None:
     """At once, though no time passes: nobody waits for the five seconds of TR-35."""
@@ -72,7 +72,7 @@ def test_copies_of_what_runs_here_are_decided_when_it_has_ended(
 
 
 @pytest.mark.rule("TR-67")
-def test_a_copy_whose_original_went_back_runs_as_its_next_attempt(
+def test_copy_runs_as_next_attempt_after_original_is_released(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand
 ) -> None:
     """TR-46: `retrying` says so. What went back is then a Duplicate."""
@@ -99,7 +99,7 @@ def test_a_copy_whose_original_went_back_runs_as_its_next_attempt(
 
 @pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("settings", [{"concurrency": 2}, {"micro_batch": 2}], ids=str)  # threads; inline, with the watchdog
-def test_a_copy_that_is_due_while_no_handler_is_free_keeps_nobody_busy(
+def test_due_copy_causes_no_busy_loop_while_handlers_are_busy(
     backend: ScriptedBackend,
     history: DocumentHistory,
     by_hand: ByHand,
@@ -125,7 +125,7 @@ def test_a_copy_that_is_due_while_no_handler_is_free_keeps_nobody_busy(
 
 
 @pytest.mark.rule("RA-15")
-def test_what_is_held_goes_back_at_half_the_limit_and_is_held_anew(
+def test_deferred_message_is_released_at_half_the_hold_limit(
     limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     claim = history.claim(Q, "1", source="uuid", lease=1000.0)
@@ -161,7 +161,7 @@ def test_what_is_held_goes_back_at_half_the_limit_and_is_held_anew(
 
 
 @pytest.mark.rule("RA-15")
-def test_the_time_in_the_buffer_counts_and_a_serial_trigger_keeps_its_order(
+def test_hold_limit_includes_buffer_time_and_preserves_serial_order(
     limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     claim = history.claim(Q, "2", source="uuid", lease=1000.0)
@@ -198,7 +198,7 @@ def test_the_time_in_the_buffer_counts_and_a_serial_trigger_keeps_its_order(
 
 
 @pytest.mark.rule("RA-15")
-def test_a_handler_that_outlasts_the_limit_goes_on_and_its_copy_is_a_duplicate(
+def test_handler_exceeding_hold_limit_completes_and_redelivery_is_duplicate(
     limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
     """The provider ends its hold by closing the receiver, as RabbitMQ does at its delivery timeout."""
@@ -234,7 +234,7 @@ def test_a_handler_that_outlasts_the_limit_goes_on_and_its_copy_is_a_duplicate(
 
 
 @pytest.mark.rule("TR-67")
-def test_a_suspended_trigger_holds_nothing(
+def test_suspended_trigger_releases_deferred_messages(
     backend: ScriptedBackend,
     history: DocumentHistory,
     by_hand: ByHand,
@@ -273,7 +273,7 @@ def test_a_suspended_trigger_holds_nothing(
 @pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("way", ["stop", "disable"])
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
-def test_stop_and_disable_release_what_is_held(
+def test_stop_and_disable_release_deferred_messages(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, way: str, settings: dict[str, Any]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=1000.0)
@@ -302,7 +302,7 @@ def test_stop_and_disable_release_what_is_held(
 
 
 @pytest.mark.rule("TR-67")
-def test_at_most_half_the_window_is_held_and_demand_withheld_until_one_is_due(
+def test_at_most_half_the_window_is_deferred(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock
 ) -> None:
     claims = [history.claim(Q, str(number), source="uuid", lease=1000.0) for number in range(4)]

@@ -71,9 +71,7 @@ def messages(*uuids: str) -> list[Message]:
 
 
 @pytest.mark.rule("TR-38")
-def test_of_claims_made_together_one_is_refused_one_known_and_the_others_run_once(
-    backend: ScriptedBackend, gated: Callable[[type[Command]], Gated]
-) -> None:
+def test_refused_claims_do_not_affect_rest_of_group(backend: ScriptedBackend, gated: Callable[[type[Command]], Gated]) -> None:
     history = gated(Claim)
     history.waits.set()
     known = history.claim(Q, "known", source="uuid")
@@ -106,7 +104,7 @@ def test_of_claims_made_together_one_is_refused_one_known_and_the_others_run_onc
 
 
 @pytest.mark.rule("TR-39")
-def test_of_completions_made_together_one_has_lost_its_lease_and_goes_back_alone(
+def test_lost_lease_in_group_redelivers_only_that_message(
     backend: ScriptedBackend, gated: Callable[[type[Command]], Gated], events: list[Event]
 ) -> None:
     history = gated(Complete)
@@ -136,9 +134,7 @@ def test_of_completions_made_together_one_has_lost_its_lease_and_goes_back_alone
 
 
 @pytest.mark.rule("TR-61")
-def test_what_completes_together_after_its_trigger_was_disabled_is_recorded_and_not_acknowledged(
-    backend: ScriptedBackend, events: list[Event]
-) -> None:
+def test_group_finishing_after_disable_is_recorded_but_not_acknowledged(backend: ScriptedBackend, events: list[Event]) -> None:
     history, go_on = MemoryHistory(), threading.Event()
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -165,7 +161,7 @@ def test_what_completes_together_after_its_trigger_was_disabled_is_recorded_and_
 
 
 @pytest.mark.rule("TR-67")
-def test_copies_held_of_some_that_complete_together_are_decided_then_and_the_others_stay_held(
+def test_group_completion_decides_only_its_own_deferred_copies(
     backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], clock: ManualClock
 ) -> None:
     """At once: no time passes."""

@@ -119,7 +119,7 @@ def put(url: str, clock: ManualClock) -> Iterator[Callable[[list[str]], None]]:
 @pytest.mark.rule("TR-71")
 @pytest.mark.parametrize("settings", [{}, {"batch": 3}, {"micro_batch": 3}, {"concurrency": 1}, {"prefetch": 9}], ids=str)
 @pytest.mark.parametrize("seed", range(tries(3)))
-def test_whatever_fails_each_key_stays_in_order(
+def test_key_order_is_kept_despite_random_failures(
     url: str,
     put: Callable[[list[str]], None],
     ran: Ran,
@@ -149,7 +149,7 @@ def test_whatever_fails_each_key_stays_in_order(
 
 
 @pytest.mark.rule("TR-71")
-def test_a_busy_key_keeps_no_other_waiting(backend: ScriptedBackend, ran: Ran) -> None:
+def test_busy_key_does_not_block_other_keys(backend: ScriptedBackend, ran: Ran) -> None:
     """Not even behind more messages than handlers would be given in a second."""
     ran.gates = {"a0": threading.Event(), "b0": threading.Event()}
     worker = Worker(backend.url, history="memory:")
@@ -166,7 +166,7 @@ def test_a_busy_key_keeps_no_other_waiting(backend: ScriptedBackend, ran: Ran) -
 
 
 @pytest.mark.rule("TR-71")
-def test_async_handlers_keep_the_order_of_a_key_too(backend: ScriptedBackend) -> None:
+def test_async_handlers_keep_key_order(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -188,7 +188,7 @@ def test_async_handlers_keep_the_order_of_a_key_too(backend: ScriptedBackend) ->
     [({"concurrency": 2, "order_by": "customer"}, ["b0"]), ({"ordered": False}, ["a1", "b0"]), ({}, [])],
     ids=["a key", "none", "all"],
 )
-def test_whom_a_message_in_progress_elsewhere_keeps_waiting(
+def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
     backend: ScriptedBackend,
     ran: Ran,
     by_hand: ByHand,
@@ -220,9 +220,7 @@ def test_whom_a_message_in_progress_elsewhere_keeps_waiting(
 
 
 @pytest.mark.rule("TR-71")
-def test_a_parked_message_lets_the_next_pass_and_waits_for_its_key_when_it_is_decided(
-    backend: ScriptedBackend, ran: Ran, tmp_path: Any
-) -> None:
+def test_parked_message_frees_key_and_waits_for_key_once_decided(backend: ScriptedBackend, ran: Ran, tmp_path: Any) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.claim(Q, "a0", source="uuid", lease=0.001)  # by a worker that died
     ran.gates = {"a1": threading.Event()}
@@ -248,7 +246,7 @@ def test_a_parked_message_lets_the_next_pass_and_waits_for_its_key_when_it_is_de
 
 
 @pytest.mark.rule("TR-71")
-def test_a_dead_letter_keeps_its_key_busy_until_its_copy_is_there(backend: ScriptedBackend, ran: Ran) -> None:
+def test_key_stays_busy_until_dead_letter_is_confirmed(backend: ScriptedBackend, ran: Ran) -> None:
     ran.fails = lambda body, run: ValueError("no") if body == "a0" else None
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer", error_destination="queue:///errors")(ran)
@@ -263,7 +261,7 @@ def test_a_dead_letter_keeps_its_key_busy_until_its_copy_is_there(backend: Scrip
 
 
 @pytest.mark.rule("TR-71")
-def test_what_a_stop_or_a_suspension_gives_back_comes_again_in_order(
+def test_key_order_is_kept_across_suspension_and_restart(
     url: str, put: Callable[[list[str]], None], ran: Ran, clock: ManualClock, by_hand: ByHand
 ) -> None:
     """Retries are used up, the trigger is suspended, and later its worker is started anew."""
@@ -281,7 +279,7 @@ def test_what_a_stop_or_a_suspension_gives_back_comes_again_in_order(
 
 
 @pytest.mark.rule("TR-71")
-def test_after_a_lost_link_what_runs_still_keeps_its_key_busy(backend: ScriptedBackend, ran: Ran) -> None:
+def test_running_handler_keeps_key_busy_after_connection_loss(backend: ScriptedBackend, ran: Ran) -> None:
     ran.gates = {"a0": threading.Event()}
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=0.001", history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer")(ran)
@@ -300,7 +298,9 @@ def test_after_a_lost_link_what_runs_still_keeps_its_key_busy(backend: ScriptedB
 
 @pytest.mark.rule("RA-15")
 @pytest.mark.parametrize("settings", [{"concurrency": 2, "order_by": "customer"}, {"prefetch": 10}], ids=str)
-def test_what_is_held_too_long_goes_back_in_order(ran: Ran, by_hand: ByHand, clock: ManualClock, settings: dict[str, Any]) -> None:
+def test_messages_released_at_hold_limit_keep_their_order(
+    ran: Ran, by_hand: ByHand, clock: ManualClock, settings: dict[str, Any]
+) -> None:
     """The younger ones go back too, or would be run before it."""
     ran.gates = {"a0": threading.Event()}
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, hold_limit=20.0)) as backend:
@@ -322,9 +322,7 @@ def test_what_is_held_too_long_goes_back_in_order(ran: Ran, by_hand: ByHand, clo
 
 
 @pytest.mark.rule("TR-71")
-def test_messages_without_the_key_pass_freely_and_that_is_said_once(
-    backend: ScriptedBackend, ran: Ran, events: list[Event]
-) -> None:
+def test_messages_without_key_run_unordered_and_warn_once(backend: ScriptedBackend, ran: Ran, events: list[Event]) -> None:
     ran.gates = {"-0": threading.Event()}
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=2, order_by="customer")(ran)
@@ -337,7 +335,7 @@ def test_messages_without_the_key_pass_freely_and_that_is_said_once(
 
 
 @pytest.mark.rule("TR-62")
-def test_with_ordered_false_others_pass_a_message_that_waits_for_its_retry(backend: ScriptedBackend, ran: Ran) -> None:
+def test_unordered_trigger_runs_other_messages_during_retry_delay(backend: ScriptedBackend, ran: Ran) -> None:
     ran.fails = lambda body, run: TransientError("busy") if body == "a0" and run == 1 else None
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, ordered=False, retry=Retry(1, first=0.2, factor=1))(ran)
@@ -359,9 +357,7 @@ def test_with_ordered_false_others_pass_a_message_that_waits_for_its_retry(backe
         ({"ordered": "no"}, "expected True or False"),
     ],
 )
-def test_an_order_that_cannot_be_is_refused_by_name(
-    backend: ScriptedBackend, ran: Ran, settings: dict[str, Any], said: str
-) -> None:
+def test_invalid_order_settings_are_rejected(backend: ScriptedBackend, ran: Ran, settings: dict[str, Any], said: str) -> None:
     worker = Worker(backend.url)
     worker.trigger(Q, **settings)(ran)
     with pytest.raises(ConfigurationError, match=said):
@@ -369,7 +365,7 @@ def test_an_order_that_cannot_be_is_refused_by_name(
 
 
 @pytest.mark.rule("TR-71")
-def test_a_join_has_no_order_by_key(backend: ScriptedBackend) -> None:
+def test_join_rejects_order_by(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.join([Q, "queue:///payments"], "or", "id", order_by="customer")

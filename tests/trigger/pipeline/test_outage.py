@@ -44,7 +44,7 @@ def marked(events: list[Event]) -> list[Any]:
     return [one.fields["id"] for one in events if one.name == "history_unavailable"]
 
 
-def test_a_the_handler_does_not_run_while_the_history_is_away_and_runs_once_as_new_when_it_is_back(
+def test_handler_runs_only_after_history_recovers(
     backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -69,7 +69,7 @@ def test_a_the_handler_does_not_run_while_the_history_is_away_and_runs_once_as_n
         assert worker.triggers[Q].pipeline.suspended is None
 
 
-def test_a_fail_open_runs_at_once_with_a_mark_on_each_message(
+def test_run_policy_handles_and_reports_each_message_during_outage(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -98,7 +98,7 @@ def test_a_fail_open_runs_at_once_with_a_mark_on_each_message(
 
 
 @pytest.mark.rule("TR-50")
-def test_a_trigger_that_runs_on_acknowledges_the_message_and_records_it_later(
+def test_run_policy_acknowledges_message_and_records_it_later(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -120,7 +120,7 @@ def test_a_trigger_that_runs_on_acknowledges_the_message_and_records_it_later(
 
 
 @pytest.mark.rule("TR-50")
-def test_what_was_committed_is_recorded_when_the_history_is_back(
+def test_committed_message_is_recorded_when_history_recovers(
     history: DocumentHistory, events: list[Event], switchable: Switchable
 ) -> None:
     """TR-37: the message was committed with what its handler sent; a further copy of it is a Duplicate."""
@@ -149,7 +149,7 @@ def test_what_was_committed_is_recorded_when_the_history_is_back(
 
 
 @pytest.mark.rule("TR-49")
-def test_in_doubt_carries_out_the_in_doubt_policy(
+def test_outage_applies_in_doubt_policy_if_configured(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -170,7 +170,7 @@ def test_in_doubt_carries_out_the_in_doubt_policy(
 
 
 @pytest.mark.rule("TR-49")
-def test_in_doubt_parks_and_acknowledges_only_when_the_history_is_back(
+def test_message_is_parked_and_acknowledged_only_after_history_recovers(
     backend: ScriptedBackend, tmp_path: Path, switchable: Switchable
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
@@ -196,7 +196,7 @@ def test_in_doubt_parks_and_acknowledges_only_when_the_history_is_back(
 
 @pytest.mark.rule("TR-49")
 @pytest.mark.parametrize("answer", [Status.NEW, Status.DUPLICATE])
-def test_resolver_asks_the_resolver_about_each_message(
+def test_resolver_policy_calls_resolver_for_each_message(
     backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable, answer: Status
 ) -> None:
     away = switchable(history)
@@ -223,7 +223,7 @@ def test_resolver_asks_the_resolver_about_each_message(
 
 
 @pytest.mark.rule("TR-56")
-def test_a_resolver_that_answered_is_not_asked_again_when_its_claim_finds_no_history(
+def test_resolver_is_not_called_again_if_claim_hits_outage(
     backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -248,7 +248,7 @@ def test_a_resolver_that_answered_is_not_asked_again_when_its_claim_finds_no_his
     assert (len(asked), ran) == (1, ["a"])
 
 
-def test_a_stop_does_not_wait_for_a_history_that_is_only_to_be_noted_in(
+def test_stop_does_not_wait_for_best_effort_history_writes(
     backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable
 ) -> None:
     away = switchable(history)
@@ -266,7 +266,7 @@ def test_a_stop_does_not_wait_for_a_history_that_is_only_to_be_noted_in(
     assert time.monotonic() - begun < 30.0
 
 
-def test_messages_without_an_id_all_run_with_one_warning_and_no_record(
+def test_messages_without_id_run_unrecorded_with_one_warning(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[str] = []
@@ -300,7 +300,7 @@ def test_messages_without_an_id_all_run_with_one_warning_and_no_record(
     assert entry.state is State.COMPLETED
 
 
-def test_strict_refuses_messages_without_an_id_with_a_named_reason(
+def test_strict_mode_dead_letters_messages_without_id(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[str] = []
@@ -327,7 +327,7 @@ def test_strict_refuses_messages_without_an_id_with_a_named_reason(
 
 
 @pytest.mark.rule("TR-49")
-def test_resolver_needs_one(backend: ScriptedBackend) -> None:
+def test_resolver_policy_requires_resolver(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q, history_unavailable="resolver")

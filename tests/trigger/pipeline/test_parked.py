@@ -50,7 +50,9 @@ def state(history: DocumentHistory, id: str = "1") -> State | None:  # noqa: A00
 
 
 @pytest.mark.rule("TR-34")
-def test_new_runs_the_stored_copy_with_its_own_id(backend: ScriptedBackend, history: DocumentHistory, events: list[Event]) -> None:
+def test_decision_new_runs_parked_message_with_original_id(
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
+) -> None:
     ran: list[Any] = []
     worker = Worker(backend.url, history=history)
 
@@ -82,7 +84,7 @@ def test_new_runs_the_stored_copy_with_its_own_id(backend: ScriptedBackend, hist
 
 
 @pytest.mark.rule("TR-34")
-def test_duplicate_settles_it_and_nothing_runs(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_decision_duplicate_completes_message_without_running_handler(backend: ScriptedBackend, history: DocumentHistory) -> None:
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q)
@@ -100,7 +102,7 @@ def test_duplicate_settles_it_and_nothing_runs(backend: ScriptedBackend, history
 
 
 @pytest.mark.rule("TR-34")
-def test_of_two_workers_one_runs_it(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_only_one_of_two_workers_runs_decided_message(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
 
     def make() -> Worker:
@@ -124,7 +126,7 @@ def test_of_two_workers_one_runs_it(backend: ScriptedBackend, history: DocumentH
 
 
 @pytest.mark.rule("TR-34")
-def test_a_decided_copy_is_retried_like_any_other(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_decided_message_is_retried_after_transient_error(backend: ScriptedBackend, history: DocumentHistory) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
 
@@ -142,7 +144,7 @@ def test_a_decided_copy_is_retried_like_any_other(backend: ScriptedBackend, hist
 
 
 @pytest.mark.rule("TR-34")
-def test_a_stop_during_its_retry_leaves_it_to_the_next_worker(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_next_worker_retries_decided_message_after_stop(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[int] = []
 
     def make() -> Worker:
@@ -168,7 +170,7 @@ def test_a_stop_during_its_retry_leaves_it_to_the_next_worker(backend: ScriptedB
 
 @pytest.mark.rule("TR-34", "TR-45")
 @pytest.mark.parametrize("on_error", ["redeliver", "dead_letter"])
-def test_what_fails_again_and_has_nowhere_to_go_is_parked_again(
+def test_failed_decided_message_is_parked_again_without_error_destination(
     history: DocumentHistory, on_error: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker = Worker(history=history)
@@ -190,7 +192,7 @@ def test_what_fails_again_and_has_nowhere_to_go_is_parked_again(
 
 
 @pytest.mark.rule("TR-45")
-def test_an_error_destination_gets_it_and_it_is_completed(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_failed_decided_message_is_dead_lettered_and_completed(backend: ScriptedBackend, history: DocumentHistory) -> None:
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, error_destination="queue:///errors")
@@ -206,7 +208,7 @@ def test_an_error_destination_gets_it_and_it_is_completed(backend: ScriptedBacke
 
 
 @pytest.mark.rule("TR-58")
-def test_a_person_that_says_new_outranks_the_delivery_limit(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_decision_new_overrides_delivery_limit(backend: ScriptedBackend, history: DocumentHistory) -> None:
     worker = Worker(backend.url, history=history)
     worker.trigger(Q, max_deliveries=3)(lambda: None)
     park(history, delivery_count=99)
@@ -216,7 +218,7 @@ def test_a_person_that_says_new_outranks_the_delivery_limit(backend: ScriptedBac
 
 
 @pytest.mark.rule("TR-36")
-def test_a_run_that_was_abandoned_is_parked_again_or_the_resolvers(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_abandoned_decided_message_is_parked_again_or_resolved(backend: ScriptedBackend, history: DocumentHistory) -> None:
     def die_with_it() -> None:
         park(history)
         history.decide(Q, "1", Status.NEW, "ada")
@@ -246,7 +248,7 @@ def test_a_run_that_was_abandoned_is_parked_again_or_the_resolvers(backend: Scri
 
 
 @pytest.mark.rule("TR-34")
-def test_it_waits_while_no_handler_is_free_and_while_suspended(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_decided_message_waits_for_free_handler(backend: ScriptedBackend, history: DocumentHistory) -> None:
     go_on, ran = threading.Event(), list[str]()
     worker = Worker(backend.url, history=history)
 
@@ -269,7 +271,7 @@ def test_it_waits_while_no_handler_is_free_and_while_suspended(backend: Scripted
 
 
 @pytest.mark.rule("TR-49")
-def test_without_its_history_a_copy_stays_where_it_is(backend: ScriptedBackend, switchable: Callable[..., Any]) -> None:
+def test_decided_message_runs_after_history_recovers(backend: ScriptedBackend, switchable: Callable[..., Any]) -> None:
     history = open_history("memory:")
     failing = switchable(history)
     ran: list[str] = []
@@ -290,7 +292,7 @@ def test_without_its_history_a_copy_stays_where_it_is(backend: ScriptedBackend, 
     assert ran == ["other", "tea"]
 
 
-def test_a_copy_that_cannot_be_read_is_told_once_and_left(
+def test_unreadable_parked_message_is_reported_once_and_left_parked(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     worker = Worker(backend.url, history=history)
@@ -307,9 +309,7 @@ def test_a_copy_that_cannot_be_read_is_told_once_and_left(
 
 
 @pytest.mark.rule("TR-32")
-def test_each_copy_without_an_id_is_parked_under_one_of_its_own_and_can_be_decided(
-    backend: ScriptedBackend, history: DocumentHistory
-) -> None:
+def test_parked_messages_without_id_are_decided_separately(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 

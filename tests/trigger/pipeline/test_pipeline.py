@@ -37,7 +37,7 @@ def counters(worker: Worker) -> Any:
 
 
 @pytest.mark.rule("TR-34")
-def test_new_is_run_completed_and_accepted_and_its_copy_is_not_run(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_new_message_runs_once_and_duplicate_is_only_acknowledged(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -60,7 +60,7 @@ def test_new_is_run_completed_and_accepted_and_its_copy_is_not_run(backend: Scri
 
 
 @pytest.mark.rule("TR-37")
-def test_completed_is_in_the_history_before_the_message_is_accepted(backend: ScriptedBackend) -> None:
+def test_completion_is_recorded_before_acknowledgement(backend: ScriptedBackend) -> None:
     log: list[str] = []
     inner = open_history("memory:")
 
@@ -88,7 +88,7 @@ def test_completed_is_in_the_history_before_the_message_is_accepted(backend: Scr
 
 
 @pytest.mark.rule("TR-28")
-def test_a_handler_cannot_acknowledge(backend: ScriptedBackend) -> None:
+def test_handler_cannot_acknowledge_message(backend: ScriptedBackend) -> None:
     refused: list[Exception] = []
     worker = Worker(backend.url)
 
@@ -110,7 +110,9 @@ def test_a_handler_cannot_acknowledge(backend: ScriptedBackend) -> None:
     ("on_error", "verb"), [("dead_letter", Verb.DEAD_LETTER), ("redeliver", Verb.RETRY), ("acknowledge", Verb.ACCEPT)]
 )
 @pytest.mark.parametrize("with_history", [True, False])
-def test_a_failed_handler_ends_as_on_error_says(backend: ScriptedBackend, on_error: Any, verb: Verb, with_history: bool) -> None:
+def test_failed_message_is_settled_according_to_on_error(
+    backend: ScriptedBackend, on_error: Any, verb: Verb, with_history: bool
+) -> None:
     history = open_history("memory:") if with_history else None
     failing = threading.Event()
     failing.set()
@@ -141,9 +143,7 @@ def test_a_failed_handler_ends_as_on_error_says(backend: ScriptedBackend, on_err
 
 
 @pytest.mark.rule("TR-45")
-def test_an_error_destination_gets_a_full_copy_and_the_entry_is_completed(
-    backend: ScriptedBackend, history: DocumentHistory
-) -> None:
+def test_error_destination_receives_full_copy_and_entry_is_completed(backend: ScriptedBackend, history: DocumentHistory) -> None:
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, error_destination="queue:///errors")
@@ -166,7 +166,7 @@ def test_an_error_destination_gets_a_full_copy_and_the_entry_is_completed(
 
 @pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("answer", list(Status))
-def test_the_resolver_decides_about_an_abandoned_message(backend: ScriptedBackend, answer: Status, tmp_path: Any) -> None:
+def test_resolver_decides_abandoned_message(backend: ScriptedBackend, answer: Status, tmp_path: Any) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.claim(Q, "1", source="uuid", lease=0.0)
     ran: list[int] = []
@@ -202,7 +202,7 @@ def test_the_resolver_decides_about_an_abandoned_message(backend: ScriptedBacken
 
 
 @pytest.mark.rule("TR-34")
-def test_in_doubt_is_parked_once_with_a_full_copy(backend: ScriptedBackend, tmp_path: Any) -> None:
+def test_in_doubt_message_is_parked_once_with_full_copy(backend: ScriptedBackend, tmp_path: Any) -> None:
     from jmsclient.message.envelope import decode
 
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
@@ -225,7 +225,7 @@ def test_in_doubt_is_parked_once_with_a_full_copy(backend: ScriptedBackend, tmp_
 
 
 @pytest.mark.rule("TR-35")
-def test_a_copy_in_progress_is_held_and_then_a_duplicate(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_copy_in_progress_is_deferred_then_duplicate(backend: ScriptedBackend, history: DocumentHistory) -> None:
     """TR-67: the scripted backend cannot delay a release, so the client holds it, unsettled."""
     claim = history.claim(Q, "1", source="uuid", lease=2.0)
     ran: list[str] = []
@@ -246,7 +246,7 @@ def test_a_copy_in_progress_is_held_and_then_a_duplicate(backend: ScriptedBacken
 
 
 @pytest.mark.rule("TR-62")
-def test_a_serial_trigger_waits_behind_its_held_head(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_serial_trigger_waits_for_deferred_message(backend: ScriptedBackend, history: DocumentHistory) -> None:
     history.claim(Q, "1", source="uuid", token="other", lease=0.3)
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -262,7 +262,7 @@ def test_a_serial_trigger_waits_behind_its_held_head(backend: ScriptedBackend, h
 
 
 @pytest.mark.rule("TR-39")
-def test_a_lost_lease_is_neither_completed_nor_accepted(
+def test_message_with_lost_lease_is_neither_completed_nor_accepted(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     worker = Worker(backend.url, history=history)
@@ -286,9 +286,7 @@ def test_a_lost_lease_is_neither_completed_nor_accepted(
 
 
 @pytest.mark.rule("TR-40")
-def test_a_lease_is_renewed_while_the_handler_runs(
-    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any
-) -> None:
+def test_lease_is_renewed_while_handler_runs(backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any) -> None:
     started, release = threading.Event(), threading.Event()
     worker = by_hand(Worker(backend.url, history=leased))
 
@@ -308,7 +306,7 @@ def test_a_lease_is_renewed_while_the_handler_runs(
 
 
 @pytest.mark.rule("TR-49")
-def test_without_its_history_a_trigger_suspends_and_resumes_by_itself(
+def test_trigger_suspends_during_history_outage_and_resumes(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Callable[..., Any]
 ) -> None:
     failing = switchable(history)
@@ -333,7 +331,7 @@ def test_without_its_history_a_trigger_suspends_and_resumes_by_itself(
 
 
 @pytest.mark.rule("TR-50")
-def test_a_completion_that_cannot_be_written_waits_for_the_history(
+def test_acknowledgement_waits_until_completion_is_recorded(
     backend: ScriptedBackend,
     history: DocumentHistory,
     events: list[Event],
@@ -360,7 +358,7 @@ def test_a_completion_that_cannot_be_written_waits_for_the_history(
 
 
 @pytest.mark.rule("TR-32")
-def test_the_id_is_the_uuid_property_or_the_message_id() -> None:
+def test_history_id_is_uuid_property_or_message_id() -> None:
     def of(**properties: Any) -> Any:
         message = Message("x", properties=properties)
         message.content.message_id = "ID:1"
@@ -377,7 +375,7 @@ def test_the_id_is_the_uuid_property_or_the_message_id() -> None:
     assert history_id(Message("x").content) is None
 
 
-def test_a_handler_sends_after_it_returned_and_nothing_when_it_raises(backend: ScriptedBackend) -> None:
+def test_handler_messages_are_sent_only_on_success(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger(Q, on_error="acknowledge")
@@ -393,7 +391,7 @@ def test_a_handler_sends_after_it_returned_and_nothing_when_it_raises(backend: S
     assert invoice.body() == '{"order":"good"}'
 
 
-def test_stopping_runs_nothing_new_and_gives_back_what_is_buffered(backend: ScriptedBackend) -> None:
+def test_stop_releases_buffered_messages_without_running_them(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker(backend.url)
@@ -418,7 +416,7 @@ def test_stopping_runs_nothing_new_and_gives_back_what_is_buffered(backend: Scri
     assert [content.body() for content in backend.waiting(Q)] == ["2", "3", "4"]
 
 
-def test_a_handler_that_outlasts_the_grace_is_not_acknowledged(backend: ScriptedBackend) -> None:
+def test_handler_exceeding_grace_period_is_not_acknowledged(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url)
 
@@ -437,7 +435,7 @@ def test_a_handler_that_outlasts_the_grace_is_not_acknowledged(backend: Scripted
     assert [content.body() for content in backend.waiting(Q)] == ["1"]
 
 
-def test_a_lost_link_ends_the_run_with_an_error(backend: ScriptedBackend, when: When) -> None:
+def test_connection_loss_ends_run_with_error(backend: ScriptedBackend, when: When) -> None:
     from jmsclient.errors import ConnectionLostError
 
     worker = Worker(backend.url)
@@ -461,7 +459,7 @@ def test_a_lost_link_ends_the_run_with_an_error(backend: ScriptedBackend, when: 
         ({"in_doubt": "park"}, ConfigurationError, "must be durable"),
     ],
 )
-def test_bad_settings_are_refused_by_name(
+def test_invalid_setting_is_named_in_error(
     backend: ScriptedBackend, settings: dict[str, Any], error: type[Exception], text: str
 ) -> None:
     worker = Worker(backend.url)
@@ -486,7 +484,7 @@ def test_bad_handlers_and_destinations_are_refused_when_declared(backend: Script
         worker.start()
 
 
-def test_a_second_request_shortens_the_grace_and_nothing_lengthens_it(backend: ScriptedBackend) -> None:
+def test_later_stop_cannot_extend_grace_period(backend: ScriptedBackend) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url)
 
@@ -505,9 +503,7 @@ def test_a_second_request_shortens_the_grace_and_nothing_lengthens_it(backend: S
 
 
 @pytest.mark.rule("TR-58")
-def test_beyond_the_delivery_limit_a_message_is_dead_lettered_unrun_and_a_duplicate_stays_one(
-    backend: ScriptedBackend, history: DocumentHistory
-) -> None:
+def test_message_over_delivery_limit_is_dead_lettered_unless_duplicate(backend: ScriptedBackend, history: DocumentHistory) -> None:
     """TR-58."""
     claim = history.claim(Q, "done", source="uuid")
     history.complete(Q, "done", source="uuid", token=claim.token)

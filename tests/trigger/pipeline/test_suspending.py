@@ -37,7 +37,7 @@ def suspended(worker: Worker, name: str = Q) -> str | None:
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("max_retries", [0, 1])
-def test_suspend_gives_back_in_order_and_the_monitor_resumes(
+def test_suspension_releases_messages_in_order_until_monitor_resumes_trigger(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], max_retries: int
 ) -> None:
     ran: list[tuple[str, int]] = []
@@ -72,7 +72,7 @@ def test_suspend_gives_back_in_order_and_the_monitor_resumes(
 
 
 @pytest.mark.rule("TR-60")
-def test_one_true_resumes_every_trigger_that_shares_the_monitor(backend: ScriptedBackend) -> None:
+def test_shared_monitor_resumes_all_its_triggers(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     ready = threading.Event()
     asked: list[int] = []
@@ -100,7 +100,7 @@ def test_one_true_resumes_every_trigger_that_shares_the_monitor(backend: Scripte
 
 
 @pytest.mark.rule("TR-60")
-def test_an_exception_counts_as_false_and_tries_may_be_limited(backend: ScriptedBackend, events: list[Event]) -> None:
+def test_failing_monitor_is_called_at_most_monitor_tries_times(backend: ScriptedBackend, events: list[Event]) -> None:
     asked: list[int] = []
 
     def monitor() -> bool:
@@ -124,9 +124,7 @@ def test_an_exception_counts_as_false_and_tries_may_be_limited(backend: Scripted
 
 
 @pytest.mark.rule("TR-59")
-def test_the_application_resumes_and_so_does_a_restart(
-    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
-) -> None:
+def test_resume_and_restart_both_end_suspension(backend: ScriptedBackend, history: DocumentHistory, events: list[Event]) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
 
@@ -148,9 +146,7 @@ def test_the_application_resumes_and_so_does_a_restart(
 
 
 @pytest.mark.rule("TR-56")
-def test_a_transient_error_of_the_resolver_suspends_where_that_is_configured(
-    backend: ScriptedBackend, history: DocumentHistory
-) -> None:
+def test_transient_resolver_error_suspends_trigger_if_configured(backend: ScriptedBackend, history: DocumentHistory) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
     ready = threading.Event()
     counts: list[int] = []
@@ -173,7 +169,7 @@ def test_a_transient_error_of_the_resolver_suspends_where_that_is_configured(
     assert counts == [1]  # no handler had seen it: given back uncounted
 
 
-def test_a_monitor_that_would_never_be_asked_is_refused(backend: ScriptedBackend) -> None:
+def test_monitor_without_suspend_policy_is_rejected(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger(Q, monitor=lambda: True)
@@ -184,7 +180,7 @@ def test_a_monitor_that_would_never_be_asked_is_refused(backend: ScriptedBackend
 
 
 @pytest.mark.rule("RA-16")
-def test_a_stop_while_suspended_still_runs_what_was_taken() -> None:
+def test_stop_while_suspended_runs_taken_messages() -> None:
     """Taken messages are acknowledged already: under DELIVER_ALL only a handler can save them."""
     ran: list[str] = []
     worker = Worker()

@@ -66,7 +66,7 @@ def ids_of(events: list[Event]) -> list[str]:
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
-def test_a_worker_without_a_grace_runs_what_it_has_read_ahead(
+def test_stop_with_default_grace_runs_all_taken_messages(
     busy: Callable[..., Busy], when: When, events: list[Event], concurrency: int
 ) -> None:
     """However long that takes; at the signal it says how many messages that are."""
@@ -80,7 +80,7 @@ def test_a_worker_without_a_grace_runs_what_it_has_read_ahead(
     assert "a second signal, or request_stop(0), drops them" in told.text
 
 
-def test_a_grace_that_was_given_bounds_all_of_it_and_the_rest_is_named(
+def test_explicit_grace_period_discards_and_reports_remaining_messages(
     busy: Callable[..., Busy], when: When, events: list[Event]
 ) -> None:
     """No handler begins after the grace: it would be cut off in the middle of its work."""
@@ -93,7 +93,9 @@ def test_a_grace_that_was_given_bounds_all_of_it_and_the_rest_is_named(
     assert "any left after 30 s are dropped" in named(events, "taken_left")[0].text
 
 
-def test_a_second_signal_drops_them_each_by_its_id(busy: Callable[..., Busy], when: When, events: list[Event]) -> None:
+def test_second_stop_request_discards_taken_messages_and_reports_ids(
+    busy: Callable[..., Busy], when: When, events: list[Event]
+) -> None:
     one = busy()
     one.worker.request_stop()
     when(lambda: named(events, "taken_left"), lambda: one.worker.request_stop(0.0))
@@ -105,7 +107,7 @@ def test_a_second_signal_drops_them_each_by_its_id(busy: Callable[..., Busy], wh
     one.go.set()
 
 
-def test_an_exception_that_strikes_a_stop_ends_it_and_everything_is_closed(
+def test_keyboard_interrupt_during_stop_closes_worker(
     busy: Callable[..., Busy], monkeypatch: pytest.MonkeyPatch, events: list[Event]
 ) -> None:
     """As a second Ctrl-C does in a program that called `run`."""
@@ -126,7 +128,7 @@ def test_an_exception_that_strikes_a_stop_ends_it_and_everything_is_closed(
 
 
 @pytest.mark.rule("TR-57")
-def test_a_stop_tries_a_taken_message_again_and_gives_up_none(
+def test_stop_waits_for_retries_of_taken_message(
     backend: ScriptedBackend, clock: ManualClock, by_hand: Any, events: list[Event], when: When
 ) -> None:
     """What the provider brings again goes back instead; a taken one was gone."""

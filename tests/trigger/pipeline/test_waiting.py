@@ -19,7 +19,7 @@ Q = "queue:///orders"
 
 @pytest.mark.rule("RA-13")
 @pytest.mark.parametrize("concurrency", [1, 2])  # one is inline: the watchdog looks
-def test_what_no_handler_takes_goes_to_others_and_demand_comes_back(
+def test_idle_buffered_messages_are_released_and_fetching_resumes(
     events: list[Event], monkeypatch: pytest.MonkeyPatch, concurrency: int
 ) -> None:
     monkeypatch.setattr("jmsclient.jms.settings.destinations.ConsumerOptions", partial(ConsumerOptions, idle_timeout=0.2))
@@ -52,7 +52,7 @@ def test_what_no_handler_takes_goes_to_others_and_demand_comes_back(
 
 
 @pytest.mark.rule("RA-15")
-def test_nothing_waits_longer_than_half_of_what_the_provider_allows(events: list[Event]) -> None:
+def test_buffered_messages_are_released_at_half_the_hold_limit(events: list[Event]) -> None:
     go_on = threading.Event()
     worker = Worker(history="memory:")
 
@@ -73,7 +73,7 @@ def test_nothing_waits_longer_than_half_of_what_the_provider_allows(events: list
 
 
 @pytest.mark.rule("RA-9")
-def test_slow_handlers_hold_no_more_than_they_can_do_soon() -> None:
+def test_slow_handler_prefetches_few_messages() -> None:
     """Of twelve slow messages one worker took ten, while the other had nothing to do."""
     go_on = threading.Event()
     done: list[str] = []
@@ -99,7 +99,7 @@ def test_slow_handlers_hold_no_more_than_they_can_do_soon() -> None:
 
 
 @pytest.mark.rule("RA-9")
-def test_quick_handlers_are_given_the_whole_window() -> None:
+def test_fast_handler_gets_full_prefetch_window() -> None:
     go_on, all_there = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker(history="memory:")

@@ -42,7 +42,7 @@ def verbs(backend):
     ],
     ids=lambda settings: "-".join(settings),
 )
-def test_a_stop_runs_the_prefetched_messages(backend, history, settings):
+def test_stop_runs_prefetched_messages(backend, history, settings):
     backend.deliver(Q, [Message(body, properties={"key": "a"}) for body in ORDERS])
     worker, ran, failures = Worker(backend.url, history=history), [], ["03"] if "retry" in settings else []
 
@@ -67,7 +67,7 @@ def test_a_stop_runs_the_prefetched_messages(backend, history, settings):
     assert len(backend.waiting(Q)) == len(ORDERS) - len(ran) > 0
 
 
-def test_a_stop_decides_held_copies(backend):
+def test_stop_decides_deferred_copies(backend):
     backend.deliver(Q, [Message("tea", properties={"uuid": "same"}) for _ in range(2)])
     worker, go = Worker(backend.url, history="memory:"), threading.Event()
 
@@ -83,7 +83,7 @@ def test_a_stop_decides_held_copies(backend):
 
 
 @pytest.mark.slow
-def test_a_suspension_keeps_the_prefetched_messages(backend, events, switchable):
+def test_suspension_keeps_prefetched_messages(backend, events, switchable):
     history, ran = switchable(MemoryHistory()), []
     history.off = Claim
     worker = Worker(backend.url, history=history)
@@ -100,7 +100,7 @@ def test_a_suspension_keeps_the_prefetched_messages(backend, events, switchable)
     assert (ran, verbs(backend)) == (ORDERS, {Verb.ACCEPT})
 
 
-def test_no_handler_starts_that_the_grace_period_would_cut_off(backend, events, clock, by_hand):
+def test_handler_does_not_start_if_remaining_grace_is_too_short(backend, events, clock, by_hand):
     backend.deliver(Q, ORDERS)
     worker, go = by_hand(Worker(backend.url, grace=10)), threading.Event()
 

@@ -83,7 +83,7 @@ def until_next(ran: Ran, clock: ManualClock, wait: float) -> tuple[str, int]:
 
 @pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
-def test_what_on_error_gives_back_waits_from_the_second_failure_on(
+def test_redelivery_backs_off_from_second_failure(
     url: str, put: Callable[..., None], by_hand: ByHand, clock: ManualClock, settings: dict[str, Any]
 ) -> None:
     ran = Ran()
@@ -100,7 +100,7 @@ def test_what_on_error_gives_back_waits_from_the_second_failure_on(
 @pytest.mark.parametrize(
     ("settings", "others_wait"), [({}, True), ({"concurrency": 2, "prefetch": 1}, True), ({"concurrency": 2}, False)]
 )
-def test_where_order_was_asked_for_others_wait_behind_it(
+def test_backoff_blocks_later_messages_only_on_ordered_trigger(
     url: str, put: Callable[..., None], by_hand: ByHand, clock: ManualClock, settings: dict[str, Any], others_wait: bool
 ) -> None:
     """A serial trigger, or a window of one; else the others go on."""
@@ -119,7 +119,7 @@ def test_where_order_was_asked_for_others_wait_behind_it(
 
 
 @pytest.mark.rule("TR-67")
-def test_at_most_half_the_window_waits_in_the_client(backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock) -> None:
+def test_at_most_half_the_window_backs_off_in_client(backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock) -> None:
     """Beyond that a message goes back at once, counted, and no more is asked for before one is due."""
     ran = Ran()
     worker = by_hand(Worker(backend.url, history=MemoryHistory(clock=clock)))
@@ -136,7 +136,7 @@ def test_at_most_half_the_window_waits_in_the_client(backend: ScriptedBackend, b
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("how", ["a suspension", "a stop"])
-def test_what_a_suspended_or_stopping_trigger_gives_back_uses_up_no_limit(how: str) -> None:
+def test_release_on_suspend_or_stop_does_not_count_as_redelivery(how: str) -> None:
     """The fault is not the message's: its queue would have it on the error destination after one failure."""
     url = f"embedded:uncounted-{secrets.token_hex(6)}?redelivery_limit=0"
     ran = Ran()
@@ -171,9 +171,7 @@ def test_what_a_suspended_or_stopping_trigger_gives_back_uses_up_no_limit(how: s
 
 
 @pytest.mark.parametrize("with_history", [True, False])
-def test_a_trigger_on_its_own_error_destination_leaves_its_messages_there(
-    by_hand: ByHand, clock: ManualClock, with_history: bool
-) -> None:
+def test_trigger_does_not_dead_letter_to_its_own_queue(by_hand: ByHand, clock: ManualClock, with_history: bool) -> None:
     """It copied them to where they were: without an end, or until the copy was taken for a Duplicate and was gone."""
     url = f"embedded:own-{secrets.token_hex(6)}"
     ran = Ran()
@@ -192,7 +190,7 @@ def test_a_trigger_on_its_own_error_destination_leaves_its_messages_there(
         assert (found.messages_received, found.messages_acknowledged, found.messages_current) == (1, 0, 1)
 
 
-def test_a_fault_is_one_line_however_often_a_message_is_redelivered(
+def test_repeated_failure_of_message_is_logged_once(
     url: str, put: Callable[..., None], by_hand: ByHand, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
     ran = Ran()

@@ -20,7 +20,7 @@ class Order:
 
 
 @pytest.mark.rule("TR-57")
-def test_a_retry_that_succeeds_is_told(jms: Jms, caplog: pytest.LogCaptureFixture) -> None:
+def test_successful_retry_is_logged(jms: Jms, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "jmsclient")
     worker = Worker()
 
@@ -38,7 +38,7 @@ def test_a_retry_that_succeeds_is_told(jms: Jms, caplog: pytest.LogCaptureFixtur
 
 @pytest.mark.rule("TR-45")
 @pytest.mark.parametrize(("body", "traced"), [("{", False), ({"count": "x"}, False), ({"count": -1}, True), ({"count": 1}, True)])
-def test_a_bad_body_has_a_traceback_only_where_that_leads_to_the_application(
+def test_invalid_body_logs_traceback_only_for_application_errors(
     jms: Jms, caplog: pytest.LogCaptureFixture, body: object, traced: bool
 ) -> None:
     worker = Worker()

@@ -47,7 +47,7 @@ class Paid:
 
 
 @pytest.mark.rule("TR-63")
-def test_and_runs_the_complete_set_once_in_the_order_declared(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_and_join_runs_complete_set_once_in_declared_order(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[Any] = []
     worker = Worker(backend.url, history=history)
 
@@ -76,7 +76,7 @@ def test_and_runs_the_complete_set_once_in_the_order_declared(backend: ScriptedB
 
 
 @pytest.mark.rule("TR-63")
-def test_sets_survive_a_restart_and_a_handler_that_fails_for_now(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_set_survives_restart_and_transient_error(backend: ScriptedBackend, history: DocumentHistory) -> None:
     attempts: list[int] = []
 
     def make() -> Worker:
@@ -102,7 +102,7 @@ def test_sets_survive_a_restart_and_a_handler_that_fails_for_now(backend: Script
 
 
 @pytest.mark.rule("TR-63")
-def test_an_expired_set_is_parked_and_can_be_run_as_it_is(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_expired_set_is_parked_and_can_run_incomplete(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -123,9 +123,7 @@ def test_an_expired_set_is_parked_and_can_be_run_as_it_is(backend: ScriptedBacke
 
 
 @pytest.mark.rule("TR-63")
-def test_a_second_message_for_a_taken_place_is_parked(
-    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
-) -> None:
+def test_second_message_for_filled_slot_is_parked(backend: ScriptedBackend, history: DocumentHistory, events: list[Event]) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -141,7 +139,7 @@ def test_a_second_message_for_a_taken_place_is_parked(
 
 
 @pytest.mark.rule("TR-63")
-def test_xor_runs_the_first_only(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_xor_join_runs_only_first_message(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -160,7 +158,7 @@ def test_xor_runs_the_first_only(backend: ScriptedBackend, history: DocumentHist
 
 
 @pytest.mark.rule("TR-63")
-def test_or_runs_each(backend: ScriptedBackend) -> None:
+def test_or_join_runs_every_message(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history="memory:")
 
@@ -180,7 +178,7 @@ def test_or_runs_each(backend: ScriptedBackend) -> None:
 
 @pytest.mark.rule("TR-63")
 @pytest.mark.parametrize("kind", ["and", "xor"])
-def test_a_message_without_activation_is_refused(
+def test_message_without_activation_id_is_dead_lettered(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], kind: Any
 ) -> None:
     worker = Worker(backend.url, history=history)
@@ -198,7 +196,7 @@ def test_a_message_without_activation_is_refused(
 
 
 @pytest.mark.rule("TR-36")
-def test_a_worker_that_died_before_it_joined_joins_again(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_message_with_abandoned_claim_is_joined_again(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -224,7 +222,7 @@ def test_a_worker_that_died_before_it_joined_joins_again(backend: ScriptedBacken
     ],
 )
 @pytest.mark.parametrize("kind", ["and", "xor"])
-def test_what_cannot_be_joined_is_refused(
+def test_unsupported_join_settings_are_rejected(
     backend: ScriptedBackend, tmp_path: Path, kind: Any, settings: dict[str, Any], text: str
 ) -> None:
     worker = Worker(backend.url, history=f"sqlite:{tmp_path / 'history.db'}")
@@ -240,7 +238,7 @@ def test_what_cannot_be_joined_is_refused(
 
 
 @pytest.mark.rule("TR-63")
-def test_a_join_is_checked_when_it_is_declared() -> None:
+def test_join_arguments_are_validated_at_declaration() -> None:
     worker = Worker()
     for destinations, kind, activation in (([A], "and", "x"), ([A, A], "or", "x"), ([A, B], "nor", "x"), ([A, B], "and", "")):
         with pytest.raises(ConfigurationError):
@@ -251,7 +249,7 @@ def test_a_join_is_checked_when_it_is_declared() -> None:
 
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("kind", ["and", "xor"])
-def test_a_set_that_was_dead_lettered_runs_once_when_its_members_are_put_back(
+def test_dead_lettered_set_runs_once_when_members_are_requeued(
     backend: ScriptedBackend, history: DocumentHistory, kind: Any
 ) -> None:
     ran: list[list[str]] = []
@@ -299,7 +297,7 @@ def test_a_set_that_was_dead_lettered_runs_once_when_its_members_are_put_back(
 
 
 @pytest.mark.rule("TR-70")
-def test_a_requeued_member_begins_its_set_anew_over_an_abandoned_claim(backend, history):
+def test_requeued_member_restarts_set_despite_abandoned_claim(backend, history):
     ran, errors = [], "queue:///errors"
     worker = Worker(backend.url, history=history)
 
@@ -319,7 +317,7 @@ def test_a_requeued_member_begins_its_set_anew_over_an_abandoned_claim(backend, 
 
 
 @pytest.mark.rule("TR-63")
-def test_a_member_without_a_place_is_parked_although_in_doubt_is_run(backend, history):
+def test_member_for_filled_slot_is_parked_despite_run_policy(backend, history):
     worker = Worker(backend.url, history=history)
 
     @worker.join([A, B], "and", "activation", name=J, in_doubt="run")

@@ -55,7 +55,7 @@ IN_DOUBT = {
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("policy", IN_DOUBT)
-def test_an_abandoned_message_is_treated_as_the_policy_says(
+def test_abandoned_message_follows_in_doubt_policy(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], policy: Any
 ) -> None:
     verb, runs, state, copies = IN_DOUBT[policy]
@@ -93,7 +93,7 @@ def test_park_needs_a_durable_history(backend: ScriptedBackend) -> None:
 
 @pytest.mark.rule("TR-35")
 @pytest.mark.parametrize("durable", [False, True])
-def test_in_progress_may_be_taken_for_in_doubt_as_the_vendor_does(
+def test_in_progress_message_can_be_treated_as_in_doubt(
     backend: ScriptedBackend, events: list[Event], tmp_path: Path, durable: bool
 ) -> None:
     """Acknowledged while the first worker still runs: its `complete` then settles the parked copy (TR-34)."""
@@ -116,7 +116,7 @@ def test_in_progress_may_be_taken_for_in_doubt_as_the_vendor_does(
 
 
 @pytest.mark.rule("TR-36")
-def test_abandoned_may_be_run_again_and_the_event_says_so(
+def test_abandoned_retry_option_reruns_message_and_reports_it(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -137,7 +137,7 @@ def test_abandoned_may_be_run_again_and_the_event_says_so(
 
 @pytest.mark.rule("TR-40")
 @pytest.mark.parametrize("taken_over", [False, True])
-def test_a_lease_is_renewed_for_max_run_time_and_no_longer(
+def test_lease_is_renewed_only_until_max_run_time(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, taken_over: bool
 ) -> None:
     """Past its lease a run still completes with its own token, unless another has the entry now (TR-39)."""
@@ -175,9 +175,7 @@ def test_a_lease_is_renewed_for_max_run_time_and_no_longer(
 
 
 @pytest.mark.rule("TR-34")
-def test_a_late_complete_of_the_first_worker_settles_the_copy_that_a_second_one_parked(
-    backend: ScriptedBackend, tmp_path: Path
-) -> None:
+def test_late_completion_removes_copy_parked_by_other_worker(backend: ScriptedBackend, tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     started, go_on = threading.Event(), threading.Event()
     first, second = Worker(backend.url, history=history), Worker(backend.url, history=history)
@@ -203,7 +201,7 @@ def test_a_late_complete_of_the_first_worker_settles_the_copy_that_a_second_one_
 
 @pytest.mark.rule("TR-28")
 @pytest.mark.parametrize(("setting", "runs"), [("check", 1), ("bypass", 2)])
-def test_messages_that_are_not_persistent_are_checked_unless_bypassed(
+def test_non_persistent_messages_are_checked_unless_bypassed(
     backend: ScriptedBackend, history: DocumentHistory, setting: Any, runs: int
 ) -> None:
     ran: list[str] = []
@@ -227,7 +225,7 @@ def test_messages_that_are_not_persistent_are_checked_unless_bypassed(
 
 @pytest.mark.rule("TR-32")
 @pytest.mark.parametrize("with_history", [False, True])
-def test_without_an_id_the_resolver_is_told_so_and_no_entry_is_made(
+def test_message_without_id_reaches_resolver_and_is_not_recorded(
     backend: ScriptedBackend, history: DocumentHistory, with_history: bool
 ) -> None:
     asked: list[ResolverRequest] = []
@@ -255,7 +253,7 @@ def test_without_an_id_the_resolver_is_told_so_and_no_entry_is_made(
 
 
 @pytest.mark.rule("TR-33")
-def test_two_triggers_on_one_topic_each_have_a_history_of_their_own() -> None:
+def test_triggers_on_same_topic_have_separate_histories() -> None:
     """And one that keeps its name keeps its history, whatever its function is called."""
     history = open_history("memory:")
     ran: list[str] = []
@@ -300,9 +298,7 @@ class LosesReplies(MemoryHistory):
 
 
 @pytest.mark.rule("TR-39")
-def test_a_claim_that_was_never_confirmed_is_released_by_its_token(
-    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock
-) -> None:
+def test_unconfirmed_claim_is_released_by_token(backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock) -> None:
     """It was made, nobody heard: without the release its message would be in progress for a lease, and then In Doubt."""
     history = LosesReplies(clock=clock)
     history.losing = 1
@@ -328,7 +324,7 @@ def test_a_claim_that_was_never_confirmed_is_released_by_its_token(
 
 @pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("answer", [Status.NEW, Status.DUPLICATE])
-def test_of_two_whose_resolvers_say_new_one_claims_it_and_runs(
+def test_message_resolved_by_two_workers_runs_at_most_once(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, answer: Status
 ) -> None:
     """The claim is what decides, for both were asked about the same abandoned run; and it is counted once a delivery (TR-65)."""
@@ -371,7 +367,7 @@ def test_of_two_whose_resolvers_say_new_one_claims_it_and_runs(
 
 @pytest.mark.rule("TR-40")
 @pytest.mark.parametrize("is_async", [False, True])
-def test_leases_of_services_that_run_long_are_renewed(
+def test_leases_of_long_running_handlers_are_renewed(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, is_async: bool
 ) -> None:
     go_on = threading.Event()
@@ -402,7 +398,7 @@ def test_leases_of_services_that_run_long_are_renewed(
 
 
 @pytest.mark.rule("TR-55")
-def test_what_the_resolver_says_besides_is_told(backend: ScriptedBackend, history: DocumentHistory, events: list[Event]) -> None:
+def test_resolver_explanation_is_included_in_event(backend: ScriptedBackend, history: DocumentHistory, events: list[Event]) -> None:
     answers: list[Any] = [(Status.DUPLICATE, "booked on Monday"), Status.NEW, (Status.NEW,)]
     for id_ in "123":
         history.claim(Q, id_, source="uuid", lease=0.0)
@@ -423,7 +419,7 @@ def test_what_the_resolver_says_besides_is_told(backend: ScriptedBackend, histor
 @pytest.mark.rule("TR-58")
 @pytest.mark.parametrize("action", ["dead_letter", "acknowledge"])
 @pytest.mark.parametrize("with_history", [False, True])
-def test_beyond_the_limit_a_message_is_not_run(
+def test_message_over_delivery_limit_is_not_run(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], action: Any, with_history: bool
 ) -> None:
     ran: list[int] = []
@@ -451,7 +447,7 @@ def test_beyond_the_limit_a_message_is_not_run(
     assert (entry.state if entry else None) is (State.COMPLETED if with_history else None)
 
 
-def test_a_transacted_trigger_with_several_handlers_is_refused_on_a_topic(backend: ScriptedBackend) -> None:
+def test_concurrent_transacted_trigger_on_topic_is_rejected(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
     worker.trigger("topic:///prices", transacted=True, concurrency=2)(lambda: None)
     with pytest.raises(ConfigurationError, match="on a topic would run each message once per handler"):
@@ -468,7 +464,7 @@ def test_a_transacted_trigger_with_several_handlers_is_refused_on_a_topic(backen
     ],
     ids=["on_error", "in_doubt", "on_max_deliveries"],
 )
-def test_where_nothing_is_known_to_put_a_message_the_trigger_does_not_start(settings: dict[str, Any]) -> None:
+def test_dead_letter_policy_without_any_error_destination_fails_at_start(settings: dict[str, Any]) -> None:
     """Else the first such message would end it."""
     capabilities = Capabilities(drain="yes", reject="requeue", release_without_count=True)
     with ScriptedBackend(capabilities) as backend:

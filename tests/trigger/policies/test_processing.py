@@ -458,7 +458,7 @@ WAYS = {
 
 
 @pytest.mark.parametrize(("settings", "before", "steps", "end", "events"), WAYS.values(), ids=WAYS)
-def test_each_way_from_its_claim_to_its_end(
+def test_policy_produces_expected_steps_outcome_and_events(
     settings: dict[str, Any], before: Callable[[Life], None], steps: list[str], end: str, events: list[str], told: list[str]
 ) -> None:
     life = Life(**settings)
@@ -468,7 +468,7 @@ def test_each_way_from_its_claim_to_its_end(
 
 
 @pytest.mark.rule("TR-69")
-def test_what_a_dead_process_ran_is_abandoned_five_seconds_after_that_was_seen() -> None:
+def test_claim_of_dead_process_is_abandoned_after_five_seconds() -> None:
     """And not five seconds after it was seen again; a last word that arrives meanwhile counts."""
     life = Life()
     claimed_by(DEAD)(life)
@@ -497,7 +497,7 @@ ENTRIES = {
 
 
 @pytest.mark.parametrize(("name", "state"), ENTRIES.items())
-def test_a_worker_that_dies_at_the_end_of_a_way_leaves_what_the_next_needs(name: str, state: str) -> None:
+def test_policy_leaves_expected_history_state_before_final_action(name: str, state: str) -> None:
     settings, before, *_ = WAYS[name]
     life = Life(**settings)
     before(life)
@@ -515,9 +515,7 @@ def test_a_worker_that_dies_at_the_end_of_a_way_leaves_what_the_next_needs(name:
         ("resolver", 1, Status.NEW, ["resolve"], "run"),
     ],
 )
-def test_without_its_history_a_message_is_decided_as_the_trigger_says(
-    policy: str, count: int, resolver: Any, steps: list[str], end: str
-) -> None:
+def test_message_follows_history_unavailable_policy(policy: str, count: int, resolver: Any, steps: list[str], end: str) -> None:
     life = Life(history_unavailable=policy, count=count, resolver=resolver, in_doubt="dead_letter")
     assert brief(life.along(life.processing.without_history(life.work))) == end
     assert life.steps == steps
@@ -538,7 +536,7 @@ def join(kind: str) -> dict[str, Any]:
         ("or", {"order": "7"}, ["run"], "completed: done", []),
     ],
 )
-def test_a_message_of_a_join_is_added_to_its_set_instead_of_being_run(
+def test_join_message_is_added_to_set_instead_of_run(
     kind: str, properties: dict[str, Any], steps: list[str], end: str, events: list[str], told: list[str]
 ) -> None:
     life = Life(properties=properties, **join(kind))
@@ -546,7 +544,7 @@ def test_a_message_of_a_join_is_added_to_its_set_instead_of_being_run(
 
 
 @pytest.mark.rule("TR-63")
-def test_a_second_message_for_a_place_that_is_taken_is_in_doubt(told: list[str]) -> None:
+def test_second_message_for_filled_join_slot_is_in_doubt(told: list[str]) -> None:
     first = Life(properties={"order": "7"}, **join("and"))
     first.lead()
     second = Life(properties={"order": "7"}, **join("and"))
@@ -572,7 +570,7 @@ def test_a_second_message_for_a_place_that_is_taken_is_in_doubt(told: list[str])
     ],
     ids=str,
 )
-def test_what_is_tried_again_and_why_not(
+def test_retry_depends_on_error_type_and_reason_is_logged(
     error: Exception, retry: Retry | None, steps: list[str], said: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     life = Life(handler=[error], retry=retry, on_error="acknowledge")
@@ -582,7 +580,7 @@ def test_what_is_tried_again_and_why_not(
 
 
 @pytest.mark.rule("TR-57")
-def test_a_release_that_arrives_after_its_repeat_does_not_end_the_next_run() -> None:
+def test_late_release_does_not_end_next_attempt() -> None:
     life = Life(handler=[BUSY], retry=Retry(1))
     overtaken = life.context.commands.release(life.work, State.RETRYING, 30.0)
     exchange = life.history.exchange

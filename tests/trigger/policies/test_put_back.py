@@ -39,7 +39,7 @@ def put_back(broker: TestBroker, dead: Message, body: str) -> None:
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("level", [logging.WARNING, logging.INFO])  # a duplicate that nobody hears of is accepted at once
 @pytest.mark.parametrize("mended", ["as it was", "mended"])
-def test_a_dead_letter_that_is_put_back_runs_once(
+def test_requeued_dead_letter_runs_once(
     history: DocumentHistory, caplog: pytest.LogCaptureFixture, level: int, mended: str
 ) -> None:
     caplog.set_level(level, "jmsclient.trigger")
@@ -73,7 +73,7 @@ def test_a_dead_letter_that_is_put_back_runs_once(
 
 
 @pytest.mark.rule("TR-70")
-def test_a_dead_letter_that_is_put_back_while_the_history_is_away_runs_when_that_is_back(
+def test_dead_letter_requeued_during_outage_runs_after_recovery(
     backend: ScriptedBackend, switchable: Any, events: list[Event]
 ) -> None:
     with switchable(open_history("memory:")) as history:
@@ -98,7 +98,7 @@ def test_a_dead_letter_that_is_put_back_while_the_history_is_away_runs_when_that
 @pytest.mark.parametrize("policy", ["in_doubt", "run"])
 @pytest.mark.parametrize("known", [True, False], ids=["the entry is there", "the entry has expired"])
 @pytest.mark.parametrize("named_run", [{FAILED_RUN: "failed"}, {}], ids=["with a token", "of an older version"])
-def test_what_becomes_a_dead_letter_again_while_the_history_is_away_can_still_be_put_back(
+def test_message_dead_lettered_again_during_outage_can_be_requeued(
     switchable: Any, events: list[Event], *, policy: Any, known: bool, named_run: dict[str, str]
 ) -> None:
     """The second copy named a run that the history never heard of, and was acknowledged as a Duplicate."""
@@ -125,7 +125,7 @@ def test_what_becomes_a_dead_letter_again_while_the_history_is_away_can_still_be
 
 
 @pytest.mark.rule("TR-70")
-def test_it_runs_also_where_the_worker_was_killed_before_it_could_say_that_the_copy_was_sent(history: DocumentHistory) -> None:
+def test_requeued_dead_letter_runs_if_worker_died_before_completion(history: DocumentHistory) -> None:
     """The original comes again too, and is a Duplicate then."""
     history.claim(Q, "1", source="uuid", token="killed")
     history.release(Q, "1", source="uuid", token="killed", to=State.FAILED)
@@ -148,9 +148,7 @@ def test_it_runs_also_where_the_worker_was_killed_before_it_could_say_that_the_c
 
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize(("outcome", "runs"), [("failed", 1), ("done", 0)])
-def test_a_dead_letter_of_an_older_version_runs_once_over_an_entry_that_failed(
-    history: DocumentHistory, outcome: str, runs: int
-) -> None:
+def test_old_format_dead_letter_runs_once_if_entry_failed(history: DocumentHistory, outcome: str, runs: int) -> None:
     history.claim(Q, "1", source="uuid", token="older")
     history.complete(Q, "1", source="uuid", token="older", outcome=outcome)
     ran: list[str] = []
@@ -171,7 +169,7 @@ def test_a_dead_letter_of_an_older_version_runs_once_over_an_entry_that_failed(
 
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("in_doubt", [False, True])
-def test_what_the_provider_moved_by_itself_names_no_run_and_is_new_again(backend: ScriptedBackend, in_doubt: bool) -> None:
+def test_message_dead_lettered_by_provider_is_new_when_requeued(backend: ScriptedBackend, in_doubt: bool) -> None:
     history = open_history("memory:")
     if in_doubt:
         history.claim(Q, "1", source="uuid", lease=0.0)
@@ -194,7 +192,7 @@ def test_what_the_provider_moved_by_itself_names_no_run_and_is_new_again(backend
 
 
 @pytest.mark.rule("TR-70")
-def test_the_history_learns_of_a_rejection_after_the_provider(backend: ScriptedBackend) -> None:
+def test_rejection_reaches_provider_before_history(backend: ScriptedBackend) -> None:
     """Or a kill between the two would have a failed message run again by itself."""
     settled_before: list[int] = []
 
@@ -217,7 +215,7 @@ def test_the_history_learns_of_a_rejection_after_the_provider(backend: ScriptedB
 
 
 @pytest.mark.rule("TR-70")
-def test_a_dead_letter_of_an_in_doubt_message_is_new_when_it_is_put_back() -> None:
+def test_requeued_in_doubt_dead_letter_is_new() -> None:
     """Whoever puts it back has looked, and says so by that."""
     history = open_history("memory:")
     history.claim(Q, "1", source="uuid", token="killed", lease=0.0)
@@ -239,7 +237,7 @@ def test_a_dead_letter_of_an_in_doubt_message_is_new_when_it_is_put_back() -> No
 
 
 @pytest.mark.rule("TR-70")
-def test_it_can_be_moved_back_at_the_broker(tmp_path: Path) -> None:
+def test_dead_letter_moved_back_by_administrator_runs(tmp_path: Path) -> None:
     """As a console does it, by administration."""
     history = open_history("memory:")
     ran: list[str] = []
@@ -263,7 +261,7 @@ def test_it_can_be_moved_back_at_the_broker(tmp_path: Path) -> None:
 
 
 @pytest.mark.rule("TR-45")
-def test_a_dead_letter_says_where_in_the_handler_it_failed_and_no_values(events: list[Event]) -> None:
+def test_dead_letter_has_stack_locations_without_values(events: list[Event]) -> None:
     worker = Worker(history="memory:")
 
     def price_of(order: str) -> int:
@@ -286,7 +284,7 @@ def test_a_dead_letter_says_where_in_the_handler_it_failed_and_no_values(events:
 
 
 @pytest.mark.rule("TR-45")
-def test_a_stop_does_not_wait_for_a_history_that_cannot_be_told_of_a_rejection(backend: ScriptedBackend) -> None:
+def test_stop_does_not_wait_to_record_rejection_during_outage(backend: ScriptedBackend) -> None:
     asked: list[int] = []
 
     class Leaving(type(open_history("memory:"))):  # type: ignore[misc]

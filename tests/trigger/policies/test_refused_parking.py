@@ -6,7 +6,7 @@ from jmsclient.history import open_history
 from tests.support.waiting import wait_until
 
 
-def test_a_dead_letter_that_is_requeued_during_an_outage_runs_once_the_history_is_back(tmp_path, monkeypatch):
+def test_requeued_dead_letter_runs_when_history_refuses_to_park_it(tmp_path, monkeypatch):
     monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.005)
     url, ran, failures = "embedded:refused-parking", [], []
     with open_history(f"sqlite:{tmp_path / 'history.db'}") as history, connect(url) as connection:

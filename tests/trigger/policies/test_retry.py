@@ -31,9 +31,7 @@ def history() -> DocumentHistory:
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("with_history", [True, False])
-def test_a_transient_error_is_retried_in_place_before_the_message_is_settled(
-    backend: ScriptedBackend, events: list[Event], with_history: bool
-) -> None:
+def test_transient_error_is_retried_before_settlement(backend: ScriptedBackend, events: list[Event], with_history: bool) -> None:
     history = open_history("memory:") if with_history else None
     attempts: list[int] = []
     fences: list[int] = []
@@ -62,7 +60,7 @@ def test_a_transient_error_is_retried_in_place_before_the_message_is_settled(
 
 
 @pytest.mark.rule("TR-57")
-def test_while_it_waits_the_entry_is_retrying_and_its_lease_is_kept_alive(
+def test_entry_is_retrying_with_live_lease_during_retry_delay(
     backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any, clock: ManualClock
 ) -> None:
     attempts: list[int] = []
@@ -90,7 +88,7 @@ def test_while_it_waits_the_entry_is_retrying_and_its_lease_is_kept_alive(
 
 
 @pytest.mark.rule("TR-45")
-def test_retries_used_up_end_as_on_error_says(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_exhausted_retries_follow_on_error(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -111,7 +109,7 @@ def test_retries_used_up_end_as_on_error_says(backend: ScriptedBackend, history:
 
 
 @pytest.mark.rule("TR-45")
-def test_any_other_error_is_not_retried(backend: ScriptedBackend) -> None:
+def test_non_transient_error_is_not_retried(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(backend.url)
 
@@ -128,7 +126,7 @@ def test_any_other_error_is_not_retried(backend: ScriptedBackend) -> None:
 
 
 @pytest.mark.rule("TR-57")
-def test_retry_after_wins_over_the_interval(backend: ScriptedBackend) -> None:
+def test_retry_after_overrides_retry_interval(backend: ScriptedBackend) -> None:
     times: list[float] = []
     worker = Worker(backend.url)
 
@@ -146,7 +144,7 @@ def test_retry_after_wins_over_the_interval(backend: ScriptedBackend) -> None:
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.parametrize(("concurrency", "order"), [(1, ["first", "first", "second"]), (2, ["first", "second", "first"])])
-def test_a_serial_trigger_keeps_its_order_while_one_waits_a_concurrent_one_runs_others(
+def test_retry_delay_blocks_serial_trigger_but_not_concurrent_trigger(
     backend: ScriptedBackend, history: DocumentHistory, concurrency: int, order: list[str]
 ) -> None:
     ran: list[str] = []
@@ -167,7 +165,7 @@ def test_a_serial_trigger_keeps_its_order_while_one_waits_a_concurrent_one_runs_
 
 
 @pytest.mark.rule("TR-57")
-def test_waiting_retries_leave_every_handler_of_a_concurrent_trigger_free(backend: ScriptedBackend) -> None:
+def test_waiting_retries_occupy_no_handler(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(backend.url)
 
@@ -185,9 +183,7 @@ def test_waiting_retries_leave_every_handler_of_a_concurrent_trigger_free(backen
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("with_history", [True, False])
-def test_a_stop_interrupts_the_pause_and_the_message_goes_back_as_a_planned_redelivery(
-    backend: ScriptedBackend, with_history: bool
-) -> None:
+def test_stop_interrupts_retry_delay_and_releases_message(backend: ScriptedBackend, with_history: bool) -> None:
     history = open_history("memory:") if with_history else None
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
@@ -218,7 +214,7 @@ def test_a_stop_interrupts_the_pause_and_the_message_goes_back_as_a_planned_rede
 
 
 @pytest.mark.rule("TR-57")
-def test_a_transient_error_during_the_stop_is_not_waited_for(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_transient_error_during_stop_releases_message_immediately(backend: ScriptedBackend, history: DocumentHistory) -> None:
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(backend.url, history=history)
 
@@ -241,7 +237,7 @@ def test_a_transient_error_during_the_stop_is_not_waited_for(backend: ScriptedBa
 
 
 @pytest.mark.rule("TR-39")
-def test_a_retry_that_another_worker_took_over_is_given_back(
+def test_retry_taken_over_by_other_worker_is_released(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[str] = []
@@ -268,7 +264,7 @@ def test_a_retry_that_another_worker_took_over_is_given_back(
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.parametrize("history", ["memory:", None])  # without one there is nothing to tell before it goes back
-def test_a_serial_trigger_that_gives_its_head_back_keeps_its_order(backend: ScriptedBackend, history: str | None) -> None:
+def test_serial_trigger_keeps_order_after_redelivery(backend: ScriptedBackend, history: str | None) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -285,7 +281,7 @@ def test_a_serial_trigger_that_gives_its_head_back_keeps_its_order(backend: Scri
 
 
 @pytest.mark.rule("TR-62")
-def test_a_prefetched_set_is_shared_by_all_threads(backend: ScriptedBackend) -> None:
+def test_prefetched_messages_are_shared_by_all_threads(backend: ScriptedBackend) -> None:
     """22 messages, 4 threads, prefetch 10: no thread idles while another has more than one waiting."""
     import threading
 

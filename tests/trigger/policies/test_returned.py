@@ -35,7 +35,7 @@ OUT = "queue:///invoices"
 
 
 @pytest.mark.parametrize("settings", [{}, {"outbox": True}, {"transacted": True}], ids=str)
-def test_a_message_is_sent_as_it_was_at_the_call(jms, settings):
+def test_message_is_copied_when_send_is_called(jms, settings):
     worker = Worker(history="sqlite:replaced-by-the-fixture.db")
 
     @worker.trigger(Q, **settings)
@@ -71,7 +71,7 @@ def refused(kept: list[Delivery]) -> None:
 
 
 @pytest.mark.rule("TR-37")
-def test_a_send_after_the_handler_has_returned_says_so() -> None:
+def test_send_after_handler_returned_raises() -> None:
     kept: list[Delivery] = []
     worker = Worker()
 
@@ -88,7 +88,7 @@ def test_a_send_after_the_handler_has_returned_says_so() -> None:
 
 
 @pytest.mark.rule("TR-37")
-def test_so_does_one_of_a_task_that_an_async_handler_left_behind() -> None:
+def test_send_from_task_outliving_async_handler_raises() -> None:
     told: list[Exception] = []
     tasks: list[asyncio.Task[None]] = []
     worker = Worker()
@@ -116,7 +116,7 @@ def test_so_does_one_of_a_task_that_an_async_handler_left_behind() -> None:
 
 
 @pytest.mark.rule("TR-48")
-def test_so_do_all_of_a_batch() -> None:
+def test_send_after_batch_handler_returned_raises() -> None:
     kept: list[Delivery] = []
     worker = Worker()
 
@@ -141,7 +141,7 @@ def test_so_do_all_of_a_batch() -> None:
 
 
 @pytest.mark.rule("TR-63")
-def test_so_does_that_of_a_set(tmp_path: Path) -> None:
+def test_send_after_join_handler_returned_raises(tmp_path: Path) -> None:
     kept: list[Delivery] = []
     worker = Worker(history=f"sqlite:{tmp_path / 'history.db'}")
 
@@ -158,7 +158,7 @@ def test_so_does_that_of_a_set(tmp_path: Path) -> None:
 
 
 @pytest.mark.rule("TR-57")
-def test_an_attempt_that_raised_is_over_too_and_the_next_has_a_delivery_of_its_own() -> None:
+def test_delivery_of_failed_attempt_rejects_sends() -> None:
     kept: list[Delivery] = []
     worker = Worker(history="memory:")
 
@@ -178,7 +178,7 @@ def test_an_attempt_that_raised_is_over_too_and_the_next_has_a_delivery_of_its_o
 
 
 @pytest.mark.rule("TR-37")
-def test_a_send_that_the_return_overtakes_raises_and_does_not_go_out(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_send_losing_race_with_return_raises_and_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
     delivery = made()
     gone: list[Any] = []
 
@@ -193,7 +193,7 @@ def test_a_send_that_the_return_overtakes_raises_and_does_not_go_out(monkeypatch
 
 
 @pytest.mark.rule("TR-37")
-def test_a_send_that_overtakes_the_return_goes_out_and_does_not_raise() -> None:
+def test_send_winning_race_with_return_is_sent() -> None:
     delivery = made()
 
     early = PendingMessage(
@@ -216,7 +216,7 @@ def test_a_send_that_overtakes_the_return_goes_out_and_does_not_raise() -> None:
 
 
 @pytest.mark.rule("TR-37")
-def test_what_threads_send_while_the_handler_returns_goes_out_or_raises() -> None:
+def test_sends_concurrent_with_return_are_sent_or_raise() -> None:
     for _ in range(100):
         delivery = made()
         begin = threading.Barrier(4)
@@ -251,7 +251,7 @@ def not_lent(call: Callable[[], object]) -> None:
 
 
 @pytest.mark.rule("TR-62")
-def test_a_session_that_was_kept_is_nobodys_between_two_messages() -> None:
+def test_session_is_unusable_after_handler_returns() -> None:
     kept: list[tuple[Session, Delivery, MessageProducer, MessageConsumer]] = []
     worker = Worker()
 
@@ -281,7 +281,7 @@ def test_a_session_that_was_kept_is_nobodys_between_two_messages() -> None:
 
 
 @pytest.mark.rule("TR-62")
-def test_a_thread_that_a_handler_left_behind_does_not_join_the_next_transaction() -> None:
+def test_thread_outliving_handler_cannot_join_next_transaction() -> None:
     kept: list[Session] = []
     told: list[Exception] = []
     worker = Worker()
@@ -311,7 +311,7 @@ def test_a_thread_that_a_handler_left_behind_does_not_join_the_next_transaction(
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.parametrize("batch", [1, 2])
-def test_nor_does_a_task_while_threads_that_an_async_handler_waits_for_may_use_its_session(batch: int) -> None:
+def test_async_handlers_threads_can_use_session_but_stale_task_cannot(batch: int) -> None:
     told: list[Exception] = []
     tasks: list[asyncio.Task[None]] = []
     second = asyncio.Event()
@@ -352,7 +352,7 @@ def test_nor_does_a_task_while_threads_that_an_async_handler_waits_for_may_use_i
 
 
 @pytest.mark.rule("TR-46")
-def test_what_was_inside_when_the_handler_raised_is_rolled_back_with_it() -> None:
+def test_session_call_in_progress_is_rolled_back_when_handler_raises() -> None:
     """A thread that an async handler left behind is inside its session; the end waits for that, and it is in the transaction."""
     inside, ended = threading.Event(), threading.Event()
     threads: list[threading.Thread] = []

@@ -14,7 +14,7 @@ def record_after(states):
     return call
 
 
-def test_every_state_has_a_row_and_can_be_reached():
+def test_every_state_is_in_transition_table_and_reachable():
     assert set(TRANSITIONS) == set(CallState) == {CallState.CLAIMED}.union(*TRANSITIONS.values())
 
 
@@ -28,7 +28,7 @@ def test_every_state_has_a_row_and_can_be_reached():
         ("running returned committing", CallPhase.TRANSACTION),
     ],
 )
-def test_a_failure_drops_the_sends_and_only_the_handlers_can_be_suppressed(states, phase):
+def test_failure_drops_sends_and_only_handler_errors_are_suppressible(states, phase):
     call = record_after(states)
     assert call.fail(KeyError())
     call.overrule(None)
@@ -36,13 +36,13 @@ def test_a_failure_drops_the_sends_and_only_the_handlers_can_be_suppressed(state
 
 
 @pytest.mark.parametrize("state", ["committed", "recorded"])
-def test_a_committed_call_cannot_fail(state):
+def test_committed_call_cannot_fail(state):
     call = record_after(f"running returned committing {state}")
     assert not call.fail(KeyError())
     assert (call.error, call.outgoing) == (None, ["invoice"])
 
 
-def test_either_the_return_or_the_timeout_takes_effect():
+def test_return_and_timeout_are_mutually_exclusive():
     assert not record_after("running returned").fail(TimeoutError(), state=CallState.ABANDONED)
     call = record_after("running")
     assert call.fail(TimeoutError(), state=CallState.ABANDONED)

@@ -80,7 +80,7 @@ def asker(store: Store) -> Asker:
 
 
 @pytest.mark.rule("TR-38")
-def test_a_few_are_one_call_sent_when_they_are_exchanged(store: Store, asker: Asker) -> None:
+def test_few_commands_are_sent_in_one_call_at_exchange(store: Store, asker: Asker) -> None:
     tokens = asker.add(MIN_GROUP_SIZE - 1)
     assert store.sent == []
     asker.client.exchange()
@@ -88,7 +88,7 @@ def test_a_few_are_one_call_sent_when_they_are_exchanged(store: Store, asker: As
     assert asker.told == tokens
 
 
-def test_many_are_on_their_way_while_more_are_gathered_in_calls_that_grow_to_a_limit(store: Store, asker: Asker) -> None:
+def test_many_commands_are_pipelined_in_growing_groups(store: Store, asker: Asker) -> None:
     tokens = asker.add(40 * MIN_GROUP_SIZE)
     sizes = [len(group) for group in store.sent]
     assert sizes == [MIN_GROUP_SIZE, 2 * MIN_GROUP_SIZE, *[MAX_GROUP_SIZE] * (MAX_CALLS_IN_FLIGHT - 2)]
@@ -101,7 +101,7 @@ def test_many_are_on_their_way_while_more_are_gathered_in_calls_that_grow_to_a_l
     assert len(asker.client) == 0
 
 
-def test_a_store_that_cannot_send_ahead_is_asked_once(store: Store) -> None:
+def test_store_without_pipelining_gets_one_call(store: Store) -> None:
     store.sends_ahead = False
     asker = Asker(HistoryClient(store, ManualClock()))
     asker.add(10 * MIN_GROUP_SIZE)
@@ -111,7 +111,7 @@ def test_a_store_that_cannot_send_ahead_is_asked_once(store: Store) -> None:
 
 @pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("silent", [0, 1, 2])
-def test_without_an_answer_nothing_sent_after_it_is_taken_for_told(store: Store, asker: Asker, silent: int) -> None:
+def test_failed_group_leaves_later_groups_unconfirmed(store: Store, asker: Asker, silent: int) -> None:
     store.silent = {silent}
     tokens = asker.add(5 * MIN_GROUP_SIZE)  # two groups sent ahead, and the rest
     with pytest.raises(HistoryUnavailableError):
@@ -130,7 +130,7 @@ def test_without_an_answer_nothing_sent_after_it_is_taken_for_told(store: Store,
 
 
 @pytest.mark.rule("TR-49")
-def test_while_it_does_not_answer_nothing_is_sent_ahead(store: Store, asker: Asker) -> None:
+def test_commands_are_not_pipelined_during_outage(store: Store, asker: Asker) -> None:
     store.silent = {0, 1}
     asker.add(1)
     with pytest.raises(HistoryUnavailableError):
@@ -147,7 +147,7 @@ def test_while_it_does_not_answer_nothing_is_sent_ahead(store: Store, asker: Ask
 
 @pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("number", [1, 20, MIN_GROUP_SIZE, 3 * MAX_GROUP_SIZE])
-def test_behind_more_notes_than_a_call_is_sent_for_nobody_is_told_of_nothing(store: Store, number: int) -> None:
+def test_backlog_of_deferred_writes_produces_no_empty_group(store: Store, number: int) -> None:
     """As after an outage, when handlers that ran without the history end all at once."""
     client = HistoryClient(store, ManualClock())
     for one in range(MIN_GROUP_SIZE + 36):
@@ -171,7 +171,7 @@ def test_behind_more_notes_than_a_call_is_sent_for_nobody_is_told_of_nothing(sto
 
 @pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("silent", [0, 1])
-def test_of_a_group_in_parts_the_answered_ones_are_told_and_the_rest_released(store: Store, silent: int) -> None:
+def test_split_claim_batch_reports_replies_and_releases_the_rest(store: Store, silent: int) -> None:
     store.silent = {silent}
     client = HistoryClient(store, ManualClock())
     works = [work_of(str(one)) for one in range(MIN_GROUP_SIZE + 20)]
@@ -195,7 +195,7 @@ def test_of_a_group_in_parts_the_answered_ones_are_told_and_the_rest_released(st
 
 
 @pytest.mark.rule("TR-50")
-def test_of_completions_in_parts_each_is_told_once_or_forgotten(store: Store) -> None:
+def test_split_completions_are_each_reported_once_or_forgotten(store: Store) -> None:
     store.silent = {1}
     client = HistoryClient(store, ManualClock())
     works = [work_of(str(one)) for one in range(MIN_GROUP_SIZE + 20)]

@@ -26,7 +26,7 @@ def work(count: int = 1, *, source: str = "uuid", body_hash: bytes | None = None
 @pytest.mark.parametrize("body_hash", [None, b"hash"])
 @pytest.mark.parametrize("flag", ["take_over", "despite_loss", "decided", None])
 @pytest.mark.parametrize("count", [1, 2, -1])
-def test_a_claim_has_all_that_a_claim_has(count: int, flag: str | None, body_hash: bytes | None) -> None:
+def test_claim_command_has_all_fields(count: int, flag: str | None, body_hash: bytes | None) -> None:
     flags = {"take_over": False, "despite_loss": False, "decided": False} | ({flag: True} if flag else {})
     assert ASKING.claim(work(count, body_hash=body_hash), **flags) == Claim(
         trigger="t",
@@ -43,12 +43,12 @@ def test_a_claim_has_all_that_a_claim_has(count: int, flag: str | None, body_has
     )
 
 
-def test_a_completion_has_all_that_a_completion_has() -> None:
+def test_complete_command_has_all_fields() -> None:
     expected = Complete(trigger="t", id="1", source="uuid", token="a", history_ttl=50.0, outcome="rejected")
     assert ASKING.complete(work(), "rejected") == expected
 
 
-def test_what_is_alike_is_said_with_one_object_which_stands_for_nothing_else() -> None:
+def test_batch_template_is_reused_only_for_equal_settings() -> None:
     def like(*works: WorkItem, take_over: bool = False, despite_loss: bool = False) -> Command:
         asked = ASKING.claims(works, take_over=take_over, despite_loss=despite_loss)
         assert asked.lasting
@@ -70,7 +70,7 @@ def test_what_is_alike_is_said_with_one_object_which_stands_for_nothing_else() -
 
 @pytest.mark.rule("TR-39")
 @pytest.mark.parametrize("count", [1, 2, -1])
-def test_commands_that_are_alike_are_each_what_they_would_be_by_themselves(count: int) -> None:
+def test_batched_commands_equal_individual_commands(count: int) -> None:
     works = [work(count), work(count)]
     works[1].id, works[1].token = "2", "b"
     claims = ASKING.claims(works, take_over=True, despite_loss=False)

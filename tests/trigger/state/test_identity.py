@@ -16,12 +16,12 @@ def identify(message_id, **properties):
 
 
 @pytest.mark.parametrize("value", [*PLACEHOLDERS, b"  ", b"\0"], ids=ascii)
-def test_a_placeholder_message_id_is_no_id(value):
+def test_placeholder_message_id_is_treated_as_missing(value):
     assert identify(value) is None
 
 
 @pytest.mark.parametrize("value", [*PLACEHOLDERS, float("nan"), float("inf"), True], ids=ascii)
-def test_a_placeholder_uuid_falls_back_to_the_message_id(value):
+def test_placeholder_uuid_falls_back_to_message_id(value):
     assert identify("ID:1", uuid=as_property(value)) == ("ID:1", "JMSMessageID")
 
 
