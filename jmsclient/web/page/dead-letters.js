@@ -1,26 +1,27 @@
 /* Dead letters, by reason first: one traceback explains many messages, and one button retries them. */
 
 import { button, h } from "./elements.js";
-import { failed, head, messageRows, nothing, readAgain, reading, split } from "./lists.js";
+import { emptyState, errorState, listHeader, loadingState, messageRows, refreshButton, splitView } from "./lists.js";
 import { messageView } from "./message.js";
-import { act, load, openReason } from "./server.js";
-import { page, to } from "./state.js";
-import { many, number, since } from "./words.js";
+import { load, openReason, performAction } from "./server.js";
+import { hashFor, page } from "./state.js";
+import { elapsed, number, pluralize } from "./words.js";
 
 export function deadLettersView() {
 	const { reasons, path } = page;
-	if (reasons?.error) return failed(reasons.error, reasons.status === 501 ? button("Load dead letters", takeALook) : undefined);
-	if (!reasons?.items || (!reasons.complete && !reasons.items.length)) return reading();
+	if (reasons?.error)
+		return errorState(reasons.error, reasons.status === 501 ? button("Load dead letters", loadByReceiving) : undefined);
+	if (!reasons?.items || (!reasons.complete && !reasons.items.length)) return loadingState();
 	if (!reasons.items.length && !path[2])
-		return nothing("good", "No dead letters", "The error destinations are empty.", readAgain("dead_letter"));
+		return emptyState("good", "No dead letters", "The error destinations are empty.", refreshButton("dead_letter"));
 	const open = openReason();
-	return split(
+	return splitView(
 		[
-			head("Dead letters", "dead_letter"),
+			listHeader("Dead letters", "dead_letter"),
 			h(
 				"ul",
 				{ class: "rows" },
-				reasons.items.map((one) => reasonRow(one, one === open)),
+				reasons.items.map((group) => reasonRow(group, group === open)),
 			),
 			(!reasons.complete || reasons.more) &&
 				h(
@@ -29,68 +30,72 @@ export function deadLettersView() {
 					reasons.complete ? "The list is truncated." : `Still loading: ${number(reasons.read)} so far.`,
 				),
 		],
-		path[2] ? messageView(to("dead-letters", path[1])) : open && group(open),
+		path[2] ? messageView(hashFor("dead-letters", path[1])) : open && groupDetails(open),
 		path[2] || (path[1] && open),
 	);
 }
 
 /** A broker that cannot browse shows its dead letters only to who takes them, so that is an act. */
-async function takeALook() {
-	if (!(await act({ act: "look", on: ["Dead letters"] }))?.whole || !page.reasons) return;
-	page.reasons = { of: page.reasons.of, items: [], complete: false };
+async function loadByReceiving() {
+	if (!(await performAction({ act: "look", on: ["Dead letters"] }))?.whole || !page.reasons) return;
+	page.reasons = { requestKey: page.reasons.requestKey, items: [], complete: false };
 	load();
 }
 
-const reasonRow = (one, open) =>
+const reasonRow = (group, open) =>
 	h(
 		"li",
-		{ key: one.reason, class: page.over.has(one.reason) && "gone" },
+		{ key: group.reason, class: page.handled.has(group.reason) && "gone" },
 		h(
 			"a",
-			{ href: to("dead-letters", one.reason), "data-row": one.reason, "aria-current": open && "true" },
-			h("span", { class: "what" }, one.error),
-			h("span", { class: "count" }, page.over.get(one.reason) ?? number(one.count)),
-			h("small", null, [one.trigger || one.destination, one.text].filter(Boolean).join(": ")),
+			{ href: hashFor("dead-letters", group.reason), "data-row": group.reason, "aria-current": open && "true" },
+			h("span", { class: "what" }, group.error),
+			h("span", { class: "count" }, page.handled.get(group.reason) ?? number(group.count)),
+			h("small", null, [group.trigger || group.destination, group.text].filter(Boolean).join(": ")),
 		),
 	);
 
-function group(one) {
-	const from = one.destination && `, from ${one.destination}`;
-	const when = one.first ? ` The first failed ${since(one.first)} ago, the last ${since(one.last)} ago.` : "";
+function groupDetails(group) {
+	const from = group.destination && `, from ${group.destination}`;
+	const when = group.first ? ` The first failed ${elapsed(group.first)} ago, the last ${elapsed(group.last)} ago.` : "";
 	return h(
 		"article",
-		{ key: one.reason },
-		h("a", { class: "back", href: to("dead-letters") }, "All reasons"),
-		h("h1", null, one.error),
-		h("p", { class: "lead" }, one.text),
-		h("p", { class: "facts" }, `${many(one.count, "message")} on ${one.queue}${from}.${when}`),
-		groupActs(one),
-		one.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, one.traceback)],
+		{ key: group.reason },
+		h("a", { class: "back", href: hashFor("dead-letters") }, "All reasons"),
+		h("h1", null, group.error),
+		h("p", { class: "lead" }, group.text),
+		h("p", { class: "facts" }, `${pluralize(group.count, "message")} on ${group.queue}${from}.${when}`),
+		groupActions(group),
+		group.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, group.traceback)],
 		h("h2", null, "Messages"),
 		messageRows(
-			(each) => to("dead-letters", one.reason, each.key),
-			(each) => each.hint,
+			(message) => hashFor("dead-letters", group.reason, message.key),
+			(message) => message.hint,
 			true,
 		),
 	);
 }
 
 /** For the selected messages, else for all that were counted: what fails later is not touched. */
-function groupActs(one) {
-	const on = [...page.picked];
-	const left = one.count - (page.list?.items ?? []).filter((each) => page.over.has(each.key)).length;
-	const what = on.length ? { on } : { reason: one.reason, until: one.last };
-	const name = on.length ? many(on.length, "selected message") : `all ${number(left || one.count)}`;
-	const disabled = !on.length && (!page.reasons.complete || !left || page.over.has(one.reason));
-	const choose = (yes, text, kind) =>
-		button(`${yes} ${name}`, () => act({ act: yes.toLowerCase(), ...what }, { title: `${yes} ${name}?`, yes, text }), {
-			class: kind,
-			disabled,
-		});
+function groupActions(group) {
+	const keys = [...page.selected];
+	const remaining = group.count - (page.list?.items ?? []).filter((message) => page.handled.has(message.key)).length;
+	const selection = keys.length ? { on: keys } : { reason: group.reason, until: group.last };
+	const name = keys.length ? pluralize(keys.length, "selected message") : `all ${number(remaining || group.count)}`;
+	const disabled = !keys.length && (!page.reasons.complete || !remaining || page.handled.has(group.reason));
+	const actionButton = (verb, text, kind) =>
+		button(
+			`${verb} ${name}`,
+			() => performAction({ act: verb.toLowerCase(), ...selection }, { title: `${verb} ${name}?`, yes: verb, text }),
+			{
+				class: kind,
+				disabled,
+			},
+		);
 	return h(
 		"div",
 		{ class: "choice" },
-		choose("Retry", "The messages are requeued and processed again. Any that fail return here.", "first"),
-		choose("Drop", "The messages are deleted permanently."),
+		actionButton("Retry", "The messages are requeued and processed again. Any that fail return here.", "first"),
+		actionButton("Drop", "The messages are deleted permanently."),
 	);
 }

@@ -1,42 +1,42 @@
 /* Destinations: what waits, what is in flight and who holds it, and the pauses. */
 
 import { button, h } from "./elements.js";
-import { act, listen } from "./server.js";
+import { openStream, performAction } from "./server.js";
 import { page, render } from "./state.js";
-import { cell, flow, row, spark, table } from "./tables.js";
-import { KINDS, many, number, rate } from "./words.js";
+import { cell, rateChart, row, sparkline, table } from "./tables.js";
+import { PENDING_KINDS, number, pluralize, rate } from "./words.js";
 
-const kinds = (one) =>
-	Object.entries(one.pending_by_kind)
-		.map(([kind, count]) => `${number(count)} ${KINDS[kind][0]}`)
+const pendingSummary = (destination) =>
+	Object.entries(destination.pending_by_kind)
+		.map(([kind, count]) => `${number(count)} ${PENDING_KINDS[kind][0]}`)
 		.join(", ");
-const paused = (one) =>
+const pauseSummary = (destination) =>
 	[
-		one.consumption_paused && "consumption paused",
-		one.production_paused && "production paused",
-		one.insertion_paused && "insertion paused",
+		destination.consumption_paused && "consumption paused",
+		destination.production_paused && "production paused",
+		destination.insertion_paused && "insertion paused",
 	]
 		.filter(Boolean)
 		.join(", ");
 
 export function destinationsTable({ total, items, error }) {
-	const rows = items.map((one) =>
+	const rows = items.map((destination) =>
 		row(
-			`destination:${one.key}`,
-			one.name,
-			paused(one) || h("span", { class: "narrow" }, `${number(one.messages_pending)} in flight`),
+			`destination:${destination.key}`,
+			destination.name,
+			pauseSummary(destination) || h("span", { class: "narrow" }, `${number(destination.messages_pending)} in flight`),
 			[
-				cell(one.chart && spark(one.chart, one.name), "chart"),
-				cell(number(one.messages_current), "number main"),
-				cell(rate(one.rate_in), "number wide"),
-				cell(rate(one.rate_out), "number wide"),
-				cell(number(one.messages_pending), "number wide"),
-				cell(kinds(one), "kinds wide"),
+				cell(destination.chart && sparkline(destination.chart, destination.name), "chart"),
+				cell(number(destination.messages_current), "number main"),
+				cell(rate(destination.rate_in), "number wide"),
+				cell(rate(destination.rate_out), "number wide"),
+				cell(number(destination.messages_pending), "number wide"),
+				cell(pendingSummary(destination), "kinds wide"),
 			],
-			() => destination(one),
+			() => destinationDetails(destination),
 		),
 	);
-	const heads = [
+	const headings = [
 		["Destination"],
 		["10 minutes", "chart"],
 		["Waiting", "number"],
@@ -45,10 +45,10 @@ export function destinationsTable({ total, items, error }) {
 		["In flight", "number wide"],
 		["In-flight detail", "kinds wide"],
 	];
-	const made = table(
+	const section = table(
 		"Destinations",
 		"destinations",
-		heads,
+		headings,
 		rows,
 		error
 			? "The broker is not responding."
@@ -57,7 +57,7 @@ export function destinationsTable({ total, items, error }) {
 				: "No destinations yet. Start a trigger or send a message.",
 	);
 	if ((total > items.length && !error) || page.filter)
-		made.kids.splice(
+		section.children.splice(
 			1,
 			0,
 			h(
@@ -68,69 +68,71 @@ export function destinationsTable({ total, items, error }) {
 					"aria-label": "Filter destinations",
 					placeholder: `Filter ${number(total)} destinations`,
 					value: page.filter,
-					oninput: (event) => ((page.filter = event.target.value), listen()),
+					oninput: (event) => ((page.filter = event.target.value), openStream()),
 				}),
 			),
 		);
-	return made;
+	return section;
 }
 
-function destination(one) {
-	const pause = (kind, does) =>
+function destinationDetails(destination) {
+	const pauseControl = (kind, description) =>
 		h(
 			"li",
 			null,
-			button(`${one[kind + "_paused"] ? "Resume" : "Pause"} ${kind}`, () =>
-				act({ act: `${one[kind + "_paused"] ? "resume" : "pause"}_${kind}`, on: [one.key] }),
+			button(`${destination[kind + "_paused"] ? "Resume" : "Pause"} ${kind}`, () =>
+				performAction({ act: `${destination[kind + "_paused"] ? "resume" : "pause"}_${kind}`, on: [destination.key] }),
 			),
-			h("span", null, does),
+			h("span", null, description),
 		);
-	const held = Object.entries(one.pending_by_kind);
+	const pending = Object.entries(destination.pending_by_kind);
 	return h(
 		"div",
 		{ class: "details" },
-		one.chart ? flow(one.chart) : h("p", { class: "none" }, "The broker provides no statistics to this user."),
+		destination.chart ? rateChart(destination.chart) : h("p", { class: "none" }, "The broker provides no statistics to this user."),
 		h(
 			"div",
 			null,
 			h("h3", null, "In flight"),
-			held.length
+			pending.length
 				? h(
 						"dl",
 						{ class: "figures" },
-						held.map(([kind, count]) =>
-							h("div", { title: KINDS[kind][1] }, h("dt", null, KINDS[kind][0]), h("dd", null, number(count))),
+						pending.map(([kind, count]) =>
+							h("div", { title: PENDING_KINDS[kind][1] }, h("dt", null, PENDING_KINDS[kind][0]), h("dd", null, number(count))),
 						),
 					)
-				: h("p", null, one.messages_pending === 0 ? "None." : "Unknown."),
+				: h("p", null, destination.messages_pending === 0 ? "None." : "Unknown."),
 		),
 		h(
 			"ul",
 			{ class: "acts" },
-			pause("consumption", "Stops delivery; sends are still accepted."),
-			pause("production", "Refuses new sends; delivery continues."),
+			pauseControl("consumption", "Stops delivery; sends are still accepted."),
+			pauseControl("production", "Refuses new sends; delivery continues."),
 		),
 		page.holders?.items?.length > 0 &&
-			h("ul", { class: "runs", "aria-label": "Consumers holding messages" }, page.holders.items.map(holder)),
+			h("ul", { class: "runs", "aria-label": "Consumers holding messages" }, page.holders.items.map(holderRow)),
 	);
 }
 
-function holder(one) {
-	const who = one.host ? `${one.host}:${one.process}` : (one.client ?? one.address ?? one.owner);
-	const ends = { consumer: " That consumer is closed.", connection: " Its whole connection is closed." }[one.ends] ?? "";
-	const question = {
-		title: `Release the messages of ${who}?`,
+function holderRow(holder) {
+	const name = holder.host ? `${holder.host}:${holder.process}` : (holder.client ?? holder.address ?? holder.owner);
+	const consequence = { consumer: " That consumer is closed.", connection: " Its whole connection is closed." }[holder.ends] ?? "";
+	const confirmation = {
+		title: `Release the messages of ${name}?`,
 		yes: "Release",
-		text: `All are redelivered, including those being handled.${ends}`,
+		text: `All are redelivered, including those being handled.${consequence}`,
 	};
 	async function release() {
-		if ((await act({ act: "release", on: [one.owner] }, question))?.whole) one.released = true;
+		if ((await performAction({ act: "release", on: [holder.owner] }, confirmation))?.whole) holder.released = true;
 		render();
 	}
 	return h(
 		"li",
-		{ key: one.owner },
-		h("div", null, `${who} held ${many(one.messages, "message")} when this row was opened`, h("p", null, one.owner)),
-		one.released ? "released" : one.outcomes.length > 0 && button("Release", release, { "aria-label": `Release ${one.owner}` }),
+		{ key: holder.owner },
+		h("div", null, `${name} held ${pluralize(holder.messages, "message")} when this row was opened`, h("p", null, holder.owner)),
+		holder.released
+			? "released"
+			: holder.outcomes.length > 0 && button("Release", release, { "aria-label": `Release ${holder.owner}` }),
 	);
 }

@@ -2,24 +2,24 @@
 
 import { $, button, h, patch } from "./elements.js";
 
-let quiet = 0;
-export function say(text, wrong) {
-	clearTimeout(quiet);
-	$("said").className = wrong ? "shown wrong" : "shown";
+let hideTimer = 0;
+export function showStatus(text, isError) {
+	clearTimeout(hideTimer);
+	$("said").className = isError ? "shown wrong" : "shown";
 	$("said").textContent = text;
-	quiet = setTimeout(() => ($("said").className = ""), wrong ? 12000 : 5000);
+	hideTimer = setTimeout(() => ($("said").className = ""), isError ? 12000 : 5000);
 }
 
-function showDialog(kids) {
+function showDialog(children) {
 	const dialog = $("ask");
 	dialog.replaceChildren();
-	patch(dialog, [h("form", { onsubmit: (event) => (event.preventDefault(), dialog.close("yes")) }, kids)]);
+	patch(dialog, [h("form", { onsubmit: (event) => (event.preventDefault(), dialog.close("yes")) }, children)]);
 	dialog.returnValue = "";
 	dialog.showModal();
 	return new Promise((resolve) => (dialog.onclose = () => resolve(dialog.returnValue === "yes")));
 }
 const close = () => $("ask").close("");
-export const askFirst = ({ title, text, yes }) =>
+export const confirmAction = ({ title, text, yes }) =>
 	showDialog([
 		h("h2", { id: "asked" }, title),
 		h("p", null, text),
@@ -32,14 +32,14 @@ export const askFirst = ({ title, text, yes }) =>
 	]);
 
 /** The token that somebody typed, or null. It does not stay in the document. */
-export async function askForToken(text) {
-	const given = await showDialog([
+export async function promptForToken(text) {
+	const confirmed = await showDialog([
 		h("h2", { id: "asked" }, "Token needed"),
 		h("p", null, text),
 		h("label", null, "Token", h("input", { id: "token", type: "password", autocomplete: "current-password", required: true })),
 		h("div", { class: "choice" }, button("Cancel", close), button("Sign in", null, { type: "submit", class: "first" })),
 	]);
-	const token = given ? $("token").value : null;
+	const token = confirmed ? $("token").value : null;
 	$("token")?.remove();
 	return token;
 }
@@ -53,21 +53,21 @@ const KEYS = {
 	"1 2 3 4": "switch view",
 	"?": "show shortcuts",
 };
-export const help = () =>
+export const showHelp = () =>
 	showDialog([
 		h("h2", { id: "asked" }, "Keys"),
 		h(
 			"dl",
 			{ class: "figures keys" },
-			Object.entries(KEYS).map(([key, does]) =>
+			Object.entries(KEYS).map(([key, description]) =>
 				h(
 					"div",
 					null,
-					h("dt", null, does),
+					h("dt", null, description),
 					h(
 						"dd",
 						null,
-						key.split(" ").map((one) => h("kbd", null, one)),
+						key.split(" ").map((name) => h("kbd", null, name)),
 					),
 				),
 			),

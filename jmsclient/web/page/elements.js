@@ -5,73 +5,82 @@ const SVG = new Set(["svg", "path"]);
 const PROPERTIES = new Set(["value", "checked", "disabled", "indeterminate"]);
 
 /** A description of an element. `key` among the attributes keeps an element itself when its neighbours come and go. */
-export const h = (tag, attrs, ...kids) => ({
+export const h = (tag, attrs, ...children) => ({
 	tag,
 	attrs: attrs ?? {},
-	kids: kids.flat(9).filter((kid) => kid != null && kid !== false && kid !== ""),
+	children: children.flat(9).filter((child) => child != null && child !== false && child !== ""),
 });
 
-const fits = (node, one) =>
-	typeof one === "object" ? node.localName === one.tag && node._one?.attrs.key === one.attrs.key : node.nodeType === 3;
+const canReuse = (node, description) =>
+	typeof description === "object"
+		? node.localName === description.tag && node._description?.attrs.key === description.attrs.key
+		: node.nodeType === 3;
 
-function make(one) {
-	if (typeof one !== "object") return document.createTextNode(one);
-	const node = SVG.has(one.tag) ? document.createElementNS("http://www.w3.org/2000/svg", one.tag) : document.createElement(one.tag);
-	update(node, one);
+function createNode(description) {
+	if (typeof description !== "object") return document.createTextNode(description);
+	const node = SVG.has(description.tag)
+		? document.createElementNS("http://www.w3.org/2000/svg", description.tag)
+		: document.createElement(description.tag);
+	update(node, description);
 	return node;
 }
 
-function update(node, one) {
-	if (typeof one !== "object") {
-		if (node.data !== String(one)) node.replaceWith(String(one));
+function update(node, description) {
+	if (typeof description !== "object") {
+		if (node.data !== String(description)) node.replaceWith(String(description));
 		return;
 	}
-	if (node._one === one) return; // remembered: nothing below it has changed
-	const before = node._one?.attrs ?? {};
-	for (const name of new Set([...Object.keys(before), ...Object.keys(one.attrs)])) {
-		const value = one.attrs[name];
+	if (node._description === description) return; // remembered: nothing below it has changed
+	const before = node._description?.attrs ?? {};
+	for (const name of new Set([...Object.keys(before), ...Object.keys(description.attrs)])) {
+		const value = description.attrs[name];
 		if (name === "key" || value === before[name]) continue;
 		if (name.startsWith("on") || PROPERTIES.has(name)) node[name] = value ?? null;
 		else if (value == null || value === false) node.removeAttribute(name);
 		else node.setAttribute(name, value === true ? "" : value);
 	}
-	node._one = one;
-	patch(node, one.kids);
+	node._description = description;
+	patch(node, description.children);
 }
 
-export function patch(parent, kids) {
+export function patch(parent, children) {
 	const keyed = new Map();
-	const wanted = new Set(kids.map((kid) => kid.attrs?.key));
+	const wantedKeys = new Set(children.map((child) => child.attrs?.key));
 	for (const node of [...parent.childNodes]) {
-		const key = node._one?.attrs.key;
-		if (key !== undefined) wanted.has(key) ? keyed.set(key, node) : node.remove(); // else all behind it would move, and lose the focus
+		const key = node._description?.attrs.key;
+		if (key !== undefined) wantedKeys.has(key) ? keyed.set(key, node) : node.remove(); // else all behind it would move, and lose the focus
 	}
-	let at = parent.firstChild;
-	for (const kid of kids) {
-		const key = kid.attrs?.key;
-		const node = key === undefined ? at : keyed.get(key);
-		if (!node || !fits(node, kid)) parent.insertBefore(make(kid), at);
+	let cursor = parent.firstChild;
+	for (const child of children) {
+		const key = child.attrs?.key;
+		const node = key === undefined ? cursor : keyed.get(key);
+		if (!node || !canReuse(node, child)) parent.insertBefore(createNode(child), cursor);
 		else {
-			if (node === at) at = at.nextSibling;
-			else parent.insertBefore(node, at);
-			update(node, kid);
+			if (node === cursor) cursor = cursor.nextSibling;
+			else parent.insertBefore(node, cursor);
+			update(node, child);
 		}
 	}
-	while (at) {
-		const next = at.nextSibling;
-		at.remove();
-		at = next;
+	while (cursor) {
+		const next = cursor.nextSibling;
+		cursor.remove();
+		cursor = next;
 	}
 }
 
-const remembered = new WeakMap();
+const cache = new WeakMap();
 /** What `build` gave for `item` the last time, as long as nothing in `of` is another: long lists cost nothing at a live update. */
-export function remember(item, of, build) {
-	const last = remembered.get(item);
-	if (last && last.of.length === of.length && last.of.every((one, index) => one === of[index])) return last.made;
-	const made = build();
-	remembered.set(item, { of, made });
-	return made;
+export function memoize(item, dependencies, build) {
+	const last = cache.get(item);
+	if (
+		last &&
+		last.dependencies.length === dependencies.length &&
+		last.dependencies.every((value, index) => value === dependencies[index])
+	)
+		return last.result;
+	const result = build();
+	cache.set(item, { dependencies, result });
+	return result;
 }
 
 const SHAPES = {
@@ -86,5 +95,5 @@ const SHAPES = {
 export const icon = (name) =>
 	h("svg", { class: `icon ${name}`, viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: SHAPES[name] }));
 
-export const button = (label, onclick, more) => h("button", { type: "button", onclick, ...more }, label);
+export const button = (label, onclick, attrs) => h("button", { type: "button", onclick, ...attrs }, label);
 export const $ = (id) => document.getElementById(id);

@@ -1,32 +1,32 @@
 /* The messages that wait for a person to say whether they were handled. */
 
 import { button } from "./elements.js";
-import { bar, head, messageRows, nothing, readAgain, split } from "./lists.js";
+import { emptyState, listHeader, messageRows, refreshButton, selectionBar, splitView } from "./lists.js";
 import { decide, messageView } from "./message.js";
-import { page, to } from "./state.js";
-import { many } from "./words.js";
+import { hashFor, page } from "./state.js";
+import { pluralize } from "./words.js";
 
 export function inDoubtView() {
 	const { list } = page;
 	if (list?.items?.length === 0 && !page.path[1])
-		return nothing("good", "No In Doubt messages", "There is nothing to decide.", readAgain("in_doubt"));
-	const on = [...page.picked];
-	const name = many(on.length, "message");
-	return split(
+		return emptyState("good", "No In Doubt messages", "There is nothing to decide.", refreshButton("in_doubt"));
+	const keys = [...page.selected];
+	const name = pluralize(keys.length, "message");
+	return splitView(
 		[
-			head("In Doubt", "in_doubt"),
+			listHeader("In Doubt", "in_doubt"),
 			messageRows(
-				(one) => to("in-doubt", one.key),
-				(one) => one.hint || one.text,
+				(message) => hashFor("in-doubt", message.key),
+				(message) => message.hint || message.text,
 				true,
 			),
-			bar(
-				list?.items?.some((one) => one.outgoing) && button("Send again", () => decide.send(on, name)),
-				button("Mark as done", () => decide.duplicate(on, name)),
-				button("Run again", () => decide.new(on, name)),
+			selectionBar(
+				list?.items?.some((message) => message.outgoing) && button("Send again", () => decide.send(keys, name)),
+				button("Mark as done", () => decide.duplicate(keys, name)),
+				button("Run again", () => decide.new(keys, name)),
 			),
 		],
-		messageView(to("in-doubt")),
+		messageView(hashFor("in-doubt")),
 		page.path[1],
 	);
 }

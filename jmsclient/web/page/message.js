@@ -1,16 +1,16 @@
 /* One message: how it stands, what can be done about it, what became of it, and what it holds. */
 
 import { button, h, icon } from "./elements.js";
-import { failed, reading } from "./lists.js";
-import { act } from "./server.js";
+import { errorState, loadingState } from "./lists.js";
+import { performAction } from "./server.js";
 import { page } from "./state.js";
-import { STATES, clock, many, since, span } from "./words.js";
+import { STATES, clockTime, duration, elapsed, pluralize } from "./words.js";
 
 const DECISIONS = { new: "run it again", duplicate: "mark as done", send: "send again" };
 
 export const decide = {
 	send: (on, name) =>
-		act(
+		performAction(
 			{ act: "send", on },
 			{
 				title: `Send the outgoing messages of ${name} again?`,
@@ -19,7 +19,7 @@ export const decide = {
 			},
 		),
 	new: (on, name) =>
-		act(
+		performAction(
 			{ act: "new", on },
 			{
 				title: `Run ${name} again?`,
@@ -28,7 +28,7 @@ export const decide = {
 			},
 		),
 	duplicate: (on, name) =>
-		act(
+		performAction(
 			{ act: "duplicate", on },
 			{
 				title: `Mark ${name} as done?`,
@@ -39,30 +39,36 @@ export const decide = {
 };
 
 export function messageView(back) {
-	const one = page.message;
-	if (!one) return h("p", { class: "none" }, "Choose a message.");
-	if (one.error) return failed(one.error);
-	if (one.waits) return reading();
-	const [level, state] = STATES[one.state];
+	const message = page.message;
+	if (!message) return h("p", { class: "none" }, "Choose a message.");
+	if (message.error) return errorState(message.error);
+	if (message.pending) return loadingState();
+	const [level, state] = STATES[message.state];
 	const facts = [
-		one.hint,
-		one.trigger && `Trigger ${one.trigger}`,
-		one.copies && `${many(one.copies, "more copy", "more copies")} received`,
+		message.hint,
+		message.trigger && `Trigger ${message.trigger}`,
+		message.copies && `${pluralize(message.copies, "more copy", "more copies")} received`,
 	];
 	return h(
 		"article",
-		{ key: one.key },
+		{ key: message.key },
 		h("a", { class: "back", href: back }, "Back to the list"),
-		h("p", { class: `state ${level}` }, icon(level), state, one.since > 0 && one.state !== "decided" && ` for ${since(one.since)}`),
-		h("h1", { class: "id" }, one.id),
+		h(
+			"p",
+			{ class: `state ${level}` },
+			icon(level),
+			state,
+			message.since > 0 && message.state !== "decided" && ` for ${elapsed(message.since)}`,
+		),
+		h("h1", { class: "id" }, message.id),
 		h("p", { class: "facts" }, facts.filter(Boolean).join(" · ")),
-		one.text && h("p", { class: "lead" }, one.text),
-		choice(one),
-		one.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, one.traceback)],
+		message.text && h("p", { class: "lead" }, message.text),
+		messageActions(message),
+		message.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, message.traceback)],
 		h("h2", null, "Timeline"),
-		h("ol", { class: "steps" }, one.steps.map(timelineStep)),
-		one.gaps.map((gap) => h("p", { class: "none next" }, gap)),
-		one.content && contents(one.content),
+		h("ol", { class: "steps" }, message.steps.map(timelineStep)),
+		message.gaps.map((gap) => h("p", { class: "none next" }, gap)),
+		message.content && contents(message.content),
 	);
 }
 
@@ -71,8 +77,8 @@ function timelineStep(step, index, steps) {
 	return h(
 		"li",
 		{ key: index, class: step.level },
-		h("time", { title: new Date(step.at * 1000).toString() }, clock(step.at, true)),
-		h("span", { class: gap > 10 ? "gap long" : "gap" }, index ? "+" + span(gap) : ""),
+		h("time", { title: new Date(step.at * 1000).toString() }, clockTime(step.at, true)),
+		h("span", { class: gap > 10 ? "gap long" : "gap" }, index ? "+" + duration(gap) : ""),
 		h(
 			"div",
 			null,
@@ -104,12 +110,12 @@ const fields = (pairs) =>
 
 const unconfirmed = (destinations) =>
 	destinations.length
-		? `${many(destinations.length, "message")} to ${[...new Set(destinations)].join(", ")}. The handler does not run.`
+		? `${pluralize(destinations.length, "message")} to ${[...new Set(destinations)].join(", ")}. The handler does not run.`
 		: "Its own messages were confirmed. The handler does not run.";
 
-function choice(one) {
-	const decided = one.decision && `${one.decided_by} decided: ${DECISIONS[one.decision]}.`;
-	if (one.state === "in_doubt" || one.state === "decided")
+function messageActions(message) {
+	const decided = message.decision && `${message.decided_by} decided: ${DECISIONS[message.decision]}.`;
+	if (message.state === "in_doubt" || message.state === "decided")
 		return h(
 			"div",
 			{ class: "choice ask" },
@@ -118,22 +124,26 @@ function choice(one) {
 				null,
 				decided ? `${decided} You can change this until a worker applies it.` : "Check your own data: was this message handled?",
 			),
-			one.outgoing &&
-				button([h("b", null, "Send again"), h("small", null, unconfirmed(one.outgoing))], () => decide.send([one.key], one.id)),
+			message.outgoing &&
+				button([h("b", null, "Send again"), h("small", null, unconfirmed(message.outgoing))], () =>
+					decide.send([message.key], message.id),
+				),
 			button([h("b", null, "Mark as done"), h("small", null, "The message was processed.")], () =>
-				decide.duplicate([one.key], one.id),
+				decide.duplicate([message.key], message.id),
 			),
-			button([h("b", null, "Run it again"), h("small", null, "The message was not processed.")], () => decide.new([one.key], one.id)),
+			button([h("b", null, "Run it again"), h("small", null, "The message was not processed.")], () =>
+				decide.new([message.key], message.id),
+			),
 		);
-	if (one.state === "dead_letter")
+	if (message.state === "dead_letter")
 		return h(
 			"div",
 			{ class: "choice" },
-			button("Retry", () => act({ act: "retry", on: [one.key] }), { class: "first" }),
+			button("Retry", () => performAction({ act: "retry", on: [message.key] }), { class: "first" }),
 			button("Drop", () =>
-				act(
-					{ act: "drop", on: [one.key] },
-					{ title: `Drop ${one.id}?`, yes: "Drop", text: "The message is deleted permanently." },
+				performAction(
+					{ act: "drop", on: [message.key] },
+					{ title: `Drop ${message.id}?`, yes: "Drop", text: "The message is deleted permanently." },
 				),
 			),
 		);

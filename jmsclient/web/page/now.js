@@ -2,10 +2,10 @@
 
 import { destinationsTable } from "./destinations.js";
 import { button, h, icon } from "./elements.js";
-import { act } from "./server.js";
-import { page, to } from "./state.js";
+import { performAction } from "./server.js";
+import { hashFor, page } from "./state.js";
 import { triggersTable } from "./triggers.js";
-import { clock, since, span, time } from "./words.js";
+import { clockTime, duration, elapsed, elapsedElement } from "./words.js";
 
 export function nowView() {
 	const { destinations, triggers, workers, headline, summary } = page.now;
@@ -13,68 +13,86 @@ export function nowView() {
 	return [
 		h("h1", { key: "h1" }, headline),
 		h("p", { key: "sum", class: "sum" }, summary),
-		problems.length > 0 && h("ul", { key: "problems", class: "problems", "aria-label": "Problems" }, problems.map(problem)),
+		problems.length > 0 && h("ul", { key: "problems", class: "problems", "aria-label": "Problems" }, problems.map(problemRow)),
 		h(
 			"div",
 			{ key: "columns", class: "columns" },
 			h("div", null, destinationsTable(destinations), triggersTable(triggers)),
-			h("aside", null, workersPart(workers), historyPart(page.now.history), outboxPart(page.now.outbox), logPart(page.now.log)),
+			h(
+				"aside",
+				null,
+				workersSection(workers),
+				historySection(page.now.history),
+				outboxSection(page.now.outbox),
+				logSection(page.now.log),
+			),
 		),
 	];
 }
 
-function problem(one) {
-	const go = one.over
-		? one.label && h("span", { class: "over" }, "resolved")
-		: one.act
-			? button(one.label, () => act(one.act), { "data-row": one.key })
-			: one.go && h("a", { class: "button", href: to(...one.go), "data-row": one.key }, one.label);
+function problemRow(problem) {
+	const control = problem.resolved
+		? problem.label && h("span", { class: "over" }, "resolved")
+		: problem.act
+			? button(problem.label, () => performAction(problem.act), { "data-row": problem.key })
+			: problem.go && h("a", { class: "button", href: hashFor(...problem.go), "data-row": problem.key }, problem.label);
 	return h(
 		"li",
-		{ key: one.key, class: `${one.over ? "gone" : one.level}${one.fresh ? " fresh" : ""}` },
-		icon(one.over ? "good" : one.level),
+		{ key: problem.key, class: `${problem.resolved ? "gone" : problem.level}${problem.fresh ? " fresh" : ""}` },
+		icon(problem.resolved ? "good" : problem.level),
 		h(
 			"div",
 			null,
 			h(
 				"strong",
 				null,
-				h("span", { class: "unseen" }, one.over ? "Resolved: " : one.level === "wrong" ? "Error: " : "Warning: "),
-				one.title,
+				h("span", { class: "unseen" }, problem.resolved ? "Resolved: " : problem.level === "wrong" ? "Error: " : "Warning: "),
+				problem.title,
 			),
-			h("p", null, one.text),
+			h("p", null, problem.text),
 		),
-		h("span", { class: "since" }, time(one.since)),
-		go,
+		h("span", { class: "since" }, elapsedElement(problem.since)),
+		control,
 	);
 }
 
-const part = (id, title, content) =>
+const sideSection = (id, title, content) =>
 	h("section", { class: "part", key: id, "aria-labelledby": id }, h("h2", { id }, title), content);
-const figure = (key, name, note, value) => h("div", { key }, h("dt", null, name, h("small", null, note)), h("dd", null, value));
-const listed = (tag, kind, rows, none) => (rows.length ? h(tag, { class: kind }, rows) : h("p", { class: "none" }, none));
+const metric = (key, name, note, value) => h("div", { key }, h("dt", null, name, h("small", null, note)), h("dd", null, value));
+const listOrEmpty = (tag, kind, rows, emptyText) =>
+	rows.length ? h(tag, { class: kind }, rows) : h("p", { class: "none" }, emptyText);
 
-const worker = (one) =>
-	one.state === "alive"
-		? figure(one.key, one.name, `up ${since(one.started)}`, `${one.running} running`)
-		: figure(one.key, one.name, `last seen ${since(one.heard)} ago`, h("span", { class: "long" }, icon("wrong"), one.state));
-const workersPart = (workers) => part("workers", "Workers", listed("dl", "figures", workers.map(worker), "No workers found."));
+const workerRow = (worker) =>
+	worker.state === "alive"
+		? metric(worker.key, worker.name, `up ${elapsed(worker.started)}`, `${worker.running} running`)
+		: metric(
+				worker.key,
+				worker.name,
+				`last seen ${elapsed(worker.heard)} ago`,
+				h("span", { class: "long" }, icon("wrong"), worker.state),
+			);
+const workersSection = (workers) =>
+	sideSection("workers", "Workers", listOrEmpty("dl", "figures", workers.map(workerRow), "No workers found."));
 
-function historyPart({ items = [], error }) {
-	const rows = items.map((one) => figure(one.name, one.name.replace(/^sqlite:.*\//, "sqlite:…/"), "latency", span(one.seconds)));
-	return part("history", "History", listed("dl", "figures", rows, error ?? "None, so duplicates are not detected."));
+function historySection({ items = [], error }) {
+	const rows = items.map((item) =>
+		metric(item.name, item.name.replace(/^sqlite:.*\//, "sqlite:…/"), "latency", duration(item.seconds)),
+	);
+	return sideSection("history", "History", listOrEmpty("dl", "figures", rows, error ?? "None, so duplicates are not detected."));
 }
 
-function outboxPart({ items = [] } = {}) {
-	const rows = items.map((one) => {
-		const counts = ["waiting", "refused", "held"].filter((name) => one[name]).map((name) => `${one[name]} ${name}`);
-		const note = `from ${one.trigger || "application code"}${one.waiting ? `, oldest ${span(one.age)}` : ""}`;
-		return figure(`${one.trigger} ${one.destination}`, one.destination, note, counts.join(", "));
+function outboxSection({ items = [] } = {}) {
+	const rows = items.map((backlog) => {
+		const counts = ["waiting", "refused", "held"].filter((name) => backlog[name]).map((name) => `${backlog[name]} ${name}`);
+		const note = `from ${backlog.trigger || "application code"}${backlog.waiting ? `, oldest ${duration(backlog.age)}` : ""}`;
+		return metric(`${backlog.trigger} ${backlog.destination}`, backlog.destination, note, counts.join(", "));
 	});
-	return rows.length > 0 && part("outbox", "Outbox", listed("dl", "figures", rows));
+	return rows.length > 0 && sideSection("outbox", "Outbox", listOrEmpty("dl", "figures", rows));
 }
 
-function logPart(log) {
-	const rows = log.map((one) => h("li", { key: one.text }, h("time", null, clock(one.at).slice(0, 5)), h("span", null, one.text)));
-	return part("log", "Recent events", listed("ol", "log", rows, "No recent events."));
+function logSection(log) {
+	const rows = log.map((entry) =>
+		h("li", { key: entry.text }, h("time", null, clockTime(entry.at).slice(0, 5)), h("span", null, entry.text)),
+	);
+	return sideSection("log", "Recent events", listOrEmpty("ol", "log", rows, "No recent events."));
 }

@@ -1,33 +1,33 @@
 /* The tables of the first view, and their charts. */
 
 import { h, icon } from "./elements.js";
-import { page, to, wide } from "./state.js";
+import { hashFor, page, wideScreen } from "./state.js";
 import { number, rate } from "./words.js";
 
 /** A line over ten minutes. What is not known is left out, and one point alone is drawn as a short stroke. */
-function line(values, width, height, top) {
+function linePath(values, width, height, scale) {
 	const x = (index) => (((index + 1) * width) / values.length).toFixed(1);
-	const y = (value) => (height - 1.5 - (value / top) * (height - 3)).toFixed(1);
+	const y = (value) => (height - 1.5 - (value / scale) * (height - 3)).toFixed(1);
 	const begin = (value, index) => (values[index - 1] == null ? `M${x(index - 1)} ${y(value)}` : "");
 	return values.map((value, index) => (value == null ? "" : `${begin(value, index)}L${x(index)} ${y(value)}`)).join("");
 }
 
 /** What waited. A quiet queue stays flat: the scale never ends below 60. */
-export function spark({ waiting }, name) {
-	const drawn = line(waiting, 112, 28, Math.max(60, ...waiting));
-	const label = `${name}, waiting: from ${number(waiting.find((one) => one != null))} to ${number(waiting.at(-1))} now`;
+export function sparkline({ waiting }, name) {
+	const path = linePath(waiting, 112, 28, Math.max(60, ...waiting));
+	const label = `${name}, waiting: from ${number(waiting.find((value) => value != null))} to ${number(waiting.at(-1))} now`;
 	return h(
 		"svg",
 		{ class: "spark", viewBox: "0 0 112 28", role: "img", "aria-label": label },
 		h("path", { class: "ground", d: "M0 26.5H112" }),
-		h("path", { class: "area", d: drawn.replace(/M(\S+) [^M]*/g, "$&V27H$1Z") }),
-		h("path", { d: drawn }),
+		h("path", { class: "area", d: path.replace(/M(\S+) [^M]*/g, "$&V27H$1Z") }),
+		h("path", { d: path }),
 	);
 }
 
-export function flow(chart) {
-	const top = Math.max(1, ...chart.in, ...chart.out);
-	const draw = (series, name) => h("path", { class: name, d: line(series, 600, 90, top) });
+export function rateChart(chart) {
+	const scale = Math.max(1, ...chart.in, ...chart.out);
+	const draw = (series, name) => h("path", { class: name, d: linePath(series, 600, 90, scale) });
 	return h(
 		"figure",
 		null,
@@ -47,7 +47,7 @@ export function flow(chart) {
 	);
 }
 
-export function table(title, id, heads, rows, none) {
+export function table(title, id, headings, rows, emptyText) {
 	return h(
 		"section",
 		{ key: id, class: "part", "aria-labelledby": id },
@@ -62,18 +62,18 @@ export function table(title, id, heads, rows, none) {
 						h(
 							"tr",
 							null,
-							heads.map(([name, kind]) => h("th", { scope: "col", class: kind }, name)),
+							headings.map(([name, kind]) => h("th", { scope: "col", class: kind }, name)),
 						),
 					),
 					h("tbody", null, rows),
 				)
-			: h("p", { class: "none" }, none),
+			: h("p", { class: "none" }, emptyText),
 	);
 }
 /** A row that opens: its link covers it, so that one tap, or Enter, shows more. */
-export function row(key, name, note, cells, more) {
+export function row(key, name, note, cells, details) {
 	const open = page.path[1] === key;
-	const trouble = page.now.problems.find((one) => one.about === key);
+	const problem = page.now.problems.find((item) => item.about === key);
 	return [
 		h(
 			"tr",
@@ -81,8 +81,8 @@ export function row(key, name, note, cells, more) {
 			h(
 				"th",
 				{ scope: "row" },
-				h("a", { href: open ? to("now") : to("now", key), "data-row": key, "aria-expanded": String(open) }, name),
-				trouble && icon(trouble.level),
+				h("a", { href: open ? hashFor("now") : hashFor("now", key), "data-row": key, "aria-expanded": String(open) }, name),
+				problem && icon(problem.level),
 				h("small", null, note),
 			),
 			cells,
@@ -91,7 +91,11 @@ export function row(key, name, note, cells, more) {
 			h(
 				"tr",
 				{ key: "more", class: "more" },
-				h("td", { colspan: 1 + cells.filter((one) => wide.matches || !one.attrs.class.includes("wide")).length }, more()),
+				h(
+					"td",
+					{ colspan: 1 + cells.filter((item) => wideScreen.matches || !item.attrs.class.includes("wide")).length },
+					details(),
+				),
 			),
 	];
 }

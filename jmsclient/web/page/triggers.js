@@ -1,44 +1,44 @@
 /* Triggers: their handlers, latency and buffers, and what runs for long. */
 
 import { button, h, icon } from "./elements.js";
-import { act } from "./server.js";
-import { to } from "./state.js";
+import { performAction } from "./server.js";
+import { hashFor } from "./state.js";
 import { cell, row, table } from "./tables.js";
-import { many, number, rate, since, span } from "./words.js";
+import { duration, elapsed, number, pluralize, rate } from "./words.js";
 
 export function triggersTable(triggers) {
-	const rows = triggers.map((one) => {
-		const busy = one.running;
-		const long = one.long_runs.length;
+	const rows = triggers.map((trigger) => {
+		const busy = trigger.running;
+		const longRunCount = trigger.long_runs.length;
 		return row(
-			`trigger:${one.key}`,
-			one.name,
-			one.state !== "enabled" ? one.state : h("span", { class: "from" }, `from ${one.destinations.join(", ")}`),
+			`trigger:${trigger.key}`,
+			trigger.name,
+			trigger.state !== "enabled" ? trigger.state : h("span", { class: "from" }, `from ${trigger.destinations.join(", ")}`),
 			[
 				cell(
 					[
-						h("span", null, `${busy} of ${one.concurrency}`),
+						h("span", null, `${busy} of ${trigger.concurrency}`),
 						h(
 							"span",
 							{ class: "slots", "aria-hidden": "true" },
-							Array.from({ length: Math.min(one.concurrency, 16) }, (_, index) =>
-								h("i", { class: index < busy && (index < long ? "long" : "busy") }),
+							Array.from({ length: Math.min(trigger.concurrency, 16) }, (_, index) =>
+								h("i", { class: index < busy && (index < longRunCount ? "long" : "busy") }),
 							),
 						),
 					],
 					"running",
 				),
 				cell(
-					long ? h("span", { class: "long" }, icon("wrong"), since(one.long_runs[0].since)) : busy ? "< 10 s" : "",
+					longRunCount ? h("span", { class: "long" }, icon("wrong"), elapsed(trigger.long_runs[0].since)) : busy ? "< 10 s" : "",
 					"number longest",
 				),
-				cell(rate(one.rate), "number wide"),
-				cell(span(one.median), "number wide"),
-				cell(span(one.p99), "number wide"),
-				cell(number(one.kept), "number wide"),
-				cell(number(one.taken), "number wide"),
+				cell(rate(trigger.rate), "number wide"),
+				cell(duration(trigger.median), "number wide"),
+				cell(duration(trigger.p99), "number wide"),
+				cell(number(trigger.kept), "number wide"),
+				cell(number(trigger.taken), "number wide"),
 			],
-			() => trigger(one),
+			() => triggerDetails(trigger),
 		);
 	});
 	return table(
@@ -59,19 +59,19 @@ export function triggersTable(triggers) {
 	);
 }
 
-function trigger(one) {
-	const stuck = one.long_runs;
-	const on = one.state === "enabled";
+function triggerDetails(trigger) {
+	const stuck = trigger.long_runs;
+	const enabled = trigger.state === "enabled";
 	const free = (runs, name) =>
-		act(
-			{ act: "free", on: [one.key], tokens: runs.map((run) => run.token) },
+		performAction(
+			{ act: "free", on: [trigger.key], tokens: runs.map((run) => run.token) },
 			{
 				title: `Free ${name}?`,
 				yes: "Free",
 				text:
 					"The trigger releases all its messages in that worker and starts new handlers. The old handler cannot be stopped, " +
 					"so its message will be In Doubt when its lease expires." +
-					(one.taken ? ` Up to ${many(one.taken, "message")} that it has read ahead will be lost.` : ""),
+					(trigger.taken ? ` Up to ${pluralize(trigger.taken, "message")} that it has read ahead will be lost.` : ""),
 			},
 		);
 	return h(
@@ -88,14 +88,14 @@ function trigger(one) {
 							h(
 								"div",
 								null,
-								h("a", { href: to("find", run.id), class: "id" }, run.id),
-								h("p", null, `in ${run.where} on ${run.worker} for ${since(run.since)}`),
+								h("a", { href: hashFor("find", run.id), class: "id" }, run.id),
+								h("p", null, `in ${run.where} on ${run.worker} for ${elapsed(run.since)}`),
 							),
 							button("Free", () => free([run], run.id), { "aria-label": `Free ${run.id}` }),
 						),
 					),
 				)
-			: h("p", null, one.running ? "No handler has run for longer than 10 seconds." : "No handler is running."),
+			: h("p", null, trigger.running ? "No handler has run for longer than 10 seconds." : "No handler is running."),
 		h(
 			"ul",
 			{ class: "acts" },
@@ -109,8 +109,10 @@ function trigger(one) {
 			h(
 				"li",
 				null,
-				button(on ? "Suspend" : "Resume", () => act({ act: on ? "suspend" : "resume_trigger", on: [one.key] })),
-				h("span", null, on ? "Stops receiving messages until resumed." : "Starts receiving messages again."),
+				button(enabled ? "Suspend" : "Resume", () =>
+					performAction({ act: enabled ? "suspend" : "resume_trigger", on: [trigger.key] }),
+				),
+				h("span", null, enabled ? "Stops receiving messages until resumed." : "Starts receiving messages again."),
 			),
 		),
 	);

@@ -10,10 +10,10 @@ const UNKNOWN = "–"; // a figure that nobody tells is not 0
 
 export const number = (value) => (value == null ? UNKNOWN : NUMBERS.format(Math.round(value)));
 export const rate = (value) => (value > 0 && value < 9.95 ? value.toFixed(1) : number(value));
-export const many = (count, one, more = one + "s") => `${number(count)} ${count === 1 ? one : more}`;
-export const clock = (at, more) =>
-	TIMES.format(at * 1000) + (more ? "." + String(Math.floor((at % 1) * 1000)).padStart(3, "0") : "");
-export function span(seconds) {
+export const pluralize = (count, singular, plural = singular + "s") => `${number(count)} ${count === 1 ? singular : plural}`;
+export const clockTime = (at, withMilliseconds) =>
+	TIMES.format(at * 1000) + (withMilliseconds ? "." + String(Math.floor((at % 1) * 1000)).padStart(3, "0") : "");
+export function duration(seconds) {
 	if (seconds == null) return UNKNOWN;
 	if (seconds < 0.0095) return `${(seconds * 1000).toFixed(1).replace(".0", "")} ms`;
 	if (seconds < 0.9995) return `${Math.round(seconds * 1000)} ms`;
@@ -21,13 +21,15 @@ export function span(seconds) {
 	if (seconds < 60) return `${Math.floor(seconds)} s`;
 	if (seconds < 3600) return `${Math.floor(seconds / 60)} min`;
 	if (seconds < 86400) return `${Math.floor(seconds / 3600)} h ${Math.floor((seconds % 3600) / 60)} min`;
-	return many(Math.floor(seconds / 86400), "day");
+	return pluralize(Math.floor(seconds / 86400), "day");
 }
-export const since = (at) => span(Math.max(1, Math.floor(page.now.at - at))).replace(".0", "");
-export const time = (at) => (at ? h("time", { datetime: new Date(at * 1000).toISOString(), title: clock(at) }, since(at)) : "");
+export const elapsed = (at) => duration(Math.max(1, Math.floor(page.now.at - at))).replace(".0", "");
+export const elapsedElement = (at) =>
+	at ? h("time", { datetime: new Date(at * 1000).toISOString(), title: clockTime(at) }, elapsed(at)) : "";
 /** For a row of a list, which never changes by itself: the time of the day, and the day unless it was in the last hours. */
-export const dated = (at) => (page.now.at - at < 43200 ? clock(at) : `${DAYS.format(at * 1000)} ${clock(at).slice(0, 5)}`);
-export const KINDS = {
+export const dateTime = (at) =>
+	page.now.at - at < 43200 ? clockTime(at) : `${DAYS.format(at * 1000)} ${clockTime(at).slice(0, 5)}`;
+export const PENDING_KINDS = {
 	unborn: ["not due yet", "Their delivery time has not come."],
 	uncommitted_sent: ["being sent", "Sent in a transaction that has not ended."],
 	uncommitted_received: ["uncommitted", "Received in a transaction that has not ended."],
