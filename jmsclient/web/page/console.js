@@ -1,4 +1,4 @@
-/* The console's page: its frame, its addresses and its keys. Each view is a module that describes it from `page`. */
+/* The console's entry point: the page frame, routing and keyboard shortcuts. Each view is a module that renders from `page`. */
 
 import { deadLettersView } from "./dead-letters.js";
 import { showHelp } from "./dialogs.js";
@@ -19,7 +19,7 @@ const VIEWS = {
 	find: ["Messages", findView],
 };
 
-const STALE_AFTER_MS = 4500; // milliseconds without an answer after which the figures are shown as old
+const STALE_AFTER_MS = 4500; // the data is marked as stale after this long without an update
 
 function drawPage() {
 	const { now: snapshot, path } = page;
@@ -59,7 +59,7 @@ function drawPage() {
 	revealOpenRow();
 }
 
-/** Bring the row that was just opened to where it can be read whole, once it is there. */
+/** Scroll the newly opened row into view and focus it, as soon as it has been rendered. */
 function revealOpenRow() {
 	const row = page.rowToReveal && document.querySelector("tr.open");
 	if (!row) return;
@@ -81,7 +81,7 @@ function route() {
 	if (location.hash.startsWith("#token=")) {
 		storeToken(location.hash.slice("#token=".length));
 		history.replaceState(null, "", hashFor("now"));
-		if (page.locked) return location.reload(); // a browser does not load a page again for a link that differs only after the #
+		if (page.locked) return location.reload(); // changing only the URL fragment does not reload the page
 	}
 	const path = pathOf(location.hash);
 	const viewChanged = path[0] !== page.path[0];

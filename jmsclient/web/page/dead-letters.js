@@ -1,4 +1,4 @@
-/* Dead letters, by reason first: one traceback explains many messages, and one button retries them. */
+/* The dead letter view. It groups messages by reason, so that a whole group shares one traceback and one retry button. */
 
 import { button, h } from "./elements.js";
 import { emptyState, errorState, listHeader, loadingState, messageRows, refreshButton, splitView } from "./lists.js";
@@ -35,7 +35,7 @@ export function deadLettersView() {
 	);
 }
 
-/** A broker that cannot browse shows its dead letters only to who takes them, so that is an act. */
+/** Load dead letters from a broker that cannot browse. This receives and requeues them, so it counts as an action. */
 async function loadByReceiving() {
 	if (!(await performAction({ act: "look", on: ["Dead letters"] }))?.whole || !page.reasons) return;
 	page.reasons = { requestKey: page.reasons.requestKey, items: [], complete: false };
@@ -76,7 +76,7 @@ function groupDetails(group) {
 	);
 }
 
-/** For the selected messages, else for all that were counted: what fails later is not touched. */
+/** Return the Retry and Drop buttons. They apply to the selection, or else to the group without messages that fail later. */
 function groupActions(group) {
 	const keys = [...page.selected];
 	const remaining = group.count - (page.list?.items ?? []).filter((message) => page.handled.has(message.key)).length;

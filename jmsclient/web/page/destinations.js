@@ -1,4 +1,4 @@
-/* Destinations: what waits, what is in flight and who holds it, and the pauses. */
+/* The destination table: queue depths, in-flight messages and their consumers, and the pause controls. */
 
 import { button, h } from "./elements.js";
 import { openStream, performAction } from "./server.js";

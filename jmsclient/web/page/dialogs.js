@@ -1,4 +1,4 @@
-/* What the page says, and what it asks before an act that cannot be undone. */
+/* Status messages, and the dialogs for confirmations, the token and keyboard help. */
 
 import { $, button, h, patch } from "./elements.js";
 
@@ -31,7 +31,7 @@ export const confirmAction = ({ title, text, yes }) =>
 		),
 	]);
 
-/** The token that somebody typed, or null. It does not stay in the document. */
+/** Return the token that the user enters, or null on cancel. The input is then removed from the document. */
 export async function promptForToken(text) {
 	const confirmed = await showDialog([
 		h("h2", { id: "asked" }, "Token needed"),

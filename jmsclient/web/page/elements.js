@@ -1,10 +1,10 @@
-/* How a view becomes elements. Text reaches the page as text nodes and attributes only, never as markup, so a message full of
-   tags shows as text. `patch` touches only the elements that differ, so focus, selection and scroll position stay. */
+/* A small virtual DOM. Text is inserted only as text nodes and attributes, never as markup, so message content cannot inject
+   HTML. `patch` changes only the elements that differ, which preserves the focus, the selection and the scroll position. */
 
 const SVG = new Set(["svg", "path"]);
 const PROPERTIES = new Set(["value", "checked", "disabled", "indeterminate"]);
 
-/** A description of an element. `key` among the attributes keeps an element itself when its neighbours come and go. */
+/** Describe an element. A `key` attribute makes `patch` reuse the same DOM node when its siblings are added or removed. */
 export const h = (tag, attrs, ...children) => ({
 	tag,
 	attrs: attrs ?? {},
@@ -30,7 +30,7 @@ function update(node, description) {
 		if (node.data !== String(description)) node.replaceWith(String(description));
 		return;
 	}
-	if (node._description === description) return; // remembered: nothing below it has changed
+	if (node._description === description) return; // a memoized description, so the subtree is unchanged
 	const before = node._description?.attrs ?? {};
 	for (const name of new Set([...Object.keys(before), ...Object.keys(description.attrs)])) {
 		const value = description.attrs[name];
@@ -46,9 +46,10 @@ function update(node, description) {
 export function patch(parent, children) {
 	const keyed = new Map();
 	const wantedKeys = new Set(children.map((child) => child.attrs?.key));
+	// Remove obsolete nodes first. Otherwise all later nodes would be moved, and lose the focus.
 	for (const node of [...parent.childNodes]) {
 		const key = node._description?.attrs.key;
-		if (key !== undefined) wantedKeys.has(key) ? keyed.set(key, node) : node.remove(); // else all behind it would move, and lose the focus
+		if (key !== undefined) wantedKeys.has(key) ? keyed.set(key, node) : node.remove();
 	}
 	let cursor = parent.firstChild;
 	for (const child of children) {
@@ -69,7 +70,7 @@ export function patch(parent, children) {
 }
 
 const cache = new WeakMap();
-/** What `build` gave for `item` the last time, as long as nothing in `of` is another: long lists cost nothing at a live update. */
+/** Return the cached result of `build` for `item` unless `dependencies` have changed. This keeps long lists cheap to render. */
 export function memoize(item, dependencies, build) {
 	const last = cache.get(item);
 	if (

@@ -1,4 +1,4 @@
-/* Looking for a message. */
+/* The message search view. */
 
 import { h } from "./elements.js";
 import { emptyState, messageRows, splitView } from "./lists.js";

@@ -1,4 +1,4 @@
-/* The messages that wait for a person to say whether they were handled. */
+/* The In Doubt view, in which an operator decides whether parked messages were processed. */
 
 import { button } from "./elements.js";
 import { emptyState, listHeader, messageRows, refreshButton, selectionBar, splitView } from "./lists.js";

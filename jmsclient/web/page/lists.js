@@ -1,11 +1,11 @@
-/* Lists of messages, beside the one that is open. A list never changes by itself. */
+/* Components for message lists and the details pane. A list is reloaded only at the user's request. */
 
 import { button, h, icon, memoize } from "./elements.js";
 import { loadMore, refresh } from "./server.js";
 import { page, render } from "./state.js";
 import { dateTime, number } from "./words.js";
 
-/** The rows of `page.list`; `address` gives where one opens, `tell` what its second line says. */
+/** Return the rows of `page.list`. `hrefOf` returns a message's link, and `subtitleOf` the second line of its row. */
 export function messageRows(hrefOf, subtitleOf, selectable) {
 	const { list } = page;
 	if (!list || list.pending) return loadingState();
@@ -62,7 +62,7 @@ export const selectionBar = (...buttons) =>
 		button("Clear", () => (page.selected.clear(), render()), { class: "plain" }),
 	);
 
-/** What came since the list was read waits behind this button: rows never move by themselves. */
+/** Return the refresh button, which shows the number of new messages. Rows are not added automatically, so they never shift. */
 export function refreshButton(name) {
 	const newCount = page.newCounts[name];
 	return button(newCount > 0 ? `${number(newCount)} new, show` : "Refresh", refresh, { class: newCount > 0 ? "" : "plain" });

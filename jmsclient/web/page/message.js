@@ -1,4 +1,4 @@
-/* One message: how it stands, what can be done about it, what became of it, and what it holds. */
+/* The details of one message: its state, actions, timeline and content. */
 
 import { button, h, icon } from "./elements.js";
 import { errorState, loadingState } from "./lists.js";

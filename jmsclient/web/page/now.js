@@ -1,4 +1,4 @@
-/* The first view: what is wrong comes first, in the server's words. */
+/* The overview. Problems are listed first, with the texts that the server provides. */
 
 import { destinationsTable } from "./destinations.js";
 import { button, h, icon } from "./elements.js";

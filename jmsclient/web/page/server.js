@@ -1,11 +1,11 @@
-/* What the page reads from the server, and the acts that it sends. */
+/* Loads data from the server into `page`, and sends actions to the server. */
 
 import { confirmAction, showStatus } from "./dialogs.js";
 import { get, post, signIn } from "./session.js";
 import { clearLists, page, render, wideScreen } from "./state.js";
 
 let stream = null;
-/** One stream, for as long as somebody looks: a page in the background costs the worker nothing. */
+/** Open the overview's event stream, or close it while the tab is hidden, so that a background tab puts no load on the worker. */
 export function openStream() {
 	stream?.close();
 	if (document.hidden || page.locked) return;
@@ -14,8 +14,8 @@ export function openStream() {
 	stream.onerror = (event) => event.target.readyState === EventSource.CLOSED && onStreamRefused();
 }
 
-let justSignedIn = false; // and nothing was heard since
-/** A stream does not say why it was refused, so a plain request finds out. */
+let justSignedIn = false; // true from a sign-in until the first event arrives
+/** Find out with a normal request why the stream was refused, because `EventSource` does not expose the status code. */
 async function onStreamRefused() {
 	const { status } = await get("now").catch((error) => error);
 	if (status !== 401) return setTimeout(openStream, 2000);
@@ -51,7 +51,7 @@ function onOverview(overview) {
 }
 
 let nextReloadAt = 0;
-/** Read the open message again. One that is costly to read is read seldom. */
+/** Reload the open message. The slower the request is, the longer the delay before the next automatic reload. */
 async function reloadMessage() {
 	const { message } = page;
 	if (!message?.key) return;
@@ -70,7 +70,7 @@ async function reloadMessage() {
 	render();
 }
 
-/** Have `page[slot]` be the answer to this question, or null without one. An answer that nobody wants any more is dropped. */
+/** Load the endpoint `name` into `page[slot]`, or clear the slot if there is no name. Superseded responses are ignored. */
 async function loadSlot(slot, name, query = {}) {
 	const requestKey = name && JSON.stringify([name, query]);
 	if (!name) page[slot] = null;
@@ -87,7 +87,7 @@ async function loadSlot(slot, name, query = {}) {
 	return placeholder.pending;
 }
 
-/** Read what the address asks for and is not there yet. */
+/** Load the data that the current route needs, unless it is already loaded. */
 export async function load() {
 	const { path } = page;
 	const [view, first, second] = path;
@@ -110,7 +110,7 @@ export async function load() {
 export const openReason = () =>
 	page.reasons?.items?.find((group) => (page.path[1] ? group.reason === page.path[1] : wideScreen.matches));
 
-/** While the server still reads the dead letters, counts rise in their places and new reasons go to the end. */
+/** Poll while the server is still scanning the dead letters. Existing groups keep their positions, and new ones are appended. */
 async function loadMoreReasons() {
 	const { reasons } = page;
 	if (reasons?.complete !== false || reasons.loading) return;
@@ -125,7 +125,7 @@ async function loadMoreReasons() {
 	setTimeout(load, page.list ? 500 : 0);
 }
 
-/** The next page. Rows that were acted on have left the server's list, and do not count. */
+/** Load the next page of the list. Handled rows have left the server's list, so they do not count towards the offset. */
 export async function loadMore() {
 	const { list } = page;
 	const [name, query] = JSON.parse(list.requestKey);
@@ -138,14 +138,14 @@ export async function loadMore() {
 	render();
 }
 
-/** Read the lists anew: only somebody who asks for it sees rows come and go. */
+/** Reload the lists at the user's request. */
 export function refresh() {
 	clearLists();
 	load();
 }
 
 const pendingActions = new Set();
-/** Carry an act out, after a `question` if there is one. Returns the server's answer, or nothing. A double tap is one act. */
+/** Perform an action after an optional confirmation, and return the server's response. A repeat of a pending action is ignored. */
 export async function performAction(action, confirmation) {
 	const name = JSON.stringify(action);
 	if (pendingActions.has(name) || (confirmation && !(await confirmAction(confirmation)))) return;

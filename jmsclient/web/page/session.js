@@ -1,10 +1,10 @@
-/* Requests, and the token behind them. The token stays in this tab; the cookie that it is traded for can only read. */
+/* API requests and sign-in. The token is stored for this tab only, and is exchanged for a read-only session cookie. */
 
 import { promptForToken, showStatus } from "./dialogs.js";
 
 const STORAGE_KEY = `jmsclient token ${location.pathname}`;
 
-/** The server's answer. What is thrown has a sentence, and a `status` unless the server was not reached. */
+/** Return the response's JSON body. A thrown error has a message for the user, and a `status` if the server responded. */
 async function request(address, options) {
 	const response = await fetch(`api/${address}`, options).catch(() => Promise.reject(new Error("The worker is not responding.")));
 	const body = await response.json().catch(() => ({ error: `The server returned HTTP ${response.status}.` }));
@@ -21,13 +21,13 @@ export const post = (name, body = {}) =>
 
 export const storeToken = (token) => sessionStorage.setItem(STORAGE_KEY, token.replace(/[^!-~]/g, ""));
 
-/** Get a cookie, and ask for the token until it is right. False: the person gave up. */
+/** Obtain a session cookie, and prompt for the token until it is valid. Return false on cancel or on a server error. */
 export async function signIn(explanation) {
 	for (;;) {
 		try {
 			if (sessionStorage.getItem(STORAGE_KEY)) return Boolean(await post("session"));
 		} catch (error) {
-			if (!(error.status < 500)) return (showStatus(error.message, true), false); // nobody has said that the token is wrong
+			if (!(error.status < 500)) return (showStatus(error.message, true), false); // the token may still be valid, so keep it
 			explanation = error.message;
 			sessionStorage.removeItem(STORAGE_KEY);
 		}

@@ -1,20 +1,20 @@
-/* All that the page knows is one object. Whoever changes it calls `render`. */
+/* The page's state, in one object. Call `render` after changing it. */
 
 export const page = {
-	now: null, // the last answer about the first view
-	updatedAt: Date.now(), // when that came
-	locked: false, // nothing is shown before somebody gives a token
-	path: [], // the address: the view, and what is open in it
-	problems: new Map(), // shown since this view was opened; what is over stays, ticked, so that nothing moves under a finger
+	now: null, // the latest overview from the server
+	updatedAt: Date.now(), // the time at which the latest overview arrived
+	locked: false, // true if the user must sign in before any data is shown
+	path: [], // the route: the view, followed by the items that are open in it
+	problems: new Map(), // all problems since the view was opened; resolved ones stay, so that the rows do not shift
 	filter: "",
-	// Each of the next four is null, or { of, waits }, { of, error, status }, or the server's answer with `of`: what was asked.
+	// Each of the next four is null, { pending }, { error, status } or the server's response. Its `requestKey` identifies the request.
 	list: null,
 	reasons: null,
 	message: null,
 	holders: null,
-	newCounts: { in_doubt: 0, dead_letter: 0 }, // since the lists were read
+	newCounts: { in_doubt: 0, dead_letter: 0 }, // the numbers of new messages since the lists were loaded
 	selected: new Set(),
-	handled: new Map(), // by key, what was done with a message or a reason since the lists were read
+	handled: new Map(), // the outcome of each message or group that was acted on since the lists were loaded
 };
 
 export const render = () => dispatchEvent(new Event("render"));

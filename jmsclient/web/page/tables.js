@@ -1,10 +1,10 @@
-/* The tables of the first view, and their charts. */
+/* Components for the overview's tables and charts. */
 
 import { h, icon } from "./elements.js";
 import { hashFor, page, wideScreen } from "./state.js";
 import { number, rate } from "./words.js";
 
-/** A line over ten minutes. What is not known is left out, and one point alone is drawn as a short stroke. */
+/** Return the SVG path of a chart line. Unknown values leave a gap, and an isolated point is drawn as a short stroke. */
 function linePath(values, width, height, scale) {
 	const x = (index) => (((index + 1) * width) / values.length).toFixed(1);
 	const y = (value) => (height - 1.5 - (value / scale) * (height - 3)).toFixed(1);
@@ -12,7 +12,7 @@ function linePath(values, width, height, scale) {
 	return values.map((value, index) => (value == null ? "" : `${begin(value, index)}L${x(index)} ${y(value)}`)).join("");
 }
 
-/** What waited. A quiet queue stays flat: the scale never ends below 60. */
+/** Return a sparkline of the queue depth. The scale reaches at least 60, so that a quiet queue looks flat. */
 export function sparkline({ waiting }, name) {
 	const path = linePath(waiting, 112, 28, Math.max(60, ...waiting));
 	const label = `${name}, waiting: from ${number(waiting.find((value) => value != null))} to ${number(waiting.at(-1))} now`;
@@ -70,7 +70,7 @@ export function table(title, id, headings, rows, emptyText) {
 			: h("p", { class: "none" }, emptyText),
 	);
 }
-/** A row that opens: its link covers it, so that one tap, or Enter, shows more. */
+/** Return an expandable row. Its link covers the whole row, so that a tap or Enter shows the details. */
 export function row(key, name, note, cells, details) {
 	const open = page.path[1] === key;
 	const problem = page.now.problems.find((item) => item.about === key);

@@ -1,4 +1,4 @@
-/* Triggers: their handlers, latency and buffers, and what runs for long. */
+/* The trigger table: running handlers, latencies, buffers and long runs. */
 
 import { button, h, icon } from "./elements.js";
 import { performAction } from "./server.js";

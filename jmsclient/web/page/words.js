@@ -1,4 +1,4 @@
-/* How numbers, times and states are written. */
+/* Formats numbers, times and states for display. */
 
 import { h } from "./elements.js";
 import { page } from "./state.js";
@@ -6,7 +6,7 @@ import { page } from "./state.js";
 const NUMBERS = new Intl.NumberFormat("en");
 const TIMES = new Intl.DateTimeFormat("en-GB", { timeStyle: "medium" });
 const DAYS = new Intl.DateTimeFormat("en-GB", { day: "numeric", month: "short" });
-const UNKNOWN = "–"; // a figure that nobody tells is not 0
+const UNKNOWN = "–"; // shown instead of 0 for a value that was not reported
 
 export const number = (value) => (value == null ? UNKNOWN : NUMBERS.format(Math.round(value)));
 export const rate = (value) => (value > 0 && value < 9.95 ? value.toFixed(1) : number(value));
@@ -26,7 +26,7 @@ export function duration(seconds) {
 export const elapsed = (at) => duration(Math.max(1, Math.floor(page.now.at - at))).replace(".0", "");
 export const elapsedElement = (at) =>
 	at ? h("time", { datetime: new Date(at * 1000).toISOString(), title: clockTime(at) }, elapsed(at)) : "";
-/** For a row of a list, which never changes by itself: the time of the day, and the day unless it was in the last hours. */
+/** Format the time of day, with the date if it is over 12 hours ago. List rows use this because they are not updated. */
 export const dateTime = (at) =>
 	page.now.at - at < 43200 ? clockTime(at) : `${DAYS.format(at * 1000)} ${clockTime(at).slice(0, 5)}`;
 export const PENDING_KINDS = {
