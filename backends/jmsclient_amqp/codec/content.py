@@ -50,7 +50,7 @@ _KINDS = {
     4: MessageKind.STREAM,
     5: MessageKind.TEXT,
 }
-_TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES  # a global is faster than an attribute of an enum
+_TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES  # reading a global is faster than reading an enum member
 _BINARY_KINDS = (MessageKind.BYTES, MessageKind.OBJECT)
 _OBJECT_CONTENT_TYPES = (
     JAVA_SERIALIZED,
@@ -353,7 +353,7 @@ class AmqpContent(Content):
             stop = offset + size
             is_one_short_section = raw[offset] == 0xA0 and raw[offset + 1] == size - 2
             data = raw[offset + 2 : stop] if is_one_short_section else self._read_data(offset, stop)
-            if kind is _TEXT and fields and _find_utf8_headers(raw, fields, application or offset):  # the hot path on RabbitMQ
+            if kind is _TEXT and fields and _find_utf8_headers(raw, fields, application or offset):  # RabbitMQ's usual text form
                 try:
                     text = data.decode()
                 except UnicodeDecodeError:

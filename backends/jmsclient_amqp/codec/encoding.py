@@ -185,7 +185,7 @@ def _with_declared_charset(body: str, wire: WireDetails) -> tuple[str, WireDetai
 
 
 def _fits_short_string(value: str | None) -> TypeGuard[str]:
-    """Return whether AMQP 0-9-1 can carry this header."""
+    """Return whether the value fits an AMQP 0-9-1 short string, which has at most 255 bytes."""
     return value is not None and len(value.encode("utf-8", "replace")) < 256
 
 
@@ -212,9 +212,7 @@ def _edited_body(copy: MessageCopy, content: PlainContent, rabbitmq: bool) -> by
 def _encode_forward(
     copy: MessageCopy, wire: WireDetails, content: PlainContent, new: bytes, address_format: AddressFormat, rabbitmq: bool
 ) -> bytes:
-    """Encode a forwarded message: `new`, with the annotations, value types and body bytes of the original where
-    they still apply.
-    """
+    """Return the encoded message `new`, merged with the original's annotations, value types and unchanged body."""
     body, same_body, same_reply_to = content.body(), False, False
     needs_data_body = (
         rabbitmq and not copy.has_data_body and not isinstance(body, dict | list) and content.kind is not MessageKind.OBJECT

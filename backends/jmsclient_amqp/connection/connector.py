@@ -52,7 +52,7 @@ def open_socket(settings: Settings, clock: Clock, deadline: float | None) -> tup
 
 
 def _connect_tcp(settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
-    """Try each address of the host in turn, with an equal share of the remaining time, so that one cannot use it all up."""
+    """Try the host's addresses in order. Each gets an equal share of the remaining time, in case some do not respond."""
     addresses = _resolve_with_deadline(settings, clock, deadline)
     failure: OSError = TimeoutError()
     for untried in range(len(addresses), 0, -1):

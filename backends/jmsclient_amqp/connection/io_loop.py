@@ -113,11 +113,9 @@ class IoLoop:
                 self._wakeup_writer.send(b"w")
             except OSError:  # Either the socket is full, so a wakeup is already pending, or it is closed, so the thread has ended.
                 pass
-            self._woken_sleep_number = (
-                # Record the wakeup only after sending the byte, and only for this poll. If this thread is interrupted before the
-                # send, or delayed until the next poll, other threads will then still send their own wakeup.
-                sleep_number
-            )
+            # Record the wakeup only after sending the byte, and only for this poll. If this thread is interrupted before the
+            # send, or delayed until the next poll, other threads still send their own wakeup.
+            self._woken_sleep_number = sleep_number
 
     @waits
     def call(

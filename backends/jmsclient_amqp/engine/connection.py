@@ -105,9 +105,8 @@ class Engine(AmqpEndpoint):
 
         The broker therefore gets the outcomes before it sends more, and a broker that miscounts credit has no two grants to add up.
         """
-        self._connection_frames: list[
-            bytes
-        ] = []  # Sent before `output`: the protocol header, the open frame, and the close frame with the frames that precede it.
+        # Sent before `output`: the protocol header, the open frame, and the close frame with the frames that precede it.
+        self._connection_frames: list[bytes] = []
         self._sending: memoryview | None = None
         self._buffer = memoryview(bytearray(READ_BUFFER_SIZE))
         self._buffered = 0  # the number of unprocessed bytes at the start of the buffer

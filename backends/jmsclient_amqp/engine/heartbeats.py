@@ -21,9 +21,7 @@ class Heartbeats:
         self._received_at = self._sent_at = float("-inf")
 
     def check(self, now: float) -> tuple[bool, bool, float | None]:
-        """Return whether the peer has timed out, whether a heartbeat is due, and the time of the next check (None
-        if not needed).
-        """
+        """Return whether the peer has timed out, whether a heartbeat is due, and the time of the next check, if any."""
         if self.data_received or self._received_at == float("-inf"):
             self.data_received, self._received_at = False, now
         if self.data_sent or self._sent_at == float("-inf"):

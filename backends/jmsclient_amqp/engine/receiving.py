@@ -79,11 +79,8 @@ class ReceivingLink(Link):
         self._size = 0
         self._number = -1
         self._settled = False
-        self._template = (
-            b"",
-            b"",
-            b"",
-        )  # the bytes that `_read_run` expects before the delivery id, at the start of the tag, and after the tag
+        # The bytes that `_read_run` expects before the delivery id, at the start of the tag, and after the tag.
+        self._template = (b"", b"", b"")
         self._template_settled = False
         self._payload_offset = 0
         self._format = ""

@@ -59,8 +59,9 @@ class ProductProfile:
     single_session: bool = False
     """Whether the broker closes a connection that begins a second session, even if its open frame announced no such limit."""
     session_per_receiver: bool = False
-    """Whether each receiver needs its own session, because messages in flight at a detach are requeued only when
-    the session ends.
+    """Whether each receiver needs its own session.
+
+    Such a broker requeues the messages that were in flight at a detach only when the session ends.
     """
     refuses_by_ending_session: bool = False
     """Whether the broker refuses a link or a message by ending the whole session."""
@@ -187,7 +188,7 @@ RABBITMQ_3: Final = ProductProfile(
     refuses_by_ending_session=True,
     forgets_what_it_sent=True,
     durable_queues=True,
-    queue_check="attach",  # declares the queue again if it was deleted
+    queue_check="attach",  # an attach declares the queue again if it was deleted
     temporary_destinations=False,
     no_local=False,
 )
@@ -223,9 +224,8 @@ GENERIC: Final = ProductProfile(
 SERVICE_BUS: Final = replace(
     GENERIC,
     provider="service-bus",
-    capabilities=replace(
-        GENERIC.capabilities, reject="dead_letter", release_without_count=False, hold_limit=60.0
-    ),  # the default lock duration, used until a message reveals the actual one
+    # The hold limit is the default lock duration, which applies until a message reveals the actual one.
+    capabilities=replace(GENERIC.capabilities, reject="dead_letter", release_without_count=False, hold_limit=60.0),
     dead_letters=None,
     peek_lock=True,
     supports_undeliverable_here=False,
