@@ -107,7 +107,7 @@ def show_backlog(database: str | None, namespace: str, form: str) -> None:
 def list_refused(database: str | None, namespace: str, form: str) -> None:
     """List the messages that the broker refused. JSON includes their contents."""
     with _open(database, namespace) as store:
-        rows = [_describe(message) for message in _refused(store)]
+        rows = [_describe(message) for message in _refused_messages(store)]
         _print_rows(
             rows, ("trigger", "destination", "uuid", "key", "reason"), form, f"no message is set aside in namespace {namespace}"
         )
@@ -122,7 +122,7 @@ def retry_refused(database: str | None, namespace: str, uuids: tuple[str, ...], 
     """Send refused messages again, followed by those held behind them."""
     if bool(uuids) == everything:
         raise click.UsageError("give either UUIDs or --all")
-    echo(f"{_resolve(database, namespace, uuids, retry=True)} queued again")
+    echo(f"{_retry_or_drop(database, namespace, uuids, retry=True)} queued again")
 
 
 @outbox.command("drop")
@@ -130,17 +130,17 @@ def retry_refused(database: str | None, namespace: str, uuids: tuple[str, ...], 
 @_store_options
 def drop_refused(database: str | None, namespace: str, uuids: tuple[str, ...]) -> None:
     """Delete refused messages, and send those held behind them."""
-    echo(f"{_resolve(database, namespace, uuids, retry=False)} dropped")
+    echo(f"{_retry_or_drop(database, namespace, uuids, retry=False)} dropped")
 
 
-def _resolve(database: str | None, namespace: str, uuids: tuple[str, ...], *, retry: bool) -> int:
+def _retry_or_drop(database: str | None, namespace: str, uuids: tuple[str, ...], *, retry: bool) -> int:
     with _open(database, namespace) as store:
-        by_uuid = [(_describe(refused)["uuid"], refused) for refused in _refused(store)]
+        by_uuid = [(_describe(refused)["uuid"], refused) for refused in _refused_messages(store)]
         _print_other_namespaces(store)
-        wanted = set(uuids)
-        for unknown in sorted(wanted - {uuid for uuid, _ in by_uuid}):
+        requested = set(uuids)
+        for unknown in sorted(requested - {uuid for uuid, _ in by_uuid}):
             raise click.ClickException(f"no refused message has the uuid {unknown!r}; see: jmsclient outbox list")
-        chosen = [refused for uuid, refused in by_uuid if not wanted or uuid in wanted]
+        chosen = [refused for uuid, refused in by_uuid if not requested or uuid in requested]
         for message in chosen:
             store.resolve(message, retry=retry)
     return len(chosen)
@@ -163,7 +163,7 @@ def _backlog(store: OutboxStore) -> list[OutboxBacklog]:
     return [backlog for trigger in store.triggers() for backlog in store.backlog(trigger)]
 
 
-def _refused(store: OutboxStore) -> list[RefusedMessage]:
+def _refused_messages(store: OutboxStore) -> list[RefusedMessage]:
     queues = [OutboxQueue(backlog.trigger, backlog.destination) for backlog in _backlog(store) if backlog.refused]
     return [message for queue in queues for message in store.refused(queue, NO_LIMIT)]
 

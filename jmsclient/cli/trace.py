@@ -89,7 +89,11 @@ def _fields(step: TraceStep) -> dict[str, Any]:
 
 
 def _cells(step: TraceStep) -> list[str]:
-    when = datetime.fromtimestamp(step.time).isoformat(" ", "milliseconds")
-    shown = {name: value for name, value in step.details.items() if value not in (None, "") and name not in _JSON_ONLY_FIELDS}
-    details = ", ".join(f"{name} {' > '.join(value) if isinstance(value, list) else value}" for name, value in shown.items())
-    return [when, step.source, step.location or "", step.event, step.actor or "", details]
+    timestamp = datetime.fromtimestamp(step.time).isoformat(" ", "milliseconds")
+    visible_details = {
+        name: value for name, value in step.details.items() if value not in (None, "") and name not in _JSON_ONLY_FIELDS
+    }
+    details = ", ".join(
+        f"{name} {' > '.join(value) if isinstance(value, list) else value}" for name, value in visible_details.items()
+    )
+    return [timestamp, step.source, step.location or "", step.event, step.actor or "", details]

@@ -25,15 +25,15 @@ class ConsoleAccess:
     def __init__(self, tokens: AccessTokens) -> None:
         self._tokens = tokens
 
-    def actor(self, request: Request) -> str:
+    def authenticate(self, request: Request) -> str:
         """Return the name of the user whose token is in the request."""
         _refuse_other_origins(request)
         return self._require_user(self._tokens.name_of(request.headers.get("authorization")))
 
-    def reader(self, request: Request) -> str:
+    def authenticate_reader(self, request: Request) -> str:
         """Return the name of the user whose token or session cookie is in the request."""
         if "authorization" in request.headers:
-            return self.actor(request)
+            return self.authenticate(request)
         _refuse_other_origins(request)
         until, _, signature = request.cookies.get(_cookie_name(request), "").partition(".")
         name = self._tokens.signer_of(_signed_text(request, until), signature)
@@ -46,7 +46,7 @@ class ConsoleAccess:
         no `Path`, so the browser limits it to the path at which the console is mounted.
         """
         until = str(int(time.time()) + COOKIE_TTL)
-        signature = self._tokens.sign(self.actor(request), _signed_text(request, until))
+        signature = self._tokens.sign(self.authenticate(request), _signed_text(request, until))
         secure = "; Secure" if request.headers.get("origin", request.scope["scheme"]).startswith("https") else ""
         return f"{_cookie_name(request)}={until}.{signature}; Max-Age={COOKIE_TTL}; HttpOnly; SameSite=Strict{secure}"
 

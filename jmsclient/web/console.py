@@ -84,16 +84,16 @@ class ConsoleApplication:
         self._service.close()
 
     async def _view(self, view: Callable[[Query], Json], request: Request) -> Response:
-        self._access.reader(request)
+        self._access.authenticate_reader(request)
         return _json_response(await _call_in_thread(partial(view, request.query_params)))
 
     async def _session(self, request: Request) -> Response:
         return _json_response(
-            json.dumps({"name": self._access.actor(request)}), headers={"Set-Cookie": self._access.cookie(request)}
+            json.dumps({"name": self._access.authenticate(request)}), headers={"Set-Cookie": self._access.cookie(request)}
         )
 
     async def _action(self, request: Request) -> Response:
-        by, body = self._access.actor(request), bytearray()
+        by, body = self._access.authenticate(request), bytearray()
         try:
             async for part in request.stream():
                 body += part
@@ -105,7 +105,7 @@ class ConsoleApplication:
         return _json_response(await _call_in_thread(partial(self._service.perform_action, action, by)))
 
     async def _events(self, request: Request) -> Response:
-        self._access.reader(request)
+        self._access.authenticate_reader(request)
         headers = {**HEADERS, "X-Accel-Buffering": "no"}
         return StreamingResponse(self._stream(request.query_params.get("q", "")), headers=headers, media_type="text/event-stream")
 

@@ -108,10 +108,10 @@ class Connector:
         The thread that makes the condition true must wake `_wakeup`.
         """
         while not self._stopped and not condition():
-            left = self._clock.remaining(deadline)
-            if left is not None and left <= 0:
+            remaining = self._clock.remaining(deadline)
+            if remaining is not None and remaining <= 0:
                 return
-            self._wakeup.wait(left)
+            self._wakeup.wait(remaining)
         if self._stopped:
             raise StoppedEarly
 

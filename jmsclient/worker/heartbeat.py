@@ -61,8 +61,8 @@ class Heartbeat:
         self._interval = interval or 0.0
         self._run_id = run_id(run)
         self._results: FIFOCache[str, str] = FIFOCache(100)
-        self._posted: set[NoticeBoard] = set()
-        self._failing: set[NoticeBoard] = set()
+        self._posted_boards: set[NoticeBoard] = set()
+        self._failing_boards: set[NoticeBoard] = set()
         self._stopped = SYSTEM_CLOCK.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-heartbeat", daemon=True)
         if interval and self._boards:
@@ -77,12 +77,12 @@ class Heartbeat:
     def _run(self) -> None:
         watched = [True]
         while not self._stopped.wait(min(WATCHED_INTERVAL, self._interval) if any(watched) else self._interval):
-            watched = [self._beat(board) for board in self._boards]
-        for board in self._posted:
+            watched = [self._send_heartbeat(board) for board in self._boards]
+        for board in self._posted_boards:
             with suppress(JmsClientError):  # the status will expire instead
                 board.post(HEARTBEATS, self._run_id, "", 0.0)
 
-    def _beat(self, board: NoticeBoard) -> bool:
+    def _send_heartbeat(self, board: NoticeBoard) -> bool:
         """Execute new requests and post a heartbeat. Return whether a console has a viewer or has posted a request."""
         try:
             requests = board.read(REQUESTS)
@@ -92,16 +92,16 @@ class Heartbeat:
             beat = HeartbeatRecord(status=status_of(self._worker_run), interval=self._interval, answers=dict(self._results))
             board.post(HEARTBEATS, self._run_id, json.dumps(beat), STATUS_TTL + self._interval)
         except JmsClientError as error:
-            if board not in self._failing:
+            if board not in self._failing_boards:
                 emit(
                     "worker",
                     "heartbeat_failed",
                     f"cannot store this worker's heartbeat, so consoles in other processes will not show it: {error}",
                 )
-            self._failing.add(board)
+            self._failing_boards.add(board)
             return False
-        self._posted.add(board)
-        self._failing.discard(board)
+        self._posted_boards.add(board)
+        self._failing_boards.discard(board)
         return bool(requests)
 
     def _handle_request(self, text: str) -> str:

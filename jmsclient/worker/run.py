@@ -359,7 +359,7 @@ class WorkerRun:
         if control is not None:
             control.stop()
         self._stop_triggers(grace)
-        began = self._clock.monotonic()
+        stop_started = self._clock.monotonic()
         triggers = list(self.triggers.values())
         reports = tuple(trigger.join() for trigger in triggers)  # if this is interrupted, the next call closes the rest
         self._watchdog.stop()
@@ -369,7 +369,9 @@ class WorkerRun:
         errors = tuple(error for trigger in triggers if (error := trigger.error) is not None)
         graces = (self._default_grace if grace is None else grace, *self._requested_graces, math.inf)
         limit = min(seconds for seconds in graces if seconds is not None)
-        errors += self.relays.stop(0.0 if errors else min(STOP_TIMEOUT, began + limit - self._clock.monotonic()), self._clock)
+        errors += self.relays.stop(
+            0.0 if errors else min(STOP_TIMEOUT, stop_started + limit - self._clock.monotonic()), self._clock
+        )
         self.triggers = Triggers()
         with ExitStack() as closing:  # closes in reverse order, and continues after an error
             histories, self._histories = self._histories, {}

@@ -1,7 +1,7 @@
 """Runs console actions, and records each under the user name that the caller has verified. Thread-safe.
 
-A bulk action does what it can and lists the failures with their reasons. Only dead letters that the operator has seen are
-replayed or dropped. Rules TR-70, OP-11.
+A bulk action continues after a failure, and lists the failures with their reasons. Only dead letters that the operator has seen
+are replayed or dropped. Rules TR-70, OP-11.
 """
 
 from __future__ import annotations
@@ -65,12 +65,12 @@ def settle_dead_letters(
     Returns:
         For each key, None on success or the reason for the failure.
     """
-    wanted = dict.fromkeys(keys)
+    requested = dict.fromkeys(keys)
     problems: dict[MessageKey, str | None] = {}
     default_problem = ALREADY_HANDLED
     try:
         with DeadLetterQueue(deployment.connection(), parse_destination(queue)) as letters:
-            messages = letters.find(lambda message: identify(queue, message)[0] in wanted, len(keys))
+            messages = letters.find(lambda message: identify(queue, message)[0] in requested, len(keys))
             if retry_by is None:
                 for start in range(0, len(messages), TRANSACTION_SIZE):
                     letters.drop(group := messages[start : start + TRANSACTION_SIZE])
@@ -81,7 +81,7 @@ def settle_dead_letters(
                     problems[identify(queue, result.message)[0]] = result.problem
     except JmsClientError as error:
         default_problem = str(error)
-    return {key: problems.get(key, default_problem) for key in wanted}
+    return {key: problems.get(key, default_problem) for key in requested}
 
 
 def _park_in_own_history(deployment: Deployment, by: str, message: Message) -> str | None:

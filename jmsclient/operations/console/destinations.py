@@ -95,7 +95,7 @@ class DestinationMetrics:
         """The addresses that any trigger has consumed from since the console started."""
         self.errors: frozenset[str] = frozenset()
         """The addresses of the queues that hold dead letters."""
-        self._listed: list[str] = []
+        self._all_addresses: list[str] = []
         self._listed_at = -math.inf
         self._filters: dict[str, float] = {}
         self._charts: dict[str, Chart] = {}
@@ -109,10 +109,13 @@ class DestinationMetrics:
 
     def add_destinations(self, statuses: Iterable[ProcessStatus]) -> bool:
         """Add the destinations and error queues of these processes. Return whether any are new."""
-        before, triggers = (self.consumed, self.errors), [trigger for status in statuses for trigger in status["triggers"]]
+        previous_addresses, triggers = (
+            (self.consumed, self.errors),
+            [trigger for status in statuses for trigger in status["triggers"]],
+        )
         self.consumed |= {address for trigger in triggers for address in trigger["destinations"]}
         self.errors |= {address for trigger in triggers if _is_queue(address := trigger["error_destination"] or "")}
-        return before != (self.consumed, self.errors)
+        return previous_addresses != (self.consumed, self.errors)
 
     def error_queues(self, connection: Connection) -> frozenset[str]:
         """Add the broker's default error destination to `errors`, and return `errors`."""
@@ -128,9 +131,13 @@ class DestinationMetrics:
 
     def matching(self, text: str) -> tuple[int, list[str]]:
         """Return the number of destinations whose name contains `text`, and the addresses to display."""
-        own, text = self.consumed | self.errors, text.lower()
-        first = sorted((address for address in own if text in short_name(address).lower()), key=str.lower)
-        others = [address for address in self._listed if address not in own and (not text or text in short_name(address).lower())]
+        trigger_addresses, text = self.consumed | self.errors, text.lower()
+        first = sorted((address for address in trigger_addresses if text in short_name(address).lower()), key=str.lower)
+        others = [
+            address
+            for address in self._all_addresses
+            if address not in trigger_addresses and (not text or text in short_name(address).lower())
+        ]
         return len(first) + len(others), first + others[:MAX_OTHER_DESTINATIONS]
 
     def sample(self) -> dict[str, Json]:
@@ -141,25 +148,25 @@ class DestinationMetrics:
         if now - self._listed_at > CACHE_TTL:
             # Reading `administration` may raise too.
             listed = _query_or_none(lambda: connection.administration.destinations()) or []  # noqa: PLW0108
-            self._listed = [
+            self._all_addresses = [
                 destination.address for destination in listed if not isinstance(destination, TemporaryQueue | TemporaryTopic)
             ]
             self._listed_at = now
-        wanted = {address for text in {"", *self._filters} for address in self.matching(text)[1]}
-        self._charts = {address: self._charts.get(address) or Chart() for address in wanted}
+        displayed = {address for text in {"", *self._filters} for address in self.matching(text)[1]}
+        self._charts = {address: self._charts.get(address) or Chart() for address in displayed}
         new_rows = {
             address: self._row(address, _query_or_none(partial(_statistics, connection, address)))
-            for address in self._due(wanted, now)
+            for address in self._addresses_due(displayed, now)
         }
-        self._sampled_at = {address: now if address in new_rows else self._sampled_at[address] for address in wanted}
-        self._rows = {address: new_rows.get(address) or self._rows[address] for address in wanted}
+        self._sampled_at = {address: now if address in new_rows else self._sampled_at[address] for address in displayed}
+        self._rows = {address: new_rows.get(address) or self._rows[address] for address in displayed}
         return self._rows
 
-    def _due(self, wanted: set[str], now: float) -> set[str]:
+    def _addresses_due(self, displayed: set[str], now: float) -> set[str]:
         """Return the addresses to query now: those of the triggers, those with an expired row, and the next few in rotation."""
         since = max(now - CACHE_TTL, self._changed_at)
-        others = sorted((self._sampled_at.get(other, -math.inf), other) for other in wanted - self.consumed - self.errors)
-        return wanted - {address for sampled_at, address in others[OTHERS_PER_SAMPLE:] if sampled_at > since}
+        others = sorted((self._sampled_at.get(other, -math.inf), other) for other in displayed - self.consumed - self.errors)
+        return displayed - {address for sampled_at, address in others[OTHERS_PER_SAMPLE:] if sampled_at > since}
 
     def _row(self, address: str, statistics: DestinationStatistics | None) -> Json:
         row: Json = {

@@ -52,13 +52,16 @@ def timeline_of(steps: Sequence[TraceStep]) -> list[Json]:
     History steps that repeat a journal step are omitted. A timeline with more than `MAX_STEPS` steps loses those in the middle.
     """
     in_journal = {(step.event, step.location) for step in steps if step.source == "journal"}
-    shown = [
+    visible_steps = [
         step for step in steps if valid_timestamp(step.time) and (_ALSO_IN_JOURNAL.get(step.event), step.location) not in in_journal
     ]
-    shown.sort(key=lambda step: step.time)
-    del shown[MAX_STEPS // 2 : -MAX_STEPS // 2]
+    visible_steps.sort(key=lambda step: step.time)
+    del visible_steps[MAX_STEPS // 2 : -MAX_STEPS // 2]
     unfinished = {"level": "error", "text": "New: the handler started, but no outcome was recorded."}
-    return [_describe(step) | (unfinished if _never_ended(step, shown[index + 1 :]) else {}) for index, step in enumerate(shown)]
+    return [
+        _describe(step) | (unfinished if _never_ended(step, visible_steps[index + 1 :]) else {})
+        for index, step in enumerate(visible_steps)
+    ]
 
 
 def state_of(steps: Sequence[TraceStep]) -> str:

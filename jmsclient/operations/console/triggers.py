@@ -19,7 +19,7 @@ class TriggerMetrics:
     """Builds the rows of the trigger table, and stores each process's previous counts to compute rates."""
 
     def __init__(self) -> None:
-        self._counted: dict[tuple[str, str], tuple[float, int, float | None]] = {}
+        self._last_counts: dict[tuple[str, str], tuple[float, int, float | None]] = {}
         """Maps a run id and a trigger name to the uptime, the number of finished messages and their rate."""
 
     def rows(self, alive: Sequence[ProcessSnapshot]) -> list[Json]:
@@ -30,12 +30,12 @@ class TriggerMetrics:
             for trigger in process.status["triggers"]:
                 parts[trigger["name"]].append((process, trigger))
                 key = process.status["run"], trigger["name"]
-                counted[key] = self._count(key, process.status["uptime"], trigger["finished"])
-        self._counted = counted
+                counted[key] = self._updated_count(key, process.status["uptime"], trigger["finished"])
+        self._last_counts = counted
         return [self._row(name, parts[name]) for name in sorted(parts, key=short_name)]
 
-    def _count(self, key: tuple[str, str], uptime: float, finished: int) -> tuple[float, int, float | None]:
-        previous = last_uptime, last_finished, _ = self._counted.get(key, (0.0, 0, None))
+    def _updated_count(self, key: tuple[str, str], uptime: float, finished: int) -> tuple[float, int, float | None]:
+        previous = last_uptime, last_finished, _ = self._last_counts.get(key, (0.0, 0, None))
         if uptime - last_uptime < RATE_WINDOW[0]:
             return previous
         return (
@@ -47,7 +47,7 @@ class TriggerMetrics:
     def _row(self, name: str, parts: list[tuple[ProcessSnapshot, TriggerStatus]]) -> Json:
         statuses = [trigger for _, trigger in parts]
         worst = min(statuses, key=lambda status: STATE_PRECEDENCE.index(status["state"]))
-        rates = [self._counted[process.status["run"], name][2] for process, _ in parts]
+        rates = [self._last_counts[process.status["run"], name][2] for process, _ in parts]
         runs: list[Json] = [
             {
                 "id": as_text(run["id"] or "(no id)"),
