@@ -72,7 +72,11 @@ BODY_CASES: dict[str, tuple[bytes, MessageKind, Any]] = {
     ),
     "data of JSON": (properties(*TYPED, symbol("application/json")) + data(b"{}"), MessageKind.TEXT, "{}"),
     "sequence": (described(0x76, encode_list([long(1), text("x"), NULL])), MessageKind.STREAM, [1, "x", None]),
-    "two sequences": (described(0x76, encode_list([long(1)])) + described(0x76, encode_list([long(2)])), MessageKind.STREAM, [1, 2]),
+    "two sequences": (
+        described(0x76, encode_list([long(1)])) + described(0x76, encode_list([long(2)])),
+        MessageKind.STREAM,
+        [1, 2],
+    ),
     "value list": (value(encode_list([long(1)])), MessageKind.STREAM, [1]),
     "value map": (
         value(encode_map([text("a"), NULL, text("n"), long(1), text("b"), binary(b"\x01")])),
