@@ -24,28 +24,28 @@ class AcknowledgeMode(Enum):
     """The point at which a session acknowledges the messages that it delivers."""
 
     AUTO = "auto"
-    """When `receive` returns, or when the listener or loop body has finished."""
+    """Acknowledge when `receive` returns, or when the listener or loop body has finished."""
     CLIENT = "client"
-    """When the application calls `acknowledge`, which covers all delivered messages."""
+    """Acknowledge when the application calls `acknowledge`, which covers all delivered messages."""
     DUPS_OK = "dups_ok"
-    """Automatically, in batches. A crash can redeliver processed messages."""
+    """Acknowledge automatically, in batches. A crash can redeliver processed messages."""
     INDIVIDUAL = "individual"
-    """When the application calls `Message.acknowledge`, which covers only that message."""
+    """Acknowledge when the application calls `Message.acknowledge`, which covers only that message."""
     TRANSACTED = "transacted"
-    """At `Session.commit`."""
+    """Acknowledge at `Session.commit`."""
 
 
 class DefaultReadAhead(Enum):
     """The broker's read ahead default for a destination, like IBM MQ's DEFREADA."""
 
     NO = "no"
-    """Off, unless the client asks for it."""
+    """Read ahead is off, unless the client requests it."""
     YES = "yes"
-    """On, unless the client declines it."""
+    """Read ahead is on, unless the client declines it."""
     DISABLED = "disabled"
-    """Off, even if the client asks for it."""
+    """Read ahead is off, even if the client requests it."""
     UNKNOWN = "unknown"
-    """Not reported, which counts as NO."""
+    """The broker reports no default, which counts as NO."""
 
 
 Choice = TypeVar("Choice", bound=str)

@@ -40,7 +40,7 @@ def parse_integer(text: str) -> int | None:
 def parse_keyword(text: str, keywords: Iterable[str]) -> str | None:
     """Return the keyword that `text` spells in any case, or None. A keyword such as `no` has every spelling of its boolean."""
     word, boolean = text.strip().lower(), parse_boolean(text)
-    return next((one for one in keywords if one.lower() == word or (boolean is not None and parse_boolean(one) is boolean)), None)
+    return next((key for key in keywords if key.lower() == word or (boolean is not None and parse_boolean(key) is boolean)), None)
 
 
 class UrlParameters:

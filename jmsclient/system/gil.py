@@ -9,7 +9,7 @@ import warnings
 def warn_if_gil_disabled() -> None:
     """Issue a RuntimeWarning, attributed to the code that imports jmsclient, if the GIL is disabled.
 
-    This asks for the current state and not the build, because `PYTHON_GIL=1` or a C extension can enable the GIL in any build.
+    This checks the current state and not the build, because `PYTHON_GIL=1` or a C extension can enable the GIL in any build.
     """
     is_gil_enabled = getattr(sys, "_is_gil_enabled", None)  # since Python 3.13
     if is_gil_enabled is not None and not is_gil_enabled():

@@ -372,10 +372,10 @@ class Administration(ABC):
             redelivery_delay: Seconds before the first redelivery, or -1 for the session's delay.
             redelivery_multiplier: The multiplier for each further delay.
             redelivery_delay_maximum: The longest delay in seconds.
-            redelivery_limit: The most redeliveries, or -1 for no limit. None means 10, but no limit for error destinations and
-                in stores created without a default limit.
+            redelivery_limit: The maximum number of redeliveries, or -1 for no limit. None means 10, but no limit for error
+                destinations and in stores created without a default limit.
             error_destination: The dead letter queue's name. None discards dead letters. A queue that names itself keeps them.
-            expiration_policy: What to do with expired messages. "redirect" moves them to the error destination.
+            expiration_policy: The handling of expired messages. "redirect" moves them to the error destination.
             time_to_deliver_override: Replaces the producer's delivery delay, in seconds, unless -1.
             time_to_live_override: Replaces the producer's time to live, in seconds, unless -1.
             priority_override: Replaces the producer's priority, unless -1.
@@ -421,10 +421,10 @@ class Administration(ABC):
             redelivery_delay: Seconds before the first redelivery, or -1 for the session's delay.
             redelivery_multiplier: The multiplier for each further delay.
             redelivery_delay_maximum: The longest delay in seconds.
-            redelivery_limit: The most redeliveries, or -1 for no limit. None means 10, but no limit for error destinations and
-                in stores created without a default limit.
+            redelivery_limit: The maximum number of redeliveries, or -1 for no limit. None means 10, but no limit for error
+                destinations and in stores created without a default limit.
             error_destination: The dead letter queue's name. None discards dead letters. A queue that names itself keeps them.
-            expiration_policy: What to do with expired messages. "redirect" moves them to the error destination.
+            expiration_policy: The handling of expired messages. "redirect" moves them to the error destination.
             time_to_deliver_override: Replaces the producer's delivery delay, in seconds, unless -1.
             time_to_live_override: Replaces the producer's time to live, in seconds, unless -1.
             priority_override: Replaces the producer's priority, unless -1.

@@ -86,8 +86,8 @@ class TransportSession(ABC):
         """Open a receiver.
 
         Args:
-            spec: What to receive.
-            sink: Where to deliver it.
+            spec: The destination, selector and subscription to receive from.
+            sink: The callbacks that receive the deliveries.
             deadline: The monotonic time at which to stop waiting.
 
         Returns:
@@ -126,7 +126,7 @@ class TransportSession(ABC):
         return True
 
     def enlist(self, arrival: Arrival) -> None:  # noqa: B027  # optional, because a backend receives the accept itself
-        """Note that the core is about to accept a delivery in the open transaction.
+        """Record that the core is about to accept a delivery in the open transaction.
 
         Args:
             arrival: The delivery.
@@ -282,7 +282,7 @@ class Transport(ABC):
         return destination
 
     def check_destination(self, destination: Destination, deadline: float | None) -> None:  # noqa: B027  optional
-        """Check that messages can be sent to a destination, if the backend can tell without sending one.
+        """Check that messages can be sent to a destination, if the backend can check that without a send.
 
         Args:
             destination: The queue or topic.

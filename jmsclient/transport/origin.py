@@ -1,4 +1,4 @@
-"""Finds out where a dead letter came from.
+"""Determines the destination that a dead letter came from.
 
 A worker's copy names its origin in a property, and has no broker's record of a move. A message that the broker moved has
 whatever properties its sender wrote, so only the broker's record counts. A sender can imitate such a record too, but cannot
@@ -85,7 +85,7 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
     if source is None or others:
         raise InvalidDestinationError("the broker moved it here, and has no reliable record of its queue")
     destination = plain_destination(Queue(source).address)
-    # Workers of earlier releases copied records, so one of the two is forged or outdated.
+    # Workers of earlier releases copied records, so if the property and the record disagree, either may be forged or outdated.
     if isinstance(stated, str) and FAILED_AT in properties and plain_destination(stated).name not in moves.pop().aliases:
         raise InvalidDestinationError(
             f"it names {stated!r:.200} as its origin, but the broker's record names {destination.address}"

@@ -22,7 +22,7 @@ class Verb(Enum):
     RETRY_ELSEWHERE = "retry_elsewhere"
     """Like RETRY, but do not offer the message to this receiver again."""
     DEAD_LETTER = "dead_letter"
-    """Reject the message. `Capabilities.reject` says what the broker does with it."""
+    """Reject the message. `Capabilities.reject` describes how the broker handles it."""
     EXPIRE = "expire"
     """Treat an unseen message as expired. If it is still valid by the broker's clock, offer it only to other receivers."""
 

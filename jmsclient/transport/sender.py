@@ -40,7 +40,7 @@ class Begun(ABC):
         """Wait for the confirmations. Call this once per batch, in the order of `begin`.
 
         Args:
-            room_deadline: When to stop waiting for quota or credit. Nothing more is sent after it.
+            room_deadline: The monotonic time at which to stop waiting for quota or credit. Nothing more is sent after it.
             confirm_timeout: Seconds to wait, from the write or from this call, whichever is later.
 
         Returns:
@@ -83,7 +83,7 @@ class Sender(ABC):
 
         Args:
             messages: The contents to send. The backend owns them from now on, so do not change them.
-            room_deadline: When to stop waiting for quota or credit. Nothing more is sent after it.
+            room_deadline: The monotonic time at which to stop waiting for quota or credit. Nothing more is sent after it.
             confirm_timeout: Seconds to wait for the confirmation of a written message.
 
         Returns:

@@ -6,6 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from jmsclient.deprecated import FORWARDERS, DeprecatedMember, forward_deprecated_members, forward_deprecated_names
+from jmsclient.errors import printable
 
 
 class Facade:
@@ -47,6 +48,11 @@ def test_module_serves_only_its_deprecated_names(monkeypatch):
         assert resolve("Namespace") is SimpleNamespace
     with pytest.raises(AttributeError, match="'old' has no attribute 'Other'"):
         resolve("Other")
+
+
+def test_module_function_accepts_deprecated_keyword():
+    with pytest.deprecated_call(match="longest="):
+        assert printable("abcdef", longest=4) == "abc…"
 
 
 def test_every_entry_of_the_table_is_installed():

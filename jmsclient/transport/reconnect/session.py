@@ -36,11 +36,6 @@ PERMANENT_ERRORS = (ConfigurationError, UnsupportedFeatureError)
 """The errors that a retry cannot fix."""
 
 
-def earlier(one: float | None, other: float | None) -> float | None:
-    """Return the earlier of two deadlines. None means no deadline."""
-    return one if other is None else other if one is None else min(one, other)
-
-
 class ReopenedSession:
     """A session that has been opened on a new transport but is not installed yet."""
 

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 from typing import Any
 
-from jmsclient.clock import Clock, Wakeup
+from jmsclient.clock import Clock, Wakeup, earlier
 from jmsclient.concurrency.waits import WaitForWakeup, WaitSteps, as_steps, waits
 from jmsclient.destination import Destination
 from jmsclient.errors import ConnectionLostError, IllegalStateError, JmsClientError
@@ -32,7 +32,6 @@ from jmsclient.transport.reconnect.session import (
     PERMANENT_ERRORS,
     ReconnectingSession,
     ReopenedSession,
-    earlier,
 )
 from jmsclient.transport.registry import find_backend
 
