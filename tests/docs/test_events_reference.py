@@ -12,6 +12,8 @@ PAGE = (ROOT / "docs" / "reference" / "events.md").read_text(encoding="utf-8")
 DOCUMENTED = {name for row in re.findall(r"^\| (`[^|]+) \|", PAGE, re.MULTILINE) for name in re.findall(r"`([a-z_]+)`", row)}
 ROOMS = ("jmsclient", "backends")
 CALLS = {"emit": 1, "emit_messages": 1, "tell": 0, "_tell": 0, "add_event": 0, "add_messages_event": 1, "_emit_warning": 0}
+METHODS = {"emit": 0, "_emit": 0, "_report": 0}
+"""Methods that emit an event, with the position of the event's name among their arguments."""
 
 
 @cache
@@ -31,9 +33,10 @@ def emitted() -> dict[str, str]:
             if not isinstance(node, ast.Call):
                 continue
             called = getattr(node.func, "attr", getattr(node.func, "id", None))
-            if called not in CALLS or len(node.args) <= CALLS[called] + 1:
+            positions = CALLS | METHODS if isinstance(node.func, ast.Attribute) else CALLS
+            if called not in positions or len(node.args) <= positions[called] + 1:
                 continue
-            argument = node.args[CALLS[called]]
+            argument = node.args[positions[called]]
             name = argument.value if isinstance(argument, ast.Constant) else constants.get(getattr(argument, "id", ""))
             if isinstance(name, str):
                 found.setdefault(name, f"{path.relative_to(ROOT)}:{node.lineno}")

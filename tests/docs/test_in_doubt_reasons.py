@@ -10,8 +10,8 @@ import pytest
 ROOT = Path(__file__).parents[2]
 GIVEN = re.compile(
     r"""(?:InDoubt|AskResolver)\("(\w+)"                # decided so, or asked because of it and parked for want of an answer
-      | \b_?in_doubt\(work,\s"(\w+)"                     # as its way says
-      | \bpark\(work,\s"(\w+)"
+      | \b_?in_doubt\(item,\s"(\w+)"                     # as its way says
+      | \bpark\(item,\s"(\w+)"
       | failed\("(resolver_\w+)"
     """,
     re.VERBOSE,

@@ -32,7 +32,7 @@ DRAIN_RETRY_DELAY = 1.0
 class PrefetchPacer:
     """Adapts the number of prefetched messages to the handlers' throughput.
 
-    With an explicit `prefetch` or with read ahead (`read_ahead`), the whole window is requested at once, unless there is a rate limit.
+    With an explicit `prefetch` or with `read_ahead`, the whole window is requested at once, unless there is a rate limit.
     """
 
     def __init__(

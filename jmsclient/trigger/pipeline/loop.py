@@ -299,7 +299,7 @@ class Pipeline:
         return True
 
     def _watchdog_step(self) -> float | None:
-        """Run due requests and timers on the watchdog's thread, during an inline handler. Return the seconds until the next timer."""
+        """Run due requests and timers for the watchdog, during an inline handler. Return the seconds until the next timer."""
         parts = self._parts
         if not parts.waker.in_handler or not self._lock.acquire(blocking=False):
             return None

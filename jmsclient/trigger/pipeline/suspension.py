@@ -60,8 +60,9 @@ class Suspension:
         return next(iter(self._reasons), None)
 
     def begin(self, reason: str, text: str, *, actor: str = "trigger") -> None:
-        """Suspend the lane. Also release its buffer, unless the application requested the suspension or a release counts as a
-        delivery.
+        """Suspend the lane.
+
+        Also release its buffer, unless the application requested the suspension or the broker counts a release as a delivery.
         """
         if reason in self._reasons:
             return

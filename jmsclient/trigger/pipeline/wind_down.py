@@ -18,8 +18,9 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.in_flight import InFlight
 
 RESERVED_FRACTION = 0.2
-"""The final fraction of the grace period, in which no handler starts, because an interrupted handler leaves its
-message In Doubt.
+"""The final fraction of the grace period, in which no handler starts.
+
+A handler that is cut off would leave its message In Doubt.
 """
 DURATION_MARGIN = 1.5
 """A handler starts only if this multiple of its usual duration is left."""

@@ -413,7 +413,10 @@ class Disposal:
         else:
             alternative = "left unacknowledged, which can block the trigger; give it a writable error queue or a durable history"
         qualifier = "some " if _is_unacceptable(refusal) else ""
-        text = f"trigger {name!r}: {qualifier}failed messages cannot be copied to {destination.address} ({refusal}): they are {alternative}"
+        text = (
+            f"trigger {name!r}: {qualifier}failed messages cannot be copied to {destination.address} ({refusal}): "
+            f"they are {alternative}"
+        )
         emit("trigger", "error_destination_refused", text, level=logging.WARNING, trigger=name, destination=destination.address)
 
     def _report_dead_letter(self, item: WorkItem, reason: str, address: str) -> None:

@@ -127,8 +127,9 @@ class DuplicatePolicy:
     def _claim_again(
         self, item: WorkItem, *, take_over: bool = False, despite_loss: bool = False, decided: bool = False
     ) -> PolicySteps:
-        """Repeat the claim with new options, and decide on the reply. A refusal means that another worker claimed the message
-        first.
+        """Repeat the claim with new options, and decide on the reply.
+
+        A refusal means that another worker claimed the message first.
         """
         claim = self._context.commands.claim(item, take_over=take_over, despite_loss=despite_loss, decided=decided)
         return (yield from self.decide(item, (yield QueryHistory(claim, resend=False))))

@@ -39,9 +39,7 @@ class HistoryFailurePolicy:
         self._in_flight = in_flight
         self._disposal = disposal
         self._stalled: tuple[Standstill, int, float] | None = None
-        """The current standstill, the count of completed messages at its start, and the time at which it expires without a new
-        failure.
-        """
+        """The current standstill, the count of completed messages at its start, and the time at which it expires."""
 
     @property
     def standstill(self) -> Standstill | None:

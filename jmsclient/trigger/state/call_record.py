@@ -128,8 +128,9 @@ class CallRecord:
         return True
 
     def overrule(self, error: BaseException | None) -> None:
-        """Replace the error of a failed call, or suppress it with None. Only an `Exception` from the handler phase can be
-        overruled.
+        """Replace the error of a failed call, or suppress it with None.
+
+        Only an `Exception` from the handler phase can be overruled.
         """
         if self.state is FAILED and self.failed_in is CallPhase.HANDLER and isinstance(self.error, Exception):
             if error is None:
