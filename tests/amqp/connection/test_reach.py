@@ -148,12 +148,12 @@ def test_a_broker_that_cannot_check_now() -> None:
 
 
 def test_a_broker_that_closes_instead_of_opening() -> None:
-    from tests.support.amqp.peer import CLOSE, described, listed, symbol, text
+    from tests.support.amqp.peer import CLOSE, described, encode_list, symbol, text
 
     with Peer() as peer:
 
         def close(conversation, frame):  # type: ignore[no-untyped-def]
-            reason = described(0x1D, listed([symbol("amqp:unauthorized-access"), text("not you")]))
+            reason = described(0x1D, encode_list([symbol("amqp:unauthorized-access"), text("not you")]))
             conversation.send(0, 0x10, text("peer"))
             conversation.send(0, CLOSE, reason)
 
