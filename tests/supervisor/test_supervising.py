@@ -112,6 +112,6 @@ def test_metrics_while_a_child_dies_and_is_replaced(kind: str, sample: str, expe
     added, found = MetricsAggregator(), []
     for scrape in ({1: (101, 3), 2: (102, 5)}, {1: (101, 4)}, {1: (101, 4), 2: (103, 2)}):
         answers = {number: ProcessMetrics(pid, f"# TYPE {kind}\n{sample} {value}\n") for number, (pid, value) in scrape.items()}
-        lines = added.scraped(answers, restarts=0).decode().splitlines()
+        lines = added.aggregate(answers, restarts=0).decode().splitlines()
         found += [float(line.split()[-1]) for line in lines if line.startswith(sample)]
     assert found == expected
