@@ -118,6 +118,7 @@ def test_each_thread_has_its_own_and_closes_it_when_it_ends(monkeypatch: pytest.
     assert file in closed
 
 
+@pytest.mark.rule("IF-40")
 def test_if_40_the_main_thread_and_another_clock_have_bells_of_their_own() -> None:
     assert threading.current_thread() is threading.main_thread()
     assert not isinstance(thread_wakeup(SYSTEM_CLOCK), EventfdWakeup)

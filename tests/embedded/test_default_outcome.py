@@ -41,6 +41,7 @@ TABLE: list[tuple[str | None, object]] = [
 """DO-3: every outcome symbol of AMQP 1.0, delivery states that are none, and unknown ones."""
 
 
+@pytest.mark.rule("DO-1", "DO-3")
 @pytest.mark.parametrize("selector", [None, "JMSPriority = 4"])
 @pytest.mark.parametrize(("symbol", "expected"), TABLE)
 def test_do_1_do_3_every_symbol(client: Client, connect: Connect, symbol: str | None, expected: Any, selector: str | None) -> None:
@@ -75,6 +76,7 @@ def test_do_1_do_3_every_symbol(client: Client, connect: Connect, symbol: str | 
         assert [arrival.delivery_count for arrival in theirs.arrivals] == ([2, 2] if expected == COUNTED else [1, 1])
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("symbol", "expected"), TABLE)
 def test_do_1_without_pre_settled_it_means_nothing(client: Client, symbol: str | None, expected: Any) -> None:
     client.send("a")
@@ -86,6 +88,7 @@ def test_do_1_without_pre_settled_it_means_nothing(client: Client, symbol: str |
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("DO-1")
 def test_do_1_a_counted_one_reaches_the_limit(client: Client) -> None:
     """T14: the redelivery limit is checked."""
     client.admin.create_queue("q", redelivery_limit=0)
@@ -96,6 +99,7 @@ def test_do_1_a_counted_one_reaches_the_limit(client: Client) -> None:
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("DO-1")
 def test_do_1_what_went_back_goes_to_another_consumer_that_waits(client: Client, connect: Connect) -> None:
     _, first = client.receiver(demand=10, pre_settled=True, default_outcome="released")
     other = connect()
@@ -109,6 +113,7 @@ def test_do_1_what_went_back_goes_to_another_consumer_that_waits(client: Client,
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("DO-1")
 def test_do_1_a_refused_consumer_holds_nobody_up(client: Client, connect: Connect) -> None:
     """Nothing stays in `receive`: the message goes to whoever else waits."""
     _, waiting = connect().receiver(demand=1)
@@ -119,6 +124,7 @@ def test_do_1_a_refused_consumer_holds_nobody_up(client: Client, connect: Connec
     assert sorted(state for state, _ in client.shown()) == ["receive", "visible", "visible"]
 
 
+@pytest.mark.rule("DO-1")
 def test_do_1_a_consumer_that_asks_again_while_it_is_closed_hears_of_it_once(client: Client) -> None:
     client.send("a", "b")
     receiver, sink = client.receiver(pre_settled=True, default_outcome="declared", may_close=True)
@@ -130,6 +136,7 @@ def test_do_1_a_consumer_that_asks_again_while_it_is_closed_hears_of_it_once(cli
     assert client.shown() == [("visible", 0)] * 2
 
 
+@pytest.mark.rule("DO-1")
 def test_do_1_settled_deliveries_are_given_back_by_nobody(client: Client) -> None:
     """IF-25: no disposition for them; the session's end changes nothing."""
     client.send("a", "b")
@@ -140,6 +147,7 @@ def test_do_1_settled_deliveries_are_given_back_by_nobody(client: Client) -> Non
     assert client.shown() == [("visible", 0)] * 2
 
 
+@pytest.mark.rule("DO-1")
 def test_do_1_in_the_store(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     for symbol, left in (("accepted", []), ("released", [("visible", 0)]), ("modified(failed)", [("visible", 1)])):
@@ -153,6 +161,7 @@ def test_do_1_in_the_store(connect: Connect, tmp_path: Any) -> None:
         client.transport.close(None)
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("symbol", "error"), [("declared", NotImplementedOutcomeError), ("received", InvalidFieldError)])
 def test_do_1_through_the_public_api_the_consumer_says_why(client: Client, url: str, symbol: str, error: type[Exception]) -> None:
     client.send("a")
@@ -167,6 +176,7 @@ def test_do_1_through_the_public_api_the_consumer_says_why(client: Client, url: 
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("symbol", "left"), [("accepted", 0), ("released", 1), ("modified(failed)", 1)])
 def test_do_1_through_the_public_api(client: Client, url: str, symbol: str, left: int) -> None:
     client.send("a")
@@ -177,6 +187,7 @@ def test_do_1_through_the_public_api(client: Client, url: str, symbol: str, left
     assert client.numbers() == (left, 0)
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("symbol", "left"), [("accepted", 0), ("released", 1), ("modified(failed)", 1), ("declared", 1)])
 def test_do_1_on_a_subscription(client: Client, symbol: str, left: int) -> None:
     client.receiver("topic:///t", kind="durable", name="s")[0].close(None)

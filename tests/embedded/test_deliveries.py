@@ -30,6 +30,7 @@ def test_what_is_accepted_at_once_never_has_an_entry(client: Client) -> None:
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("IF-8")
 def test_if_8_whoever_looks_sees_its_owner_and_it_is_accepted_all_the_same(client: Client) -> None:
     client.send("a", "b")
     receiver, (first, second) = client.take(2)
@@ -60,6 +61,7 @@ def test_it_goes_back_to_its_place_and_is_settled_by_its_next_delivery(client: C
     assert client.numbers() == (1, 0)
 
 
+@pytest.mark.rule("IF-9", "IF-11")
 def test_if_9_if_11_at_the_end_of_its_session_only_what_was_seen_is_counted(connect: Connect) -> None:
     client, other = connect(), connect()
     client.send("a", "b", "c")

@@ -29,6 +29,7 @@ def test_to_what_is_named_twice_in_one_settlement_is_settled_once(client: Client
     assert client.shown() == [("visible", int(verb in (Verb.RETRY, Verb.RETRY_ELSEWHERE)))] * back + [("receive", 1)]
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_a_move_keeps_the_order_in_which_messages_were_sent_whatever_they_waited_for(connect: Connect, url: str) -> None:
     clock = ManualClock()
     client = connect(url, clock)
@@ -41,6 +42,7 @@ def test_if_35_a_move_keeps_the_order_in_which_messages_were_sent_whatever_they_
     assert [one.content.message_id for one in arrivals] == ["ID:1", "ID:2"]
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_what_is_there_and_not_selected_is_not_called_missing(client: Client) -> None:
     client.send(content("a", message_id="ID:1", priority=2))
     client.admin.pause_consumption("q")
@@ -49,6 +51,7 @@ def test_if_35_what_is_there_and_not_selected_is_not_called_missing(client: Clie
     assert result.refused == (("ID:1", "not selected"), ("ID:2", "not there"))
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_expired_messages_go_to_the_error_destination_in_the_order_in_which_they_were_sent(
     connect: Connect, url: str
 ) -> None:
@@ -99,6 +102,7 @@ def test_nobody_waits_for_a_store_that_is_closed(connect: Connect, stored_url: s
 # -- transactions ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-28")
 @pytest.mark.parametrize("end", ["lost", "closed"])
 def test_if_28_a_commit_that_meets_the_end_of_its_session_is_not_told_that_it_is_done(
     client: Client, connect: Connect, monkeypatch: pytest.MonkeyPatch, end: str
@@ -169,6 +173,7 @@ def test_jm_8_3_3_a_subscription_with_unacknowledged_messages_is_not_made_anew(c
     check(client.broker)
 
 
+@pytest.mark.rule("IF-9")
 def test_if_9_a_shared_subscription_begins_anew_beside_one_whose_messages_are_still_held(client: Client) -> None:
     first, sink = subscribe(client, "shared", "s")
     first.request(1)

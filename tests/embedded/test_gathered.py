@@ -15,6 +15,7 @@ from tests.support.embedded.client import Background, Client, Connect, content, 
 from tests.support.waiting import wait_until
 
 
+@pytest.mark.rule("IF-39")
 def test_if_39_an_accept_is_gathered_and_every_look_sees_it_done(client: Client) -> None:
     client.send("a", "b")
     receiver, (first, second) = client.take(2, hand_over=True)
@@ -27,6 +28,7 @@ def test_if_39_an_accept_is_gathered_and_every_look_sees_it_done(client: Client)
     assert client.stats().messages_acknowledged == 2
 
 
+@pytest.mark.rule("IF-39")
 def test_if_39_an_accept_comes_before_the_loss_of_the_link_that_followed_it(connect: Connect) -> None:
     client, other = connect(), connect()
     client.send("a", "b")
@@ -39,6 +41,7 @@ def test_if_39_an_accept_comes_before_the_loss_of_the_link_that_followed_it(conn
     assert other.broker.settler.stale == 1
 
 
+@pytest.mark.rule("IF-40")
 def test_if_40_an_accept_that_was_struck_before_it_was_marked_is_handed_over_twice(client: Client) -> None:
     client.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)
@@ -50,6 +53,7 @@ def test_if_40_an_accept_that_was_struck_before_it_was_marked_is_handed_over_twi
     assert client.stats().messages_acknowledged == 1
 
 
+@pytest.mark.rule("IF-39")
 def test_if_39_a_gathered_accept_stands_against_a_later_settlement(client: Client) -> None:
     client.send("a")
     receiver, (arrival,) = client.take(1, hand_over=True)
@@ -58,6 +62,7 @@ def test_if_39_a_gathered_accept_stands_against_a_later_settlement(client: Clien
     assert client.shown() == []
 
 
+@pytest.mark.rule("IF-32")
 def test_if_32_an_accept_makes_room_at_once_where_a_send_waits_for_it(client: Client) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
@@ -69,6 +74,7 @@ def test_if_32_an_accept_makes_room_at_once_where_a_send_waits_for_it(client: Cl
     assert not client.broker.settler.batched_accepts
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_an_accept_lets_the_next_of_its_unit_come_at_once(client: Client) -> None:
     client.admin.create_queue("q", unit_of_order="unit")
     client.send(*(content(body, properties={"unit": "u"}) for body in "ab"))
@@ -80,6 +86,7 @@ def test_if_34_an_accept_lets_the_next_of_its_unit_come_at_once(client: Client) 
     assert sink.bodies == ["a", "b"]
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_a_stored_message_is_never_gathered(connect: Connect, tmp_path: Path) -> None:
     client = connect(f"embedded:?store={tmp_path / 'store.db'}")
     client.send(content("kept"), content("passing", persistent=False))
@@ -102,6 +109,7 @@ def test_sends_of_the_main_thread_are_carried_out_in_order_before_whatever_follo
     assert client.bodies() == ["made", *map(str, range(50)), "other"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_send_of_the_main_thread_after_a_pause_is_refused(client: Client, events: list[Event]) -> None:
     client.send("a")
     client.admin.pause_production("q")
@@ -114,6 +122,7 @@ def test_if_31_a_send_of_the_main_thread_after_a_pause_is_refused(client: Client
     assert client.bodies() == ["a"]
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_a_commit_lets_the_next_of_its_unit_come_at_once(connect: Connect) -> None:
     client = connect(transacted=True)
     client.admin.create_queue("q", unit_of_order="unit")

@@ -51,6 +51,7 @@ def test_a_put_waits_for_nobody_and_is_carried_out_by_whoever_is_inside(client: 
     assert client.stats().messages_received == 4
 
 
+@pytest.mark.rule("RA-6")
 def test_ra_6_several_queues_keep_the_order_in_which_messages_were_put(client: Client) -> None:
     for queue in ("q", "r"):
         put(client, "made", queue=queue)
@@ -107,6 +108,7 @@ def test_whoever_put_something_finds_it_there(client: Client) -> None:
     assert found == [2]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_pause_that_returned_lets_nothing_in(client: Client) -> None:
     """What is put while a pause begins is there when that returns; what comes after it is refused, though somebody is inside."""
     put(client, "made")

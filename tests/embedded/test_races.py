@@ -102,6 +102,7 @@ def settle_some(receiver: EmbeddedReceiver, arrivals: list[Arrival], books: Book
     receiver.settle(arrivals, outcome)
 
 
+@pytest.mark.rule("IF-6", "IF-7")
 def test_if_6_if_7_every_message_is_accepted_exactly_once(connect: Connect) -> None:
     seed = random.randrange(1 << 30)
     keep = connect()  # so that a store stays open
@@ -122,6 +123,7 @@ def test_if_6_if_7_every_message_is_accepted_exactly_once(connect: Connect) -> N
     assert numbers.messages_received == numbers.messages_acknowledged == MESSAGES
 
 
+@pytest.mark.rule("IF-18")
 def test_if_18_drain_against_senders_loses_nothing(client: Client) -> None:
     sender = client.session.open_sender(Queue("q"), None)
     stop = threading.Event()
@@ -148,6 +150,7 @@ def test_if_18_drain_against_senders_loses_nothing(client: Client) -> None:
     assert bodies == [str(number) for number in range(len(bodies))]
 
 
+@pytest.mark.rule("IF-40")
 @GUARDED
 @SWALLOWED
 def test_if_40_signals_that_raise_strand_nothing(client: Client) -> None:

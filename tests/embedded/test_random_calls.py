@@ -318,6 +318,7 @@ PROFILE = settings(derandomize=True, database=None, deadline=None, print_blob=Tr
 STEPS = st.lists(st.integers(0, 4).flatmap(lambda dice: CALL if dice < 3 else TRAFFIC), min_size=CALLS, max_size=CALLS)
 
 
+@pytest.mark.rule("IF-7")
 @pytest.mark.timeout(300)
 @settings(PROFILE, max_examples=340)
 @given(steps=STEPS)
@@ -326,6 +327,7 @@ def test_if_7_random_calls_raise_documented_errors_and_those_refused_change_noth
     run(f"embedded:random-{secrets.token_hex(6)}", steps)
 
 
+@pytest.mark.rule("IF-7")
 @settings(PROFILE, max_examples=20)
 @given(steps=STEPS)
 def test_if_7_what_random_calls_leave_can_be_opened_again(steps: list[Any], tmp_path_factory: pytest.TempPathFactory) -> None:

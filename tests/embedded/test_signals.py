@@ -33,6 +33,7 @@ def struck_for_a_while(calls: list[Callable[[], object]]) -> int:
     return hits
 
 
+@pytest.mark.rule("IF-40")
 def test_if_40_no_waiter_stays_and_nothing_is_half_sent(client: Client, connection: Connection, url: str) -> None:
     """A struck send is there or not, wholly; nobody stands in the queue of senders; the room that is free can be used."""
     client.admin.create_queue("q", messages_maximum=5)
@@ -59,6 +60,7 @@ def test_if_40_no_waiter_stays_and_nothing_is_half_sent(client: Client, connecti
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("IF-40")
 @pytest.mark.parametrize("stored", [False, True], ids=["memory", "store"])
 def test_if_40_transactions_are_whole(tmp_path_factory: pytest.TempPathFactory, connect: Connect, stored: bool) -> None:
     """IF-28: what was received in a struck transaction comes again, or its answer is there; never both, never neither."""
@@ -89,6 +91,7 @@ def test_if_40_transactions_are_whole(tmp_path_factory: pytest.TempPathFactory, 
     check(client.broker)
 
 
+@pytest.mark.rule("IF-40")
 def test_if_40_administration_that_is_struck_leaves_whole_states(client: Client, connection: Connection) -> None:
     admin = connection.administration
     client.admin.create_queue("q")

@@ -29,6 +29,7 @@ def test_settlement_table_has_a_row_for_each_verb_that_its_transitions_allow(ver
     assert targets == ({gone[rule.rule]} if rule.leaves else back)
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_only_a_retry_always_counts() -> None:
     assert [verb for verb in Verb if SETTLEMENT[verb].counted] == [Verb.RETRY, Verb.RETRY_ELSEWHERE]
     assert [verb for verb in Verb if SETTLEMENT[verb].excluded] == [Verb.RETRY_ELSEWHERE, Verb.EXPIRE]

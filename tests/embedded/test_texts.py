@@ -63,6 +63,7 @@ def test_they_are_taken_one_by_one_in_order(client: Client, connection: Connecti
     assert together(client) == 0
 
 
+@pytest.mark.rule("IF-15")
 def test_if_15_they_are_counted_as_they_enter(client: Client, connection: Connection) -> None:
     send_many(connection, ["a", "\u00e4", "ccc"])
     found = client.admin.statistics("q")
@@ -108,6 +109,7 @@ def test_those_that_come_back_take_their_place_before_those_that_wait(client: Cl
     assert bodies(connection.create_session().create_consumer("q"), 301) == [*BODIES, "last"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_what_does_not_fit_is_named(client: Client, connection: Connection) -> None:
     client.admin.create_queue("narrow", messages_maximum=100)
     with connection.create_session() as session:
@@ -118,6 +120,7 @@ def test_if_31_what_does_not_fit_is_named(client: Client, connection: Connection
     assert client.bodies("narrow") == BODIES[:100]
 
 
+@pytest.mark.rule("IF-30")
 def test_if_30_overrides_reach_each_of_them(client: Client, connection: Connection) -> None:
     client.admin.create_queue("over", time_to_live_override=100.0, priority_override=7)
     send_many(connection, ["a", "b"], "queue:///over")
@@ -136,6 +139,7 @@ def test_a_queue_that_is_being_paused_holds_them_back(client: Client, connection
     assert client.bodies() == ["opened", "a", "b"]
 
 
+@pytest.mark.rule("IF-5")
 def test_if_5_a_selector_chooses_among_them(client: Client, connection: Connection) -> None:
     session = connection.create_session()
     send_many(connection, ["a", "b"], priority=2)
@@ -163,6 +167,7 @@ def test_they_join_a_transaction(client: Client, connection: Connection) -> None
     assert client.bodies() == ["a", "b"]
 
 
+@pytest.mark.rule("IF-7")
 @pytest.mark.parametrize("persistent", [True, False])
 def test_if_7_persistent_ones_are_stored(tmp_path: Path, persistent: bool) -> None:
     url = f"embedded:?store={tmp_path / 'texts.db'}"

@@ -36,6 +36,7 @@ def holder(store: Path) -> Iterator[Client]:
         yield client
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_a_hand_over_is_in_the_journal_when_it_returns(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("seen", "unseen")
@@ -47,6 +48,7 @@ def test_if_11_a_hand_over_is_in_the_journal_when_it_returns(holder: Client, sto
     wait_until(lambda: sorted(holder.shown()) == [("visible", 0), ("visible", 1)])
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_of_a_non_persistent_message_too_the_holder_knows_whether_it_was_seen(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("seen", "unseen", "called off", persistent=False)
@@ -59,6 +61,7 @@ def test_if_11_of_a_non_persistent_message_too_the_holder_knows_whether_it_was_s
     wait_until(lambda: holder.shown() == [("visible", 1), ("visible", 0), ("visible", 0)])
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_a_hand_over_that_was_struck_is_none(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """IF-40: an exception from a signal handler while the holder is asked; the application never sees the message."""
     attached = Attached(store)
@@ -88,6 +91,7 @@ def test_a_holder_that_does_not_answer_is_left_alone_at_the_deadline(holder: Cli
     assert attached.listener.errors == []
 
 
+@pytest.mark.rule("IF-10")
 def test_if_10_what_a_client_held_is_back_when_its_link_is_cut(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send(*map(str, range(20)))
@@ -114,6 +118,7 @@ def test_a_transaction_is_one_through_the_socket(holder: Client, store: Path) ->
     assert holder.shown() == [("visible", 1), ("visible", 0)]
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_a_lost_commit_is_in_doubt_and_one_after_the_loss_is_rolled_back(holder: Client, store: Path) -> None:
     attached = Attached(store, transacted=True)
     attached.send("a")

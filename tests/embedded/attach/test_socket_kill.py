@@ -120,6 +120,7 @@ session.flush(None)
 """
 
 
+@pytest.mark.rule("IF-10", "IF-11")
 def test_if_10_if_11_kill_9_of_the_attached_process(holder: Client, store: Path) -> None:
     """What it had seen is counted, what it had settled is gone, the rest is as before; within a second."""
     holder.send("seen", "accepted", "windowed", "windowed too", "waiting")
@@ -130,6 +131,7 @@ def test_if_10_if_11_kill_9_of_the_attached_process(holder: Client, store: Path)
     assert [one.content.body() for one in arrivals] == ["seen", "windowed", "windowed too", "waiting"]
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_the_last_word_of_a_killed_process_is_heard(holder: Client, store: Path) -> None:
     """A hand-over that returned counts, though the process is killed in the very next step; again and again."""
     holder.send("a", "b", "c", "d")
@@ -141,6 +143,7 @@ def test_if_11_the_last_word_of_a_killed_process_is_heard(holder: Client, store:
         wait_until(lambda: holder.shown() == [("visible", deliveries)] + [("visible", 0)] * 3)  # noqa: B023
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_kill_9_of_the_holder_counts_what_attached_processes_saw(store: Path) -> None:
     process = start(store, "send('seen', 'unseen', 'accepted', 'lost accept')\nsay('holding')\nsys.stdin.read()", attach=False)
     heard(process, "holding")
@@ -207,6 +210,7 @@ if child == 0:
 """
 
 
+@pytest.mark.rule("IF-40")
 def test_if_40_a_child_of_an_attached_process_does_not_keep_its_messages(holder: Client, store: Path) -> None:
     """The child has a copy of the socket, which would hide the death of its parent."""
     holder.send("a", "b", "c", "d")
@@ -221,6 +225,7 @@ def test_if_40_a_child_of_an_attached_process_does_not_keep_its_messages(holder:
     process.communicate(timeout=30)
 
 
+@pytest.mark.rule("IF-40")
 def test_if_40_a_child_of_the_holder_neither_serves_nor_removes_the_socket(store: Path) -> None:
     program = """
 send('a')
@@ -240,6 +245,7 @@ sys.stdin.read()
     assert attached.listener.heard.wait(TIMEOUT)
 
 
+@pytest.mark.rule("IF-40")
 def test_if_40_in_the_child_an_attached_connection_is_dead_and_says_so(holder: Client, store: Path) -> None:
     holder.send("a", "b", "c", "d")
     program = """

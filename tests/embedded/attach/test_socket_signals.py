@@ -52,6 +52,7 @@ def attached(holder: Client, store: Path) -> Iterator[Connection]:
         unregister("attached")
 
 
+@pytest.mark.rule("IF-40")
 @pytest.mark.parametrize("persistent", [True, False])
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
 def test_if_40_nothing_is_stranded(holder: Client, attached: Connection, mode: AcknowledgeMode, persistent: bool) -> None:

@@ -26,6 +26,7 @@ from tests.support.waiting import TIMEOUT, wait_until
 # -- owners and counts ---------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-8")
 def test_if_8_a_granted_message_names_its_consumer_and_keeps_its_count(client: Client) -> None:
     client.send("a", "b")
     client.take(1)
@@ -35,6 +36,7 @@ def test_if_8_a_granted_message_names_its_consumer_and_keeps_its_count(client: C
     assert owner.startswith("consumer-")
 
 
+@pytest.mark.rule("IF-9")
 def test_if_9_a_closed_consumer_owns_nothing_its_session_what_is_unsettled(client: Client) -> None:
     client.send("a", "b", "c")
     receiver, arrivals = client.take(2, hand_over=True)
@@ -47,6 +49,7 @@ def test_if_9_a_closed_consumer_owns_nothing_its_session_what_is_unsettled(clien
     assert client.shown() == [("visible", 1), ("visible", 0)]
 
 
+@pytest.mark.rule("IF-9")
 def test_if_9_closing_returns_what_was_granted_and_not_pushed(client: Client) -> None:
     inside, go_on = threading.Event(), threading.Event()
 
@@ -72,6 +75,7 @@ def test_if_9_closing_returns_what_was_granted_and_not_pushed(client: Client) ->
     assert client.shown() == [("visible", 0), ("visible", 0), ("receive", 0)]
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_releases_never_count_and_retries_always_do(client: Client) -> None:
     client.send("a")
     seen = []
@@ -82,6 +86,7 @@ def test_if_11_releases_never_count_and_retries_always_do(client: Client) -> Non
     assert seen == [1, 1, 2, 2, 3, 4]
 
 
+@pytest.mark.rule("RA-14")
 def test_ra_14_twenty_rounds_of_windows_leave_the_counts_as_they_were(client: Client) -> None:
     client.send(*(str(number) for number in range(10)))
     for _ in range(20):
@@ -93,6 +98,7 @@ def test_ra_14_twenty_rounds_of_windows_leave_the_counts_as_they_were(client: Cl
     assert client.shown() == [("visible", 0)] * 10
 
 
+@pytest.mark.rule("IF-10")
 def test_if_10_a_lost_connection_gives_everything_back_at_once(connect: Connect) -> None:
     clock = ManualClock()
     client, other = connect(clock=clock), connect(clock=clock)
@@ -134,6 +140,7 @@ def test_settlements_that_come_too_late_are_counted_and_told(client: Client) -> 
 # -- limits and the error destination --------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-13")
 def test_if_13_the_limit_leads_to_the_error_destination_and_says_why(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=1, error_destination="errors")
     client.send(content("poison", properties={"uuid": "u-1"}, expiration=time.time() + 60, correlation_id="c"))
@@ -158,6 +165,7 @@ def test_if_13_the_limit_leads_to_the_error_destination_and_says_why(client: Cli
     assert client.admin.statistics("q").messages_moved == 1
 
 
+@pytest.mark.rule("IF-13")
 def test_if_13_the_urls_limit_is_every_queues_but_not_the_error_destinations(connect: Connect, url: str) -> None:
     client = connect(f"{url}?redelivery_limit=0")
     client.send("a")
@@ -216,6 +224,7 @@ def test_retry_elsewhere_goes_to_another_consumer_though_the_first_waits(client:
 # -- times -----------------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("TR-67")
 def test_tr_67_a_delayed_release_waits_uncounted_and_keeps_its_place(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
@@ -230,6 +239,7 @@ def test_tr_67_a_delayed_release_waits_uncounted_and_keeps_its_place(connect: Co
     assert [one.content.body() for one in client.take(2)[1]] == ["a", "b"]
 
 
+@pytest.mark.rule("IF-2")
 def test_if_2_a_redelivery_delay_ignores_the_wall_clock(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
@@ -244,6 +254,7 @@ def test_if_2_a_redelivery_delay_ignores_the_wall_clock(connect: Connect) -> Non
     wait_until(lambda: client.shown() == [("visible", 1)])
 
 
+@pytest.mark.rule("IF-3")
 def test_if_3_delivery_time_follows_a_forward_step_within_a_second_and_a_backward_step_repeats_nothing(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
@@ -258,6 +269,7 @@ def test_if_3_delivery_time_follows_a_forward_step_within_a_second_and_a_backwar
     assert client.shown() == [("receive", 0)]
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_expiry_at_the_hand_over_and_by_the_scan(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
@@ -285,6 +297,7 @@ def test_consumers_of_one_queue_are_served_in_turn(client: Client) -> None:
     assert [len(sink.arrivals) for sink in sinks] == [32, 32, 32]
 
 
+@pytest.mark.rule("IF-18")
 def test_if_18_after_drain_there_is_no_demand_and_nothing_follows(client: Client) -> None:
     receiver, sink = client.receiver(demand=10)
     client.send("a")
@@ -296,6 +309,7 @@ def test_if_18_after_drain_there_is_no_demand_and_nothing_follows(client: Client
     sink.wait(2)
 
 
+@pytest.mark.rule("IF-5")
 def test_if_5_a_closed_consumer_is_matched_no_more(client: Client) -> None:
     receiver, sink = client.receiver(demand=10)
     receiver.close(None)
@@ -365,6 +379,7 @@ def test_close_from_inside_the_own_sink_does_not_hang(client: Client) -> None:
 # -- what it says of itself, and refuses -----------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("RA-1")
 def test_ra_1_the_queues_defread_shows_on_the_receiver(connect: Connect, url: str) -> None:
     client = connect(f"{url}?default_read_ahead=yes")
     client.admin.create_queue("never", default_read_ahead=DefaultReadAhead.DISABLED)
@@ -373,6 +388,7 @@ def test_ra_1_the_queues_defread_shows_on_the_receiver(connect: Connect, url: st
     assert client.receiver("DLQ")[0].default_read_ahead is DefaultReadAhead.YES
 
 
+@pytest.mark.rule("IF-25")
 def test_if_25_a_pre_settled_delivery_is_gone_when_sent(client: Client) -> None:
     client.send("a")
     _, sink = client.receiver(demand=1, pre_settled=True)

@@ -29,6 +29,7 @@ def names(events: list[Event]) -> list[str]:
 # -- the policies --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-33")
 @pytest.mark.parametrize("found_by", ["hand-over", "hand-over to a selecting one", "scan"])
 @pytest.mark.parametrize("policy", POLICIES)
 def test_if_33_policy(timed: Client, clock: ManualClock, events: list[Event], policy: Any, found_by: str) -> None:
@@ -57,6 +58,7 @@ def test_if_33_policy(timed: Client, clock: ManualClock, events: list[Event], po
     assert names(events).count("message_expired") == (2 if policy == "log" else 0)
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_the_log_policy_names_each_message_in_the_log(
     timed: Client, clock: ManualClock, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -67,6 +69,7 @@ def test_if_33_the_log_policy_names_each_message_in_the_log(
     wait_until(lambda: any("ID:one" in record.getMessage() for record in caplog.records))
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_a_redirect_says_why_and_drops_the_expiry(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", expiration_policy="redirect", error_destination="late")
     timed.send(lasting(timed, 5))
@@ -81,6 +84,7 @@ def test_if_33_a_redirect_says_why_and_drops_the_expiry(timed: Client, clock: Ma
     assert arrival.content.properties()[ORIGINAL_DESTINATION] == "queue:///q"
 
 
+@pytest.mark.rule("IF-33")
 @pytest.mark.parametrize("how", ["expired", "dead-lettered"])
 def test_if_33_unless_the_target_sets_one(timed: Client, clock: ManualClock, how: str) -> None:
     timed.admin.create_queue("q", expiration_policy="redirect", redelivery_limit=0, error_destination="late")
@@ -100,6 +104,7 @@ def test_if_33_unless_the_target_sets_one(timed: Client, clock: ManualClock, how
     assert timed.stats("late").messages_expired == 1
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_a_redirect_without_an_error_destination_discards(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", expiration_policy="redirect", error_destination=None)
     timed.send(lasting(timed, 5))
@@ -107,6 +112,7 @@ def test_if_33_a_redirect_without_an_error_destination_discards(timed: Client, c
     wait_until(lambda: timed.stats().messages_expired == 1)
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_a_redirect_to_the_queue_itself_keeps_it_without_an_expiry(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", expiration_policy="redirect", error_destination="q")
     timed.send(lasting(timed, 5))
@@ -190,6 +196,7 @@ def test_what_comes_back_too_late_expires(timed: Client, clock: ManualClock) -> 
     assert timed.stats().messages_expired == 1
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_a_commit_of_what_has_expired(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     transacted = connect(url, clock, transacted=True)
     transacted.send(lasting(timed, 5))
@@ -200,6 +207,7 @@ def test_if_33_a_commit_of_what_has_expired(timed: Client, connect: Connect, url
     assert timed.stats().messages_expired == 1
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_expired_messages_take_no_demand_and_hold_nobody_up(timed: Client, clock: ManualClock) -> None:
     timed.send(*(lasting(timed, 5, str(number)) for number in range(200)))
     clock.advance(6)
@@ -211,12 +219,14 @@ def test_if_33_expired_messages_take_no_demand_and_hold_nobody_up(timed: Client,
     assert sorted(map(str, first.bodies + second.bodies)) == ["a", "b", "c"]
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_a_browser_shows_no_expired_message(timed: Client, clock: ManualClock) -> None:
     timed.send(lasting(timed, 5, "a"), "b")
     clock.advance(6)
     assert timed.bodies() == ["b"]
 
 
+@pytest.mark.rule("IF-32")
 def test_if_32_time_to_live_not_longer_than_time_to_deliver(timed: Client, clock: ManualClock) -> None:
     """The send succeeds, the message expires unseen, the policy is applied."""
     timed.admin.create_queue("q", expiration_policy="redirect")
@@ -234,6 +244,7 @@ def _queues(client: Client) -> list[str]:
     return [one.name for one in client.admin.destinations()]
 
 
+@pytest.mark.rule("IF-32")
 def test_if_32_through_the_public_api(url: str, client: Client) -> None:
     with connect_public(url) as connection, connection.create_session() as session:
         client.admin.create_queue("q", expiration_policy="redirect")
@@ -247,6 +258,7 @@ def test_if_32_through_the_public_api(url: str, client: Client) -> None:
 # -- the wall clock ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-3")
 def test_if_3_a_step_of_an_hour_forward_shows_the_unborn_within_a_second_once(timed: Client, clock: ManualClock) -> None:
     timed.send(content("a", delivery_time=clock.wall() + 3000), content("b", delivery_time=clock.wall() + 5000))
     _, sink = timed.receiver(demand=5)
@@ -267,6 +279,7 @@ def test_if_3_a_step_of_an_hour_forward_shows_the_unborn_within_a_second_once(ti
     assert sink.bodies == ["a", "b"]
 
 
+@pytest.mark.rule("IF-3")
 def test_if_3_expiry_follows_the_wall_clock(timed: Client, clock: ManualClock) -> None:
     timed.send(lasting(timed, 3000))
     clock.jump_wall(-3600)
@@ -289,6 +302,7 @@ def test_a_message_due_at_once_is_visible_at_once(timed: Client, clock: ManualCl
     assert timed.bodies() == ["past", "now"]
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_the_templates_time_to_live_is_not_the_error_destinations(connect: Connect, url: str, clock: ManualClock) -> None:
     client = connect(f"{url}?time_to_live_override=5&expiration_policy=redirect", clock)
     client.send("a")
@@ -299,6 +313,7 @@ def test_if_33_the_templates_time_to_live_is_not_the_error_destinations(connect:
     assert client.bodies("DLQ") == ["a"]
 
 
+@pytest.mark.rule("IF-33")
 @pytest.mark.parametrize("interval", [5, 30, 0])
 def test_if_33_the_scan_comes_each_so_many_seconds_or_never(connect: Connect, url: str, clock: ManualClock, interval: int) -> None:
     client = connect(f"{url}?expiration_scan={interval}" if interval != 30 else url, clock)
@@ -319,6 +334,7 @@ def test_if_33_the_scan_comes_each_so_many_seconds_or_never(connect: Connect, ur
     wait_until(lambda: client.numbers() == (0, 0))
 
 
+@pytest.mark.rule("IF-33")
 @pytest.mark.parametrize("text", ["-1", "soon", "nan", ""])
 def test_if_33_a_scan_interval_that_cannot_work_is_named(connect: Connect, url: str, text: str) -> None:
     with pytest.raises(ConfigurationError, match="expiration_scan"):

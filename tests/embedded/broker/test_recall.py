@@ -28,6 +28,7 @@ def texts_of(messages: list[Message | None]) -> list[tuple[str | None, int]]:
     return [(message.text, message.delivery_count) for message in messages if message is not None]
 
 
+@pytest.mark.rule("IF-20")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
 @pytest.mark.parametrize("everywhere", [False, True], ids=["one queue", "whole broker"])
 def test_if_20_the_window_of_a_session_goes_back_uncounted_and_comes_again(
@@ -56,6 +57,7 @@ def test_if_20_the_window_of_a_session_goes_back_uncounted_and_comes_again(
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("IF-20")
 def test_if_20_a_listeners_window(client: Client, connection: Connection) -> None:
     sent = send(connection)
     heard: list[tuple[str | None, int]] = []
@@ -80,6 +82,7 @@ def test_if_20_a_listeners_window(client: Client, connection: Connection) -> Non
     assert heard == [(text, 1) for text in sent]
 
 
+@pytest.mark.rule("IF-20")
 def test_if_20_taken_messages_are_the_clients_and_stay(client: Client, connection: Connection) -> None:
     """IF-20 with RA-5: only what is kept can go back."""
     sent = send(connection, persistent=False)
@@ -92,6 +95,7 @@ def test_if_20_taken_messages_are_the_clients_and_stay(client: Client, connectio
         assert texts_of([consumer.receive(5) for _ in range(NUMBER)]) == [(text, 1) for text in sent]
 
 
+@pytest.mark.rule("IF-20")
 def test_if_20_again_and_again_while_messages_come_and_go(client: Client, connection: Connection) -> None:
     """IF-20: pausing and resuming while batches are pushed and taken loses and repeats nothing, and keeps the order."""
     number = 6000
@@ -119,6 +123,7 @@ def test_if_20_again_and_again_while_messages_come_and_go(client: Client, connec
     wait_until(lambda: client.numbers() == (0, 0))
 
 
+@pytest.mark.rule("IF-20")
 @pytest.mark.parametrize("concurrency", [1, 4])
 def test_if_20_the_window_of_a_trigger(concurrency: int) -> None:
     """IF-20 through a real Pipeline: running ones end, the rest goes back, and it goes on by itself after the resume."""
@@ -158,6 +163,7 @@ def test_if_20_the_window_of_a_trigger(concurrency: int) -> None:
         assert handled == [(text, 1) for text in sent]
 
 
+@pytest.mark.rule("IF-20")
 def test_if_20_what_is_granted_while_a_batch_is_pushed_goes_back_at_once(client: Client) -> None:
     """IF-20 while a sink is busy: what it was not pushed yet is back when the pause returns; it is told to give back the rest."""
     inside, go_on = threading.Event(), threading.Event()
@@ -185,6 +191,7 @@ def test_if_20_what_is_granted_while_a_batch_is_pushed_goes_back_at_once(client:
     receiver.settle(sink.arrivals, ACCEPT)
 
 
+@pytest.mark.rule("IF-20")
 def test_if_20_what_was_sent_settled_is_not_called_back(client: Client) -> None:
     """IF-20, IF-25: a message that is gone from the queue is pushed still; a pause loses nothing."""
     inside, go_on = threading.Event(), threading.Event()
@@ -206,6 +213,7 @@ def test_if_20_what_was_sent_settled_is_not_called_back(client: Client) -> None:
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("IF-20")
 def test_if_20_a_listener_pauses_its_own_queue(client: Client, connection: Connection) -> None:
     """From inside the call: it gets nothing more until the resume, and its own message is acknowledged."""
     sent = send(connection)
@@ -225,6 +233,7 @@ def test_if_20_a_listener_pauses_its_own_queue(client: Client, connection: Conne
     assert heard == sent
 
 
+@pytest.mark.rule("IF-20")
 def test_if_20_a_handler_pauses_its_own_queue() -> None:
     handled: list[str | None] = []
     worker = Worker()
@@ -248,6 +257,7 @@ def test_if_20_a_handler_pauses_its_own_queue() -> None:
     assert handled == sent
 
 
+@pytest.mark.rule("IF-20")
 @pytest.mark.parametrize("prefetch", [0, 1, 10])
 def test_if_20_iteration_goes_on_after_the_resume(client: Client, connection: Connection, prefetch: int) -> None:
     sent = send(connection)

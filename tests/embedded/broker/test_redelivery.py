@@ -44,6 +44,7 @@ def wait_visible(client: Client, clock: ManualClock, after: float, number: int =
 # -- the limit -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-13")
 @pytest.mark.parametrize("limit", [0, 1, 3])
 def test_if_13_n_redeliveries_then_the_error_destination_at_the_failing_rollback(client: Client, limit: int) -> None:
     client.admin.create_queue("q", redelivery_limit=limit)
@@ -55,12 +56,14 @@ def test_if_13_n_redeliveries_then_the_error_destination_at_the_failing_rollback
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("IF-13")
 def test_if_13_minus_one_has_no_end(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=-1)
     client.send("a")
     assert [fail(client) for _ in range(20)] == [[count] for count in range(1, 21)]
 
 
+@pytest.mark.rule("IF-13")
 @pytest.mark.parametrize("how", ["rollback", "close", "crash", "listener"])
 def test_if_13_each_way_of_is_checked(client: Client, connect: Connect, how: str) -> None:
     client.admin.create_queue("q", redelivery_limit=0)
@@ -80,6 +83,7 @@ def test_if_13_each_way_of_is_checked(client: Client, connect: Connect, how: str
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("IF-13")
 def test_if_13_a_release_is_no_attempt(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0)
     client.send("a")
@@ -94,12 +98,14 @@ def test_if_13_a_release_is_no_attempt(client: Client) -> None:
 # -- the delay -----------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-14")
 def test_if_14_default_is_no_delay(timed: Client) -> None:
     timed.send("a")
     fail(timed)
     assert timed.numbers() == (1, 0)
 
 
+@pytest.mark.rule("IF-14")
 def test_if_14_the_sessions_value(timed: Client, clock: ManualClock) -> None:
     timed.send("a")
     fail(timed, delay=2.0)
@@ -107,6 +113,7 @@ def test_if_14_the_sessions_value(timed: Client, clock: ManualClock) -> None:
     wait_visible(timed, clock, 2.0)
 
 
+@pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("override", [0.0, 3.0])
 def test_if_14_the_destinations_override_wins_in_both_directions(timed: Client, clock: ManualClock, override: float) -> None:
     timed.admin.create_queue("q", redelivery_delay=override)
@@ -120,6 +127,7 @@ def test_if_14_the_destinations_override_wins_in_both_directions(timed: Client, 
     assert timed.numbers() == ((0, 1) if override else (1, 0))
 
 
+@pytest.mark.rule("IF-14")
 def test_if_14_minus_one_does_not_override(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", redelivery_delay=-1.0)
     timed.send("a")
@@ -127,6 +135,7 @@ def test_if_14_minus_one_does_not_override(timed: Client, clock: ManualClock) ->
     wait_visible(timed, clock, 5.0)
 
 
+@pytest.mark.rule("IF-14")
 def test_if_14_the_override_is_read_when_it_fails(timed: Client, clock: ManualClock) -> None:
     """A new delay affects later rollbacks only."""
     timed.admin.create_queue("q", redelivery_delay=2.0)
@@ -139,6 +148,7 @@ def test_if_14_the_override_is_read_when_it_fails(timed: Client, clock: ManualCl
     wait_until(lambda: timed.bodies() == ["a", "b"])
 
 
+@pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("how", ["close", "crash", "session of a connection"])
 def test_if_14_never_on_close_or_crash(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
     """IF-10: the delay belongs to rollback and recover."""
@@ -219,6 +229,7 @@ def test_the_delay_is_the_messages_not_the_consumers(timed: Client, connect: Con
     assert timed.numbers() == (0, 0)
 
 
+@pytest.mark.rule("IF-14")
 def test_if_14_recover_of_a_client_session_uses_the_sessions_delay_then(timed: Client, url: str, clock: ManualClock) -> None:
     timed.send("a", "b")
     with timed_connection(url, clock) as connection, connection.create_session(AcknowledgeMode.CLIENT) as session:
@@ -290,6 +301,7 @@ def test_a_multiplier_applies_to_the_sessions_delay_as_well(timed: Client, clock
         wait_visible(timed, clock, gap)
 
 
+@pytest.mark.rule("IF-2")
 def test_if_2_the_wall_clock_moves_no_redelivery_delay(timed: Client, clock: ManualClock) -> None:
     timed.send("a")
     fail(timed, delay=5.0)
@@ -409,6 +421,7 @@ def test_an_error_destination_that_is_the_queue_itself_loses_nothing(client: Cli
     assert client.bodies() == ["a"]
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_retry_of_what_was_never_handed_over_counts_as_the_verb_says(client: Client) -> None:
     client.send("a")
     receiver, arrivals = client.take(1)

@@ -61,6 +61,7 @@ def test_rollback_limit_and_error_destination_of_a_topic(client: Client, connect
     assert arrival.content.properties()["JMS_jmsclient_original_destination"] == "topic:///t"
 
 
+@pytest.mark.rule("IF-9")
 def test_if_9_an_ended_subscriptions_messages_leave_with_their_session(connect: Connect) -> None:
     """Nothing of a subscription that ended stays behind: no line, no quota, no owner."""
     client, other = connect(), connect()
@@ -107,6 +108,7 @@ def test_topics_in_transactions(client: Client, connect: Connect) -> None:
     assert sink.bodies == ["b"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_quotas_on_topics(client: Client, connect: Connect) -> None:
     """Each copy counts."""
     client.admin.create_topic("t", messages_maximum=4)
@@ -125,12 +127,14 @@ def test_if_31_quotas_on_topics(client: Client, connect: Connect) -> None:
     assert client.stats(T).messages_current == 4
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_topic_without_subscriptions_takes_anything(client: Client) -> None:
     client.admin.create_topic("t", messages_maximum=1)
     client.send("a", "b", "c", queue=T, room=0)
     assert client.numbers(T) == (0, 0)
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_subscription_that_goes_makes_room(client: Client, connect: Connect) -> None:
     client.admin.create_topic("t", messages_maximum=2)
     receiver, _ = subscribe(client, "topic")
@@ -171,6 +175,7 @@ def test_pauses_on_topics(client: Client, connect: Connect) -> None:
     receiver.settle(sink.arrivals, RELEASE)
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_move_delete_and_drain_of_a_topics_messages(client: Client) -> None:
     client.admin.create_queue("target")
     for name in ("d1", "d2"):
@@ -243,6 +248,7 @@ def test_a_shared_subscription_of_a_name_that_ended_is_another_one(connect: Conn
     assert len(other.broker.dispatcher.queues) == 0
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_a_subscription_ends_although_its_last_message_is_being_committed(
     connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

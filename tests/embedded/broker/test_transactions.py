@@ -84,6 +84,7 @@ def test_received_is_uncommitted_until_the_commit(client: Client, tx: Client) ->
     assert client.stats().messages_acknowledged == 1
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_rollback_gives_back_what_was_accepted_in_its_place_counted(client: Client, tx: Client) -> None:
     client.send("a", "b", "c")
     accept(tx, 2)
@@ -92,6 +93,7 @@ def test_if_28_rollback_gives_back_what_was_accepted_in_its_place_counted(client
     assert [count for _, count in client.shown()] == [1, 1, 0]
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_what_was_not_accepted_stays_as_it_is(client: Client, tx: Client) -> None:
     client.send("a", "b")
     receiver, arrivals = tx.take(2, hand_over=True)
@@ -103,6 +105,7 @@ def test_if_28_what_was_not_accepted_stays_as_it_is(client: Client, tx: Client) 
     assert client.numbers() == (1, 0)
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_other_outcomes_take_effect_at_once(client: Client, tx: Client) -> None:
     client.send("a", "b", "c")
     receiver, arrivals = tx.take(3, hand_over=True)
@@ -116,6 +119,7 @@ def test_if_28_other_outcomes_take_effect_at_once(client: Client, tx: Client) ->
     assert client.bodies() == ["a", "b"]
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_several_queues_in_one_transaction(client: Client, tx: Client) -> None:
     client.send("in1", queue="q1")
     client.send("in2", queue="q2")
@@ -128,6 +132,7 @@ def test_if_28_several_queues_in_one_transaction(client: Client, tx: Client) -> 
         assert len(client.bodies("q3")) == out
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_the_next_transaction_starts_empty(client: Client, tx: Client) -> None:
     tx.send("a")
     tx.commit()
@@ -136,6 +141,7 @@ def test_if_28_the_next_transaction_starts_empty(client: Client, tx: Client) -> 
     assert client.bodies() == ["a"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_rollback_and_a_close_free_the_quota(client: Client, connect: Connect) -> None:
     client.admin.create_queue("q", messages_maximum=2)
     for end in ("rollback", "close", "lose"):
@@ -155,6 +161,7 @@ def test_if_31_a_rollback_and_a_close_free_the_quota(client: Client, connect: Co
 # -- how a session ends --------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("how", ["session", "transport", "lost"])
 def test_if_14_close_and_crash_roll_back_without_delay(timed: Client, connect: Connect, url: str, how: str) -> None:
     timed.admin.create_queue("q", redelivery_delay=100.0)
@@ -174,6 +181,7 @@ def test_if_14_close_and_crash_roll_back_without_delay(timed: Client, connect: C
     assert timed.bodies() == ["a", "b"]
 
 
+@pytest.mark.rule("IF-9")
 def test_if_9_what_a_closed_consumer_received_stays_in_the_transaction(client: Client, tx: Client) -> None:
     client.send("a", "b")
     receiver, arrivals = tx.take(2, hand_over=True)
@@ -206,6 +214,7 @@ def test_commit_and_rollback_need_a_transacted_session(client: Client) -> None:
     assert client.bodies() == ["a"]
 
 
+@pytest.mark.rule("IF-25")
 def test_if_25_no_settled_deliveries_in_a_transaction(tx: Client) -> None:
     with pytest.raises(UnsupportedFeatureError):
         tx.receiver(pre_settled=True)
@@ -228,6 +237,7 @@ def test_settling_twice_in_a_transaction_counts_once(client: Client, tx: Client)
 # -- when an operator comes in between -----------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-35")
 @pytest.mark.parametrize("outcome", ["retry", "release", "dead_letter"])
 def test_if_35_a_commit_without_a_message_that_was_taken_out_of_it_is_rolled_back(client: Client, tx: Client, outcome: str) -> None:
     """IF-28: all of it or nothing; the message may be at work elsewhere by now."""
@@ -252,6 +262,7 @@ def test_if_35_a_commit_without_a_message_that_was_taken_out_of_it_is_rolled_bac
     tx.commit()  # the next one starts empty
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_a_commit_goes_through_where_an_operator_accepted_it_before(client: Client, tx: Client) -> None:
     client.send("a", "b")
     accept(tx, 2)
@@ -263,6 +274,7 @@ def test_if_35_a_commit_goes_through_where_an_operator_accepted_it_before(client
     assert client.stats().messages_acknowledged == 2
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_a_rollback_leaves_alone_what_was_taken_out_of_it(client: Client, tx: Client) -> None:
     client.send("a", "b")
     accept(tx, 2)
@@ -275,6 +287,7 @@ def test_if_35_a_rollback_leaves_alone_what_was_taken_out_of_it(client: Client, 
     assert client.bodies() == ["b"]
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_a_commit_that_comes_after_the_close_commits_nothing_and_says_so(client: Client, tx: Client) -> None:
     """The session was open when the commit looked. Its transaction is undone by then, and an empty one would be committed."""
     client.send("a")

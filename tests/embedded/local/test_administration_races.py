@@ -112,6 +112,7 @@ def actions(client: Client, chance: random.Random, *, recovers: bool) -> list[Ca
     return [*found, recover] if recovers else found
 
 
+@pytest.mark.rule("IF-7")
 @pytest.mark.parametrize("recovers", [False, True], ids=["", "with recover_stuck"])
 @pytest.mark.parametrize("stored", [False, True], ids=["memory", "store"])
 def test_if_7_nothing_is_lost_whatever_an_operator_does(

@@ -64,6 +64,7 @@ REFUSED = {
 # -- move, delete, drain --------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-35")
 @pytest.mark.parametrize(
     "call",
     [
@@ -84,6 +85,7 @@ def test_if_35_in_every_state(every_state: Client, call: Callable[[EmbeddedAdmin
     assert found.messages_moved + found.messages_deleted == 4
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_a_move_keeps_ids_bodies_properties_order_and_birth(every_state: Client, clock: ManualClock) -> None:
     every_state.admin.move("q", "target")
     target = every_state.admin.messages("target")
@@ -100,6 +102,7 @@ def test_if_35_a_move_keeps_ids_bodies_properties_order_and_birth(every_state: C
     assert arrivals[3].content.properties()["unit"] == "u"
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_a_move_by_selector_and_by_ids(client: Client) -> None:
     client.admin.create_queue("target")
     client.send(*(named(str(number), properties={"n": number}) for number in range(6)))
@@ -114,6 +117,7 @@ def test_if_35_a_move_by_selector_and_by_ids(client: Client) -> None:
     assert (found.messages_moved, client.stats("target").messages_received) == (4, 4)
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_a_waiting_consumer_of_the_target_gets_what_is_moved(client: Client) -> None:
     client.send(named("a"))
     client.admin.pause_consumption("q")
@@ -124,6 +128,7 @@ def test_if_35_a_waiting_consumer_of_the_target_gets_what_is_moved(client: Clien
     receiver.settle(sink.arrivals, ACCEPT)
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_only_while_consumption_is_paused(client: Client) -> None:
     client.admin.create_queue("target")
     client.send(named("a"))
@@ -140,6 +145,7 @@ def test_if_35_only_while_consumption_is_paused(client: Client) -> None:
     assert client.admin.drain("q").done == ("ID:a",)
 
 
+@pytest.mark.rule("IF-35")
 @pytest.mark.parametrize("which", ["production", "insertion"])
 @pytest.mark.parametrize("everywhere", [False, True])
 def test_if_35_a_target_that_is_paused_is_refused(client: Client, which: str, everywhere: bool) -> None:
@@ -152,6 +158,7 @@ def test_if_35_a_target_that_is_paused_is_refused(client: Client, which: str, ev
     assert (client.numbers(), client.numbers("target")) == ((1, 0), (0, 0))
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_in_the_store(connect: Connect, tmp_path: Any) -> None:
     """What management did is true after a restart."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
@@ -173,6 +180,7 @@ def test_if_35_in_the_store(connect: Connect, tmp_path: Any) -> None:
 # -- recover_stuck -------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-35")
 @pytest.mark.parametrize(
     ("outcome", "left", "dead"),
     [
@@ -201,6 +209,7 @@ def test_if_35_recover_stuck_by_owner(
     wait_until(lambda: sum(event.fields["count"] for event in events if event.name == "stale_settlement") == 2)
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_recover_stuck_by_message(client: Client) -> None:
     client.send(named("a"), named("b"))
     receiver, arrivals = client.take(2, hand_over=True)
@@ -211,6 +220,7 @@ def test_if_35_recover_stuck_by_message(client: Client) -> None:
     assert client.shown() == [("visible", 1), ("visible", 1)]
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_recover_stuck_follows_the_session_that_inherited(client: Client) -> None:
     """IF-9: the owner's name is then the session's."""
     client.send(named("a"))
@@ -222,6 +232,7 @@ def test_if_35_recover_stuck_follows_the_session_that_inherited(client: Client) 
     assert client.shown() == [("visible", 0)]
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_recover_stuck_redelivers_at_once_and_the_late_owner_changes_nothing(client: Client, connect: Connect) -> None:
     client.send(named("a"))
     stuck, arrivals = client.take(1, hand_over=True)
@@ -240,6 +251,7 @@ def test_if_35_recover_stuck_redelivers_at_once_and_the_late_owner_changes_nothi
     assert client.stats().messages_acknowledged == 1
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_recover_stuck_of_a_hung_handler_through_the_public_api(client: Client, url: str) -> None:
     client.send(named("a"))
     with connect_public(url) as connection, connection.create_session() as session, connection.create_session() as second:
@@ -258,6 +270,7 @@ def test_if_35_recover_stuck_of_a_hung_handler_through_the_public_api(client: Cl
     assert client.stats().messages_acknowledged == 1
 
 
+@pytest.mark.rule("IF-35")
 def test_if_35_recover_stuck_applies_the_delay_it_is_given(timed: Client, clock: ManualClock) -> None:
     timed.send(named("a"))
     timed.take(1, hand_over=True)

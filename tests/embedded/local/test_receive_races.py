@@ -89,6 +89,7 @@ class Races:
                 self.closed += 1
 
 
+@pytest.mark.rule("IF-6")
 def test_if_6_ten_thousand_races_of_send_timeout_cancel_and_close_conserve_the_count(url: str, client: Client) -> None:
     seed = random.randrange(1 << 30)
     races = Races(url)
@@ -249,6 +250,7 @@ class Crowd:
             getattr(admin, f"resume_{pause}")(where)
 
 
+@pytest.mark.rule("IF-7", "IF-28", "IF-31")
 @pytest.mark.parametrize(("stored", "rounds"), [(False, 1000), (True, 300)], ids=["memory", "store"])
 def test_if_7_if_28_if_31_transactions_pauses_quotas_closes_and_cut_links_at_once(
     connect: Connect, url: str, stored: bool, rounds: int, tmp_path_factory: pytest.TempPathFactory
@@ -345,6 +347,7 @@ STRUCK = [pytest.param(strike, 0.001 if "drain" in name else TIMEOUT, id=name) f
 """With how long the struck `receive` may wait: demand is drained when that is over, and all else comes before."""
 
 
+@pytest.mark.rule("IF-4")
 @pytest.mark.parametrize(("strike", "timeout"), STRUCK)
 def test_if_4_whatever_raises_inside_a_receive_leaves_no_waiter(
     client: Client, url: str, strike: Strike, timeout: float, monkeypatch: pytest.MonkeyPatch
@@ -366,6 +369,7 @@ def test_if_4_whatever_raises_inside_a_receive_leaves_no_waiter(
     check(client.broker)
 
 
+@pytest.mark.rule("IF-4")
 @pytest.mark.parametrize(("strike", "timeout"), STRUCK)
 def test_if_4_who_receives_again_at_once_gets_the_next_message(client: Client, url: str, strike: Strike, timeout: float) -> None:
     """What is undone of the first wait takes nothing from the second."""
@@ -389,6 +393,7 @@ def test_if_4_who_receives_again_at_once_gets_the_next_message(client: Client, u
     check(client.broker)
 
 
+@pytest.mark.rule("IF-4")
 def test_if_4_user_code_that_raises_inside_a_sink_strands_nothing(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     """What it was given is its own until it closes; the broker goes on, for it and for the others."""
 

@@ -118,6 +118,7 @@ def test_a_delay_ends_at_its_time_in_the_old_place(bench: Bench) -> None:
     assert taken[0].count == 1
 
 
+@pytest.mark.rule("IF-3")
 def test_if_3_an_unborn_message_follows_the_wall_clock(bench: Bench) -> None:
     bench.add("later", delivery_time=WALL + 60)
     bench.add("at once", delivery_time=WALL - 60)
@@ -128,6 +129,7 @@ def test_if_3_an_unborn_message_follows_the_wall_clock(bench: Bench) -> None:
     assert ids(bench.take(5)) == ["later"]
 
 
+@pytest.mark.rule("IF-13")
 @pytest.mark.parametrize(("limit", "deliveries"), [(0, 1), (1, 2), (3, 4)])
 def test_if_13_limit_n_is_n_plus_one_deliveries(limit: int, deliveries: int) -> None:
     bench = Bench(redelivery_limit=limit)
@@ -142,6 +144,7 @@ def test_if_13_limit_n_is_n_plus_one_deliveries(limit: int, deliveries: int) -> 
     assert bench.order() == []
 
 
+@pytest.mark.rule("IF-13")
 def test_if_13_minus_one_is_no_limit(bench: Bench) -> None:
     bench.add("a")
     for _ in range(50):
@@ -172,6 +175,7 @@ def test_accepted_is_gone_and_its_owner_forgets_it(bench: Bench) -> None:
     assert bench.queue.statistics().messages_acknowledged == 1
 
 
+@pytest.mark.rule("IF-33")
 def test_if_33_expired_messages_are_never_taken(bench: Bench) -> None:
     bench.add("dies", expiration=WALL + 1)
     bench.add("lives", expiration=WALL + 10)
@@ -210,6 +214,7 @@ def test_what_is_being_stored_is_pending_and_not_received_yet(bench: Bench) -> N
     assert failed[0].state is MessageState.GONE
 
 
+@pytest.mark.rule("IF-15")
 def test_if_15_high_is_the_peak_of_current(bench: Bench) -> None:
     bench.add("a", "b", "c")
     bench.queue.accept(bench.take(3))

@@ -147,6 +147,7 @@ def test_e_a_transaction_reserves_room_and_a_rollback_frees_it(
         assert client.numbers() == (5, 0)
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_the_send_timeout_is_10_ms_unless_it_is_said(client: Client, connection: Connection) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     fill(client, 1)
@@ -161,6 +162,7 @@ def test_if_31_the_send_timeout_is_10_ms_unless_it_is_said(client: Client, conne
 # -- what counts ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_pending_messages_count_and_senders_that_wait_do_not(timed: Client, connect: Connect, url: str) -> None:
     timed.admin.create_queue("q", messages_maximum=4)
     transacted = connect(url, timed.clock, transacted=True)
@@ -194,6 +196,7 @@ def _failed(client: Client) -> None:
     receiver.settle(arrivals, RETRY)
 
 
+@pytest.mark.rule("IF-31")
 @pytest.mark.parametrize("how", LEAVES)
 def test_if_31_whatever_leaves_makes_room(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
     """T2: and the sender that waited gets it at once."""
@@ -210,6 +213,7 @@ def test_if_31_whatever_leaves_makes_room(timed: Client, connect: Connect, url: 
     assert timed.stats().blocked_senders == 0
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_rollback_wakes_who_waits(client: Client, connect: Connect) -> None:
     """T6."""
     client.admin.create_queue("q", messages_maximum=1)
@@ -222,6 +226,7 @@ def test_if_31_a_rollback_wakes_who_waits(client: Client, connect: Connect) -> N
     assert client.bodies() == ["b"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_message_of_any_size_that_fits_enters_to_the_last_byte(client: Client) -> None:
     client.admin.create_queue("q", bytes_maximum=10, messages_maximum=3)
     client.send("12345")
@@ -235,6 +240,7 @@ def test_if_31_a_message_of_any_size_that_fits_enters_to_the_last_byte(client: C
 # -- changing it ---------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-31")
 @pytest.mark.parametrize("shared", [False, True], ids=["own", "shared"])
 def test_if_31_lowering_denies_new_sends_only_and_raising_admits(client: Client, connect: Connect, shared: bool) -> None:
     admin = client.admin
@@ -261,6 +267,7 @@ def test_if_31_lowering_denies_new_sends_only_and_raising_admits(client: Client,
     client.send("e", "f", room=0)
 
 
+@pytest.mark.rule("IF-31")
 @pytest.mark.parametrize("to", ["another", "own", "none", "deleted"])
 def test_if_31_re_pointing_fails_those_who_wait(client: Client, connect: Connect, to: str) -> None:
     admin = client.admin
@@ -291,6 +298,7 @@ def test_if_31_re_pointing_fails_those_who_wait(client: Client, connect: Connect
     check(client.broker)
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_quota_of_two_kinds_and_an_unknown_one_are_refused(client: Client) -> None:
     client.admin.create_queue("q", messages_maximum=7)
     with pytest.raises(ConfigurationError, match="no such quota"):
@@ -306,6 +314,7 @@ def test_if_31_a_quota_of_two_kinds_and_an_unknown_one_are_refused(client: Clien
     assert [one.name for one in client.admin.destinations()] == ["q"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_template_quota_is_each_queues_own(connect: Connect, url: str) -> None:
     client = connect(f"{url}?messages_maximum=1")
     client.send("a", queue="q1")
@@ -318,6 +327,7 @@ def test_if_31_a_template_quota_is_each_queues_own(connect: Connect, url: str) -
 # -- what a quota does not bind ------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_transfers_to_an_error_destination_and_moves_ignore_its_quota(timed: Client, clock: ManualClock) -> None:
     admin = timed.admin
     admin.create_queue("DLQ", messages_maximum=1)
@@ -336,6 +346,7 @@ def test_if_31_transfers_to_an_error_destination_and_moves_ignore_its_quota(time
         timed.send("refused", queue="DLQ", room=0)
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_what_comes_back_needs_no_room(client: Client) -> None:
     client.admin.create_queue("q", messages_maximum=2)
     client.send("a", "b")
@@ -361,6 +372,7 @@ def test_an_insertion_pause_keeps_waiters_and_lets_them_in_afterwards(client: Cl
     assert client.bodies() == ["b"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_send_to_a_closed_session_waits_for_nothing(client: Client) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")

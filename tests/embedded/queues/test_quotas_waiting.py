@@ -48,6 +48,7 @@ def consume(client: Client, number: int = 1, queue: str = "q") -> None:
 # -- in which order ------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_fifo_nobody_overtakes_a_large_one(client: Client, connect: Connect) -> None:
     client.admin.create_queue("q", bytes_maximum=500)
     fill(client)
@@ -66,6 +67,7 @@ def test_if_31_fifo_nobody_overtakes_a_large_one(client: Client, connect: Connec
     assert names(client) == ["m4", "m5", "L" * 200, "small"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_preemptive_whoever_fits_goes_first(client: Client, connect: Connect) -> None:
     client.admin.create_quota("small", bytes_maximum=500, policy="preemptive")
     client.admin.create_queue("q", quota="small")
@@ -84,6 +86,7 @@ def test_if_31_preemptive_whoever_fits_goes_first(client: Client, connect: Conne
     assert names(client) == ["m4", "m5", "small", "", "L" * 200]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_shared_quota_bounds_its_members_together(client: Client, connect: Connect) -> None:
     client.admin.create_quota("both", messages_maximum=2)
     for queue in ("q1", "q2"):
@@ -151,6 +154,7 @@ def test_who_gives_up_lets_the_next_one_in(timed: Client, connect: Connect, url:
     assert names(timed) == ["a", "b"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_send_many_is_admitted_in_part_and_says_which(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     timed.admin.create_queue("q", messages_maximum=3)
     messages = [content(str(one)) for one in range(5)]
@@ -173,6 +177,7 @@ def test_if_31_send_many_is_admitted_in_part_and_says_which(timed: Client, conne
     assert timed.bodies() == ["2", "5", "6"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_send_many_of_the_public_api_says_which(client: Client, connection: Connection) -> None:
     client.admin.create_queue("q", messages_maximum=2)
     with connection.create_session() as session, pytest.raises(SendError) as raised:
@@ -181,6 +186,7 @@ def test_if_31_send_many_of_the_public_api_says_which(client: Client, connection
     assert client.bodies() == ["a", "b"]
 
 
+@pytest.mark.rule("IF-40")
 @GUARDED
 @SWALLOWED
 def test_if_40_ctrl_c_while_a_send_waits_on_the_main_thread_leaves_no_waiter(client: Client, connection: Connection) -> None:
@@ -201,6 +207,7 @@ def test_if_40_ctrl_c_while_a_send_waits_on_the_main_thread_leaves_no_waiter(cli
 # -- with a store --------------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_stored_sends_wait_and_are_confirmed_when_they_are_stored(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
@@ -220,6 +227,7 @@ def test_if_31_stored_sends_wait_and_are_confirmed_when_they_are_stored(connect:
         again.send("e", room=0)
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_part_that_could_not_be_stored_ends_the_wait_and_says_which(
     connect: Connect, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -252,6 +260,7 @@ def test_if_31_a_part_that_could_not_be_stored_ends_the_wait_and_says_which(
     assert client.bodies() == ["0"]
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_a_paused_queue_holds_up_nobody_at_another_queue_of_its_quota(client: Client, connect: Connect) -> None:
     client.admin.create_quota("both", messages_maximum=1)
     for queue in ("q", "other"):
@@ -282,6 +291,7 @@ def test_a_lost_connection_ends_a_send_that_waits_and_says_so(client: Client, co
     assert client.stats().blocked_senders == 0
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_shared_and_topic_quotas_after_a_restart(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url, client_id="c")
@@ -306,6 +316,7 @@ def test_if_31_shared_and_topic_quotas_after_a_restart(connect: Connect, tmp_pat
     client.send("34", queue="topic:///t", room=0)
 
 
+@pytest.mark.rule("IF-31")
 def test_if_31_everything_in_one_transaction_counts_against_the_quota(client: Client, connect: Connect) -> None:
     """What a transaction received frees its room when it commits, not when it is acknowledged."""
     client.admin.create_queue("q", messages_maximum=2)

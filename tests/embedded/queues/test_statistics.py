@@ -108,6 +108,7 @@ def test_a_stored_send_under_way_is_uncommitted(connect: Connect, tmp_path: Any,
 # -- high, received, bytes -----------------------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-15")
 def test_if_15_high_is_the_peak_of_current_and_reset_sets_it_to_now(client: Client) -> None:
     client.send("aa", "bb", "cc")
     receiver, arrivals = client.take(2)
@@ -122,12 +123,14 @@ def test_if_15_high_is_the_peak_of_current_and_reset_sets_it_to_now(client: Clie
     assert (client.stats().messages_received, client.stats().bytes_received) == (3, 6)
 
 
+@pytest.mark.rule("IF-15")
 def test_if_15_pending_does_not_count_for_high(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     timed.send(content("unborn", delivery_time=clock.wall() + 100))
     connect(url, clock, transacted=True).send("sent")
     assert timed.stats().messages_high == 0
 
 
+@pytest.mark.rule("IF-15")
 def test_if_15_received_counts_each_message_once(client: Client) -> None:
     client.send("a")
     for _ in range(5):
@@ -138,6 +141,7 @@ def test_if_15_received_counts_each_message_once(client: Client) -> None:
     assert client.stats().messages_received == 1
 
 
+@pytest.mark.rule("IF-7")
 def test_if_7_every_way_out_is_counted_once_in_messages_and_bytes(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", redelivery_limit=0, error_destination=None)
     timed.admin.create_queue("other")
@@ -167,6 +171,7 @@ def test_if_7_every_way_out_is_counted_once_in_messages_and_bytes(timed: Client,
     assert (found.messages_current, found.messages_pending, found.bytes_current, found.bytes_pending) == (0, 0, 0, 0)
 
 
+@pytest.mark.rule("IF-7")
 def test_if_7_bytes_follow_the_messages(client: Client, connect: Connect) -> None:
     transacted = connect(transacted=True)
     transacted.send("12345")
@@ -222,6 +227,7 @@ def owners(client: Client) -> list[str | None]:
     return [one.owner for one in client.admin.messages("q")]
 
 
+@pytest.mark.rule("IF-8")
 def test_if_8_each_message_in_receive_names_its_owner_and_no_other(client: Client) -> None:
     client.send("a", "b", "c")
     client.take(1)
@@ -233,6 +239,7 @@ def test_if_8_each_message_in_receive_names_its_owner_and_no_other(client: Clien
     assert first != second
 
 
+@pytest.mark.rule("IF-9")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
 def test_if_9_a_closed_consumer_leaves_only_what_its_session_has_to_settle(client: Client, url: str, mode: AcknowledgeMode) -> None:
     client.send("a", "b", "c")
@@ -251,6 +258,7 @@ def test_if_9_a_closed_consumer_leaves_only_what_its_session_has_to_settle(clien
             assert client.shown() == [("visible", 1), ("visible", 0), ("visible", 0)]
 
 
+@pytest.mark.rule("IF-10")
 @pytest.mark.parametrize("transacted", [False, True])
 def test_if_10_a_dead_connection_gives_everything_back_at_once(
     timed: Client, connect: Connect, url: str, clock: ManualClock, transacted: bool
@@ -266,6 +274,7 @@ def test_if_10_a_dead_connection_gives_everything_back_at_once(
     assert timed.shown() == expected
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_counts_rise_with_hand_overs_only(client: Client) -> None:
     """Prefetch, recall, browse and drain leave them alone."""
     client.send("a")

@@ -27,6 +27,7 @@ def ordered(timed: Client) -> Client:
     return timed
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_only_the_head_is_visible_and_all_count_as_current(ordered: Client) -> None:
     ordered.send(one("a1", "a"), one("a2", "a"), one("b1", "b"), one("free", None), one("a3", "a"))
     assert ordered.bodies() == ["a1", "b1", "free"]
@@ -126,6 +127,7 @@ def _settled(client: Client, clock: ManualClock, connect: Connect, url: str) -> 
     receiver.close(None)
 
 
+@pytest.mark.rule("IF-34")
 @pytest.mark.parametrize("waits", [False, True], ids=["asked later", "a receiver waits"])
 @pytest.mark.parametrize("how", FINISHES)
 def test_if_34_the_next_comes_when_the_head_has_finished(
@@ -144,6 +146,7 @@ def test_if_34_the_next_comes_when_the_head_has_finished(
         assert ordered.shown() == [("visible", 0)]
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_a_waiting_consumer_gets_one_after_the_other(ordered: Client) -> None:
     ordered.send(*(one(str(number)) for number in range(5)))
     receiver, sink = ordered.receiver(demand=10)
@@ -155,6 +158,7 @@ def test_if_34_a_waiting_consumer_gets_one_after_the_other(ordered: Client) -> N
     assert ordered.numbers() == (0, 0)
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_expired_heads_at_the_hand_over_do_not_strand_who_waits(ordered: Client, clock: ManualClock) -> None:
     """IF-33 with IF-34: many expired heads one behind the other, then one that lives."""
     ordered.send(*(one(str(number), expiration=clock.wall() + 5) for number in range(10)), one("alive"))
@@ -165,6 +169,7 @@ def test_if_34_expired_heads_at_the_hand_over_do_not_strand_who_waits(ordered: C
     assert ordered.stats().messages_expired == 10
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_settled_deliveries_walk_through_a_unit(ordered: Client) -> None:
     ordered.send(*(one(str(number)) for number in range(10)))
     _, selecting = ordered.receiver(demand=1, selector="JMSType = 'last'")
@@ -176,6 +181,7 @@ def test_if_34_settled_deliveries_walk_through_a_unit(ordered: Client) -> None:
     assert sink.bodies == [str(number) for number in range(10)]
 
 
+@pytest.mark.rule("IF-34")
 @pytest.mark.parametrize("how", ["released", "retried", "closed", "delayed"])
 def test_if_34_a_head_that_comes_back_is_the_head_still(ordered: Client, clock: ManualClock, how: str) -> None:
     ordered.send(one("head"), one("second"))
@@ -196,6 +202,7 @@ def test_if_34_a_head_that_comes_back_is_the_head_still(ordered: Client, clock: 
     wait_until(lambda: ordered.bodies() == ["head"])
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_an_unborn_message_does_not_block_its_unit(ordered: Client, clock: ManualClock) -> None:
     """It is no head before it would be visible."""
     ordered.send(one("unborn", delivery_time=clock.wall() + 5), one("second"))
@@ -205,11 +212,13 @@ def test_if_34_an_unborn_message_does_not_block_its_unit(ordered: Client, clock:
     assert ordered.bodies() == ["second"]
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_priorities_within_a_unit_do_not_overtake_a_head(ordered: Client) -> None:
     ordered.send(one("a", priority=1), one("b", priority=9), one("other", "v", priority=5))
     assert ordered.bodies() == ["other", "a"]
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_an_insertion_pause_and_its_end(ordered: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     transacted = connect(url, clock, transacted=True)
     ordered.send(one("head"))
@@ -227,12 +236,14 @@ def test_if_34_an_insertion_pause_and_its_end(ordered: Client, connect: Connect,
     assert ordered.shown() == [("visible", 1), ("ordered", 0), ("ordered", 0)]
 
 
+@pytest.mark.rule("IF-34")
 @pytest.mark.parametrize("value", [1, True, 1.5, ""])
 def test_if_34_the_unit_is_a_property_of_any_kind(ordered: Client, value: Any) -> None:
     ordered.send(content("a", properties={"unit": value}), content("b", properties={"unit": value}), one("c", "other"))
     assert ordered.bodies() == ["a", "c"]
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_a_head_that_no_selector_wants_is_reported_once(ordered: Client, clock: ManualClock, events: list[Event]) -> None:
     ordered.send(one("head", message_id="ID:head"), one("second", type="wanted"))
     _, sink = ordered.receiver(demand=1, selector="JMSType = 'wanted'")
@@ -252,6 +263,7 @@ def test_if_34_a_head_that_no_selector_wants_is_reported_once(ordered: Client, c
     sink.wait(1)
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_no_report_where_nobody_waits_behind_or_consumption_is_paused(
     ordered: Client, clock: ManualClock, events: list[Event]
 ) -> None:
@@ -266,6 +278,7 @@ def test_if_34_no_report_where_nobody_waits_behind_or_consumption_is_paused(
     assert [event.name for event in events if event.name == "unit_blocked"] == []
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_taken_from_the_middle_the_order_stays(ordered: Client) -> None:
     ordered.send(*(one(str(number), message_id=f"ID:{number}") for number in range(5)))
     ordered.admin.pause_consumption("q")
@@ -278,6 +291,7 @@ def test_if_34_taken_from_the_middle_the_order_stays(ordered: Client) -> None:
     assert sink.bodies == ["1", "3", "4"]
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_drained_at_once(ordered: Client) -> None:
     ordered.send(*(one(str(number)) for number in range(5)))
     ordered.admin.pause_consumption("q")
@@ -287,6 +301,7 @@ def test_if_34_drained_at_once(ordered: Client) -> None:
     assert ordered.bodies() == ["new"]
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_after_a_restart(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
@@ -302,6 +317,7 @@ def test_if_34_after_a_restart(connect: Connect, tmp_path: Any) -> None:
     assert sink.bodies == ["a", "c", "b"]
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_sessions_of_the_public_api_share_a_unit(client: Client, url: str) -> None:
     """Two consumers with windows: a unit is at one of them at a time, in order."""
     client.admin.create_queue("q", unit_of_order="unit")
@@ -320,6 +336,7 @@ def test_if_34_sessions_of_the_public_api_share_a_unit(client: Client, url: str)
     assert client.numbers() == (0, 0)
 
 
+@pytest.mark.rule("IF-34")
 @pytest.mark.parametrize("end", ["commit", "rollback"])
 def test_if_34_a_transaction_keeps_the_head_until_it_ends(client: Client, url: str, end: str) -> None:
     client.admin.create_queue("q", unit_of_order="unit")
@@ -337,6 +354,7 @@ def test_if_34_a_transaction_keeps_the_head_until_it_ends(client: Client, url: s
         session.commit()
 
 
+@pytest.mark.rule("IF-34")
 def test_if_34_units_that_are_no_longer_wanted_end_with_their_messages(ordered: Client) -> None:
     """What waits behind a head when the setting goes still comes, in order, and without being asked for again."""
     ordered.send(*(one(str(number)) for number in range(3)))

@@ -64,6 +64,7 @@ def test_a_rollback_is_done_although_its_counts_cannot_be_written(
         disk.undo()
 
 
+@pytest.mark.rule("IF-9")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
 def test_if_9_a_session_closes_although_nothing_can_be_written(
     client: Client, url: str, disk: pytest.MonkeyPatch, mode: AcknowledgeMode

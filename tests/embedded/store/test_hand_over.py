@@ -27,6 +27,7 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "s.db.handed-over"
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_the_last_mark_of_a_message_holds(tmp_path: Path) -> None:
     first = journal(tmp_path)
     assert first.read() == {}
@@ -58,6 +59,7 @@ def test_a_torn_record_is_ignored_the_others_hold(tmp_path: Path, file: Path, cu
     first.disown()
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_a_record_whose_count_was_not_stored_any_more_takes_nothing_back(tmp_path: Path, file: Path) -> None:
     first = journal(tmp_path)
     first.start()
@@ -174,6 +176,7 @@ def test_a_rotation_that_the_disk_has_no_room_for_leaves_the_old_one(
     first.close()
 
 
+@pytest.mark.rule("IF-40")
 def test_if_40_a_fork_marks_nothing_in_its_parents_journal(tmp_path: Path) -> None:
     first = journal(tmp_path)
     first.start()

@@ -81,6 +81,7 @@ def test_everything_about_a_message_comes_back(connect: Connect) -> None:
     assert arrival.persistent
 
 
+@pytest.mark.rule("RA-6")
 def test_ra_6_mixed_persistence_of_one_send_keeps_its_order(connect: Connect) -> None:
     client = connect()
     _, sink = client.receiver(demand=10)
@@ -210,6 +211,7 @@ def killed(url: str, program: str) -> None:
     assert done.returncode == -signal.SIGKILL, done.stderr
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_kill_9_counts_what_was_handed_over_and_nothing_else(connect: Connect, url: str) -> None:
     killed(
         url,
@@ -231,6 +233,7 @@ def test_if_11_kill_9_counts_what_was_handed_over_and_nothing_else(connect: Conn
     ]  # fmt: skip
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_the_hand_over_counts_before_anything_is_written_to_the_store(connect: Connect, url: str) -> None:
     for deliveries in (1, 2, 3):
         killed(
@@ -248,6 +251,7 @@ def test_an_acknowledged_send_survives_kill_9(connect: Connect, url: str) -> Non
     assert connect().shown() == [("visible", 0)] * 20
 
 
+@pytest.mark.rule("IF-13")
 def test_if_13_a_hand_over_that_ended_in_kill_9_counts_for_the_limit(connect: Connect, url: str, file: Path) -> None:
     limit = 'transport.administration().create_queue("q", redelivery_limit=0)'
     killed(url, f'{limit}\nsend("a", "b", "c", "d"){_TAKE_FOUR_SEE_ONE}')
@@ -260,6 +264,7 @@ def test_if_13_a_hand_over_that_ended_in_kill_9_counts_for_the_limit(connect: Co
     assert rows(file) == [("q", 0)] * 3 + [("DLQ", 0)]
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_a_release_after_the_announcement_takes_it_back(connect: Connect, url: str) -> None:
     killed(
         url,
@@ -499,6 +504,7 @@ def test_a_confirmation_that_does_not_come_in_time_leaves_the_send_in_doubt(
     assert client.shown() == [("visible", 0)]
 
 
+@pytest.mark.rule("RA-14")
 def test_ra_14_a_release_writes_nothing(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect()
     client.send("a", "b")
@@ -516,6 +522,7 @@ def test_ra_14_a_release_writes_nothing(connect: Connect, monkeypatch: pytest.Mo
     check(client.broker)
 
 
+@pytest.mark.rule("IF-40")
 def test_if_40_after_a_fork_the_childs_copy_is_dead_and_the_parents_goes_on(connect: Connect, url: str, file: Path) -> None:
     client = connect()
     client.send("a")

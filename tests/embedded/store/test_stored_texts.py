@@ -330,6 +330,7 @@ os.kill(os.getpid(), 9)
 """
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_what_send_many_returned_from_survives_kill_9_and_so_does_who_has_seen_what(connect: Connect, url: str) -> None:
     done = run_python("-c", _PROGRAM, url)
     assert done.returncode == -signal.SIGKILL, done.stderr

@@ -76,6 +76,7 @@ NOTHING = (["1", "2", "3", "4"], [], [])
 ALL = (["3", "4"], ["a", "b"], ["c"])
 
 
+@pytest.mark.rule("IF-28")
 @pytest.mark.parametrize("point", ["after the receives", "between two sends", "before the end", *range(1, 9), "after the end"])
 def test_if_28_killed_at_any_point_of_a_commit_it_is_all_or_nothing(connect: Connect, tmp_path: Path, point: str | int) -> None:
     file = tmp_path / "shop.db"
@@ -91,6 +92,7 @@ def test_if_28_killed_at_any_point_of_a_commit_it_is_all_or_nothing(connect: Con
     assert counts == ([0, 0] if found == ALL else [1, 1, 0, 0])  # IF-11: what was only in the window does not count
 
 
+@pytest.mark.rule("IF-28")
 @pytest.mark.parametrize("point", ["before the end", *range(1, 5), "after the end"])
 def test_if_28_killed_at_any_point_of_a_rollback_nothing_is_lost(connect: Connect, tmp_path: Path, point: str | int) -> None:
     file = tmp_path / "shop.db"
@@ -106,6 +108,7 @@ def test_the_points_of_the_kill_reach_into_the_commit(tmp_path: Path) -> None:
     assert results == [(False, -signal.SIGKILL), (False, -signal.SIGKILL), (True, 0)]
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_a_full_disk_fails_the_commit_of_a_session_and_everything_comes_back(connect: Connect, tmp_path: Path) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)

@@ -43,6 +43,7 @@ def rows(file: Path) -> list[str]:
     return [one for (one,) in stored(file, "SELECT queue FROM messages ORDER BY sequence")]
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_a_commit_is_one_transaction_of_the_store(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
@@ -67,6 +68,7 @@ def test_if_28_a_commit_is_one_transaction_of_the_store(connect: Connect, file: 
     assert client.bodies("out") == ["out1", "not stored"]
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_a_full_disk_fails_the_commit_and_everything_comes_back(
     connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -95,6 +97,7 @@ def test_if_28_a_full_disk_fails_the_commit_and_everything_comes_back(
     assert (client.numbers(), client.numbers("out")) == ((0, 0), (1, 0))
 
 
+@pytest.mark.rule("IF-28")
 def test_if_28_while_it_is_written_it_belongs_to_the_commit(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever becomes of the session meanwhile: its close does not give back what is being committed."""
     url = f"embedded:?store={file}"
@@ -147,6 +150,7 @@ def test_a_commit_that_is_not_answered_in_time_is_in_doubt(connect: Connect, fil
     wait_until(lambda: client.numbers("out") == (1, 0))
 
 
+@pytest.mark.rule("IF-11")
 def test_if_11_a_rollback_is_stored_with_its_count(connect: Connect, file: Path) -> None:
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
