@@ -104,7 +104,7 @@ class Side:
 
 @settings(max_examples=tries(300))
 @given(st.data())
-def test_j_4_however_they_came_and_are_held_nobody_can_tell(data: st.DataObject) -> None:
+def test_all_message_representations_behave_identically(data: st.DataObject) -> None:
     sides = [Side("texts"), Side("bare"), Side("entries"), Side("deliveries")]
     for _ in range(data.draw(st.integers(1, 25))):
         held = sides[0].held()
@@ -142,7 +142,7 @@ def test_j_4_however_they_came_and_are_held_nobody_can_tell(data: st.DataObject)
     ],
     ids=["expires", "unborn", "priority-12", "no-priority"],
 )
-def test_what_is_special_goes_the_long_way_and_so_does_what_follows_it(special: PlainContent) -> None:
+def test_fast_put_stops_at_first_special_message(special: PlainContent) -> None:
     side = Side("bare")
     number = itertools.count(1).__next__
     assert side.queue.put([content(), special, content()], number) == 1
@@ -150,7 +150,7 @@ def test_what_is_special_goes_the_long_way_and_so_does_what_follows_it(special: 
     assert side.queue.stats.visible == 1
 
 
-def test_j_4_the_same_content_is_never_on_a_queue_twice_under_one_number() -> None:
+def test_fast_put_rejects_already_enqueued_content() -> None:
     side = Side("bare")
     one, number = content(), itertools.count(1).__next__
     assert side.queue.put([one], number) == 1
@@ -158,13 +158,13 @@ def test_j_4_the_same_content_is_never_on_a_queue_twice_under_one_number() -> No
 
 
 @pytest.mark.parametrize("how", [{"unit_of_order": "u"}, {"bytes_threshold_high": 10, "bytes_threshold_low": 5}])
-def test_a_queue_that_has_to_look_at_each_takes_none_the_short_way(how: dict[str, Any]) -> None:
+def test_fast_put_is_disabled_by_units_and_thresholds(how: dict[str, Any]) -> None:
     queue = MessageQueue("q", QueueSettings(**how))
     assert queue.put([content()], itertools.count(1).__next__) == 0
     assert not queue.put_texts(texts("a"), lambda count: 1)
 
 
-def test_texts_that_somebody_has_looked_at_go_the_long_way() -> None:
+def test_expanded_text_batch_is_not_enqueued_as_batch() -> None:
     """They are made, so whoever made them may hold them: the queue has to have those, not others like them."""
     queue = MessageQueue("q", QueueSettings())
     seen = texts("a", "b")
@@ -176,11 +176,11 @@ def test_texts_that_somebody_has_looked_at_go_the_long_way() -> None:
 
 
 @pytest.mark.parametrize("special", [texts(), texts("a", priority=12)], ids=["none", "priority-12"])
-def test_texts_without_a_place_go_the_long_way(special: Texts) -> None:
+def test_empty_or_invalid_priority_text_batch_skips_fast_put(special: Texts) -> None:
     assert not MessageQueue("q", QueueSettings()).put_texts(special, lambda count: 1)
 
 
-def test_a_taken_text_is_what_was_sent() -> None:
+def test_message_taken_from_text_batch_keeps_body_and_headers() -> None:
     queue = MessageQueue("q", QueueSettings())
     owner = MessageOwner(queue, 1, "consumer-1")
     assert queue.put_texts(texts("a", "\u00e4", "c", persistent=True, priority=7, timestamp=5.0), lambda count: 11)
@@ -197,7 +197,7 @@ def test_a_taken_text_is_what_was_sent() -> None:
     assert queue.statistics().bytes_received == 4
 
 
-def test_a_delivery_has_an_entry_when_somebody_asks_and_stands_for_it_before() -> None:
+def test_unwrapped_delivery_creates_entry_on_demand() -> None:
     queue = MessageQueue("q", QueueSettings())
     owner = MessageOwner(queue, 1, "consumer-1")
     queue.owners[1] = owner
@@ -218,7 +218,7 @@ def test_a_delivery_has_an_entry_when_somebody_asks_and_stands_for_it_before() -
 
 
 @pytest.mark.parametrize("how", ["selection", "returned", "expires"])
-def test_what_others_have_to_know_of_is_not_taken_bare(how: str) -> None:
+def test_take_unwrapped_declines_selected_requeued_or_expiring_messages(how: str) -> None:
     queue = MessageQueue("q", QueueSettings())
     owner = MessageOwner(queue, 1, "consumer-1")
     queue.owners[1] = owner
@@ -251,7 +251,7 @@ def test_what_others_have_to_know_of_is_not_taken_bare(how: str) -> None:
     ],
     ids=["sent", "taken", "deleted", "held-before", "taken-and-back"],
 )
-def test_a_browser_shows_what_waited_when_it_began_and_still_does(how: str, meanwhile: Any, rest: list[int]) -> None:
+def test_browser_shows_snapshot_messages_that_are_still_visible(how: str, meanwhile: Any, rest: list[int]) -> None:
     side = Side(how)
     side.send(4, 6, False)
     side.take(0, 2)
@@ -265,7 +265,7 @@ def test_a_browser_shows_what_waited_when_it_began_and_still_does(how: str, mean
 
 @pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("how", ["bare", "texts"])
-def test_a_browser_leaves_bare_what_waits_bare(how: str) -> None:
+def test_browsing_leaves_messages_unwrapped(how: str) -> None:
     side = Side(how)
     side.send(4, 3, False)
     assert [one.sequence for one in side.queue.snapshot()] == [1, 2, 3]

@@ -35,7 +35,7 @@ def on_a_thread(call: Callable[[], object]) -> None:
     assert done
 
 
-def test_a_ring_before_the_wait_is_kept_and_several_count_as_one() -> None:
+def test_wakes_before_wait_are_kept_and_coalesced() -> None:
     wakeup = EventfdWakeup()
     for _ in range(3):
         wakeup.wake()
@@ -51,13 +51,13 @@ def test_a_ring_before_the_wait_is_kept_and_several_count_as_one() -> None:
     assert wakeup.wait(1e9)
 
 
-def test_a_wait_takes_as_long_as_it_may() -> None:
+def test_wait_lasts_until_timeout() -> None:
     started = time.monotonic()
     assert not EventfdWakeup().wait(0.02)
     assert time.monotonic() - started >= 0.02
 
 
-def test_nothing_rung_is_lost_between_two_threads() -> None:
+def test_no_wakeup_is_lost_between_two_threads() -> None:
     there, back = EventfdWakeup(), EventfdWakeup()
     seen, sent = [0], [0]
 
@@ -79,7 +79,7 @@ def test_nothing_rung_is_lost_between_two_threads() -> None:
     assert not thread.is_alive()
 
 
-def test_many_ringers_lose_nothing() -> None:
+def test_no_wakeup_is_lost_with_many_waking_threads() -> None:
     wakeup, left = EventfdWakeup(), list(range(8 * ROUNDS))
     done = []
 
@@ -97,7 +97,7 @@ def test_many_ringers_lose_nothing() -> None:
         thread.join(TIMEOUT)
 
 
-def test_each_thread_has_its_own_and_closes_it_when_it_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_thread_wakeup_is_per_thread_and_closed_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
     def mine() -> tuple[Wakeup, Wakeup]:
         return thread_wakeup(SYSTEM_CLOCK), thread_wakeup(SYSTEM_CLOCK)
 
@@ -119,7 +119,7 @@ def test_each_thread_has_its_own_and_closes_it_when_it_ends(monkeypatch: pytest.
 
 
 @pytest.mark.rule("IF-40")
-def test_if_40_the_main_thread_and_another_clock_have_bells_of_their_own() -> None:
+def test_main_thread_and_manual_clock_do_not_use_eventfd() -> None:
     assert threading.current_thread() is threading.main_thread()
     assert not isinstance(thread_wakeup(SYSTEM_CLOCK), EventfdWakeup)
     others: list[Wakeup] = []
@@ -129,7 +129,7 @@ def test_if_40_the_main_thread_and_another_clock_have_bells_of_their_own() -> No
     assert isinstance(new_wakeup(SYSTEM_CLOCK), EventfdWakeup)
 
 
-def test_with_too_many_open_files_a_lock_serves(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_wakeup_falls_back_to_lock_without_file_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
     def refused(value: int) -> int:
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
@@ -139,7 +139,7 @@ def test_with_too_many_open_files_a_lock_serves(monkeypatch: pytest.MonkeyPatch)
     assert wakeup.wait(TIMEOUT)
 
 
-def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
+def test_future_ignores_wakeups_for_other_futures() -> None:
     def waits() -> None:
         late: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
         with pytest.raises(RequestTimeoutError):
@@ -162,7 +162,7 @@ def test_an_answer_is_not_given_by_what_was_rung_for_another() -> None:
     on_a_thread(waits)
 
 
-def test_an_answer_that_its_own_waiter_gives_is_there_without_a_ring() -> None:
+def test_future_completed_by_waiting_thread_needs_no_wakeup() -> None:
     def waits() -> None:
         woken: list[Wakeup] = []
         one: StepFuture[int] = StepFuture(SYSTEM_CLOCK, woken.append)

@@ -75,7 +75,7 @@ def fits(intake: Intake) -> bool:
 @pytest.mark.parametrize("where", ["body", "properties"])
 @pytest.mark.parametrize("takes", [True, False], ids=["taken", "kept"])
 @pytest.mark.parametrize("sizes", [SMALL_THEN_LARGE, MIXED], ids=["small, then large", "mixed"])
-def test_no_more_bytes_wait_than_the_window_allows(
+def test_buffered_bytes_never_exceed_window(
     session: TransportSession, consume: Callable[..., Intake], sizes: list[int], takes: bool, where: str
 ) -> None:
     """Of large messages behind small ones, 200 MiB came where 1 MiB was allowed: as many as there would be room for if they were

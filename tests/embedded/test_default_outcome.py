@@ -44,7 +44,9 @@ TABLE: list[tuple[str | None, object]] = [
 @pytest.mark.rule("DO-1", "DO-3")
 @pytest.mark.parametrize("selector", [None, "JMSPriority = 4"])
 @pytest.mark.parametrize(("symbol", "expected"), TABLE)
-def test_do_1_do_3_every_symbol(client: Client, connect: Connect, symbol: str | None, expected: Any, selector: str | None) -> None:
+def test_each_default_outcome_symbol_is_applied_or_rejected(
+    client: Client, connect: Connect, symbol: str | None, expected: Any, selector: str | None
+) -> None:
     client.send("a", "b")
     fails = isinstance(expected, type)
     receiver, sink = client.receiver(demand=10, pre_settled=True, default_outcome=symbol, may_close=fails, selector=selector)
@@ -78,7 +80,7 @@ def test_do_1_do_3_every_symbol(client: Client, connect: Connect, symbol: str | 
 
 @pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("symbol", "expected"), TABLE)
-def test_do_1_without_pre_settled_it_means_nothing(client: Client, symbol: str | None, expected: Any) -> None:
+def test_default_outcome_is_ignored_without_pre_settled(client: Client, symbol: str | None, expected: Any) -> None:
     client.send("a")
     receiver, sink = client.receiver(demand=1, default_outcome=symbol)
     sink.wait(1)
@@ -89,7 +91,7 @@ def test_do_1_without_pre_settled_it_means_nothing(client: Client, symbol: str |
 
 
 @pytest.mark.rule("DO-1")
-def test_do_1_a_counted_one_reaches_the_limit(client: Client) -> None:
+def test_modified_failed_counts_towards_redelivery_limit(client: Client) -> None:
     """T14: the redelivery limit is checked."""
     client.admin.create_queue("q", redelivery_limit=0)
     client.send("a")
@@ -100,7 +102,7 @@ def test_do_1_a_counted_one_reaches_the_limit(client: Client) -> None:
 
 
 @pytest.mark.rule("DO-1")
-def test_do_1_what_went_back_goes_to_another_consumer_that_waits(client: Client, connect: Connect) -> None:
+def test_released_message_reaches_another_waiting_consumer(client: Client, connect: Connect) -> None:
     _, first = client.receiver(demand=10, pre_settled=True, default_outcome="released")
     other = connect()
     receiver, second = other.receiver(demand=10)
@@ -114,7 +116,7 @@ def test_do_1_what_went_back_goes_to_another_consumer_that_waits(client: Client,
 
 
 @pytest.mark.rule("DO-1")
-def test_do_1_a_refused_consumer_holds_nobody_up(client: Client, connect: Connect) -> None:
+def test_invalid_default_outcome_does_not_block_other_consumers(client: Client, connect: Connect) -> None:
     """Nothing stays in `receive`: the message goes to whoever else waits."""
     _, waiting = connect().receiver(demand=1)
     _, refused = client.receiver(demand=10, pre_settled=True, default_outcome="received", may_close=True)
@@ -125,7 +127,7 @@ def test_do_1_a_refused_consumer_holds_nobody_up(client: Client, connect: Connec
 
 
 @pytest.mark.rule("DO-1")
-def test_do_1_a_consumer_that_asks_again_while_it_is_closed_hears_of_it_once(client: Client) -> None:
+def test_invalid_default_outcome_is_reported_once(client: Client) -> None:
     client.send("a", "b")
     receiver, sink = client.receiver(pre_settled=True, default_outcome="declared", may_close=True)
     dispatcher = client.broker.dispatcher
@@ -137,7 +139,7 @@ def test_do_1_a_consumer_that_asks_again_while_it_is_closed_hears_of_it_once(cli
 
 
 @pytest.mark.rule("DO-1")
-def test_do_1_settled_deliveries_are_given_back_by_nobody(client: Client) -> None:
+def test_settling_pre_settled_delivery_has_no_effect(client: Client) -> None:
     """IF-25: no disposition for them; the session's end changes nothing."""
     client.send("a", "b")
     receiver, sink = client.receiver(demand=2, pre_settled=True, default_outcome="released")
@@ -148,7 +150,7 @@ def test_do_1_settled_deliveries_are_given_back_by_nobody(client: Client) -> Non
 
 
 @pytest.mark.rule("DO-1")
-def test_do_1_in_the_store(connect: Connect, tmp_path: Any) -> None:
+def test_default_outcome_result_survives_restart(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     for symbol, left in (("accepted", []), ("released", [("visible", 0)]), ("modified(failed)", [("visible", 1)])):
         client = connect(url)
@@ -163,7 +165,7 @@ def test_do_1_in_the_store(connect: Connect, tmp_path: Any) -> None:
 
 @pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("symbol", "error"), [("declared", NotImplementedOutcomeError), ("received", InvalidFieldError)])
-def test_do_1_through_the_public_api_the_consumer_says_why(client: Client, url: str, symbol: str, error: type[Exception]) -> None:
+def test_receive_raises_for_invalid_default_outcome(client: Client, url: str, symbol: str, error: type[Exception]) -> None:
     client.send("a")
     with connect_public(url) as connection, connection.create_session() as session:
         consumer = session.create_consumer("q", at_most_once=True, default_outcome=symbol)
@@ -178,7 +180,7 @@ def test_do_1_through_the_public_api_the_consumer_says_why(client: Client, url: 
 
 @pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("symbol", "left"), [("accepted", 0), ("released", 1), ("modified(failed)", 1)])
-def test_do_1_through_the_public_api(client: Client, url: str, symbol: str, left: int) -> None:
+def test_at_most_once_consumer_applies_default_outcome(client: Client, url: str, symbol: str, left: int) -> None:
     client.send("a")
     with connect_public(url) as connection, connection.create_session() as session:
         message = session.create_consumer("q", at_most_once=True, default_outcome=symbol).receive(5)
@@ -189,7 +191,7 @@ def test_do_1_through_the_public_api(client: Client, url: str, symbol: str, left
 
 @pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("symbol", "left"), [("accepted", 0), ("released", 1), ("modified(failed)", 1), ("declared", 1)])
-def test_do_1_on_a_subscription(client: Client, symbol: str, left: int) -> None:
+def test_default_outcome_applies_to_durable_subscription(client: Client, symbol: str, left: int) -> None:
     client.receiver("topic:///t", kind="durable", name="s")[0].close(None)
     client.send("a", queue="topic:///t")
     _, sink = client.receiver(

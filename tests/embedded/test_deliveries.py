@@ -20,7 +20,7 @@ def bare(arrivals: list[Arrival]) -> list[bool]:
     return [isinstance(one, UnwrappedDelivery) and one.entry is None for one in arrivals]
 
 
-def test_what_is_accepted_at_once_never_has_an_entry(client: Client) -> None:
+def test_accepted_delivery_never_creates_entry(client: Client) -> None:
     client.send("a", "b", "c")
     receiver, arrivals = client.take(3, hand_over=True)
     for arrival in arrivals:
@@ -31,7 +31,7 @@ def test_what_is_accepted_at_once_never_has_an_entry(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-8")
-def test_if_8_whoever_looks_sees_its_owner_and_it_is_accepted_all_the_same(client: Client) -> None:
+def test_listed_delivery_shows_owner_and_can_be_accepted(client: Client) -> None:
     client.send("a", "b")
     receiver, (first, second) = client.take(2)
     assert bare([first, second]) == [True, True]
@@ -44,7 +44,7 @@ def test_if_8_whoever_looks_sees_its_owner_and_it_is_accepted_all_the_same(clien
 
 
 @pytest.mark.parametrize(("outcome", "count"), [(RELEASE, 0), (RETRY, 1)], ids=["release", "retry"])
-def test_it_goes_back_to_its_place_and_is_settled_by_its_next_delivery(client: Client, outcome: Outcome, count: int) -> None:
+def test_requeued_delivery_keeps_position_and_ignores_stale_accept(client: Client, outcome: Outcome, count: int) -> None:
     client.send("a", "b", "c")
     receiver, arrivals = client.take(2, hand_over=True)
     assert bare(arrivals) == [True, True]
@@ -62,7 +62,7 @@ def test_it_goes_back_to_its_place_and_is_settled_by_its_next_delivery(client: C
 
 
 @pytest.mark.rule("IF-9", "IF-11")
-def test_if_9_if_11_at_the_end_of_its_session_only_what_was_seen_is_counted(connect: Connect) -> None:
+def test_session_close_counts_only_handed_over_deliveries(connect: Connect) -> None:
     client, other = connect(), connect()
     client.send("a", "b", "c")
     receiver, arrivals = client.take(3)
@@ -74,7 +74,7 @@ def test_if_9_if_11_at_the_end_of_its_session_only_what_was_seen_is_counted(conn
     assert other.bodies() == ["b", "c"]
 
 
-def test_an_accept_joins_the_transaction(connect: Connect) -> None:
+def test_accept_joins_the_transaction(connect: Connect) -> None:
     client, other = connect(transacted=True), connect()
     other.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)
@@ -87,7 +87,7 @@ def test_an_accept_joins_the_transaction(connect: Connect) -> None:
     assert other.bodies() == ["a"]
 
 
-def test_an_operator_takes_it_from_its_owner(client: Client) -> None:
+def test_recover_stuck_requeues_unwrapped_delivery(client: Client) -> None:
     client.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)
     assert bare(arrivals) == [True, True]

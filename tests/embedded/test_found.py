@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("verb", Verb)
-def test_to_what_is_named_twice_in_one_settlement_is_settled_once(client: Client, verb: Verb) -> None:
+def test_duplicate_delivery_in_settlement_is_settled_once(client: Client, verb: Verb) -> None:
     client.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)
     receiver.settle([arrivals[0], arrivals[0]], Outcome(verb=verb))
@@ -30,7 +30,7 @@ def test_to_what_is_named_twice_in_one_settlement_is_settled_once(client: Client
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_a_move_keeps_the_order_in_which_messages_were_sent_whatever_they_waited_for(connect: Connect, url: str) -> None:
+def test_move_keeps_send_order_of_delayed_messages(connect: Connect, url: str) -> None:
     clock = ManualClock()
     client = connect(url, clock)
     client.send(content("1", message_id="ID:1", delivery_time=clock.wall() + 5.0), content("2", message_id="ID:2"))
@@ -43,7 +43,7 @@ def test_if_35_a_move_keeps_the_order_in_which_messages_were_sent_whatever_they_
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_what_is_there_and_not_selected_is_not_called_missing(client: Client) -> None:
+def test_delete_distinguishes_unselected_from_missing_messages(client: Client) -> None:
     client.send(content("a", message_id="ID:1", priority=2))
     client.admin.pause_consumption("q")
     result = client.admin.delete("q", "JMSPriority > 4", message_ids=["ID:1", "ID:2"])
@@ -52,9 +52,7 @@ def test_if_35_what_is_there_and_not_selected_is_not_called_missing(client: Clie
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_expired_messages_go_to_the_error_destination_in_the_order_in_which_they_were_sent(
-    connect: Connect, url: str
-) -> None:
+def test_expired_messages_are_redirected_in_send_order(connect: Connect, url: str) -> None:
     clock = ManualClock()
     client = connect(url, clock)
     client.admin.create_queue("q", expiration_policy="redirect")
@@ -77,7 +75,7 @@ def stored_url(url: str, tmp_path: Path) -> str:
     return f"{url}?store={tmp_path}/found.db"
 
 
-def test_nobody_waits_for_a_store_that_is_closed(connect: Connect, stored_url: str) -> None:
+def test_calls_on_closed_store_fail_without_blocking(connect: Connect, stored_url: str) -> None:
     client = connect(stored_url)
     client.send("a")
     receiver, arrivals = client.take(1)
@@ -104,7 +102,7 @@ def test_nobody_waits_for_a_store_that_is_closed(connect: Connect, stored_url: s
 
 @pytest.mark.rule("IF-28")
 @pytest.mark.parametrize("end", ["lost", "closed"])
-def test_if_28_a_commit_that_meets_the_end_of_its_session_is_not_told_that_it_is_done(
+def test_commit_racing_session_end_raises_rolled_back(
     client: Client, connect: Connect, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     client.send("a")
@@ -139,7 +137,7 @@ def subscribe(client: Client, kind: str, name: str | None, selector: str | None 
     return client.session.open_receiver(spec, sink, None), sink
 
 
-def test_what_is_committed_for_a_subscription_that_is_gone_is_not_stored(connect: Connect, stored_url: str) -> None:
+def test_commit_stores_nothing_for_deleted_subscription(connect: Connect, stored_url: str) -> None:
     client = connect(stored_url)
     keep = connect(stored_url)
     receiver, _ = subscribe(client, "durable", "d")
@@ -158,7 +156,7 @@ def test_what_is_committed_for_a_subscription_that_is_gone_is_not_stored(connect
 
 
 @pytest.mark.parametrize("kind", ["durable", "shared_durable"])
-def test_jm_8_3_3_a_subscription_with_unacknowledged_messages_is_not_made_anew(client: Client, kind: str) -> None:
+def test_subscription_with_unacknowledged_messages_cannot_be_recreated(client: Client, kind: str) -> None:
     receiver, sink = subscribe(client, kind, "d")
     receiver.request(2)
     client.session.open_sender(Topic("t"), None).send([content("a"), content("b")], room_deadline=None, confirm_timeout=None)
@@ -174,7 +172,7 @@ def test_jm_8_3_3_a_subscription_with_unacknowledged_messages_is_not_made_anew(c
 
 
 @pytest.mark.rule("IF-9")
-def test_if_9_a_shared_subscription_begins_anew_beside_one_whose_messages_are_still_held(client: Client) -> None:
+def test_shared_subscription_is_recreated_while_old_messages_are_held(client: Client) -> None:
     first, sink = subscribe(client, "shared", "s")
     first.request(1)
     sender = client.session.open_sender(Topic("t"), None)
@@ -191,7 +189,7 @@ def test_if_9_a_shared_subscription_begins_anew_beside_one_whose_messages_are_st
 
 
 @pytest.mark.parametrize("name", ["a\x1fb", "\ud800", "a\n"])
-def test_a_subscription_has_no_name_that_cannot_be_stored_or_told_from_another(client: Client, name: str) -> None:
+def test_subscription_name_with_control_characters_is_rejected(client: Client, name: str) -> None:
     with pytest.raises(InvalidDestinationError, match="control characters"):
         subscribe(client, "durable", name)
     assert not client.broker.topics.subscriptions

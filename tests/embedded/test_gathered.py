@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 
 
 @pytest.mark.rule("IF-39")
-def test_if_39_an_accept_is_gathered_and_every_look_sees_it_done(client: Client) -> None:
+def test_batched_accept_is_applied_before_next_query(client: Client) -> None:
     client.send("a", "b")
     receiver, (first, second) = client.take(2, hand_over=True)
     receiver.accept(first)
@@ -29,7 +29,7 @@ def test_if_39_an_accept_is_gathered_and_every_look_sees_it_done(client: Client)
 
 
 @pytest.mark.rule("IF-39")
-def test_if_39_an_accept_comes_before_the_loss_of_the_link_that_followed_it(connect: Connect) -> None:
+def test_batched_accept_is_applied_before_connection_loss(connect: Connect) -> None:
     client, other = connect(), connect()
     client.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)
@@ -42,7 +42,7 @@ def test_if_39_an_accept_comes_before_the_loss_of_the_link_that_followed_it(conn
 
 
 @pytest.mark.rule("IF-40")
-def test_if_40_an_accept_that_was_struck_before_it_was_marked_is_handed_over_twice(client: Client) -> None:
+def test_interrupted_and_repeated_accept_counts_once(client: Client) -> None:
     client.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)
     for _ in range(2):
@@ -54,7 +54,7 @@ def test_if_40_an_accept_that_was_struck_before_it_was_marked_is_handed_over_twi
 
 
 @pytest.mark.rule("IF-39")
-def test_if_39_a_gathered_accept_stands_against_a_later_settlement(client: Client) -> None:
+def test_batched_accept_wins_over_later_settlement(client: Client) -> None:
     client.send("a")
     receiver, (arrival,) = client.take(1, hand_over=True)
     receiver.accept(arrival)
@@ -63,7 +63,7 @@ def test_if_39_a_gathered_accept_stands_against_a_later_settlement(client: Clien
 
 
 @pytest.mark.rule("IF-32")
-def test_if_32_an_accept_makes_room_at_once_where_a_send_waits_for_it(client: Client) -> None:
+def test_accept_admits_blocked_sender_immediately(client: Client) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
     receiver, (arrival,) = client.take(1, hand_over=True)
@@ -75,7 +75,7 @@ def test_if_32_an_accept_makes_room_at_once_where_a_send_waits_for_it(client: Cl
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_an_accept_lets_the_next_of_its_unit_come_at_once(client: Client) -> None:
+def test_accept_dispatches_next_message_of_unit_immediately(client: Client) -> None:
     client.admin.create_queue("q", unit_of_order="unit")
     client.send(*(content(body, properties={"unit": "u"}) for body in "ab"))
     receiver, sink = client.receiver(demand=2)
@@ -87,7 +87,7 @@ def test_if_34_an_accept_lets_the_next_of_its_unit_come_at_once(client: Client) 
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_a_stored_message_is_never_gathered(connect: Connect, tmp_path: Path) -> None:
+def test_accept_of_stored_message_is_not_batched(connect: Connect, tmp_path: Path) -> None:
     client = connect(f"embedded:?store={tmp_path / 'store.db'}")
     client.send(content("kept"), content("passing", persistent=False))
     receiver, (kept, passing) = client.take(2, hand_over=True)
@@ -99,7 +99,7 @@ def test_if_11_a_stored_message_is_never_gathered(connect: Connect, tmp_path: Pa
     assert client.shown() == []
 
 
-def test_sends_of_the_main_thread_are_carried_out_in_order_before_whatever_follows(client: Client) -> None:
+def test_main_thread_sends_keep_order_with_later_calls(client: Client) -> None:
     """Nobody waits for them one by one (decision 3), and nobody can tell."""
     assert threading.current_thread() is threading.main_thread()
     client.send("made")  # the queue is made by a send that is waited for
@@ -110,7 +110,7 @@ def test_sends_of_the_main_thread_are_carried_out_in_order_before_whatever_follo
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_send_of_the_main_thread_after_a_pause_is_refused(client: Client, events: list[Event]) -> None:
+def test_main_thread_send_after_pause_is_rejected(client: Client, events: list[Event]) -> None:
     client.send("a")
     client.admin.pause_production("q")
     try:
@@ -123,7 +123,7 @@ def test_if_31_a_send_of_the_main_thread_after_a_pause_is_refused(client: Client
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_a_commit_lets_the_next_of_its_unit_come_at_once(connect: Connect) -> None:
+def test_commit_dispatches_next_message_of_unit_immediately(connect: Connect) -> None:
     client = connect(transacted=True)
     client.admin.create_queue("q", unit_of_order="unit")
     client.send(*(content(body, properties={"unit": "u"}) for body in "ab"))
@@ -137,7 +137,7 @@ def test_if_34_a_commit_lets_the_next_of_its_unit_come_at_once(connect: Connect)
     assert sink.bodies == ["a", "b"]
 
 
-def test_a_main_thread_that_is_far_ahead_of_the_broker_waits_for_it(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_main_thread_send_blocks_when_backlog_is_full(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     client.send("made")
     monkeypatch.setattr("jmsclient_embedded.broker.core.MAX_PENDING_PUTS", 0)
     for number in range(20):

@@ -39,7 +39,7 @@ def put(client: Client, *bodies: str, queue: str = "q") -> None:
     in_thread(lambda: client.send(*bodies, queue=queue))
 
 
-def test_a_put_waits_for_nobody_and_is_carried_out_by_whoever_is_inside(client: Client) -> None:
+def test_put_does_not_block_and_is_run_by_lock_holder(client: Client) -> None:
     put(client, "made")
     holder = Holder(client)
     put(client, "a", "b")
@@ -52,7 +52,7 @@ def test_a_put_waits_for_nobody_and_is_carried_out_by_whoever_is_inside(client: 
 
 
 @pytest.mark.rule("RA-6")
-def test_ra_6_several_queues_keep_the_order_in_which_messages_were_put(client: Client) -> None:
+def test_deferred_puts_keep_order_across_queues(client: Client) -> None:
     for queue in ("q", "r"):
         put(client, "made", queue=queue)
     holder = Holder(client)
@@ -64,7 +64,7 @@ def test_ra_6_several_queues_keep_the_order_in_which_messages_were_put(client: C
     assert sequences == [[1, 3, 4, 6, 7], [2, 5]]
 
 
-def test_what_was_left_is_pushed_to_whoever_waits_for_it(client: Client) -> None:
+def test_deferred_put_reaches_waiting_receiver(client: Client) -> None:
     put(client, "made")
     _, sink = client.receiver(demand=5)
     sink.wait(1)
@@ -76,7 +76,7 @@ def test_what_was_left_is_pushed_to_whoever_waits_for_it(client: Client) -> None
     assert sink.bodies == ["made", "a"]
 
 
-def test_what_was_left_is_pushed_though_the_step_failed(client: Client) -> None:
+def test_deferred_put_is_delivered_when_step_fails(client: Client) -> None:
     """The step that begins with what was left, and the one that ends with it."""
     put(client, "made")
     _, sink = client.receiver(demand=5)
@@ -92,7 +92,7 @@ def test_what_was_left_is_pushed_though_the_step_failed(client: Client) -> None:
     assert sink.bodies == ["made", "a", "b"]
 
 
-def test_whoever_put_something_finds_it_there(client: Client) -> None:
+def test_sender_sees_its_own_deferred_put(client: Client) -> None:
     put(client, "made")
     holder = Holder(client)
     found: list[int] = []
@@ -109,7 +109,7 @@ def test_whoever_put_something_finds_it_there(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_pause_that_returned_lets_nothing_in(client: Client) -> None:
+def test_put_is_rejected_once_pause_has_returned(client: Client) -> None:
     """What is put while a pause begins is there when that returns; what comes after it is refused, though somebody is inside."""
     put(client, "made")
     line = client.broker.dispatcher.queues["q"]
@@ -128,7 +128,7 @@ def test_if_31_a_pause_that_returned_lets_nothing_in(client: Client) -> None:
     assert client.bodies() == ["made", "before"]
 
 
-def test_what_is_put_while_its_queue_is_removed_comes_into_the_next_of_its_name(client: Client) -> None:
+def test_put_during_queue_deletion_recreates_queue(client: Client) -> None:
     client.admin.create_queue("q")
     line = client.broker.dispatcher.queues["q"]
     holder = Holder(client, lambda: client.broker.catalogue.delete(line.destination, client.broker.discard_all))
@@ -138,14 +138,14 @@ def test_what_is_put_while_its_queue_is_removed_comes_into_the_next_of_its_name(
     assert client.broker.dispatcher.queues["q"] is not line
 
 
-def test_what_cannot_be_put_does_no_harm_to_whoever_is_inside(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_deferred_put_does_not_affect_lock_holder(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     put(client, "made")
     client.broker._pending_puts.append((client.broker.dispatcher.queues["q"], [None]))  # type: ignore[list-item]
     assert client.stats().messages_current == 1
     assert "could not be put" in caplog.text
 
 
-def test_a_put_waits_where_too_many_were_left(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_put_blocks_when_too_many_puts_are_deferred(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient_embedded.broker.core.MAX_PENDING_PUTS", 2)
     put(client, "made")
     holder = Holder(client)

@@ -32,7 +32,7 @@ def attempts(client: Client, queue: str = "q") -> int:
 
 
 @pytest.mark.rule("IF-13")
-def test_ten_redeliveries_where_nobody_said_how_many(client: Client) -> None:
+def test_default_redelivery_limit_is_ten(client: Client) -> None:
     """In memory, and in a store that is made now."""
     client.admin.create_queue("made", priority_override=5)
     client.admin.create_queue("without", redelivery_limit=-1)
@@ -43,7 +43,7 @@ def test_ten_redeliveries_where_nobody_said_how_many(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-13")
-def test_an_error_destination_has_no_limit_unless_it_is_given_one(client: Client) -> None:
+def test_error_destination_has_no_limit_by_default(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination="errors")
     client.admin.create_topic("t", error_destination="errors of t")
     client.admin.create_queue("r", redelivery_limit=0, error_destination="few")
@@ -53,7 +53,7 @@ def test_an_error_destination_has_no_limit_unless_it_is_given_one(client: Client
 
 
 @pytest.mark.parametrize("outcome", [RETRY, Outcome(verb=Verb.DEAD_LETTER)], ids=["fails", "is rejected"])
-def test_where_a_queue_is_its_own_error_destination_the_message_stays(client: Client, outcome: Outcome) -> None:
+def test_queue_as_own_error_destination_keeps_message(client: Client, outcome: Outcome) -> None:
     """It fed itself for ever: each copy began to count anew."""
     client.admin.create_queue("q", redelivery_limit=1, error_destination="q")
     client.send("a", "b")
@@ -91,7 +91,7 @@ def made_before(file: Path, **queues: str) -> None:
 
 
 @pytest.mark.rule("IF-13")
-def test_a_store_made_before_keeps_its_queues_without_a_limit(tmp_path: Path, connect: Connect) -> None:
+def test_format_3_store_keeps_unlimited_redelivery(tmp_path: Path, connect: Connect) -> None:
     """Those that are there, those that are made or first used later, and also when it is opened again."""
     file = tmp_path / "old.db"
     made_before(file, there="{}", two='{"redelivery_limit": 2}')
@@ -108,7 +108,7 @@ def test_a_store_made_before_keeps_its_queues_without_a_limit(tmp_path: Path, co
 
 
 @pytest.mark.rule("IF-13")
-def test_a_store_notes_the_limit_that_it_was_made_with(tmp_path: Path, connect: Connect) -> None:
+def test_new_store_keeps_default_limit_after_restart(tmp_path: Path, connect: Connect) -> None:
     file = tmp_path / "new.db"
     for queue in ("a", "b"):
         client = connect(f"embedded:?store={file}")

@@ -22,7 +22,7 @@ SENDS = {
 
 @pytest.mark.parametrize("send", SENDS.values(), ids=SENDS)
 @pytest.mark.parametrize(("body", "options"), LARGE.values(), ids=LARGE)
-def test_a_quota_of_500_bytes_takes_two_messages_of_200(send, body, options):
+def test_headers_properties_and_elements_count_towards_byte_quota(send, body, options):
     with jmsclient.connect("embedded:?private=yes&bytes_maximum=500") as connection:
         producer = connection.create_session().create_producer("orders", send_timeout=0)
         send(producer, body, options)
@@ -31,7 +31,7 @@ def test_a_quota_of_500_bytes_takes_two_messages_of_200(send, body, options):
             send(producer, body, options)
 
 
-def test_the_size_is_the_same_after_a_restart(tmp_path):
+def test_message_size_is_unchanged_after_restart(tmp_path):
     url = f"embedded:?store={tmp_path}/store.db"
     with jmsclient.connect(url) as connection:
         connection.create_session().create_producer("orders").send("body", properties={"p": "v"}, correlation_id="abc", type="t")

@@ -69,7 +69,7 @@ def subscribe_anew(client: Client, clock: ManualClock) -> None:
         (subscribe_anew, "messages_deleted", "of topic:///t deleted with their queue or subscription: "),
     ],
 )
-def test_what_is_gone_is_named(
+def test_removal_event_reports_message_ids_and_reason(
     lose: Callable[[Client, ManualClock], None], name: str, words: str, connect: Connect, clock: ManualClock, events: list[Event]
 ) -> None:
     client = connect(clock=clock, client_id="c1")
@@ -82,7 +82,7 @@ def test_what_is_gone_is_named(
     assert told.text.endswith(", ".join(ids))
 
 
-def test_a_hundred_thousand_are_not_as_many_lines(client: Client, events: list[Event]) -> None:
+def test_mass_deletion_events_are_batched(client: Client, events: list[Event]) -> None:
     number = 100_000
     client.send(*map(str, range(number)))
     client.admin.pause_consumption("q")
@@ -91,7 +91,7 @@ def test_a_hundred_thousand_are_not_as_many_lines(client: Client, events: list[E
     assert sum(event.name == "messages_deleted" for event in events) == number / 50
 
 
-def test_what_ends_with_its_only_reader_is_not_told(client: Client, events: list[Event]) -> None:
+def test_closing_non_durable_subscription_emits_no_event(client: Client, events: list[Event]) -> None:
     receiver, _ = client.receiver(T, kind="topic")
     client.send("a", queue=T)
     receiver.close(None)

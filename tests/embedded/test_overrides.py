@@ -34,7 +34,7 @@ def lasting(client: Client, seconds: float, body: str = "a", **settings: Any) ->
         ("delivery_mode_override", "non_persistent", "persistent", False),
     ],
 )
-def test_overrides_change_what_the_producer_said(
+def test_destination_overrides_replace_producer_headers(
     timed: Client, clock: ManualClock, where: str, setting: str, value: Any, header: str, expected: Any
 ) -> None:
     kind = where.partition(":")[0]
@@ -51,14 +51,14 @@ def test_overrides_change_what_the_producer_said(
         assert arrival.persistent is arrival.content.header("persistent")
 
 
-def test_overrides_of_the_template_count_at_the_first_send(connect: Connect, url: str, clock: ManualClock) -> None:
+def test_url_overrides_apply_to_first_send(connect: Connect, url: str, clock: ManualClock) -> None:
     client = connect(f"{url}?priority_override=7&time_to_live_override=5", clock)
     client.send("a")
     _, (arrival,) = client.take(1)
     assert (arrival.content.header("priority"), arrival.expires_at) == (7, clock.wall() + 5)
 
 
-def test_a_delivery_mode_override_decides_what_is_stored(connect: Connect, tmp_path: Any) -> None:
+def test_delivery_mode_override_controls_persistence(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
     client.admin.create_queue("kept", delivery_mode_override="persistent")
@@ -70,7 +70,7 @@ def test_a_delivery_mode_override_decides_what_is_stored(connect: Connect, tmp_p
     assert (again.bodies("kept"), again.bodies("lost")) == (["p", "n"], [])
 
 
-def test_a_changed_override_counts_for_later_sends_only(timed: Client) -> None:
+def test_changed_override_affects_only_later_sends(timed: Client) -> None:
     timed.send(content("a", priority=1))
     timed.admin.create_queue("q", priority_override=0)
     timed.send(content("b", priority=9))
@@ -80,12 +80,12 @@ def test_a_changed_override_counts_for_later_sends_only(timed: Client) -> None:
 # -- priorities ----------------------------------------------------------------------------------------------------------
 
 
-def test_all_ten_priorities_highest_first(client: Client) -> None:
+def test_messages_are_ordered_by_descending_priority(client: Client) -> None:
     client.send(*(content(f"{priority}{turn}", priority=priority) for turn in "ab" for priority in range(10)))
     assert client.bodies() == [f"{priority}{turn}" for priority in reversed(range(10)) for turn in "ab"]
 
 
-def test_what_comes_back_stands_in_its_place_among_its_priority(client: Client) -> None:
+def test_requeued_message_keeps_position_within_its_priority(client: Client) -> None:
     client.send(content("1", priority=5), content("2", priority=5), content("3", priority=5))
     receiver, arrivals = client.take(2, hand_over=True)
     receiver.settle(arrivals[1:], RETRY)
@@ -109,7 +109,7 @@ def consume(client: Client, number: int) -> None:
 
 
 @pytest.mark.parametrize("what", ["messages", "bytes"])
-def test_thresholds_tell_once_each_way(client: Client, events: list[Event], what: str) -> None:
+def test_threshold_event_is_emitted_once_per_crossing(client: Client, events: list[Event], what: str) -> None:
     """Armed and disarmed: high at 4, low at 2; nothing in between is told again."""
     scale = 1 if what == "messages" else 10
     limits: dict[str, Any] = {f"{what}_threshold_high": 4 * scale, f"{what}_threshold_low": 2 * scale}
@@ -140,20 +140,20 @@ def test_thresholds_tell_once_each_way(client: Client, events: list[Event], what
     assert event.fields["count"] == 4 * scale
 
 
-def test_a_high_threshold_alone_ends_below_itself(client: Client, events: list[Event]) -> None:
+def test_low_threshold_defaults_to_just_below_high(client: Client, events: list[Event]) -> None:
     client.admin.create_queue("q", messages_threshold_high=2)
     client.send("a", "b")
     consume(client, 1)
     wait_until(lambda: [name for name, _ in crossings(events)] == ["threshold_high", "threshold_low"])
 
 
-def test_a_threshold_that_is_set_on_a_full_queue_is_told(client: Client, events: list[Event]) -> None:
+def test_setting_exceeded_threshold_emits_event(client: Client, events: list[Event]) -> None:
     client.send("a", "b", "c")
     client.admin.create_queue("q", messages_threshold_high=2)
     wait_until(lambda: crossings(events) == [("threshold_high", "messages")])
 
 
-def test_thresholds_follow_each_way_in_and_out(timed: Client, connect: Connect, url: str, events: list[Event]) -> None:
+def test_thresholds_track_every_change_of_current_messages(timed: Client, connect: Connect, url: str, events: list[Event]) -> None:
     """Commit, due time, resumed insertion, release, expiry, delete: current is what counts."""
     timed.admin.create_queue("q", messages_threshold_high=1)
     clock = timed.clock

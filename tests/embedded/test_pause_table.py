@@ -247,14 +247,16 @@ PUBLIC = (receive, listener)
 """They use the public API, which waits for real."""
 
 
-def test_every_event_of_the_pause_table_has_a_scenario() -> None:
+def test_every_pause_table_row_has_a_scenario() -> None:
     assert list(SCENARIOS) == [row.event for row in PAUSE_TABLE]
 
 
 @pytest.mark.parametrize("everywhere", [False, True], ids=["one queue", "whole broker"])
 @pytest.mark.parametrize("which", PauseKind, ids=lambda pause: pause.value)
 @pytest.mark.parametrize("row", PAUSE_TABLE, ids=lambda row: row.event)
-def test_pause_table(connect: Connect, url: str, clock: ManualClock, row: Effect, which: PauseKind, everywhere: bool) -> None:
+def test_broker_behaviour_matches_pause_table(
+    connect: Connect, url: str, clock: ManualClock, row: Effect, which: PauseKind, everywhere: bool
+) -> None:
     """Rules, "The three pauses": what the table says is what happens."""
     scenario = SCENARIOS[row.event]
     world = World(connect, url, clock, scenario in PUBLIC, which, everywhere)

@@ -103,7 +103,7 @@ def settle_some(receiver: EmbeddedReceiver, arrivals: list[Arrival], books: Book
 
 
 @pytest.mark.rule("IF-6", "IF-7")
-def test_if_6_if_7_every_message_is_accepted_exactly_once(connect: Connect) -> None:
+def test_every_message_is_accepted_exactly_once(connect: Connect) -> None:
     seed = random.randrange(1 << 30)
     keep = connect()  # so that a store stays open
     books, done = Books(), threading.Event()
@@ -124,7 +124,7 @@ def test_if_6_if_7_every_message_is_accepted_exactly_once(connect: Connect) -> N
 
 
 @pytest.mark.rule("IF-18")
-def test_if_18_drain_against_senders_loses_nothing(client: Client) -> None:
+def test_drain_racing_senders_loses_no_messages(client: Client) -> None:
     sender = client.session.open_sender(Queue("q"), None)
     stop = threading.Event()
     sent = itertools.count()
@@ -153,7 +153,7 @@ def test_if_18_drain_against_senders_loses_nothing(client: Client) -> None:
 @pytest.mark.rule("IF-40")
 @GUARDED
 @SWALLOWED
-def test_if_40_signals_that_raise_strand_nothing(client: Client) -> None:
+def test_signal_handler_exceptions_strand_no_messages(client: Client) -> None:
     dice = random.Random(random.randrange(1 << 30))
     client.admin.create_queue("q", redelivery_limit=-1)  # else some end as dead letters
     sender = client.session.open_sender(Queue("q"), None)

@@ -322,7 +322,7 @@ STEPS = st.lists(st.integers(0, 4).flatmap(lambda dice: CALL if dice < 3 else TR
 @pytest.mark.timeout(300)
 @settings(PROFILE, max_examples=340)
 @given(steps=STEPS)
-def test_if_7_random_calls_raise_documented_errors_and_those_refused_change_nothing(steps: list[Any]) -> None:
+def test_random_calls_raise_only_documented_errors_without_side_effects(steps: list[Any]) -> None:
     """340 times 50 steps, three of five of them calls: ten thousand."""
     run(f"embedded:random-{secrets.token_hex(6)}", steps)
 
@@ -330,7 +330,7 @@ def test_if_7_random_calls_raise_documented_errors_and_those_refused_change_noth
 @pytest.mark.rule("IF-7")
 @settings(PROFILE, max_examples=20)
 @given(steps=STEPS)
-def test_if_7_what_random_calls_leave_can_be_opened_again(steps: list[Any], tmp_path_factory: pytest.TempPathFactory) -> None:
+def test_store_reopens_after_random_calls(steps: list[Any], tmp_path_factory: pytest.TempPathFactory) -> None:
     """The same with a store: whatever was done, the store is sound."""
     url = f"embedded:random-{secrets.token_hex(6)}?store={tmp_path_factory.mktemp('random')}/random.db"
     run(url, steps)

@@ -60,7 +60,7 @@ def kill(holder: subprocess.Popen[str]) -> None:
 
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.DUPS_OK])
-def test_a_consumer_goes_on_when_the_holder_is_killed(mode: AcknowledgeMode, store: Path, holder: subprocess.Popen[str]) -> None:
+def test_consumer_continues_after_holder_is_killed(mode: AcknowledgeMode, store: Path, holder: subprocess.Popen[str]) -> None:
     with attached(store) as connection:
         assert not connection._core.transport.in_process
         session = connection.create_session(mode)
@@ -88,7 +88,7 @@ def test_a_consumer_goes_on_when_the_holder_is_killed(mode: AcknowledgeMode, sto
             assert other.create_consumer("q").receive(0) is None
 
 
-def test_a_listener_goes_on_when_the_holder_is_killed(store: Path, holder: subprocess.Popen[str]) -> None:
+def test_listener_continues_after_holder_is_killed(store: Path, holder: subprocess.Popen[str]) -> None:
     with attached(store) as one, attached(store) as two:
         seen: list[str | None] = []
         other = two.create_session().create_consumer("q", prefetch=3)
@@ -100,7 +100,7 @@ def test_a_listener_goes_on_when_the_holder_is_killed(store: Path, holder: subpr
         wait_until(lambda: "last" in seen or other.read_ahead.buffered_messages)
 
 
-def test_b_a_transaction_of_a_killed_holder(store: Path, holder: subprocess.Popen[str]) -> None:
+def test_transaction_rolls_back_after_holder_is_killed(store: Path, holder: subprocess.Popen[str]) -> None:
     with attached(store) as connection:
         session = connection.create_session(AcknowledgeMode.TRANSACTED)
         consumer, producer = session.create_consumer("q"), session.create_producer("r", send_timeout=10.0)
@@ -125,7 +125,7 @@ def test_b_a_transaction_of_a_killed_holder(store: Path, holder: subprocess.Pope
         session.commit()
 
 
-def test_a_trigger_goes_on_when_the_holder_is_killed(store: Path, holder: subprocess.Popen[str], tmp_path: Path) -> None:
+def test_trigger_continues_after_holder_is_killed(store: Path, holder: subprocess.Popen[str], tmp_path: Path) -> None:
     ran: list[str] = []
     url = f"embedded:{fresh_name()}?store={store}&attach=yes&reconnect=yes&initial_reconnect_delay=0.01"
     worker = Worker(url, history=f"sqlite:{tmp_path / 'history.db'}")

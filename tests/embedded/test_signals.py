@@ -34,7 +34,7 @@ def struck_for_a_while(calls: list[Callable[[], object]]) -> int:
 
 
 @pytest.mark.rule("IF-40")
-def test_if_40_no_waiter_stays_and_nothing_is_half_sent(client: Client, connection: Connection, url: str) -> None:
+def test_interrupted_send_is_atomic_and_leaves_no_blocked_sender(client: Client, connection: Connection, url: str) -> None:
     """A struck send is there or not, wholly; nobody stands in the queue of senders; the room that is free can be used."""
     client.admin.create_queue("q", messages_maximum=5)
     over = threading.Event()
@@ -62,7 +62,7 @@ def test_if_40_no_waiter_stays_and_nothing_is_half_sent(client: Client, connecti
 
 @pytest.mark.rule("IF-40")
 @pytest.mark.parametrize("stored", [False, True], ids=["memory", "store"])
-def test_if_40_transactions_are_whole(tmp_path_factory: pytest.TempPathFactory, connect: Connect, stored: bool) -> None:
+def test_interrupted_transactions_are_atomic(tmp_path_factory: pytest.TempPathFactory, connect: Connect, stored: bool) -> None:
     """IF-28: what was received in a struck transaction comes again, or its answer is there; never both, never neither."""
     url = f"embedded:?store={tmp_path_factory.mktemp('store') / 'shop.db'}" if stored else f"embedded:struck-{random.random()}"
     client = connect(url)
@@ -92,7 +92,7 @@ def test_if_40_transactions_are_whole(tmp_path_factory: pytest.TempPathFactory, 
 
 
 @pytest.mark.rule("IF-40")
-def test_if_40_administration_that_is_struck_leaves_whole_states(client: Client, connection: Connection) -> None:
+def test_interrupted_administration_leaves_broker_consistent(client: Client, connection: Connection) -> None:
     admin = connection.administration
     client.admin.create_queue("q")
     client.admin.create_queue("other")

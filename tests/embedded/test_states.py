@@ -8,20 +8,20 @@ from jmsclient.transport.contract import Verb
 from jmsclient_embedded.states import CURRENT, PENDING, SETTLEMENT, TRANSITIONS, MessageState, allowed
 
 
-def test_each_state_that_stays_counts_as_current_or_pending_never_both() -> None:
+def test_each_stable_state_is_either_current_or_pending() -> None:
     transient = {MessageState.EXPIRED, MessageState.REDELIVERY_COUNT_EXCEEDED}
     assert set(MessageState) - transient - {MessageState.GONE} == CURRENT | PENDING
     assert not CURRENT & PENDING
 
 
-def test_gone_is_the_end_and_only_visible_is_taken() -> None:
+def test_gone_is_terminal_and_only_visible_leads_to_receive() -> None:
     assert not [one for one in TRANSITIONS if one.source is MessageState.GONE]
     into = {one.source for one in TRANSITIONS if one.target is MessageState.RECEIVE and one.rule != "T11"}
     assert into == {MessageState.VISIBLE}
 
 
 @pytest.mark.parametrize("verb", Verb)
-def test_settlement_table_has_a_row_for_each_verb_that_its_transitions_allow(verb: Verb) -> None:
+def test_settlement_table_matches_transition_table(verb: Verb) -> None:
     rule = SETTLEMENT[verb]
     targets = {one.target for one in TRANSITIONS if one.rule == rule.rule and one.source is MessageState.RECEIVE}
     back = {MessageState.VISIBLE, MessageState.DELAYED, MessageState.PAUSED, MessageState.ORDERED}
@@ -30,12 +30,12 @@ def test_settlement_table_has_a_row_for_each_verb_that_its_transitions_allow(ver
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_only_a_retry_always_counts() -> None:
+def test_only_retry_verbs_always_count_a_delivery() -> None:
     assert [verb for verb in Verb if SETTLEMENT[verb].counted] == [Verb.RETRY, Verb.RETRY_ELSEWHERE]
     assert [verb for verb in Verb if SETTLEMENT[verb].excluded] == [Verb.RETRY_ELSEWHERE, Verb.EXPIRE]
 
 
-def test_no_message_leaves_the_application_without_an_outcome() -> None:
+def test_no_transition_leads_back_to_send_state() -> None:
     assert not allowed(MessageState.RECEIVE, MessageState.SEND)
     assert not allowed(MessageState.VISIBLE, MessageState.SEND)
     assert allowed(None, MessageState.VISIBLE)

@@ -54,7 +54,7 @@ def together(client: Client) -> int:
     return sum(isinstance(one, Texts) for new in client.broker.dispatcher.queues["q"].queue._ready._new for one in new)
 
 
-def test_they_are_taken_one_by_one_in_order(client: Client, connection: Connection) -> None:
+def test_text_batch_is_consumed_in_order(client: Client, connection: Connection) -> None:
     ids = send_many(connection, BODIES)
     assert together(client) == 2
     consumer = connection.create_session().create_consumer("q", prefetch=7)
@@ -64,7 +64,7 @@ def test_they_are_taken_one_by_one_in_order(client: Client, connection: Connecti
 
 
 @pytest.mark.rule("IF-15")
-def test_if_15_they_are_counted_as_they_enter(client: Client, connection: Connection) -> None:
+def test_text_batch_is_counted_without_being_expanded(client: Client, connection: Connection) -> None:
     send_many(connection, ["a", "\u00e4", "ccc"])
     found = client.admin.statistics("q")
     assert (found.messages_current, found.messages_received, found.messages_high) == (3, 3, 3)
@@ -76,7 +76,7 @@ def test_if_15_they_are_counted_as_they_enter(client: Client, connection: Connec
     assert (found.messages_current, found.bytes_current, found.messages_deleted) == (0, 0, 3)
 
 
-def test_whoever_looks_at_them_changes_nothing(client: Client, connection: Connection) -> None:
+def test_browsing_text_batch_preserves_messages_and_order(client: Client, connection: Connection) -> None:
     ids = send_many(connection, BODIES)
     first = connection.create_session().create_consumer("q", prefetch=3)
     assert bodies(first, 10) == BODIES[:10]
@@ -87,7 +87,7 @@ def test_whoever_looks_at_them_changes_nothing(client: Client, connection: Conne
     assert bodies(connection.create_session().create_consumer("q"), 291) == [*BODIES[10:], "last"]
 
 
-def test_what_comes_between_and_behind_them_keeps_its_place(client: Client, connection: Connection) -> None:
+def test_text_batches_keep_order_with_other_messages(client: Client, connection: Connection) -> None:
     session = connection.create_session()
     producer = session.create_producer("q", persistent=False)
     batches: list[list[str | bytes]] = [["a", "b"], [b"c"], ["d", "e"], ["f", b"g"], ["h"]]
@@ -101,7 +101,7 @@ def test_what_comes_between_and_behind_them_keeps_its_place(client: Client, conn
     assert client.numbers() == (0, 0)
 
 
-def test_those_that_come_back_take_their_place_before_those_that_wait(client: Client, connection: Connection) -> None:
+def test_requeued_texts_precede_waiting_texts(client: Client, connection: Connection) -> None:
     send_many(connection, BODIES)
     with connection.create_session(AcknowledgeMode.CLIENT) as session:
         assert bodies(session.create_consumer("q", prefetch=4), 6) == BODIES[:6]
@@ -110,7 +110,7 @@ def test_those_that_come_back_take_their_place_before_those_that_wait(client: Cl
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_what_does_not_fit_is_named(client: Client, connection: Connection) -> None:
+def test_text_batch_over_quota_reports_unsent_messages(client: Client, connection: Connection) -> None:
     client.admin.create_queue("narrow", messages_maximum=100)
     with connection.create_session() as session:
         producer = session.create_producer("queue:///narrow", persistent=False, send_timeout=0.0)
@@ -121,14 +121,14 @@ def test_if_31_what_does_not_fit_is_named(client: Client, connection: Connection
 
 
 @pytest.mark.rule("IF-30")
-def test_if_30_overrides_reach_each_of_them(client: Client, connection: Connection) -> None:
+def test_overrides_apply_to_every_message_in_text_batch(client: Client, connection: Connection) -> None:
     client.admin.create_queue("over", time_to_live_override=100.0, priority_override=7)
     send_many(connection, ["a", "b"], "queue:///over")
     messages = [connection.create_session().create_consumer("queue:///over", prefetch=0).receive(5) for _ in range(2)]
     assert [(one.body, one.priority, one.expiration is None) for one in messages if one] == [("a", 7, False), ("b", 7, False)]
 
 
-def test_a_queue_that_is_being_paused_holds_them_back(client: Client, connection: Connection) -> None:
+def test_concurrent_insertion_pause_withholds_text_batch(client: Client, connection: Connection) -> None:
     line, producer = client.broker.dispatcher.queues["q"], opened(connection)
     with client.broker.executor.lock:
         in_thread(lambda: producer.send_many(["a", "b"]))
@@ -140,7 +140,7 @@ def test_a_queue_that_is_being_paused_holds_them_back(client: Client, connection
 
 
 @pytest.mark.rule("IF-5")
-def test_if_5_a_selector_chooses_among_them(client: Client, connection: Connection) -> None:
+def test_selector_filters_text_batches(client: Client, connection: Connection) -> None:
     session = connection.create_session()
     send_many(connection, ["a", "b"], priority=2)
     high = session.create_consumer("q", "JMSPriority > 5")
@@ -150,13 +150,13 @@ def test_if_5_a_selector_chooses_among_them(client: Client, connection: Connecti
     assert bodies(session.create_consumer("q"), 4) == ["c", "d", "a", "b"]
 
 
-def test_topics_give_them_to_each_subscriber(connection: Connection) -> None:
+def test_topic_delivers_text_batch_to_each_subscriber(connection: Connection) -> None:
     consumers = [connection.create_session().create_consumer("topic:///t") for _ in range(2)]
     send_many(connection, BODIES[:20], "topic:///t")
     assert [bodies(one, 20) for one in consumers] == [BODIES[:20]] * 2
 
 
-def test_they_join_a_transaction(client: Client, connection: Connection) -> None:
+def test_text_batch_joins_transaction(client: Client, connection: Connection) -> None:
     session = connection.create_session(AcknowledgeMode.TRANSACTED)
     producer = session.create_producer("q", persistent=False)
     producer.send_many(["gone", "gone"])
@@ -169,7 +169,7 @@ def test_they_join_a_transaction(client: Client, connection: Connection) -> None
 
 @pytest.mark.rule("IF-7")
 @pytest.mark.parametrize("persistent", [True, False])
-def test_if_7_persistent_ones_are_stored(tmp_path: Path, persistent: bool) -> None:
+def test_only_persistent_text_batch_survives_restart(tmp_path: Path, persistent: bool) -> None:
     url = f"embedded:?store={tmp_path / 'texts.db'}"
     with connect_public(url) as connection:
         ids = send_many(connection, BODIES, persistent=persistent)
@@ -179,7 +179,7 @@ def test_if_7_persistent_ones_are_stored(tmp_path: Path, persistent: bool) -> No
         assert connection.create_session().create_consumer("q").receive(0) is None
 
 
-def test_they_are_left_to_whoever_has_the_lock(client: Client, connection: Connection) -> None:
+def test_deferred_text_batches_are_enqueued_in_order(client: Client, connection: Connection) -> None:
     """Between others that are put meanwhile, and where production is being paused: see test_left.py."""
     line, producer = client.broker.dispatcher.queues["q"], opened(connection)
     batches: list[list[str | bytes]] = [["a", "b"], [b"c", "d"], [b"e"], ["f"]]

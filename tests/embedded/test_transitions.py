@@ -47,7 +47,7 @@ def empty(client: Client) -> None:
     client.admin.resume_consumption("q")
 
 
-def test_every_move_is_in_the_table_and_every_rule_moves_one(
+def test_observed_transitions_match_transition_table(
     timed: Client, connect: Connect, url: str, clock: ManualClock, moves: set[Move]
 ) -> None:
     """T4 to T17, IF-34."""

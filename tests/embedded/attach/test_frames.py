@@ -31,7 +31,7 @@ PIECES = st.lists(st.binary(max_size=40), max_size=4)
 
 
 @given(st.lists(st.tuples(HEADERS, PIECES), max_size=5), st.lists(st.integers(1, 50), min_size=1, max_size=20))
-def test_frames_arrive_as_they_were_sent_however_the_stream_is_cut(said: list[Any], cuts: list[int]) -> None:
+def test_frames_decode_unchanged_for_any_stream_split(said: list[Any], cuts: list[int]) -> None:
     stream = b"".join(encode(header, pieces) for header, pieces in said)
     reader, heard, at = FrameReader(), [], 0
     for cut in cuts * (len(stream) // sum(cuts) + 1):
@@ -45,7 +45,7 @@ def test_frames_arrive_as_they_were_sent_however_the_stream_is_cut(said: list[An
 
 
 @given(st.binary(max_size=200))
-def test_garbage_is_a_protocol_error_and_nothing_else(data: bytes) -> None:
+def test_garbage_raises_only_protocol_error(data: bytes) -> None:
     try:
         heard = list(FrameReader(1000).feed(data))
     except ProtocolError:
@@ -54,7 +54,7 @@ def test_garbage_is_a_protocol_error_and_nothing_else(data: bytes) -> None:
 
 
 @given(st.binary(max_size=80), st.integers(0, 90))
-def test_a_header_that_lies_is_a_protocol_error(header: bytes, claimed: int) -> None:
+def test_wrong_header_length_raises_only_protocol_error(header: bytes, claimed: int) -> None:
     frame = struct.pack(">II", 4 + len(header), claimed) + header
     try:
         (heard,) = FrameReader().feed(frame)
@@ -63,7 +63,7 @@ def test_a_header_that_lies_is_a_protocol_error(header: bytes, claimed: int) -> 
     assert isinstance(heard.header, dict)
 
 
-def test_the_start_of_a_frame_is_incomplete() -> None:
+def test_partial_frame_is_reported_incomplete() -> None:
     reader = FrameReader()
     assert list(reader.feed(encode({"a": 1})[:-1])) == []
     assert reader.incomplete
@@ -83,24 +83,24 @@ def test_the_start_of_a_frame_is_incomplete() -> None:
         pytest.param(encode({"pieces": [True]}, ()), id="a length that is none"),
     ],
 )
-def test_broken_frames(data: bytes) -> None:
+def test_malformed_frame_raises_protocol_error(data: bytes) -> None:
     with pytest.raises(ProtocolError):
         list(FrameReader().feed(data + b"x" * 64))
 
 
-def test_a_nesting_without_end_is_refused() -> None:
+def test_deeply_nested_header_is_rejected() -> None:
     text = b"[" * 100_000
     with pytest.raises(ProtocolError):
         list(FrameReader().feed(struct.pack(">II", 4 + len(text), len(text)) + text))
 
 
-def test_a_claimed_length_allocates_nothing() -> None:
+def test_declared_frame_length_is_not_preallocated() -> None:
     reader = FrameReader()
     assert list(reader.feed(struct.pack(">II", frames.FRAME_LIMIT, 2) + b"{}")) == []
     assert reader._data.__alloc__() < 1000
 
 
-def test_a_frame_over_the_limit_is_not_sent(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_encode_rejects_frame_over_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(frames, "FRAME_LIMIT", 100)
     with pytest.raises(MessageFormatError, match="limit of 100"):
         encode({}, [b"x" * 100])
@@ -144,11 +144,11 @@ VALUES = [
 
 
 @pytest.mark.parametrize("value", VALUES, ids=lambda value: type(value).__name__)
-def test_values_come_back_equal(value: object) -> None:
+def test_values_survive_json_round_trip(value: object) -> None:
     assert from_json(json.loads(json.dumps(to_json(value)))) == value
 
 
-def test_what_has_no_form_is_refused_by_name() -> None:
+def test_unserializable_value_error_names_its_type() -> None:
     with pytest.raises(ConfigurationError, match="type set"):
         to_json({1, 2})
 
@@ -172,7 +172,7 @@ JSON = st.recursive(
 @example({"tuple": 1})
 @example(["SendError", [1, 2, 3, 4, 5, 6]])
 @given(JSON)
-def test_any_json_is_a_value_or_a_protocol_error(data: Any) -> None:
+def test_arbitrary_json_decodes_or_raises_protocol_error(data: Any) -> None:
     for read in (from_json, error_from_json):
         with contextlib.suppress(ProtocolError):
             read(data)
@@ -189,20 +189,20 @@ def test_any_json_is_a_value_or_a_protocol_error(data: Any) -> None:
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_errors_come_back_as_they_were_raised(error: Exception) -> None:
+def test_errors_survive_json_round_trip(error: Exception) -> None:
     again = error_from_json(json.loads(json.dumps(error_to_json(error))))
     assert type(again) is type(error)
     assert str(again) == str(error)
     assert {name: getattr(again, name) for name in vars(error)} == vars(error)
 
 
-def test_a_foreign_error_keeps_its_name_in_the_text() -> None:
+def test_unknown_error_class_is_named_in_message() -> None:
     again = error_from_json(error_to_json(ZeroDivisionError("division by zero")))
     assert type(again) is JmsClientError
     assert str(again) == "ZeroDivisionError: division by zero"
 
 
-def test_a_message_is_the_same_after_the_journey() -> None:
+def test_plain_content_preserves_headers_body_and_properties() -> None:
     sent = content("tea", properties={"n": 5}, priority=7, expiration=5.0, delivery_time=3.0, correlation_id="c", persistent=False)
     again = plain_content(sent)
     names = ("message_id", "priority", "expiration", "delivery_time", "correlation_id", "persistent", "reply_to", "type", "size")

@@ -56,7 +56,7 @@ def socket_of(store: Path) -> Path:
 # -- the file --------------------------------------------------------------------------------------------------------------
 
 
-def test_the_socket_is_private_whatever_the_umask_says(connect: Connect, store: Path) -> None:
+def test_socket_is_private_regardless_of_umask(connect: Connect, store: Path) -> None:
     before = os.umask(0)
     try:
         connect()
@@ -66,9 +66,7 @@ def test_the_socket_is_private_whatever_the_umask_says(connect: Connect, store: 
         os.umask(before)
 
 
-def test_the_socket_is_private_where_only_the_umask_can_make_it_so(
-    connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_socket_is_private_without_fchmod_support(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def refuse(*_: object) -> None:
         raise OSError("not on this platform")
 
@@ -82,7 +80,7 @@ def test_the_socket_is_private_where_only_the_umask_can_make_it_so(
         os.umask(before)
 
 
-def test_where_no_private_socket_can_be_there_is_none(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_socket_is_not_created_if_it_cannot_be_private(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "fchmod", lambda *_: None)
     before = os.umask(0)
     try:
@@ -94,7 +92,7 @@ def test_where_no_private_socket_can_be_there_is_none(connect: Connect, store: P
     assert not socket_of(store).exists()
 
 
-def test_the_socket_goes_with_its_broker_and_so_do_its_threads(connect: Connect, store: Path, name: str) -> None:
+def test_broker_close_removes_socket_and_stops_threads(connect: Connect, store: Path, name: str) -> None:
     holder = connect()
     attached = Attached(store)
     assert threads_named(name, "socket")
@@ -106,14 +104,14 @@ def test_the_socket_goes_with_its_broker_and_so_do_its_threads(connect: Connect,
     wait_until(lambda: not threads_named("embedded-attached"))
 
 
-def test_a_stale_socket_is_replaced(connect: Connect, store: Path) -> None:
+def test_stale_socket_is_replaced(connect: Connect, store: Path) -> None:
     with socket.socket(socket.AF_UNIX) as left_over:
         left_over.bind(str(socket_of(store)))
     connect().send("a")
     assert Attached(store).take(1)[1][0].content.body() == "a"
 
 
-def test_a_file_of_the_users_in_its_place_is_left_alone(connect: Connect, store: Path) -> None:
+def test_regular_file_at_socket_path_is_preserved(connect: Connect, store: Path) -> None:
     socket_of(store).write_text("mine")
     with Heard() as heard:
         holder = connect()
@@ -124,7 +122,7 @@ def test_a_file_of_the_users_in_its_place_is_left_alone(connect: Connect, store:
     assert socket_of(store).read_text() == "mine"
 
 
-def test_a_path_that_is_too_long_is_one_warning_and_no_socket(connect: Connect, tmp_path: Path) -> None:
+def test_overlong_socket_path_warns_and_disables_attach(connect: Connect, tmp_path: Path) -> None:
     folder = tmp_path / ("long" * 30)
     folder.mkdir()
     with Heard() as heard:
@@ -138,7 +136,7 @@ def test_a_path_that_is_too_long_is_one_warning_and_no_socket(connect: Connect, 
         attach(folder / "shop.db", parse_url("embedded:"), Listener())
 
 
-def test_a_store_is_reopened_at_once_by_the_same_process(connect: Connect, store: Path) -> None:
+def test_same_process_can_reopen_store_immediately(connect: Connect, store: Path) -> None:
     for number in range(5):
         holder = connect()
         attached = Attached(store)
@@ -151,7 +149,7 @@ def test_a_store_is_reopened_at_once_by_the_same_process(connect: Connect, store
 # -- its end ---------------------------------------------------------------------------------------------------------------
 
 
-def test_the_end_of_the_holder_says_why_and_gives_everything_back(connect: Connect, store: Path) -> None:
+def test_holder_close_reports_reason_and_requeues_messages(connect: Connect, store: Path) -> None:
     holder = connect()
     attached = Attached(store)
     attached.send("a", "b")
@@ -169,7 +167,7 @@ def test_the_end_of_the_holder_says_why_and_gives_everything_back(connect: Conne
     assert connect().shown() == [("visible", 1), ("visible", 0)]
 
 
-def test_an_attached_process_does_not_keep_the_store_open(connect: Connect, store: Path) -> None:
+def test_attached_client_does_not_keep_store_open(connect: Connect, store: Path) -> None:
     holder = connect()
     Attached(store)
     end(holder)
@@ -179,14 +177,14 @@ def test_an_attached_process_does_not_keep_the_store_open(connect: Connect, stor
 # -- attach=yes ------------------------------------------------------------------------------------------------------------
 
 
-def test_attach_opens_the_store_where_nobody_holds_it(url: str, store: Path) -> None:
+def test_attach_opens_store_that_is_not_in_use(url: str, store: Path) -> None:
     with connect_publicly(f"{url}&attach=yes") as connection:
         assert connection._core.transport.in_process
         assert socket_of(store).exists()
     assert not socket_of(store).exists()
 
 
-def test_many_that_come_at_once_are_all_let_in(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simultaneous_clients_beyond_backlog_all_attach(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """More than the system lets wait at a socket."""
     monkeypatch.setattr(server, "_BACKLOG", 1)
     connect()
@@ -208,7 +206,7 @@ def test_many_that_come_at_once_are_all_let_in(connect: Connect, store: Path, mo
         transport.close(None)
 
 
-def test_a_link_to_a_store_is_that_store(connect: Connect, store: Path, tmp_path: Path) -> None:
+def test_symlink_resolves_to_same_store(connect: Connect, store: Path, tmp_path: Path) -> None:
     """Its lock and its socket are found, whichever way leads to it."""
     connect()
     (tmp_path / "elsewhere").mkdir()
@@ -221,19 +219,19 @@ def test_a_link_to_a_store_is_that_store(connect: Connect, store: Path, tmp_path
 
 
 @pytest.mark.parametrize("path", ["ring.db", "%00"])
-def test_a_path_that_leads_nowhere_is_refused(tmp_path: Path, path: str) -> None:
+def test_unresolvable_store_path_is_rejected(tmp_path: Path, path: str) -> None:
     (tmp_path / "ring.db").symlink_to(tmp_path / "ring.db")
     with pytest.raises(ConfigurationError, match="expected the path of a file"):
         EmbeddedBackend().connect(parse_url(f"embedded:?store={tmp_path}/{path}"), Listener(), deadline=None)
 
 
-def test_a_wrong_attach_is_refused_by_name() -> None:
+def test_invalid_attach_parameter_is_named_in_error() -> None:
     for parameters, said in (("attach=perhaps&store=x", "attach='perhaps'"), ("attach=yes", "store=FILE")):
         with pytest.raises(ConfigurationError, match=said):
             EmbeddedBackend().connect(parse_url(f"embedded:?{parameters}"), Listener(), deadline=None)
 
 
-def test_another_broker_than_the_one_there_is_is_refused(holder: Client, store: Path) -> None:
+def test_attach_with_conflicting_parameters_is_rejected(holder: Client, store: Path) -> None:
     Attached(store, "?redelivery_delay=-1")
     with pytest.raises(ConfigurationError, match="other parameters"):
         Attached(store, "?redelivery_limit=3")
@@ -243,7 +241,7 @@ def test_another_broker_than_the_one_there_is_is_refused(holder: Client, store: 
         Attached(store, "?nonsense=3")
 
 
-def test_a_client_identifier_is_one_connections_wherever_it_is(holder: Client, store: Path) -> None:
+def test_client_id_is_unique_across_attached_clients(holder: Client, store: Path) -> None:
     first = Attached(store, client_id="shop")
     with pytest.raises(IllegalStateError, match="'shop'"):
         Attached(store, client_id="shop")
@@ -252,7 +250,7 @@ def test_a_client_identifier_is_one_connections_wherever_it_is(holder: Client, s
     Attached(store, client_id="shop")
 
 
-def test_another_protocol_is_refused_and_says_what_to_do(holder: Client, store: Path) -> None:
+def test_protocol_version_mismatch_is_rejected_with_advice(holder: Client, store: Path) -> None:
     with Raw(store, greet=False) as raw:
         raw.say({"hello": {"product": "jmsclient-embedded", "protocol": 99}, "parameters": {}, "client_id": None})
         name, (text,) = raw.hear().header["refused"]
@@ -262,7 +260,7 @@ def test_another_protocol_is_refused_and_says_what_to_do(holder: Client, store: 
         assert raw.closed_by_peer()
 
 
-def test_a_process_with_very_many_files_is_served_too(connect: Connect, store: Path) -> None:
+def test_socket_works_with_high_file_descriptors(connect: Connect, store: Path) -> None:
     """`select` would refuse what has a number of 1,024 or more."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, max(soft, 2048)), hard))
@@ -277,7 +275,9 @@ def test_a_process_with_very_many_files_is_served_too(connect: Connect, store: P
         resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
-def test_no_free_file_is_one_event_and_passes(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_descriptor_exhaustion_is_reported_once_and_recovers(
+    connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("jmsclient.system.sockets.ACCEPT_RETRY_DELAY", 0.001)
     refusals, really_admit = 3, server.AttachServer._admit
 
@@ -300,7 +300,7 @@ def test_no_free_file_is_one_event_and_passes(connect: Connect, store: Path, mon
     assert len(heard.named("client_not_accepted")) == 1
 
 
-def test_a_crowd_is_turned_away(holder: Client, store: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_beyond_maximum_are_rejected(holder: Client, store: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "MAX_CLIENTS", 2)
     first = Attached(store)
     Attached(store)
@@ -311,7 +311,7 @@ def test_a_crowd_is_turned_away(holder: Client, store: Path, name: str, monkeypa
     Attached(store).send("a")
 
 
-def test_who_says_nothing_is_cut_off(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_without_handshake_is_disconnected(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     connect()
     with monkeypatch.context() as patched:
         patched.setattr(server, "HELLO_TIMEOUT", 0.05)

@@ -31,7 +31,7 @@ def holder(store: Path) -> Iterator[Client]:
         yield client
 
 
-def test_administration_gives_what_the_holders_gives(holder: Client, store: Path) -> None:
+def test_remote_administration_results_match_local_results(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("a", "b", priority=7)
     there, here = attached.transport.administration(), holder.admin
@@ -62,7 +62,7 @@ def test_administration_gives_what_the_holders_gives(holder: Client, store: Path
         pytest.param(lambda there: there.recover_stuck("nobody"), InvalidDestinationError, id="nobody"),
     ],
 )
-def test_administration_raises_what_the_holders_raises(holder: Client, store: Path, call: object, error: type[Exception]) -> None:
+def test_remote_administration_errors_match_local_errors(holder: Client, store: Path, call: object, error: type[Exception]) -> None:
     attached = Attached(store)
     attached.send("a")
     with pytest.raises(error) as caught:
@@ -71,7 +71,7 @@ def test_administration_raises_what_the_holders_raises(holder: Client, store: Pa
     assert holder.shown() == [("visible", 0)]
 
 
-def test_a_paused_destination_refuses_an_attached_send(holder: Client, store: Path) -> None:
+def test_paused_destination_rejects_attached_send(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("a")
     attached.transport.administration().pause_production("q")
@@ -79,7 +79,7 @@ def test_a_paused_destination_refuses_an_attached_send(holder: Client, store: Pa
         attached.send("b")
 
 
-def test_a_dead_letter_is_counted_where_it_was_seen(holder: Client, store: Path) -> None:
+def test_attached_dead_letter_carries_outcome_properties(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("seen", "unseen")
     receiver, arrivals = attached.take(2)
@@ -90,7 +90,7 @@ def test_a_dead_letter_is_counted_where_it_was_seen(holder: Client, store: Path)
     assert [one.content.properties()["n"] for one in dead] == [5, 5]
 
 
-def test_a_retry_is_counted(holder: Client, store: Path) -> None:
+def test_attached_retry_increments_delivery_count(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("a")
     receiver, arrivals = attached.take(1)

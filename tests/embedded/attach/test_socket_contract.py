@@ -37,7 +37,7 @@ def holder(store: Path) -> Iterator[Client]:
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_a_hand_over_is_in_the_journal_when_it_returns(holder: Client, store: Path) -> None:
+def test_hand_over_is_journaled_before_returning(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("seen", "unseen")
     receiver, arrivals = attached.take(2)
@@ -49,7 +49,7 @@ def test_if_11_a_hand_over_is_in_the_journal_when_it_returns(holder: Client, sto
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_of_a_non_persistent_message_too_the_holder_knows_whether_it_was_seen(holder: Client, store: Path) -> None:
+def test_non_persistent_hand_over_is_counted_after_disconnect(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("seen", "unseen", "called off", persistent=False)
     _, arrivals = attached.take(3)
@@ -62,7 +62,7 @@ def test_if_11_of_a_non_persistent_message_too_the_holder_knows_whether_it_was_s
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_a_hand_over_that_was_struck_is_none(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_hand_over_is_not_counted(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """IF-40: an exception from a signal handler while the holder is asked; the application never sees the message."""
     attached = Attached(store)
     attached.send("a")
@@ -80,7 +80,7 @@ def _struck(*_: object) -> None:
     raise KeyboardInterrupt
 
 
-def test_a_holder_that_does_not_answer_is_left_alone_at_the_deadline(holder: Client, store: Path) -> None:
+def test_close_times_out_when_holder_is_unresponsive(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("a")
     attached.take(1)
@@ -92,7 +92,7 @@ def test_a_holder_that_does_not_answer_is_left_alone_at_the_deadline(holder: Cli
 
 
 @pytest.mark.rule("IF-10")
-def test_if_10_what_a_client_held_is_back_when_its_link_is_cut(holder: Client, store: Path) -> None:
+def test_disconnect_requeues_messages_held_by_client(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send(*map(str, range(20)))
     attached.take(20)
@@ -103,7 +103,7 @@ def test_if_10_what_a_client_held_is_back_when_its_link_is_cut(holder: Client, s
     assert len(attached.listener.errors) == 1
 
 
-def test_a_transaction_is_one_through_the_socket(holder: Client, store: Path) -> None:
+def test_commit_and_rollback_work_through_socket(holder: Client, store: Path) -> None:
     attached = Attached(store, transacted=True)
     holder.send("old")
     receiver, arrivals = attached.take(1)
@@ -119,7 +119,7 @@ def test_a_transaction_is_one_through_the_socket(holder: Client, store: Path) ->
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_a_lost_commit_is_in_doubt_and_one_after_the_loss_is_rolled_back(holder: Client, store: Path) -> None:
+def test_commit_is_in_doubt_during_disconnect_and_rolled_back_afterwards(holder: Client, store: Path) -> None:
     attached = Attached(store, transacted=True)
     attached.send("a")
     attached.transport.connection.wire.put(lambda: _cut(attached))
@@ -136,7 +136,7 @@ def _cut(attached: Attached) -> bytes:
     return b""
 
 
-def test_a_send_whose_link_is_lost_is_in_doubt(holder: Client, store: Path) -> None:
+def test_send_during_disconnect_is_in_doubt(holder: Client, store: Path) -> None:
     attached = Attached(store)
     sender = attached.session.open_sender(Queue("q"), None)
     attached.transport.connection.wire.put(lambda: _cut(attached))
@@ -145,7 +145,7 @@ def test_a_send_whose_link_is_lost_is_in_doubt(holder: Client, store: Path) -> N
     assert caught.value.in_doubt == ("ID:a",)
 
 
-def test_a_send_without_room_waits_and_raises_what_the_holder_raises(holder: Client, store: Path) -> None:
+def test_attached_send_waits_for_quota_or_times_out(holder: Client, store: Path) -> None:
     """IF-31."""
     holder.admin.create_queue("q", messages_maximum=1)
     attached = Attached(store)
@@ -164,7 +164,7 @@ def test_a_send_without_room_waits_and_raises_what_the_holder_raises(holder: Cli
     assert [state for state, _ in holder.shown()] == ["visible"]
 
 
-def test_a_client_that_dies_while_its_send_waits_for_room_waits_no_more(holder: Client, store: Path) -> None:
+def test_disconnect_cancels_blocked_send(holder: Client, store: Path) -> None:
     holder.admin.create_queue("q", messages_maximum=1)
     holder.send("full")
     attached = Attached(store)
@@ -181,7 +181,7 @@ def test_a_client_that_dies_while_its_send_waits_for_room_waits_no_more(holder: 
     wait_until(lambda: holder.admin.statistics("q").blocked_senders == 0)
 
 
-def test_large_sends_and_deliveries_go_in_portions(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_large_sends_and_deliveries_are_split_into_batches(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(remote, "SEND_BYTES", 1000)
     monkeypatch.setattr(server_receiver, "BATCH_BYTES", 1500)
     attached = Attached(store)
@@ -193,7 +193,7 @@ def test_large_sends_and_deliveries_go_in_portions(holder: Client, store: Path, 
     receiver.settle(arrivals, ACCEPT)
 
 
-def test_a_send_that_fails_in_its_second_portion_says_what_became_of_each(
+def test_partly_failed_send_reports_confirmed_and_unsent_messages(
     holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(remote, "SEND_BYTES", 1000)
@@ -209,7 +209,7 @@ def test_a_send_that_fails_in_its_second_portion_says_what_became_of_each(
     assert holder.shown() == [("visible", 0)] * 5
 
 
-def test_a_message_too_long_for_a_frame_is_not_sent(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_message_is_not_sent(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     attached = Attached(store)
     monkeypatch.setattr(frames, "FRAME_LIMIT", 100_000)
     with pytest.raises(MessageFormatError, match="limit of 100000"):
@@ -218,9 +218,7 @@ def test_a_message_too_long_for_a_frame_is_not_sent(holder: Client, store: Path,
     assert holder.shown() == [("visible", 0)]
 
 
-def test_a_message_too_long_for_a_frame_closes_the_receiver_that_asks_for_it(
-    holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_oversized_delivery_closes_only_its_receiver(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It does not come again and again, and the others of the client go on."""
     attached = Attached(store)
     holder.send("x" * 100_000)
@@ -244,7 +242,7 @@ def test_a_message_too_long_for_a_frame_closes_the_receiver_that_asks_for_it(
     assert holder.shown() == [("visible", 0)]
 
 
-def test_a_recall_crosses_the_socket(holder: Client, store: Path) -> None:
+def test_consumption_pause_recalls_messages_through_socket(holder: Client, store: Path) -> None:
     """IF-20: a consumption pause takes back what the application has not seen."""
     attached = Attached(store)
     attached.send("a", "b")
@@ -259,7 +257,7 @@ def test_a_recall_crosses_the_socket(holder: Client, store: Path) -> None:
     assert holder.shown() == [("visible", 0)] * 2
 
 
-def test_browsing_through_the_socket_changes_nothing(holder: Client, store: Path) -> None:
+def test_browsing_through_socket_leaves_queue_unchanged(holder: Client, store: Path) -> None:
     attached = Attached(store)
     attached.send("a", "b")
     receiver, sink = attached.receiver(demand=10, kind="browse")
@@ -270,7 +268,7 @@ def test_browsing_through_the_socket_changes_nothing(holder: Client, store: Path
     assert holder.shown() == [("visible", 0)] * 2
 
 
-def test_temporary_destinations_and_subscriptions_belong_to_the_attached_connection(holder: Client, store: Path) -> None:
+def test_temporary_destinations_belong_to_attached_connection(holder: Client, store: Path) -> None:
     attached, other = Attached(store, client_id="shop"), Attached(store)
     temporary = attached.session.create_temporary("queue", None)
     spec = ReceiverSpec(destination=temporary)
@@ -281,7 +279,7 @@ def test_temporary_destinations_and_subscriptions_belong_to_the_attached_connect
         attached.session.unsubscribe("news", None)
 
 
-def test_a_sink_may_ask_while_it_is_being_called(holder: Client, store: Path) -> None:
+def test_sink_can_make_requests_during_delivery(holder: Client, store: Path) -> None:
     attached = Attached(store)
     seen: list[str] = []
     receivers: list[Receiver] = []
@@ -301,7 +299,7 @@ def test_a_sink_may_ask_while_it_is_being_called(holder: Client, store: Path) ->
     assert holder.shown("answers") == [("visible", 0)] * 3
 
 
-def test_what_arrives_while_a_receiver_closes_goes_back_unseen(holder: Client, store: Path) -> None:
+def test_messages_arriving_during_close_are_released_uncounted(holder: Client, store: Path) -> None:
     attached = Attached(store)
     entered, gate = threading.Event(), threading.Event()
 
@@ -324,7 +322,7 @@ def test_what_arrives_while_a_receiver_closes_goes_back_unseen(holder: Client, s
     assert holder.shown() == [("visible", 0), ("visible", 0), ("receive", 0)]
 
 
-def test_what_waits_gives_up_at_its_deadline_and_the_link_goes_on(holder: Client, store: Path) -> None:
+def test_drain_timeout_leaves_connection_usable(holder: Client, store: Path) -> None:
     attached = Attached(store)
     entered, gate = threading.Event(), threading.Event()
 
@@ -342,7 +340,7 @@ def test_what_waits_gives_up_at_its_deadline_and_the_link_goes_on(holder: Client
     attached.session.flush(None)
 
 
-def test_many_clients_at_the_same_time_conserve_every_message(holder: Client, store: Path) -> None:
+def test_concurrent_clients_receive_every_message_once(holder: Client, store: Path) -> None:
     """IF-7: six clients send and take, two of them are cut now and then."""
     total, lock = 300, threading.Lock()
     taken: list[str] = []

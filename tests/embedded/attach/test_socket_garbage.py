@@ -53,7 +53,7 @@ def assert_sound(holder: Client, store: Path) -> None:
 
 @FUZZ
 @given(data=st.binary(min_size=1, max_size=300), greet=st.booleans())
-def test_garbage(holder: Client, store: Path, data: bytes, greet: bool) -> None:
+def test_random_bytes_close_connection_without_corrupting_broker(holder: Client, store: Path, data: bytes, greet: bool) -> None:
     with Raw(store, greet=greet) as raw, contextlib.suppress(OSError):
         raw.socket.sendall(data)
         raw.socket.shutdown(1)
@@ -74,7 +74,7 @@ def test_garbage(holder: Client, store: Path, data: bytes, greet: bool) -> None:
         pytest.param(struct.pack(">II", 60_004, 60_000) + b"[" * 60_000, id="nested too deeply"),
     ],
 )
-def test_what_is_not_understood_is_one_line_and_the_end_of_that_link(holder: Client, store: Path, data: bytes, greet: bool) -> None:
+def test_invalid_frame_logs_once_and_closes_only_its_connection(holder: Client, store: Path, data: bytes, greet: bool) -> None:
     other = Attached(store)
     with Heard() as heard, Raw(store, greet=greet) as raw:
         raw.socket.sendall(data)
@@ -86,13 +86,13 @@ def test_what_is_not_understood_is_one_line_and_the_end_of_that_link(holder: Cli
     assert_sound(holder, store)
 
 
-def test_a_stranger_may_not_say_much_before_hello(holder: Client, store: Path) -> None:
+def test_oversized_handshake_closes_connection(holder: Client, store: Path) -> None:
     with Raw(store, greet=False) as raw:
         raw.socket.sendall(struct.pack(">II", HELLO_LIMIT + 1, 2))
         assert raw.closed_by_peer()
 
 
-def test_a_truncated_frame_gives_back_what_its_client_held(holder: Client, store: Path) -> None:
+def test_truncated_frame_requeues_messages_held_by_client(holder: Client, store: Path) -> None:
     holder.send("a")
     with Raw(store) as raw:
         ask(raw, "open_session", session=1, transacted=False)
@@ -107,7 +107,7 @@ def test_a_truncated_frame_gives_back_what_its_client_held(holder: Client, store
 
 
 @pytest.mark.parametrize("left", [10**4000, "soon", [], {}])
-def test_a_time_that_is_none_is_an_error_of_its_call(holder: Client, store: Path, left: object) -> None:
+def test_invalid_timeout_value_fails_the_request(holder: Client, store: Path, left: object) -> None:
     with Raw(store) as raw:
         raw.say({"ask": "open_session", "id": 1, "left": left, "with": {"session": 1, "transacted": False}})
         assert "error" in raw.hear().header
@@ -115,7 +115,7 @@ def test_a_time_that_is_none_is_an_error_of_its_call(holder: Client, store: Path
 
 
 @pytest.mark.parametrize("count", [10**30, 10**4000, -(10**30)])
-def test_demand_without_end_is_served_like_any_other(holder: Client, store: Path, count: int) -> None:
+def test_extreme_demand_values_are_handled(holder: Client, store: Path, count: int) -> None:
     holder.send("a", "b")
     with Raw(store) as raw:
         ask(raw, "open_session", session=1, transacted=False)
@@ -143,7 +143,7 @@ def test_demand_without_end_is_served_like_any_other(holder: Client, store: Path
     ],
     ids=str,
 )
-def test_a_message_that_no_sender_would_make_is_refused(holder: Client, store: Path, header: dict[str, Any]) -> None:
+def test_message_with_invalid_header_is_rejected(holder: Client, store: Path, header: dict[str, Any]) -> None:
     """The broker reckons with times and priorities for everybody: one that is none would stop it, and the store with it."""
     with Raw(store) as raw:
         ask(raw, "open_session", session=1, transacted=False)
@@ -201,7 +201,7 @@ PIECE = encode_message(content("piece", message_id="ID:piece"))
 
 @FUZZ
 @given(said=st.lists(st.tuples(FRAMES, st.sampled_from([(), (PIECE,), (PIECE[:9],)])), max_size=6), opened=st.booleans())
-def test_well_formed_nonsense(holder: Client, store: Path, said: list[Any], opened: bool) -> None:
+def test_well_formed_invalid_requests_leave_broker_consistent(holder: Client, store: Path, said: list[Any], opened: bool) -> None:
     """Every question is answered or ends the link; nothing that the client held stays anywhere."""
     with Raw(store) as raw, contextlib.suppress(OSError):
         for header in OPENED if opened else ():
@@ -214,14 +214,14 @@ def test_well_formed_nonsense(holder: Client, store: Path, said: list[Any], open
     check(holder.broker)
 
 
-def test_after_all_that_the_next_one_is_served(holder: Client, store: Path) -> None:
+def test_client_is_served_after_invalid_connections(holder: Client, store: Path) -> None:
     for data in (b"\x00" * 100, b"\xff" * 100, json.dumps({"hello": {}}).encode()):
         with Raw(store, greet=False) as raw:
             raw.socket.sendall(data)
     assert_sound(holder, store)
 
 
-def test_every_question_is_answered_even_if_it_is_wrong(holder: Client, store: Path) -> None:
+def test_invalid_requests_receive_error_responses(holder: Client, store: Path) -> None:
     with Raw(store) as raw:
         for what in sorted(REQUEST_NAMES):
             answer = ask(raw, what)
@@ -235,7 +235,9 @@ def test_every_question_is_answered_even_if_it_is_wrong(holder: Client, store: P
     assert_sound(holder, store)
 
 
-def test_who_asks_without_end_is_cut_off(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_with_too_many_pending_requests_is_disconnected(
+    holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(server_connection, "MAX_WAITING", 20)
     holder.admin.create_queue("q", messages_maximum=1)
     holder.send("full")
@@ -252,7 +254,7 @@ def test_who_asks_without_end_is_cut_off(holder: Client, store: Path, monkeypatc
     wait_until(lambda: not threads_named("-call-"))
 
 
-def test_a_client_that_does_not_read_holds_up_nobody(holder: Client, store: Path) -> None:
+def test_stalled_client_does_not_block_other_clients(holder: Client, store: Path) -> None:
     other = Attached(store)
     other.send(*["x" * 100_000 for _ in range(100)])
     with Raw(store) as raw:
@@ -265,9 +267,7 @@ def test_a_client_that_does_not_read_holds_up_nobody(holder: Client, store: Path
     wait_until(lambda: holder.shown() == [("visible", 0)] * 100)
 
 
-def test_the_end_of_the_holder_does_not_wait_long_for_a_client_that_reads_nothing(
-    connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_holder_close_is_not_blocked_by_stalled_client(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "DISMISS_TIMEOUT", 0.05)
     holder = connect(f"embedded:{fresh_name()}?store={store}")
     holder.send(*["x" * 100_000 for _ in range(50)])

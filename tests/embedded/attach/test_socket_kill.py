@@ -121,7 +121,7 @@ session.flush(None)
 
 
 @pytest.mark.rule("IF-10", "IF-11")
-def test_if_10_if_11_kill_9_of_the_attached_process(holder: Client, store: Path) -> None:
+def test_killed_attached_process_has_its_messages_requeued(holder: Client, store: Path) -> None:
     """What it had seen is counted, what it had settled is gone, the rest is as before; within a second."""
     holder.send("seen", "accepted", "windowed", "windowed too", "waiting")
     process = start(store, TAKE_FOUR + "killed()", attach=True)
@@ -132,7 +132,7 @@ def test_if_10_if_11_kill_9_of_the_attached_process(holder: Client, store: Path)
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_the_last_word_of_a_killed_process_is_heard(holder: Client, store: Path) -> None:
+def test_hand_over_just_before_kill_is_counted(holder: Client, store: Path) -> None:
     """A hand-over that returned counts, though the process is killed in the very next step; again and again."""
     holder.send("a", "b", "c", "d")
     for deliveries in range(1, 4):
@@ -144,7 +144,7 @@ def test_if_11_the_last_word_of_a_killed_process_is_heard(holder: Client, store:
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_kill_9_of_the_holder_counts_what_attached_processes_saw(store: Path) -> None:
+def test_attached_hand_overs_are_counted_after_holder_is_killed(store: Path) -> None:
     process = start(store, "send('seen', 'unseen', 'accepted', 'lost accept')\nsay('holding')\nsys.stdin.read()", attach=False)
     heard(process, "holding")
     attached = Attached(store)
@@ -161,7 +161,7 @@ def test_if_11_kill_9_of_the_holder_counts_what_attached_processes_saw(store: Pa
     assert len(attached.listener.errors) == 1
 
 
-def test_the_stale_socket_of_a_killed_holder_is_replaced_by_the_next(store: Path) -> None:
+def test_next_holder_replaces_socket_of_killed_holder(store: Path) -> None:
     path = store.with_name("shop.db.sock")
     process = start(store, "send('a')\nsay('holding')\nkilled()", attach=False)
     heard(process, "holding")
@@ -174,7 +174,7 @@ def test_the_stale_socket_of_a_killed_holder_is_replaced_by_the_next(store: Path
     assert not path.exists()
 
 
-def test_a_holder_that_exits_gives_everything_back_and_leaves_nothing(store: Path) -> None:
+def test_holder_exit_requeues_messages_and_removes_auxiliary_files(store: Path) -> None:
     process = start(store, "send('a', 'b')\nsay('holding')\nsys.stdin.read()", attach=False)
     heard(process, "holding")
     attached = Attached(store)
@@ -188,7 +188,7 @@ def test_a_holder_that_exits_gives_everything_back_and_leaves_nothing(store: Pat
     close_broker(again.broker)
 
 
-def test_two_that_come_at_the_same_time_share_the_store(store: Path) -> None:
+def test_processes_started_together_share_the_store(store: Path) -> None:
     """One holds it, the other attaches, whoever was first; when both have ended, all that was sent is there."""
     program = "for number in range(20): send(f'{os.getpid()}-{number}')\nsay('sent')\nsys.stdin.readline()\ntransport.close(None)"
     processes = [start(store, program, attach=True) for _ in range(3)]
@@ -211,7 +211,7 @@ if child == 0:
 
 
 @pytest.mark.rule("IF-40")
-def test_if_40_a_child_of_an_attached_process_does_not_keep_its_messages(holder: Client, store: Path) -> None:
+def test_forked_child_does_not_keep_killed_parents_messages(holder: Client, store: Path) -> None:
     """The child has a copy of the socket, which would hide the death of its parent."""
     holder.send("a", "b", "c", "d")
     program = f"receiver.request(4)\nsink.full.wait(60)\nhand(sink.got[0])\n{FORK}\nsay(f'parent of {{child}}')\nkilled()"
@@ -226,7 +226,7 @@ def test_if_40_a_child_of_an_attached_process_does_not_keep_its_messages(holder:
 
 
 @pytest.mark.rule("IF-40")
-def test_if_40_a_child_of_the_holder_neither_serves_nor_removes_the_socket(store: Path) -> None:
+def test_forked_child_of_holder_leaves_socket_intact(store: Path) -> None:
     program = """
 send('a')
 child = os.fork()
@@ -246,7 +246,7 @@ sys.stdin.read()
 
 
 @pytest.mark.rule("IF-40")
-def test_if_40_in_the_child_an_attached_connection_is_dead_and_says_so(holder: Client, store: Path) -> None:
+def test_attached_connection_is_unusable_in_forked_child(holder: Client, store: Path) -> None:
     holder.send("a", "b", "c", "d")
     program = """
 receiver.request(4)

@@ -55,7 +55,9 @@ def attached(holder: Client, store: Path) -> Iterator[Connection]:
 @pytest.mark.rule("IF-40")
 @pytest.mark.parametrize("persistent", [True, False])
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
-def test_if_40_nothing_is_stranded(holder: Client, attached: Connection, mode: AcknowledgeMode, persistent: bool) -> None:
+def test_interrupted_attached_consumer_strands_no_messages(
+    holder: Client, attached: Connection, mode: AcknowledgeMode, persistent: bool
+) -> None:
     attached.create_session().create_producer("q", persistent=persistent).send_many(map(str, range(MESSAGES)))
     session = attached.create_session(mode)
     consumer = session.create_consumer("q", prefetch=20)

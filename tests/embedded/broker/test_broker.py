@@ -27,7 +27,7 @@ from tests.support.waiting import TIMEOUT, wait_until
 
 
 @pytest.mark.rule("IF-8")
-def test_if_8_a_granted_message_names_its_consumer_and_keeps_its_count(client: Client) -> None:
+def test_dispatched_message_shows_owner_and_unchanged_count(client: Client) -> None:
     client.send("a", "b")
     client.take(1)
     assert client.shown() == [("visible", 0), ("receive", 0)]
@@ -37,7 +37,7 @@ def test_if_8_a_granted_message_names_its_consumer_and_keeps_its_count(client: C
 
 
 @pytest.mark.rule("IF-9")
-def test_if_9_a_closed_consumer_owns_nothing_its_session_what_is_unsettled(client: Client) -> None:
+def test_closed_consumer_passes_unsettled_messages_to_session(client: Client) -> None:
     client.send("a", "b", "c")
     receiver, arrivals = client.take(2, hand_over=True)
     receiver.close(None)
@@ -50,7 +50,7 @@ def test_if_9_a_closed_consumer_owns_nothing_its_session_what_is_unsettled(clien
 
 
 @pytest.mark.rule("IF-9")
-def test_if_9_closing_returns_what_was_granted_and_not_pushed(client: Client) -> None:
+def test_close_requeues_messages_not_yet_pushed_to_sink(client: Client) -> None:
     inside, go_on = threading.Event(), threading.Event()
 
     def block(batch: list[Arrival]) -> None:
@@ -76,7 +76,7 @@ def test_if_9_closing_returns_what_was_granted_and_not_pushed(client: Client) ->
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_releases_never_count_and_retries_always_do(client: Client) -> None:
+def test_retry_increments_delivery_count_but_release_does_not(client: Client) -> None:
     client.send("a")
     seen = []
     for outcome in (RELEASE, RETRY, RELEASE, RETRY, RETRY_ELSEWHERE, RELEASE):
@@ -87,7 +87,7 @@ def test_if_11_releases_never_count_and_retries_always_do(client: Client) -> Non
 
 
 @pytest.mark.rule("RA-14")
-def test_ra_14_twenty_rounds_of_windows_leave_the_counts_as_they_were(client: Client) -> None:
+def test_repeated_prefetch_leaves_delivery_counts_unchanged(client: Client) -> None:
     client.send(*(str(number) for number in range(10)))
     for _ in range(20):
         session = client.transport.open_session(transacted=False, deadline=None)
@@ -99,7 +99,7 @@ def test_ra_14_twenty_rounds_of_windows_leave_the_counts_as_they_were(client: Cl
 
 
 @pytest.mark.rule("IF-10")
-def test_if_10_a_lost_connection_gives_everything_back_at_once(connect: Connect) -> None:
+def test_connection_loss_requeues_messages_immediately(connect: Connect) -> None:
     clock = ManualClock()
     client, other = connect(clock=clock), connect(clock=clock)
     client.send("seen", "unseen", "new")
@@ -123,7 +123,7 @@ def test_if_10_a_lost_connection_gives_everything_back_at_once(connect: Connect)
         client.send("too late")
 
 
-def test_settlements_that_come_too_late_are_counted_and_told(client: Client) -> None:
+def test_stale_settlements_are_counted_and_reported(client: Client) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
     client.send("a")
@@ -141,7 +141,7 @@ def test_settlements_that_come_too_late_are_counted_and_told(client: Client) -> 
 
 
 @pytest.mark.rule("IF-13")
-def test_if_13_the_limit_leads_to_the_error_destination_and_says_why(client: Client) -> None:
+def test_redelivery_limit_moves_message_to_error_destination_with_reason(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=1, error_destination="errors")
     client.send(content("poison", properties={"uuid": "u-1"}, expiration=time.time() + 60, correlation_id="c"))
     for _ in range(2):
@@ -166,7 +166,7 @@ def test_if_13_the_limit_leads_to_the_error_destination_and_says_why(client: Cli
 
 
 @pytest.mark.rule("IF-13")
-def test_if_13_the_urls_limit_is_every_queues_but_not_the_error_destinations(connect: Connect, url: str) -> None:
+def test_url_redelivery_limit_does_not_apply_to_error_destination(connect: Connect, url: str) -> None:
     client = connect(f"{url}?redelivery_limit=0")
     client.send("a")
     for _ in range(2):
@@ -180,7 +180,7 @@ def test_if_13_the_urls_limit_is_every_queues_but_not_the_error_destinations(con
     assert client.shown("DLQ") == [("visible", 3)]
 
 
-def test_dead_letter_goes_to_dlq_with_the_given_properties(client: Client) -> None:
+def test_dead_letter_moves_message_to_dlq_with_properties(client: Client) -> None:
     client.send("a", "b", "c")
     receiver, sink = client.receiver(demand=2)
     arrivals = sink.wait(2)
@@ -194,7 +194,7 @@ def test_dead_letter_goes_to_dlq_with_the_given_properties(client: Client) -> No
     assert client.shown() == [("visible", 0)]
 
 
-def test_without_an_error_destination_it_is_discarded_and_counted(client: Client) -> None:
+def test_message_is_discarded_without_error_destination(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination=None)
     client.send("a")
     receiver, arrivals = client.take(1)
@@ -203,14 +203,14 @@ def test_without_an_error_destination_it_is_discarded_and_counted(client: Client
     assert client.admin.statistics("q").messages_discarded == 1
 
 
-def test_a_dead_letter_of_the_error_destination_itself_is_not_lost(client: Client) -> None:
+def test_dead_lettering_from_dlq_keeps_message(client: Client) -> None:
     client.send("a", queue="DLQ")
     receiver, arrivals = client.take(1, "DLQ")
     receiver.settle(arrivals, Outcome(verb=Verb.DEAD_LETTER))
     assert client.shown("DLQ") == [("visible", 0)]
 
 
-def test_retry_elsewhere_goes_to_another_consumer_though_the_first_waits(client: Client) -> None:
+def test_retry_elsewhere_delivers_to_another_consumer(client: Client) -> None:
     receiver, sink = client.receiver(demand=5)
     client.send("a")
     receiver.settle(sink.wait(1), RETRY_ELSEWHERE)
@@ -225,7 +225,7 @@ def test_retry_elsewhere_goes_to_another_consumer_though_the_first_waits(client:
 
 
 @pytest.mark.rule("TR-67")
-def test_tr_67_a_delayed_release_waits_uncounted_and_keeps_its_place(connect: Connect) -> None:
+def test_delayed_release_keeps_count_and_position(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
     client.send("a", "b")
@@ -240,7 +240,7 @@ def test_tr_67_a_delayed_release_waits_uncounted_and_keeps_its_place(connect: Co
 
 
 @pytest.mark.rule("IF-2")
-def test_if_2_a_redelivery_delay_ignores_the_wall_clock(connect: Connect) -> None:
+def test_redelivery_delay_ignores_wall_clock(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
     client.send("a")
@@ -255,7 +255,7 @@ def test_if_2_a_redelivery_delay_ignores_the_wall_clock(connect: Connect) -> Non
 
 
 @pytest.mark.rule("IF-3")
-def test_if_3_delivery_time_follows_a_forward_step_within_a_second_and_a_backward_step_repeats_nothing(connect: Connect) -> None:
+def test_delivery_time_follows_wall_clock_jumps_without_repeating(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
     _, sink = client.receiver(demand=5)
@@ -270,7 +270,7 @@ def test_if_3_delivery_time_follows_a_forward_step_within_a_second_and_a_backwar
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_expiry_at_the_hand_over_and_by_the_scan(connect: Connect) -> None:
+def test_messages_expire_at_dispatch_and_during_scan(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
     client.send(content("dies", expiration=clock.wall() + 5), "lives", content("dies too", expiration=clock.wall() + 5))
@@ -284,7 +284,7 @@ def test_if_33_expiry_at_the_hand_over_and_by_the_scan(connect: Connect) -> None
 # -- turns, drain, re-entry --------------------------------------------------------------------------------------------------
 
 
-def test_consumers_of_one_queue_are_served_in_turn(client: Client) -> None:
+def test_consumers_are_served_round_robin(client: Client) -> None:
     sinks = [client.receiver(demand=100)[1] for _ in range(3)]
     client.send(*(str(number) for number in range(90)))
     for sink in sinks:
@@ -298,7 +298,7 @@ def test_consumers_of_one_queue_are_served_in_turn(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-18")
-def test_if_18_after_drain_there_is_no_demand_and_nothing_follows(client: Client) -> None:
+def test_drain_clears_demand(client: Client) -> None:
     receiver, sink = client.receiver(demand=10)
     client.send("a")
     receiver.drain(None)
@@ -310,7 +310,7 @@ def test_if_18_after_drain_there_is_no_demand_and_nothing_follows(client: Client
 
 
 @pytest.mark.rule("IF-5")
-def test_if_5_a_closed_consumer_is_matched_no_more(client: Client) -> None:
+def test_closed_consumer_receives_no_messages(client: Client) -> None:
     receiver, sink = client.receiver(demand=10)
     receiver.close(None)
     client.send("a")
@@ -319,7 +319,7 @@ def test_if_5_a_closed_consumer_is_matched_no_more(client: Client) -> None:
 
 
 @pytest.mark.parametrize("thread", ["main", "other"])
-def test_a_sink_may_settle_and_request_and_order_is_kept(client: Client, thread: str) -> None:
+def test_sink_can_settle_and_request_without_reordering(client: Client, thread: str) -> None:
     receivers = []
 
     def take_on_arrival(batch: list[Arrival]) -> None:
@@ -345,14 +345,14 @@ def test_a_sink_may_settle_and_request_and_order_is_kept(client: Client, thread:
     assert client.shown() == []
 
 
-def test_a_batch_takes_one_push(client: Client) -> None:
+def test_batch_is_delivered_in_single_push(client: Client) -> None:
     _, sink = client.receiver(demand=1000)
     client.send(*(str(number) for number in range(500)))
     sink.wait(500)
     assert sink.batches == [500]
 
 
-def test_a_sink_that_raises_does_not_stop_the_broker(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_sink_exception_does_not_stop_broker(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     def fail(batch: list[Arrival]) -> None:
         raise ValueError("a fault of the sink")
 
@@ -362,7 +362,7 @@ def test_a_sink_that_raises_does_not_stop_the_broker(client: Client, caplog: pyt
     assert "failed to accept a batch" in caplog.text
 
 
-def test_close_from_inside_the_own_sink_does_not_hang(client: Client) -> None:
+def test_session_close_from_sink_does_not_hang(client: Client) -> None:
     closed = threading.Event()
 
     def close(batch: list[Arrival]) -> None:
@@ -380,7 +380,7 @@ def test_close_from_inside_the_own_sink_does_not_hang(client: Client) -> None:
 
 
 @pytest.mark.rule("RA-1")
-def test_ra_1_the_queues_defread_shows_on_the_receiver(connect: Connect, url: str) -> None:
+def test_receiver_exposes_default_read_ahead_of_queue(connect: Connect, url: str) -> None:
     client = connect(f"{url}?default_read_ahead=yes")
     client.admin.create_queue("never", default_read_ahead=DefaultReadAhead.DISABLED)
     assert client.receiver("any")[0].default_read_ahead is DefaultReadAhead.YES
@@ -389,7 +389,7 @@ def test_ra_1_the_queues_defread_shows_on_the_receiver(connect: Connect, url: st
 
 
 @pytest.mark.rule("IF-25")
-def test_if_25_a_pre_settled_delivery_is_gone_when_sent(client: Client) -> None:
+def test_pre_settled_delivery_removes_message(client: Client) -> None:
     client.send("a")
     _, sink = client.receiver(demand=1, pre_settled=True)
     assert sink.wait(1)[0].settled
@@ -397,7 +397,7 @@ def test_if_25_a_pre_settled_delivery_is_gone_when_sent(client: Client) -> None:
     assert client.admin.statistics("q").messages_acknowledged == 1
 
 
-def test_a_closed_session_or_transport_says_so(client: Client) -> None:
+def test_closed_session_and_transport_raise_illegal_state(client: Client) -> None:
     client.session.close(None)
     client.session.close(None)
     with pytest.raises(IllegalStateError, match="session is closed"):
@@ -420,12 +420,12 @@ def test_a_closed_session_or_transport_says_so(client: Client) -> None:
         ("store=", "store=''"),
     ],
 )
-def test_a_bad_parameter_is_named_with_what_is_allowed(connect: Connect, url: str, parameters: str, named: str) -> None:
+def test_invalid_parameter_error_lists_allowed_values(connect: Connect, url: str, parameters: str, named: str) -> None:
     with pytest.raises(ConfigurationError, match=named):
         connect(f"{url}?{parameters}")
 
 
-def test_one_name_is_one_broker_and_other_parameters_are_refused(connect: Connect, url: str) -> None:
+def test_same_name_shares_broker_and_rejects_conflicting_parameters(connect: Connect, url: str) -> None:
     first, second = connect(f"{url}?redelivery_limit=2"), connect()
     assert first.broker is second.broker
     connect(f"{url}?redelivery_limit=2")
@@ -434,27 +434,27 @@ def test_one_name_is_one_broker_and_other_parameters_are_refused(connect: Connec
     assert open_broker(first.broker.name, clock=SYSTEM_CLOCK) is first.broker
 
 
-def test_a_broker_in_memory_outlives_its_connections(connect: Connect) -> None:
+def test_in_memory_broker_outlives_its_connections(connect: Connect) -> None:
     first = connect()
     first.send("a")
     first.transport.close(None)
     assert connect().shown() == [("visible", 0)]
 
 
-def test_messages_without_an_id_get_one(client: Client) -> None:
+def test_broker_assigns_missing_message_ids(client: Client) -> None:
     client.send(content("a", message_id=None), content("b", message_id=None))
     ids = {one.message_id for one in client.admin.messages("q")}
     assert len(ids) == 2
     assert all(one is not None and one.startswith("ID:") for one in ids)
 
 
-def test_bodies_in_memory_are_the_senders_own_object(client: Client) -> None:
+def test_in_memory_content_is_not_copied(client: Client) -> None:
     message = content("a" * 1000, persistent=False)
     client.send(message)
     assert client.take(1)[1][0].content is message
 
 
-def test_a_private_broker_ends_with_its_last_connection() -> None:
+def test_private_broker_stops_with_last_connection() -> None:
     def threads() -> list[str]:
         return [thread.name for thread in threading.enumerate() if "just-for-this" in thread.name]
 

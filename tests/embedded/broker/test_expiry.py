@@ -32,7 +32,9 @@ def names(events: list[Event]) -> list[str]:
 @pytest.mark.rule("IF-33")
 @pytest.mark.parametrize("found_by", ["hand-over", "hand-over to a selecting one", "scan"])
 @pytest.mark.parametrize("policy", POLICIES)
-def test_if_33_policy(timed: Client, clock: ManualClock, events: list[Event], policy: Any, found_by: str) -> None:
+def test_expiration_policy_is_applied_to_expired_messages(
+    timed: Client, clock: ManualClock, events: list[Event], policy: Any, found_by: str
+) -> None:
     timed.admin.create_queue("q", expiration_policy=policy)
     timed.send(lasting(timed, 5, "a"), lasting(timed, 5, "b"), lasting(timed, 500, "c"))
     if found_by == "scan":
@@ -59,9 +61,7 @@ def test_if_33_policy(timed: Client, clock: ManualClock, events: list[Event], po
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_the_log_policy_names_each_message_in_the_log(
-    timed: Client, clock: ManualClock, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_log_policy_logs_each_message_id(timed: Client, clock: ManualClock, caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO", "jmsclient.embedded")
     timed.admin.create_queue("q", expiration_policy="log")
     timed.send(lasting(timed, 1, message_id="ID:one"))
@@ -70,7 +70,7 @@ def test_if_33_the_log_policy_names_each_message_in_the_log(
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_a_redirect_says_why_and_drops_the_expiry(timed: Client, clock: ManualClock) -> None:
+def test_redirect_adds_reason_and_clears_expiration(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", expiration_policy="redirect", error_destination="late")
     timed.send(lasting(timed, 5))
     clock.advance(31)
@@ -86,7 +86,7 @@ def test_if_33_a_redirect_says_why_and_drops_the_expiry(timed: Client, clock: Ma
 
 @pytest.mark.rule("IF-33")
 @pytest.mark.parametrize("how", ["expired", "dead-lettered"])
-def test_if_33_unless_the_target_sets_one(timed: Client, clock: ManualClock, how: str) -> None:
+def test_error_destination_ttl_override_applies_to_redirected_message(timed: Client, clock: ManualClock, how: str) -> None:
     timed.admin.create_queue("q", expiration_policy="redirect", redelivery_limit=0, error_destination="late")
     timed.admin.create_queue("late", time_to_live_override=100.0)
     timed.send(lasting(timed, 5))
@@ -105,7 +105,7 @@ def test_if_33_unless_the_target_sets_one(timed: Client, clock: ManualClock, how
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_a_redirect_without_an_error_destination_discards(timed: Client, clock: ManualClock) -> None:
+def test_redirect_without_error_destination_discards(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", expiration_policy="redirect", error_destination=None)
     timed.send(lasting(timed, 5))
     clock.advance(31)
@@ -113,7 +113,7 @@ def test_if_33_a_redirect_without_an_error_destination_discards(timed: Client, c
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_a_redirect_to_the_queue_itself_keeps_it_without_an_expiry(timed: Client, clock: ManualClock) -> None:
+def test_redirect_to_same_queue_keeps_message_without_expiration(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", expiration_policy="redirect", error_destination="q")
     timed.send(lasting(timed, 5))
     _, sink = timed.receiver(selector="a = 1", demand=1)
@@ -127,7 +127,9 @@ def test_if_33_a_redirect_to_the_queue_itself_keeps_it_without_an_expiry(timed: 
 # -- when ----------------------------------------------------------------------------------------------------------------
 
 
-def test_in_every_state_that_waits_and_never_in_receive(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_waiting_messages_expire_but_received_messages_do_not(
+    timed: Client, connect: Connect, url: str, clock: ManualClock
+) -> None:
     """T16: visible, delayed, un-born, ordered, paused expire; what is received is simply acknowledged."""
     timed.admin.create_queue("q", unit_of_order="unit")
     transacted = connect(url, clock, transacted=True)
@@ -155,9 +157,7 @@ def test_in_every_state_that_waits_and_never_in_receive(timed: Client, connect: 
 
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("demand", [1, 5])
-def test_what_its_consumer_found_expired_goes_the_way_of_the_policy(
-    timed: Client, clock: ManualClock, policy: Any, demand: int
-) -> None:
+def test_expire_outcome_applies_expiration_policy(timed: Client, clock: ManualClock, policy: Any, demand: int) -> None:
     """The settlement table, "expired locally": it does not come again, and counts as expired whoever found it."""
     timed.admin.create_queue("q", expiration_policy=policy)
     timed.send(lasting(timed, 5, "a"), lasting(timed, 5, "b"))
@@ -173,7 +173,7 @@ def test_what_its_consumer_found_expired_goes_the_way_of_the_policy(
     assert timed.bodies("DLQ") == (["a", "b"] if policy == "redirect" else [])
 
 
-def test_where_the_clocks_differ_it_is_for_others(timed: Client) -> None:
+def test_premature_expire_outcome_leaves_message_for_other_consumers(timed: Client) -> None:
     """By the broker's clock its time is not over: it is neither lost nor offered to the same consumer in a circle, nor counted."""
     timed.send(lasting(timed, 500, "a"), "b")
     receiver, sink = timed.receiver(demand=1)
@@ -185,7 +185,7 @@ def test_where_the_clocks_differ_it_is_for_others(timed: Client) -> None:
     assert (again[0].content.body(), again[0].delivery_count) == ("a", 1)
 
 
-def test_what_comes_back_too_late_expires(timed: Client, clock: ManualClock) -> None:
+def test_message_requeued_after_its_expiration_expires(timed: Client, clock: ManualClock) -> None:
     timed.send(lasting(timed, 5))
     receiver, arrivals = timed.take(1, hand_over=True)
     clock.advance(6)
@@ -197,7 +197,7 @@ def test_what_comes_back_too_late_expires(timed: Client, clock: ManualClock) -> 
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_a_commit_of_what_has_expired(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_message_expired_before_commit_is_not_delivered(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     transacted = connect(url, clock, transacted=True)
     transacted.send(lasting(timed, 5))
     clock.advance(6)
@@ -208,7 +208,7 @@ def test_if_33_a_commit_of_what_has_expired(timed: Client, connect: Connect, url
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_expired_messages_take_no_demand_and_hold_nobody_up(timed: Client, clock: ManualClock) -> None:
+def test_expired_messages_do_not_consume_demand(timed: Client, clock: ManualClock) -> None:
     timed.send(*(lasting(timed, 5, str(number)) for number in range(200)))
     clock.advance(6)
     _, first = timed.receiver(demand=1)
@@ -220,14 +220,14 @@ def test_if_33_expired_messages_take_no_demand_and_hold_nobody_up(timed: Client,
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_a_browser_shows_no_expired_message(timed: Client, clock: ManualClock) -> None:
+def test_browser_skips_expired_messages(timed: Client, clock: ManualClock) -> None:
     timed.send(lasting(timed, 5, "a"), "b")
     clock.advance(6)
     assert timed.bodies() == ["b"]
 
 
 @pytest.mark.rule("IF-32")
-def test_if_32_time_to_live_not_longer_than_time_to_deliver(timed: Client, clock: ManualClock) -> None:
+def test_message_expiring_before_delivery_time_is_never_delivered(timed: Client, clock: ManualClock) -> None:
     """The send succeeds, the message expires unseen, the policy is applied."""
     timed.admin.create_queue("q", expiration_policy="redirect")
     wall = clock.wall()
@@ -245,7 +245,7 @@ def _queues(client: Client) -> list[str]:
 
 
 @pytest.mark.rule("IF-32")
-def test_if_32_through_the_public_api(url: str, client: Client) -> None:
+def test_producer_ttl_shorter_than_delivery_delay_expires_message(url: str, client: Client) -> None:
     with connect_public(url) as connection, connection.create_session() as session:
         client.admin.create_queue("q", expiration_policy="redirect")
         session.create_producer("q", delivery_delay=0.1, time_to_live=0.05).send("a")
@@ -259,7 +259,7 @@ def test_if_32_through_the_public_api(url: str, client: Client) -> None:
 
 
 @pytest.mark.rule("IF-3")
-def test_if_3_a_step_of_an_hour_forward_shows_the_unborn_within_a_second_once(timed: Client, clock: ManualClock) -> None:
+def test_wall_clock_jump_delivers_scheduled_message_once(timed: Client, clock: ManualClock) -> None:
     timed.send(content("a", delivery_time=clock.wall() + 3000), content("b", delivery_time=clock.wall() + 5000))
     _, sink = timed.receiver(demand=5)
     clock.jump_wall(3600)
@@ -280,7 +280,7 @@ def test_if_3_a_step_of_an_hour_forward_shows_the_unborn_within_a_second_once(ti
 
 
 @pytest.mark.rule("IF-3")
-def test_if_3_expiry_follows_the_wall_clock(timed: Client, clock: ManualClock) -> None:
+def test_expiry_follows_wall_clock(timed: Client, clock: ManualClock) -> None:
     timed.send(lasting(timed, 3000))
     clock.jump_wall(-3600)
     clock.advance(3500)
@@ -290,20 +290,20 @@ def test_if_3_expiry_follows_the_wall_clock(timed: Client, clock: ManualClock) -
     wait_until(lambda: timed.stats().messages_expired == 1)
 
 
-def test_messages_of_one_time_come_in_the_order_in_which_they_were_sent(timed: Client, clock: ManualClock) -> None:
+def test_equal_delivery_times_keep_send_order(timed: Client, clock: ManualClock) -> None:
     timed.send(*(content(str(number), delivery_time=clock.wall() + 5) for number in range(20)))
     clock.advance(6)
     wait_until(lambda: timed.numbers() == (20, 0))
     assert timed.bodies() == [str(number) for number in range(20)]
 
 
-def test_a_message_due_at_once_is_visible_at_once(timed: Client, clock: ManualClock) -> None:
+def test_message_already_due_is_visible_immediately(timed: Client, clock: ManualClock) -> None:
     timed.send(content("past", delivery_time=clock.wall() - 5), content("now", delivery_time=clock.wall()))
     assert timed.bodies() == ["past", "now"]
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_the_templates_time_to_live_is_not_the_error_destinations(connect: Connect, url: str, clock: ManualClock) -> None:
+def test_url_ttl_override_does_not_apply_to_error_destination(connect: Connect, url: str, clock: ManualClock) -> None:
     client = connect(f"{url}?time_to_live_override=5&expiration_policy=redirect", clock)
     client.send("a")
     clock.advance(31)
@@ -315,7 +315,7 @@ def test_if_33_the_templates_time_to_live_is_not_the_error_destinations(connect:
 
 @pytest.mark.rule("IF-33")
 @pytest.mark.parametrize("interval", [5, 30, 0])
-def test_if_33_the_scan_comes_each_so_many_seconds_or_never(connect: Connect, url: str, clock: ManualClock, interval: int) -> None:
+def test_expiration_scan_runs_at_configured_interval(connect: Connect, url: str, clock: ManualClock, interval: int) -> None:
     client = connect(f"{url}?expiration_scan={interval}" if interval != 30 else url, clock)
     client.send(content("a", expiration=clock.wall() + 1))
     if not interval:
@@ -336,6 +336,6 @@ def test_if_33_the_scan_comes_each_so_many_seconds_or_never(connect: Connect, ur
 
 @pytest.mark.rule("IF-33")
 @pytest.mark.parametrize("text", ["-1", "soon", "nan", ""])
-def test_if_33_a_scan_interval_that_cannot_work_is_named(connect: Connect, url: str, text: str) -> None:
+def test_invalid_expiration_scan_interval_is_rejected(connect: Connect, url: str, text: str) -> None:
     with pytest.raises(ConfigurationError, match="expiration_scan"):
         connect(f"{url}?expiration_scan={text}")

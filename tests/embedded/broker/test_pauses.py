@@ -21,9 +21,7 @@ from tests.support.waiting import wait_until
 
 @pytest.mark.parametrize("which", PauseKind, ids=lambda pause: pause.value)
 @pytest.mark.parametrize("where", ["q", None], ids=["one queue", "whole broker"])
-def test_pausing_twice_and_resuming_twice_is_nothing(
-    client: Client, events: list[Event], which: PauseKind, where: str | None
-) -> None:
+def test_pause_and_resume_are_idempotent(client: Client, events: list[Event], which: PauseKind, where: str | None) -> None:
     """Rules, "The three pauses": a no-op returns False; each real change is one event and one log line."""
     client.send("a")
     pause, resume = (getattr(client.admin, f"{word}_{which.value}") for word in ("pause", "resume"))
@@ -37,7 +35,7 @@ def test_pausing_twice_and_resuming_twice_is_nothing(
 
 
 @pytest.mark.parametrize("which", PauseKind, ids=lambda pause: pause.value)
-def test_each_real_change_is_one_log_line(client: Client, caplog: pytest.LogCaptureFixture, which: PauseKind) -> None:
+def test_repeated_pause_is_logged_once(client: Client, caplog: pytest.LogCaptureFixture, which: PauseKind) -> None:
     caplog.set_level("INFO", "jmsclient.embedded")
     client.send("a")
     getattr(client.admin, f"pause_{which.value}")("q")
@@ -46,7 +44,7 @@ def test_each_real_change_is_one_log_line(client: Client, caplog: pytest.LogCapt
     assert [record.getMessage() for record in caplog.records] == [f"{which.value} paused on queue:///q"]
 
 
-def test_flags_are_independent_and_ored_with_the_brokers(client: Client) -> None:
+def test_destination_and_broker_pauses_are_independent(client: Client) -> None:
     """Rules, "The three pauses": resuming one never clears another; the server's flag and the destination's are OR-ed."""
     client.send("a")
     admin = client.admin
@@ -79,7 +77,7 @@ def test_flags_are_independent_and_ored_with_the_brokers(client: Client) -> None
         ("production", "insertion", "production and insertion are paused"),
     ],
 )
-def test_a_sender_is_told_what_is_paused(client: Client, place: str, here: str | None, everywhere: str | None, said: str) -> None:
+def test_send_error_names_active_pauses(client: Client, place: str, here: str | None, everywhere: str | None, said: str) -> None:
     """Rules, "The three pauses": both keep senders out, and only the one that was paused can be resumed."""
     client.send("a", queue=place)
     if here is not None:
@@ -90,7 +88,7 @@ def test_a_sender_is_told_what_is_paused(client: Client, place: str, here: str |
         client.send("b", queue=place)
 
 
-def test_insertion_resumed_for_the_broker_leaves_a_paused_queue_paused(client: Client, connect: Connect) -> None:
+def test_broker_wide_resume_leaves_paused_queue_paused(client: Client, connect: Connect) -> None:
     transacted = connect(transacted=True)
     transacted.send("a", queue="q1")
     transacted.send("b", queue="q2")
@@ -103,7 +101,7 @@ def test_insertion_resumed_for_the_broker_leaves_a_paused_queue_paused(client: C
     assert client.numbers("q1") == (1, 0)
 
 
-def test_a_flag_survives_stop_and_start_of_a_connection(client: Client, url: str) -> None:
+def test_pause_survives_connection_stop_and_start(client: Client, url: str) -> None:
     """Rules, "The three pauses": connection start and stop never change a flag."""
     client.send("a")
     client.admin.pause_consumption("q")
@@ -118,7 +116,7 @@ def test_a_flag_survives_stop_and_start_of_a_connection(client: Client, url: str
         assert message is not None
 
 
-def test_paused_messages_come_at_once_in_the_order_in_which_they_were_sent(timed: Client, clock: ManualClock) -> None:
+def test_resume_delivers_paused_messages_in_send_order(timed: Client, clock: ManualClock) -> None:
     wall = clock.wall()
     timed.send(content("a", delivery_time=wall + 3), content("b", delivery_time=wall + 1), content("c", delivery_time=wall + 2))
     timed.admin.pause_insertion("q")
@@ -140,7 +138,7 @@ THREE = (True, False, None)
 @pytest.mark.parametrize("destination", THREE)
 @pytest.mark.parametrize("template", THREE)
 @pytest.mark.parametrize("which", PauseKind, ids=lambda pause: pause.value)
-def test_start_up_precedence(
+def test_startup_pause_precedence_is_broker_destination_template(
     tmp_path: Path, connect: Connect, server: bool | None, destination: bool | None, template: bool | None, which: PauseKind
 ) -> None:
     """Rules, "The three pauses": the server's true or false wins; default asks the destination, then the template; then false."""
@@ -168,7 +166,7 @@ def test_start_up_precedence(
     assert getattr(second.stats("topic:///first-use"), f"{which.value}_paused") is by_template
 
 
-def test_a_pause_at_run_time_is_not_stored(tmp_path: Path, connect: Connect) -> None:
+def test_runtime_pause_is_not_stored(tmp_path: Path, connect: Connect) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     first = connect(url)
     first.admin.create_queue("q")
@@ -177,7 +175,7 @@ def test_a_pause_at_run_time_is_not_stored(tmp_path: Path, connect: Connect) -> 
     assert connect(url).stats("q").consumption_paused is False
 
 
-def test_settings_given_anew_change_no_flag(client: Client) -> None:
+def test_updating_queue_settings_keeps_pause(client: Client) -> None:
     client.admin.create_queue("q")
     client.admin.pause_consumption("q")
     client.admin.create_queue("q", redelivery_limit=3, consumption_paused_at_startup=False)
@@ -187,7 +185,9 @@ def test_settings_given_anew_change_no_flag(client: Client) -> None:
 # --------------------------------------------------------------------------------------------------------------------
 
 
-def test_insertion_paused_while_transactions_end(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_insertion_pause_withholds_committed_and_rolled_back_messages(
+    timed: Client, connect: Connect, url: str, clock: ManualClock
+) -> None:
     """In-flight work is held back, counted once, and is there in order after the resume."""
     t1, t2 = connect(url, clock, transacted=True), connect(url, clock, transacted=True)
     timed.send("m4")
@@ -211,7 +211,7 @@ def test_insertion_paused_while_transactions_end(timed: Client, connect: Connect
     assert [count for _, count in timed.shown()] == [1, 0, 0, 0]
 
 
-def test_consumption_and_production_paused(client: Client, url: str) -> None:
+def test_pauses_block_receive_and_reject_send(client: Client, url: str) -> None:
     """Through the public API."""
     with connect(url) as connection, connection.create_session() as session:
         session.create_producer("q").send("a")
@@ -230,7 +230,7 @@ def test_consumption_and_production_paused(client: Client, url: str) -> None:
         assert message.text == "a"
 
 
-def test_a_paused_receive_gets_what_comes_after_the_resume(client: Client, url: str) -> None:
+def test_blocked_receive_returns_after_resume(client: Client, url: str) -> None:
     """Pause table: receive() blocks; it is woken by the resume, not by its caller."""
     client.admin.create_queue("q")
     client.admin.pause_consumption("q")
@@ -247,7 +247,7 @@ def test_a_paused_receive_gets_what_comes_after_the_resume(client: Client, url: 
         assert waiting.result().text == "a"
 
 
-def test_a_send_on_its_way_when_insertion_is_paused_is_held_back(client: Client) -> None:
+def test_send_racing_insertion_pause_is_withheld(client: Client) -> None:
     """T7: it looked before the pause and is put after it; then it is paused as any in-flight work, and no consumer gets it."""
     client.send("a")
     line = client.broker.dispatcher.queues["q"]
@@ -261,7 +261,7 @@ def test_a_send_on_its_way_when_insertion_is_paused_is_held_back(client: Client)
     sink.wait(2)
 
 
-def test_a_send_on_its_way_when_consumption_is_paused_waits(client: Client) -> None:
+def test_send_racing_consumption_pause_is_not_delivered(client: Client) -> None:
     client.send("a")
     line = client.broker.dispatcher.queues["q"]
     _, sink = client.receiver(demand=5)

@@ -31,7 +31,7 @@ def texts_of(messages: list[Message | None]) -> list[tuple[str | None, int]]:
 @pytest.mark.rule("IF-20")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
 @pytest.mark.parametrize("everywhere", [False, True], ids=["one queue", "whole broker"])
-def test_if_20_the_window_of_a_session_goes_back_uncounted_and_comes_again(
+def test_pause_recalls_prefetched_messages_uncounted(
     client: Client, connection: Connection, mode: AcknowledgeMode, everywhere: bool
 ) -> None:
     """IF-20, pause table: nothing lost, counts unchanged, order kept; what was handed over stays with its session."""
@@ -58,7 +58,7 @@ def test_if_20_the_window_of_a_session_goes_back_uncounted_and_comes_again(
 
 
 @pytest.mark.rule("IF-20")
-def test_if_20_a_listeners_window(client: Client, connection: Connection) -> None:
+def test_pause_recalls_prefetched_messages_from_listener(client: Client, connection: Connection) -> None:
     sent = send(connection)
     heard: list[tuple[str | None, int]] = []
     inside, go_on = threading.Event(), threading.Event()
@@ -83,7 +83,7 @@ def test_if_20_a_listeners_window(client: Client, connection: Connection) -> Non
 
 
 @pytest.mark.rule("IF-20")
-def test_if_20_taken_messages_are_the_clients_and_stay(client: Client, connection: Connection) -> None:
+def test_pause_does_not_recall_taken_messages(client: Client, connection: Connection) -> None:
     """IF-20 with RA-5: only what is kept can go back."""
     sent = send(connection, persistent=False)
     with connection.create_session() as session:
@@ -96,7 +96,7 @@ def test_if_20_taken_messages_are_the_clients_and_stay(client: Client, connectio
 
 
 @pytest.mark.rule("IF-20")
-def test_if_20_again_and_again_while_messages_come_and_go(client: Client, connection: Connection) -> None:
+def test_repeated_pauses_under_load_preserve_messages_and_order(client: Client, connection: Connection) -> None:
     """IF-20: pausing and resuming while batches are pushed and taken loses and repeats nothing, and keeps the order."""
     number = 6000
     got: list[tuple[str | None, int]] = []
@@ -125,7 +125,7 @@ def test_if_20_again_and_again_while_messages_come_and_go(client: Client, connec
 
 @pytest.mark.rule("IF-20")
 @pytest.mark.parametrize("concurrency", [1, 4])
-def test_if_20_the_window_of_a_trigger(concurrency: int) -> None:
+def test_pause_recalls_prefetched_messages_from_trigger(concurrency: int) -> None:
     """IF-20 through a real Pipeline: running ones end, the rest goes back, and it goes on by itself after the resume."""
     handled: list[tuple[str | None, int]] = []
     started = threading.Semaphore(0)
@@ -164,7 +164,7 @@ def test_if_20_the_window_of_a_trigger(concurrency: int) -> None:
 
 
 @pytest.mark.rule("IF-20")
-def test_if_20_what_is_granted_while_a_batch_is_pushed_goes_back_at_once(client: Client) -> None:
+def test_pause_requeues_unpushed_messages_while_sink_is_busy(client: Client) -> None:
     """IF-20 while a sink is busy: what it was not pushed yet is back when the pause returns; it is told to give back the rest."""
     inside, go_on = threading.Event(), threading.Event()
 
@@ -192,7 +192,7 @@ def test_if_20_what_is_granted_while_a_batch_is_pushed_goes_back_at_once(client:
 
 
 @pytest.mark.rule("IF-20")
-def test_if_20_what_was_sent_settled_is_not_called_back(client: Client) -> None:
+def test_pause_does_not_recall_pre_settled_messages(client: Client) -> None:
     """IF-20, IF-25: a message that is gone from the queue is pushed still; a pause loses nothing."""
     inside, go_on = threading.Event(), threading.Event()
 
@@ -214,7 +214,7 @@ def test_if_20_what_was_sent_settled_is_not_called_back(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-20")
-def test_if_20_a_listener_pauses_its_own_queue(client: Client, connection: Connection) -> None:
+def test_listener_can_pause_its_own_queue(client: Client, connection: Connection) -> None:
     """From inside the call: it gets nothing more until the resume, and its own message is acknowledged."""
     sent = send(connection)
     heard: list[str | None] = []
@@ -234,7 +234,7 @@ def test_if_20_a_listener_pauses_its_own_queue(client: Client, connection: Conne
 
 
 @pytest.mark.rule("IF-20")
-def test_if_20_a_handler_pauses_its_own_queue() -> None:
+def test_handler_can_pause_its_own_queue() -> None:
     handled: list[str | None] = []
     worker = Worker()
 
@@ -259,7 +259,7 @@ def test_if_20_a_handler_pauses_its_own_queue() -> None:
 
 @pytest.mark.rule("IF-20")
 @pytest.mark.parametrize("prefetch", [0, 1, 10])
-def test_if_20_iteration_goes_on_after_the_resume(client: Client, connection: Connection, prefetch: int) -> None:
+def test_consumer_iteration_continues_after_resume(client: Client, connection: Connection, prefetch: int) -> None:
     sent = send(connection)
     got: list[tuple[str | None, int]] = []
 

@@ -46,7 +46,7 @@ def wait_visible(client: Client, clock: ManualClock, after: float, number: int =
 
 @pytest.mark.rule("IF-13")
 @pytest.mark.parametrize("limit", [0, 1, 3])
-def test_if_13_n_redeliveries_then_the_error_destination_at_the_failing_rollback(client: Client, limit: int) -> None:
+def test_message_is_dead_lettered_after_redelivery_limit(client: Client, limit: int) -> None:
     client.admin.create_queue("q", redelivery_limit=limit)
     client.send("a")
     assert [fail(client) for _ in range(limit)] == [[count] for count in range(1, limit + 1)]
@@ -57,7 +57,7 @@ def test_if_13_n_redeliveries_then_the_error_destination_at_the_failing_rollback
 
 
 @pytest.mark.rule("IF-13")
-def test_if_13_minus_one_has_no_end(client: Client) -> None:
+def test_redelivery_limit_minus_one_is_unlimited(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=-1)
     client.send("a")
     assert [fail(client) for _ in range(20)] == [[count] for count in range(1, 21)]
@@ -65,7 +65,7 @@ def test_if_13_minus_one_has_no_end(client: Client) -> None:
 
 @pytest.mark.rule("IF-13")
 @pytest.mark.parametrize("how", ["rollback", "close", "crash", "listener"])
-def test_if_13_each_way_of_is_checked(client: Client, connect: Connect, how: str) -> None:
+def test_redelivery_limit_applies_to_every_kind_of_failure(client: Client, connect: Connect, how: str) -> None:
     client.admin.create_queue("q", redelivery_limit=0)
     client.send("a")
     other = connect(transacted=how == "rollback")
@@ -84,7 +84,7 @@ def test_if_13_each_way_of_is_checked(client: Client, connect: Connect, how: str
 
 
 @pytest.mark.rule("IF-13")
-def test_if_13_a_release_is_no_attempt(client: Client) -> None:
+def test_release_does_not_count_towards_limit(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0)
     client.send("a")
     for _ in range(5):
@@ -99,14 +99,14 @@ def test_if_13_a_release_is_no_attempt(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-14")
-def test_if_14_default_is_no_delay(timed: Client) -> None:
+def test_redelivery_has_no_delay_by_default(timed: Client) -> None:
     timed.send("a")
     fail(timed)
     assert timed.numbers() == (1, 0)
 
 
 @pytest.mark.rule("IF-14")
-def test_if_14_the_sessions_value(timed: Client, clock: ManualClock) -> None:
+def test_session_redelivery_delay_is_applied(timed: Client, clock: ManualClock) -> None:
     timed.send("a")
     fail(timed, delay=2.0)
     assert timed.stats().pending_by_kind.redelivery_delay == 1
@@ -115,7 +115,7 @@ def test_if_14_the_sessions_value(timed: Client, clock: ManualClock) -> None:
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("override", [0.0, 3.0])
-def test_if_14_the_destinations_override_wins_in_both_directions(timed: Client, clock: ManualClock, override: float) -> None:
+def test_destination_redelivery_delay_overrides_session_delay(timed: Client, clock: ManualClock, override: float) -> None:
     timed.admin.create_queue("q", redelivery_delay=override)
     timed.send("a")
     fail(timed, delay=60.0)
@@ -128,7 +128,7 @@ def test_if_14_the_destinations_override_wins_in_both_directions(timed: Client, 
 
 
 @pytest.mark.rule("IF-14")
-def test_if_14_minus_one_does_not_override(timed: Client, clock: ManualClock) -> None:
+def test_destination_delay_minus_one_keeps_session_delay(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", redelivery_delay=-1.0)
     timed.send("a")
     fail(timed, delay=5.0)
@@ -136,7 +136,7 @@ def test_if_14_minus_one_does_not_override(timed: Client, clock: ManualClock) ->
 
 
 @pytest.mark.rule("IF-14")
-def test_if_14_the_override_is_read_when_it_fails(timed: Client, clock: ManualClock) -> None:
+def test_changed_delay_affects_only_later_failures(timed: Client, clock: ManualClock) -> None:
     """A new delay affects later rollbacks only."""
     timed.admin.create_queue("q", redelivery_delay=2.0)
     timed.send("a", "b")
@@ -150,7 +150,7 @@ def test_if_14_the_override_is_read_when_it_fails(timed: Client, clock: ManualCl
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("how", ["close", "crash", "session of a connection"])
-def test_if_14_never_on_close_or_crash(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
+def test_close_and_crash_skip_redelivery_delay(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
     """IF-10: the delay belongs to rollback and recover."""
     timed.admin.create_queue("q", redelivery_delay=100.0)
     timed.send("a")
@@ -167,7 +167,7 @@ def test_if_14_never_on_close_or_crash(timed: Client, connect: Connect, url: str
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL, AcknowledgeMode.TRANSACTED])
 @pytest.mark.parametrize("what", ["consumer and session", "session", "connection", "lost"])
-def test_closing_a_session_of_the_public_api_is_not_delayed(
+def test_public_session_close_skips_redelivery_delay(
     timed: Client, url: str, clock: ManualClock, mode: AcknowledgeMode, what: str
 ) -> None:
     """IF-14."""
@@ -190,7 +190,7 @@ def test_closing_a_session_of_the_public_api_is_not_delayed(
     connection.close()
 
 
-def test_the_delay_is_the_messages_not_the_consumers(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_redelivery_delay_blocks_message_but_not_consumer(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     """Through TRANSACTED sessions of the public API."""
     timed.send("m1", "m2", "m3")
     with timed_connection(url, clock) as connection:
@@ -230,7 +230,7 @@ def test_the_delay_is_the_messages_not_the_consumers(timed: Client, connect: Con
 
 
 @pytest.mark.rule("IF-14")
-def test_if_14_recover_of_a_client_session_uses_the_sessions_delay_then(timed: Client, url: str, clock: ManualClock) -> None:
+def test_recover_uses_current_session_redelivery_delay(timed: Client, url: str, clock: ManualClock) -> None:
     timed.send("a", "b")
     with timed_connection(url, clock) as connection, connection.create_session(AcknowledgeMode.CLIENT) as session:
         session.redelivery_delay = 4.0
@@ -251,7 +251,7 @@ def test_if_14_recover_of_a_client_session_uses_the_sessions_delay_then(timed: C
 # -- back-off ------------------------------------------------------------------------------------------------------------
 
 
-def test_the_delay_grows_with_the_messages_own_count(timed: Client, clock: ManualClock) -> None:
+def test_backoff_depends_on_each_messages_delivery_count(timed: Client, clock: ManualClock) -> None:
     """Two messages that fail together wait each as its own count says."""
     timed.admin.create_queue("q", redelivery_delay=0.1, redelivery_multiplier=2.0, redelivery_limit=4)
     timed.send("old")
@@ -275,7 +275,7 @@ def test_the_delay_grows_with_the_messages_own_count(timed: Client, clock: Manua
 
 
 @pytest.mark.parametrize("number", [1, 20])
-def test_gaps_of_one_and_of_many_are_the_same(timed: Client, clock: ManualClock, number: int) -> None:
+def test_backoff_is_independent_of_batch_size(timed: Client, clock: ManualClock, number: int) -> None:
     timed.admin.create_queue("q", redelivery_delay=0.1, redelivery_multiplier=2.0, redelivery_limit=4)
     timed.send(*map(str, range(number)))
     for count, gap in enumerate((0.1, 0.2, 0.4, 0.8), 1):
@@ -285,7 +285,7 @@ def test_gaps_of_one_and_of_many_are_the_same(timed: Client, clock: ManualClock,
     assert timed.bodies("DLQ") == [str(one) for one in range(number)]
 
 
-def test_the_maximum_bounds_it_also_where_the_power_overflows(timed: Client, clock: ManualClock) -> None:
+def test_maximum_delay_caps_overflowing_backoff(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", redelivery_delay=1.0, redelivery_multiplier=1e300, redelivery_delay_maximum=5.0)
     timed.send("a")
     for gap in (1.0, 5.0, 5.0, 5.0):
@@ -293,7 +293,7 @@ def test_the_maximum_bounds_it_also_where_the_power_overflows(timed: Client, clo
         wait_visible(timed, clock, gap)
 
 
-def test_a_multiplier_applies_to_the_sessions_delay_as_well(timed: Client, clock: ManualClock) -> None:
+def test_multiplier_applies_to_session_delay(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", redelivery_multiplier=3.0)
     timed.send("a")
     for gap in (1.0, 3.0, 9.0):
@@ -302,7 +302,7 @@ def test_a_multiplier_applies_to_the_sessions_delay_as_well(timed: Client, clock
 
 
 @pytest.mark.rule("IF-2")
-def test_if_2_the_wall_clock_moves_no_redelivery_delay(timed: Client, clock: ManualClock) -> None:
+def test_wall_clock_jump_does_not_change_redelivery_delay(timed: Client, clock: ManualClock) -> None:
     timed.send("a")
     fail(timed, delay=5.0)
     for jump in (3600.0, -7200.0):
@@ -315,7 +315,7 @@ def test_if_2_the_wall_clock_moves_no_redelivery_delay(timed: Client, clock: Man
 # -- why it is there -----------------------------------------------------------------------------------------------------
 
 
-def test_the_reason_is_replaced_not_multiplied(timed: Client, clock: ManualClock) -> None:
+def test_second_dead_lettering_replaces_failure_properties(timed: Client, clock: ManualClock) -> None:
     """Moved back and failed again, it says the last reason once; all else is as it was sent."""
     timed.admin.create_queue("q", redelivery_limit=1)
     body = bytes(range(256)) * 4096
@@ -376,7 +376,7 @@ def test_the_reason_is_replaced_not_multiplied(timed: Client, clock: ManualClock
     }
 
 
-def test_in_the_store_too(connect: Connect, tmp_path: Any) -> None:
+def test_failure_properties_are_replaced_across_restart(connect: Connect, tmp_path: Any) -> None:
     """Across a restart between the two failures: still replaced."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
@@ -397,7 +397,7 @@ def test_in_the_store_too(connect: Connect, tmp_path: Any) -> None:
     assert properties[DELIVERIES] == 1
 
 
-def test_without_an_error_destination_it_is_discarded_counted_and_told(client: Client, events: list[Any]) -> None:
+def test_discard_without_error_destination_is_counted_and_reported(client: Client, events: list[Any]) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination=None)
     client.send("abc")
     fail(client)
@@ -406,7 +406,7 @@ def test_without_an_error_destination_it_is_discarded_counted_and_told(client: C
     wait_until(lambda: "messages_discarded" in [event.name for event in events])
 
 
-def test_the_queues_own_error_destination(client: Client) -> None:
+def test_queue_uses_its_configured_error_destination(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination="failed.q")
     client.send("a")
     fail(client)
@@ -414,7 +414,7 @@ def test_the_queues_own_error_destination(client: Client) -> None:
     assert client.stats().messages_moved == 1
 
 
-def test_an_error_destination_that_is_the_queue_itself_loses_nothing(client: Client) -> None:
+def test_queue_as_own_error_destination_keeps_message(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination="q")
     client.send("a")
     assert [fail(client) for _ in range(3)] == [[1], [2], [3]]
@@ -422,7 +422,7 @@ def test_an_error_destination_that_is_the_queue_itself_loses_nothing(client: Cli
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_retry_of_what_was_never_handed_over_counts_as_the_verb_says(client: Client) -> None:
+def test_retry_after_hand_over_counts_one_delivery(client: Client) -> None:
     client.send("a")
     receiver, arrivals = client.take(1)
     hand(receiver, arrivals)

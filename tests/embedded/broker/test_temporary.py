@@ -41,7 +41,7 @@ def file(tmp_path: Path) -> Path:
 
 
 @pytest.mark.parametrize("kind", ["queue", "topic"])
-def test_only_its_connection_consumes_from_a_temporary_destination(client: Client, connect: Connect, kind: Any) -> None:
+def test_only_owning_connection_consumes_from_temporary_destination(client: Client, connect: Connect, kind: Any) -> None:
     place = client.session.create_temporary(kind, None)
     other = connect()
     with pytest.raises(InvalidDestinationError):
@@ -63,7 +63,7 @@ def test_only_its_connection_consumes_from_a_temporary_destination(client: Clien
 
 
 @pytest.mark.parametrize("kind", ["durable", "shared_durable"])
-def test_a_temporary_topic_has_no_durable_subscriptions(client: Client, kind: str) -> None:
+def test_temporary_topic_rejects_durable_subscriptions(client: Client, kind: str) -> None:
     place = client.session.create_temporary("topic", None)
     with pytest.raises(InvalidDestinationError):
         client.receiver(place, kind=kind, name="s")
@@ -71,7 +71,7 @@ def test_a_temporary_topic_has_no_durable_subscriptions(client: Client, kind: st
 
 @pytest.mark.parametrize("how", ["close", "lose"])
 @pytest.mark.parametrize("state", ["waiting", "uncommitted", "received", "blocked"])
-def test_a_temporary_destination_is_gone_with_its_connection(client: Client, connect: Connect, how: str, state: str) -> None:
+def test_temporary_destination_is_deleted_with_its_connection(client: Client, connect: Connect, how: str, state: str) -> None:
     """Whatever others do with it at that moment."""
     owner = connect()
     place: Destination = owner.session.create_temporary("queue", None)
@@ -111,7 +111,7 @@ def _bound(owner: Client, place: Destination) -> None:
     line.refresh()  # type: ignore[union-attr]
 
 
-def test_a_temporary_queue_never_touches_the_disk(connect: Connect, file: Path) -> None:
+def test_temporary_queue_is_not_stored(connect: Connect, file: Path) -> None:
     url = f"embedded:?store={file}"
     client = connect(url)
     place = client.session.create_temporary("queue", None)
@@ -123,7 +123,7 @@ def test_a_temporary_queue_never_touches_the_disk(connect: Connect, file: Path) 
     assert again.admin.destinations() == []
 
 
-def test_nobody_makes_a_queue_of_a_temporary_name(client: Client) -> None:
+def test_temporary_name_cannot_create_regular_queue(client: Client) -> None:
     name = client.session.create_temporary("queue", None).name + "x"
     calls: list[Callable[[], object]] = [
         lambda: client.send("a", queue=Queue(name)),
@@ -135,7 +135,7 @@ def test_nobody_makes_a_queue_of_a_temporary_name(client: Client) -> None:
             call()
 
 
-def test_request_and_reply_through_the_public_api(url: str, client: Client) -> None:
+def test_request_reply_works_with_temporary_queue(url: str, client: Client) -> None:
     with connect_public(url) as asking, connect_public(url) as answering:
         with asking.create_session() as session, answering.create_session() as service:
             mine = session.create_temporary_queue()

@@ -45,7 +45,7 @@ def file(tmp_path: Path) -> Path:
 # -- who gets a copy -----------------------------------------------------------------------------------------------------
 
 
-def test_every_subscription_gets_a_copy_and_nobody_what_was_sent_before(client: Client) -> None:
+def test_each_subscription_receives_messages_sent_after_subscribing(client: Client) -> None:
     client.send("before", queue=T)
     sinks = [subscribe(client, "topic", demand=5)[1] for _ in range(2)]
     sinks += [subscribe(client, kind, kind, demand=5)[1] for kind in ("durable", "shared", "shared_durable")]
@@ -57,7 +57,7 @@ def test_every_subscription_gets_a_copy_and_nobody_what_was_sent_before(client: 
     assert (found.messages_pending, found.messages_received, found.consumers_current) == (10, 10, 5)
 
 
-def test_a_subscription_that_is_not_durable_ends_with_its_receiver(client: Client) -> None:
+def test_non_durable_subscription_ends_with_its_receiver(client: Client) -> None:
     receiver, _ = subscribe(client, "topic")
     client.send("a", queue=T)
     receiver.close(None)
@@ -67,7 +67,7 @@ def test_a_subscription_that_is_not_durable_ends_with_its_receiver(client: Clien
     check(client.broker)
 
 
-def test_a_durable_subscription_collects_while_nobody_consumes(connect: Connect) -> None:
+def test_durable_subscription_collects_messages_without_consumer(connect: Connect) -> None:
     client = connect(client_id="c1")
     receiver, _ = subscribe(client, "durable")
     receiver.close(None)
@@ -77,7 +77,7 @@ def test_a_durable_subscription_collects_while_nobody_consumes(connect: Connect)
     assert take(sink, receiver, 2) == ["a", "b"]
 
 
-def test_durable_subscriptions_are_told_apart_by_client_id_and_name(connect: Connect) -> None:
+def test_durable_subscription_is_identified_by_client_id_and_name(connect: Connect) -> None:
     first, second = connect(client_id="c1"), connect(client_id="c2")
     for client, name in ((first, "s"), (first, "s2"), (second, "s")):
         subscribe(client, "durable", name)[0].close(None)
@@ -91,7 +91,7 @@ def test_durable_subscriptions_are_told_apart_by_client_id_and_name(connect: Con
 
 
 @pytest.mark.parametrize("kind", ["shared", "shared_durable"])
-def test_a_shared_subscription_gives_each_message_to_one_of_its_consumers(client: Client, connect: Connect, kind: str) -> None:
+def test_shared_subscription_delivers_each_message_to_single_consumer(client: Client, connect: Connect, kind: str) -> None:
     other = connect()
     first, one = subscribe(client, kind, demand=2)
     second, two = subscribe(other, kind, demand=2)
@@ -107,7 +107,7 @@ def test_a_shared_subscription_gives_each_message_to_one_of_its_consumers(client
     assert set(map(str, two.bodies)) == {"a", "b", "c", "d", "e"}
 
 
-def test_a_shared_subscription_that_is_not_durable_ends_with_its_last_consumer(client: Client) -> None:
+def test_non_durable_shared_subscription_ends_with_last_consumer(client: Client) -> None:
     first, _ = subscribe(client, "shared")
     second, _ = subscribe(client, "shared")
     first.close(None)
@@ -118,7 +118,7 @@ def test_a_shared_subscription_that_is_not_durable_ends_with_its_last_consumer(c
 
 
 @pytest.mark.parametrize("client_id", [None, "c1"])
-def test_no_local_keeps_a_connections_own_messages_away(connect: Connect, client_id: str | None) -> None:
+def test_no_local_excludes_messages_from_same_connection(connect: Connect, client_id: str | None) -> None:
     own, other = connect(client_id=client_id), connect()
     _, sink = subscribe(own, "topic", no_local=True, demand=5)
     durable, kept = subscribe(own, "durable", no_local=True, demand=5) if client_id else (None, None)
@@ -133,7 +133,7 @@ def test_no_local_keeps_a_connections_own_messages_away(connect: Connect, client
         assert kept.bodies == ["theirs"]
 
 
-def test_no_local_of_a_durable_subscription_outlives_its_connection(connect: Connect, file: Path) -> None:
+def test_durable_no_local_applies_after_reconnect(connect: Connect, file: Path) -> None:
     """It is the client identifier that counts then."""
     url = f"embedded:?store={file}"
     own = connect(url, client_id="c1")
@@ -147,7 +147,7 @@ def test_no_local_of_a_durable_subscription_outlives_its_connection(connect: Con
     assert own.numbers(T) == (0, 0)
 
 
-def test_selectors_on_subscriptions(client: Client) -> None:
+def test_subscription_selectors_filter_messages(client: Client) -> None:
     red, one = subscribe(client, "topic", selector="colour = 'red'", demand=5)
     durable, two = subscribe(client, "durable", selector="colour = 'blue'", demand=5)
     client.send(*(content(colour, properties={"colour": colour}) for colour in ("red", "blue", "green")), queue=T)
@@ -162,7 +162,7 @@ def test_selectors_on_subscriptions(client: Client) -> None:
 # -- rules of durable subscriptions --------------------------------------------------------------------------------------
 
 
-def test_a_durable_subscription_has_one_consumer_at_a_time(connect: Connect) -> None:
+def test_durable_subscription_rejects_second_consumer(connect: Connect) -> None:
     client = connect(client_id="c1")
     subscribe(client, "durable")
     with pytest.raises(IllegalStateError, match="has a consumer"):
@@ -170,7 +170,7 @@ def test_a_durable_subscription_has_one_consumer_at_a_time(connect: Connect) -> 
 
 
 @pytest.mark.parametrize("change", ["selector", "topic", "no_local"])
-def test_with_another_selector_topic_or_no_local_it_is_a_new_one(connect: Connect, change: str) -> None:
+def test_changed_selector_topic_or_no_local_recreates_subscription(connect: Connect, change: str) -> None:
     """JM 4.11.3: as if it had been unsubscribed."""
     client = connect(client_id="c1")
     subscribe(client, "durable")[0].close(None)
@@ -186,7 +186,7 @@ def test_with_another_selector_topic_or_no_local_it_is_a_new_one(connect: Connec
     check(client.broker)
 
 
-def test_shared_and_unshared_durable_ones_share_no_name(connect: Connect) -> None:
+def test_shared_and_unshared_durable_names_conflict(connect: Connect) -> None:
     client = connect(client_id="c1")
     subscribe(client, "durable")[0].close(None)
     with pytest.raises(IllegalStateError):
@@ -197,14 +197,14 @@ def test_shared_and_unshared_durable_ones_share_no_name(connect: Connect) -> Non
         subscribe(client, "durable")
 
 
-def test_a_shared_one_in_use_is_not_changed(client: Client) -> None:
+def test_active_shared_subscription_rejects_different_selector(client: Client) -> None:
     subscribe(client, "shared", selector="a = 1")
     with pytest.raises(IllegalStateError):
         subscribe(client, "shared", selector="a = 2")
     subscribe(client, "shared", selector="a = 1")
 
 
-def test_unsubscribe_rules(connect: Connect) -> None:
+def test_unsubscribe_rejects_missing_or_busy_subscription(connect: Connect) -> None:
     client = connect(client_id="c1")
     with pytest.raises(InvalidDestinationError):
         client.session.unsubscribe("s", None)
@@ -225,12 +225,12 @@ def test_unsubscribe_rules(connect: Connect) -> None:
 
 @pytest.mark.parametrize("kind", ["durable", "shared", "shared_durable"])
 @pytest.mark.parametrize("name", [None, "", "  "])
-def test_a_name_is_needed(client: Client, kind: str, name: str | None) -> None:
+def test_durable_and_shared_subscriptions_require_name(client: Client, kind: str, name: str | None) -> None:
     with pytest.raises(InvalidDestinationError):
         subscribe(client, kind, name)
 
 
-def test_a_client_id_belongs_to_one_open_connection(connect: Connect) -> None:
+def test_client_id_is_unique_among_open_connections(connect: Connect) -> None:
     first = connect(client_id="c1")
     with pytest.raises(IllegalStateError, match="in use"):
         connect(client_id="c1")
@@ -243,7 +243,7 @@ def test_a_client_id_belongs_to_one_open_connection(connect: Connect) -> None:
 # -- with a store --------------------------------------------------------------------------------------------------------
 
 
-def test_durable_messages_and_subscriptions_outlive_the_broker(connect: Connect, file: Path) -> None:
+def test_durable_subscriptions_and_messages_survive_restart(connect: Connect, file: Path) -> None:
     url = f"embedded:?store={file}"
     client = connect(url, client_id="c1")
     client.admin.create_topic("t", redelivery_limit=5)
@@ -287,7 +287,7 @@ SUBSCRIBER = """
 """
 
 
-def test_durable_messages_survive_kill_9(connect: Connect, file: Path) -> None:
+def test_durable_messages_survive_sigkill(connect: Connect, file: Path) -> None:
     program = textwrap.dedent(SUBSCRIBER).format(path=sys.path, file=file)
     done = run_python("-c", program)
     assert done.returncode == -signal.SIGKILL, done.stderr

@@ -45,7 +45,7 @@ def file(tmp_path: Path) -> Path:
 # -- messages of subscriptions are in-flight work too --------------------------------------------------------------------
 
 
-def test_rollback_limit_and_error_destination_of_a_topic(client: Client, connect: Connect) -> None:
+def test_topic_redelivery_limit_dead_letters_message(client: Client, connect: Connect) -> None:
     client.admin.create_topic("t", redelivery_limit=1)
     receiver, sink = subscribe(client, "durable", demand=1)
     client.send("a", queue=T)
@@ -62,7 +62,7 @@ def test_rollback_limit_and_error_destination_of_a_topic(client: Client, connect
 
 
 @pytest.mark.rule("IF-9")
-def test_if_9_an_ended_subscriptions_messages_leave_with_their_session(connect: Connect) -> None:
+def test_ended_subscription_is_removed_with_its_session(connect: Connect) -> None:
     """Nothing of a subscription that ended stays behind: no line, no quota, no owner."""
     client, other = connect(), connect()
     client.admin.create_topic("t", messages_maximum=3)
@@ -88,7 +88,7 @@ def test_if_9_an_ended_subscriptions_messages_leave_with_their_session(connect: 
         subscribe(other, "topic")[0].close(None)
 
 
-def test_temporary_topics_and_expiry(timed: Client, clock: ManualClock) -> None:
+def test_topic_honours_expiration_and_delivery_time(timed: Client, clock: ManualClock) -> None:
     receiver, sink = subscribe(timed, "topic")
     timed.send(content("a", expiration=clock.wall() + 1), content("b", delivery_time=clock.wall() + 5), queue=T)
     clock.advance(6)
@@ -96,7 +96,7 @@ def test_temporary_topics_and_expiry(timed: Client, clock: ManualClock) -> None:
     assert take(sink, receiver, 1) == ["b"]
 
 
-def test_topics_in_transactions(client: Client, connect: Connect) -> None:
+def test_topic_delivers_only_committed_messages(client: Client, connect: Connect) -> None:
     tx = connect(transacted=True)
     _, sink = subscribe(client, "topic", demand=5)
     tx.send("a", queue=T)
@@ -109,7 +109,7 @@ def test_topics_in_transactions(client: Client, connect: Connect) -> None:
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_quotas_on_topics(client: Client, connect: Connect) -> None:
+def test_topic_quota_counts_each_copy(client: Client, connect: Connect) -> None:
     """Each copy counts."""
     client.admin.create_topic("t", messages_maximum=4)
     first, one = subscribe(client, "durable", "d1")
@@ -128,14 +128,14 @@ def test_if_31_quotas_on_topics(client: Client, connect: Connect) -> None:
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_topic_without_subscriptions_takes_anything(client: Client) -> None:
+def test_topic_without_subscriptions_ignores_quota(client: Client) -> None:
     client.admin.create_topic("t", messages_maximum=1)
     client.send("a", "b", "c", queue=T, room=0)
     assert client.numbers(T) == (0, 0)
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_subscription_that_goes_makes_room(client: Client, connect: Connect) -> None:
+def test_ending_subscription_frees_quota(client: Client, connect: Connect) -> None:
     client.admin.create_topic("t", messages_maximum=2)
     receiver, _ = subscribe(client, "topic")
     _, sink = subscribe(client, "durable", demand=1)
@@ -148,7 +148,7 @@ def test_if_31_a_subscription_that_goes_makes_room(client: Client, connect: Conn
     assert sink.bodies == ["a"]
 
 
-def test_pauses_on_topics(client: Client, connect: Connect) -> None:
+def test_pauses_apply_to_all_topic_subscriptions(client: Client, connect: Connect) -> None:
     tx = connect(transacted=True)
     receiver, sink = subscribe(client, "durable", demand=10)
     tx.send("a", queue=T)
@@ -176,7 +176,7 @@ def test_pauses_on_topics(client: Client, connect: Connect) -> None:
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_move_delete_and_drain_of_a_topics_messages(client: Client) -> None:
+def test_move_delete_and_drain_apply_to_all_subscriptions(client: Client) -> None:
     client.admin.create_queue("target")
     for name in ("d1", "d2"):
         subscribe(client, "durable", name)[0].close(None)
@@ -189,7 +189,7 @@ def test_if_35_move_delete_and_drain_of_a_topics_messages(client: Client) -> Non
     assert client.numbers(T) == (0, 0)
 
 
-def test_delete_destination_of_a_topic(client: Client, file: Path) -> None:
+def test_deleting_topic_removes_its_idle_subscriptions(client: Client, file: Path) -> None:
     receiver, _ = subscribe(client, "durable")
     with pytest.raises(IllegalStateError):
         client.admin.delete_destination(T)
@@ -205,7 +205,7 @@ def test_delete_destination_of_a_topic(client: Client, file: Path) -> None:
 # -- subscriptions that end while something of them is held ----------------------------------------------------------------
 
 
-def test_a_durable_subscription_with_unacknowledged_messages_is_not_made_anew(connect: Connect) -> None:
+def test_durable_subscription_with_unacknowledged_messages_cannot_be_recreated(connect: Connect) -> None:
     """JM 4.11.3 with 8.7: as `unsubscribe`, it is refused while a session has messages of it."""
     client = connect(client_id="c1")
     receiver, sink = subscribe(client, "durable", demand=1)
@@ -222,7 +222,7 @@ def test_a_durable_subscription_with_unacknowledged_messages_is_not_made_anew(co
 
 
 @pytest.mark.parametrize("end", ["accept", "close", "lose"])
-def test_a_shared_subscription_of_a_name_that_ended_is_another_one(connect: Connect, end: str) -> None:
+def test_reused_shared_subscription_name_starts_empty(connect: Connect, end: str) -> None:
     """What a session holds of the old one does not come into the new one."""
     client, other = connect(), connect()
     receiver, sink = subscribe(client, "shared", demand=1)
@@ -249,9 +249,7 @@ def test_a_shared_subscription_of_a_name_that_ended_is_another_one(connect: Conn
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_a_subscription_ends_although_its_last_message_is_being_committed(
-    connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_subscription_ends_while_last_message_is_committing(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
     client.admin.create_topic("t", messages_maximum=1)
@@ -281,7 +279,7 @@ def test_if_28_a_subscription_ends_although_its_last_message_is_being_committed(
     client.send("b", queue=T, room=0)
 
 
-def test_who_waits_for_a_topic_is_let_in_when_its_pause_ends_though_its_subscriptions_are_gone(connect: Connect) -> None:
+def test_resume_admits_blocked_sender_after_unsubscribe(connect: Connect) -> None:
     client, other = connect(client_id="c1"), connect()
     client.admin.create_topic("t", messages_maximum=1)
     subscribe(client, "durable")[0].close(None)

@@ -32,7 +32,7 @@ def accept(client: Client, number: int, queue: str = "q") -> None:
 # -- what a commit and a rollback do -------------------------------------------------------------------------------------
 
 
-def test_what_is_sent_is_invisible_until_the_commit(client: Client, tx: Client) -> None:
+def test_sent_messages_are_invisible_until_commit(client: Client, tx: Client) -> None:
     tx.send("a", "b")
     found = client.stats()
     assert (found.messages_current, found.messages_pending, found.messages_received) == (0, 2, 0)
@@ -45,7 +45,7 @@ def test_what_is_sent_is_invisible_until_the_commit(client: Client, tx: Client) 
     assert client.stats().messages_received == 2
 
 
-def test_a_rollback_leaves_nothing(client: Client, tx: Client) -> None:
+def test_rollback_discards_sent_messages(client: Client, tx: Client) -> None:
     tx.send("a")
     tx.rollback()
     tx.commit()
@@ -53,7 +53,7 @@ def test_a_rollback_leaves_nothing(client: Client, tx: Client) -> None:
     assert (found.messages_current, found.messages_pending, found.messages_received) == (0, 0, 0)
 
 
-def test_the_order_is_that_of_commits_then_of_sends(client: Client, connect: Connect) -> None:
+def test_messages_are_ordered_by_commit_then_send(client: Client, connect: Connect) -> None:
     first, second = connect(transacted=True), connect(transacted=True)
     first.send("1a")
     second.send("2a")
@@ -65,14 +65,14 @@ def test_the_order_is_that_of_commits_then_of_sends(client: Client, connect: Con
     assert client.bodies() == ["plain", "2a", "2b", "1a", "1b"]
 
 
-def test_a_committed_message_may_be_unborn_or_prior(client: Client, tx: Client) -> None:
+def test_commit_honours_priority_and_delivery_time(client: Client, tx: Client) -> None:
     tx.send("a", content("b", priority=9), content("unborn", delivery_time=time.time() + 1000))
     tx.commit()
     assert client.bodies() == ["b", "a"]
     assert client.stats().pending_by_kind.unborn == 1
 
 
-def test_received_is_uncommitted_until_the_commit(client: Client, tx: Client) -> None:
+def test_received_messages_are_pending_until_commit(client: Client, tx: Client) -> None:
     client.send("a", "b")
     accept(tx, 1)
     found = client.stats()
@@ -85,7 +85,7 @@ def test_received_is_uncommitted_until_the_commit(client: Client, tx: Client) ->
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_rollback_gives_back_what_was_accepted_in_its_place_counted(client: Client, tx: Client) -> None:
+def test_rollback_requeues_accepted_messages_in_order_and_counts_them(client: Client, tx: Client) -> None:
     client.send("a", "b", "c")
     accept(tx, 2)
     tx.rollback()
@@ -94,7 +94,7 @@ def test_if_28_rollback_gives_back_what_was_accepted_in_its_place_counted(client
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_what_was_not_accepted_stays_as_it_is(client: Client, tx: Client) -> None:
+def test_rollback_leaves_unaccepted_messages_with_consumer(client: Client, tx: Client) -> None:
     client.send("a", "b")
     receiver, arrivals = tx.take(2, hand_over=True)
     receiver.settle(arrivals[:1], ACCEPT)
@@ -106,7 +106,7 @@ def test_if_28_what_was_not_accepted_stays_as_it_is(client: Client, tx: Client) 
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_other_outcomes_take_effect_at_once(client: Client, tx: Client) -> None:
+def test_outcomes_other_than_accept_bypass_transaction(client: Client, tx: Client) -> None:
     client.send("a", "b", "c")
     receiver, arrivals = tx.take(3, hand_over=True)
     receiver.settle(arrivals[:1], RELEASE)
@@ -120,7 +120,7 @@ def test_if_28_other_outcomes_take_effect_at_once(client: Client, tx: Client) ->
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_several_queues_in_one_transaction(client: Client, tx: Client) -> None:
+def test_transaction_spans_several_queues(client: Client, tx: Client) -> None:
     client.send("in1", queue="q1")
     client.send("in2", queue="q2")
     for end, left, out in ((tx.rollback, 1, 0), (tx.commit, 0, 1)):
@@ -133,7 +133,7 @@ def test_if_28_several_queues_in_one_transaction(client: Client, tx: Client) -> 
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_the_next_transaction_starts_empty(client: Client, tx: Client) -> None:
+def test_next_transaction_starts_empty(client: Client, tx: Client) -> None:
     tx.send("a")
     tx.commit()
     tx.commit()
@@ -142,7 +142,7 @@ def test_if_28_the_next_transaction_starts_empty(client: Client, tx: Client) -> 
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_rollback_and_a_close_free_the_quota(client: Client, connect: Connect) -> None:
+def test_rollback_and_close_free_quota(client: Client, connect: Connect) -> None:
     client.admin.create_queue("q", messages_maximum=2)
     for end in ("rollback", "close", "lose"):
         tx = connect(transacted=True)
@@ -163,7 +163,7 @@ def test_if_31_a_rollback_and_a_close_free_the_quota(client: Client, connect: Co
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("how", ["session", "transport", "lost"])
-def test_if_14_close_and_crash_roll_back_without_delay(timed: Client, connect: Connect, url: str, how: str) -> None:
+def test_close_and_crash_roll_back_without_delay(timed: Client, connect: Connect, url: str, how: str) -> None:
     timed.admin.create_queue("q", redelivery_delay=100.0)
     timed.send("a", "b")
     tx = connect(url, timed.clock, transacted=True)
@@ -182,7 +182,7 @@ def test_if_14_close_and_crash_roll_back_without_delay(timed: Client, connect: C
 
 
 @pytest.mark.rule("IF-9")
-def test_if_9_what_a_closed_consumer_received_stays_in_the_transaction(client: Client, tx: Client) -> None:
+def test_closed_consumers_messages_stay_in_transaction(client: Client, tx: Client) -> None:
     client.send("a", "b")
     receiver, arrivals = tx.take(2, hand_over=True)
     receiver.settle(arrivals[:1], ACCEPT)
@@ -194,7 +194,7 @@ def test_if_9_what_a_closed_consumer_received_stays_in_the_transaction(client: C
     assert client.shown() == [("visible", 1)]
 
 
-def test_a_closed_session_takes_no_more_sends(client: Client, tx: Client) -> None:
+def test_closed_session_rejects_sends(client: Client, tx: Client) -> None:
     """T4: a send that meets the close must not stay in `send` for ever."""
     sender = tx.session.open_sender(Queue("q"), None)
     tx.broker.executor.call(lambda: tx.broker.lifecycle.close_session(tx.session.broker_session, lambda: None))
@@ -206,7 +206,7 @@ def test_a_closed_session_takes_no_more_sends(client: Client, tx: Client) -> Non
     check(client.broker)
 
 
-def test_commit_and_rollback_need_a_transacted_session(client: Client) -> None:
+def test_commit_and_rollback_require_transacted_session(client: Client) -> None:
     for call in (client.commit, client.rollback):
         with pytest.raises(IllegalStateError, match="not transacted"):
             call()
@@ -215,12 +215,12 @@ def test_commit_and_rollback_need_a_transacted_session(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-25")
-def test_if_25_no_settled_deliveries_in_a_transaction(tx: Client) -> None:
+def test_transacted_session_rejects_pre_settled_receiver(tx: Client) -> None:
     with pytest.raises(UnsupportedFeatureError):
         tx.receiver(pre_settled=True)
 
 
-def test_settling_twice_in_a_transaction_counts_once(client: Client, tx: Client) -> None:
+def test_repeated_settlement_in_transaction_counts_once(client: Client, tx: Client) -> None:
     """IF-40: an exception between handing a settlement over and marking it leads to a second one."""
     client.send("a")
     receiver, arrivals = tx.take(1, hand_over=True)
@@ -239,7 +239,7 @@ def test_settling_twice_in_a_transaction_counts_once(client: Client, tx: Client)
 
 @pytest.mark.rule("IF-35")
 @pytest.mark.parametrize("outcome", ["retry", "release", "dead_letter"])
-def test_if_35_a_commit_without_a_message_that_was_taken_out_of_it_is_rolled_back(client: Client, tx: Client, outcome: str) -> None:
+def test_commit_rolls_back_after_operator_removes_message(client: Client, tx: Client, outcome: str) -> None:
     """IF-28: all of it or nothing; the message may be at work elsewhere by now."""
     client.send("a", "b")
     accept(tx, 2)
@@ -263,7 +263,7 @@ def test_if_35_a_commit_without_a_message_that_was_taken_out_of_it_is_rolled_bac
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_a_commit_goes_through_where_an_operator_accepted_it_before(client: Client, tx: Client) -> None:
+def test_commit_succeeds_after_operator_accepts_message(client: Client, tx: Client) -> None:
     client.send("a", "b")
     accept(tx, 2)
     tx.send("out", queue="out")
@@ -275,7 +275,7 @@ def test_if_35_a_commit_goes_through_where_an_operator_accepted_it_before(client
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_a_rollback_leaves_alone_what_was_taken_out_of_it(client: Client, tx: Client) -> None:
+def test_rollback_skips_message_removed_by_operator(client: Client, tx: Client) -> None:
     client.send("a", "b")
     accept(tx, 2)
     client.admin.recover_stuck(client.admin.messages("q")[0].message_id or "", "retry")
@@ -288,7 +288,7 @@ def test_if_35_a_rollback_leaves_alone_what_was_taken_out_of_it(client: Client, 
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_a_commit_that_comes_after_the_close_commits_nothing_and_says_so(client: Client, tx: Client) -> None:
+def test_commit_racing_close_raises_rolled_back(client: Client, tx: Client) -> None:
     """The session was open when the commit looked. Its transaction is undone by then, and an empty one would be committed."""
     client.send("a")
     accept(tx, 1)

@@ -115,7 +115,7 @@ def actions(client: Client, chance: random.Random, *, recovers: bool) -> list[Ca
 @pytest.mark.rule("IF-7")
 @pytest.mark.parametrize("recovers", [False, True], ids=["", "with recover_stuck"])
 @pytest.mark.parametrize("stored", [False, True], ids=["memory", "store"])
-def test_if_7_nothing_is_lost_whatever_an_operator_does(
+def test_concurrent_administration_loses_no_messages(
     tmp_path_factory: pytest.TempPathFactory, connect: object, recovers: bool, stored: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
     """Without `recover_stuck` each message comes exactly once; with it, one that is at work may come again, and none is lost."""

@@ -39,7 +39,7 @@ def file(tmp_path: Path) -> Path:
 # -- browsing ------------------------------------------------------------------------------------------------------------
 
 
-def test_browse_sees_what_could_be_taken_and_changes_nothing(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_browse_lists_visible_messages_without_side_effects(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     timed.send("a", "held", content("unborn", delivery_time=clock.wall() + 10), content("high", priority=9))
     tx = connect(url, clock, transacted=True)
     tx.send("uncommitted")
@@ -56,7 +56,7 @@ def test_browse_sees_what_could_be_taken_and_changes_nothing(timed: Client, conn
     assert timed.stats() == before
 
 
-def test_browse_in_steps_and_drain(client: Client) -> None:
+def test_browser_delivers_only_requested_number_of_messages(client: Client) -> None:
     """When a drain returns, all that was visible when it began has arrived, as far as it was asked for."""
     client.send(*map(str, range(10)))
     slow: list[int] = []
@@ -74,7 +74,7 @@ def test_browse_in_steps_and_drain(client: Client) -> None:
     assert slow == [3, 7]
 
 
-def test_browse_skips_what_was_taken_meanwhile(client: Client) -> None:
+def test_browser_skips_messages_consumed_while_browsing(client: Client) -> None:
     client.send("a", "b", "c")
     browser, sink = client.receiver(kind="browse", demand=1)
     browser.drain(None)
@@ -85,20 +85,20 @@ def test_browse_skips_what_was_taken_meanwhile(client: Client) -> None:
     receiver.settle(arrivals, RELEASE)
 
 
-def test_a_topic_cannot_be_browsed(client: Client) -> None:
+def test_topic_cannot_be_browsed(client: Client) -> None:
     client.send("a", queue=T)
     with pytest.raises(InvalidDestinationError):
         client.receiver(T, kind="browse")
 
 
 @pytest.mark.parametrize(("place", "kind"), [("q", "topic"), ("q", "durable"), (T, "queue")])
-def test_a_kind_that_does_not_fit_the_place(client: Client, place: str, kind: str) -> None:
+def test_receiver_kind_must_match_destination_type(client: Client, place: str, kind: str) -> None:
     with pytest.raises(InvalidDestinationError):
         client.receiver(place, kind=kind, name="s")
 
 
 @pytest.mark.parametrize("how", ["failed", "moved"])
-def test_what_a_topics_consumer_gave_up_is_as_safe_as_its_new_place(connect: Connect, file: Path, how: str) -> None:
+def test_persistent_message_leaving_non_durable_subscription_is_stored(connect: Connect, file: Path, how: str) -> None:
     """A subscription that is not durable stores nothing; the queue where its persistent message goes then does (T15, T17)."""
     url = f"embedded:?store={file}"
     client = connect(url)

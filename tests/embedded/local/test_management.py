@@ -75,7 +75,9 @@ REFUSED = {
     ],
     ids=["move", "delete by selector", "delete by ids", "drain"],
 )
-def test_if_35_in_every_state(every_state: Client, call: Callable[[EmbeddedAdministration], ManagementResult]) -> None:
+def test_management_skips_held_and_uncommitted_messages(
+    every_state: Client, call: Callable[[EmbeddedAdministration], ManagementResult]
+) -> None:
     """Visible, ordered, delayed and un-born ones are done; what somebody holds or has not sent yet is refused, with its state."""
     result = call(every_state.admin)
     assert sorted(map(str, result.done)) == sorted(FREE)
@@ -86,7 +88,7 @@ def test_if_35_in_every_state(every_state: Client, call: Callable[[EmbeddedAdmin
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_a_move_keeps_ids_bodies_properties_order_and_birth(every_state: Client, clock: ManualClock) -> None:
+def test_move_preserves_content_order_and_delivery_time(every_state: Client, clock: ManualClock) -> None:
     every_state.admin.move("q", "target")
     target = every_state.admin.messages("target")
     assert [(one.message_id, one.state, one.delivery_count) for one in target] == [
@@ -103,7 +105,7 @@ def test_if_35_a_move_keeps_ids_bodies_properties_order_and_birth(every_state: C
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_a_move_by_selector_and_by_ids(client: Client) -> None:
+def test_move_filters_by_selector_and_ids(client: Client) -> None:
     client.admin.create_queue("target")
     client.send(*(named(str(number), properties={"n": number}) for number in range(6)))
     client.admin.pause_consumption("q")
@@ -118,7 +120,7 @@ def test_if_35_a_move_by_selector_and_by_ids(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_a_waiting_consumer_of_the_target_gets_what_is_moved(client: Client) -> None:
+def test_moved_message_reaches_waiting_consumer(client: Client) -> None:
     client.send(named("a"))
     client.admin.pause_consumption("q")
     receiver, sink = client.receiver("target", demand=1)
@@ -129,7 +131,7 @@ def test_if_35_a_waiting_consumer_of_the_target_gets_what_is_moved(client: Clien
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_only_while_consumption_is_paused(client: Client) -> None:
+def test_move_delete_and_drain_require_consumption_pause(client: Client) -> None:
     client.admin.create_queue("target")
     client.send(named("a"))
     before = client.stats()
@@ -148,7 +150,7 @@ def test_if_35_only_while_consumption_is_paused(client: Client) -> None:
 @pytest.mark.rule("IF-35")
 @pytest.mark.parametrize("which", ["production", "insertion"])
 @pytest.mark.parametrize("everywhere", [False, True])
-def test_if_35_a_target_that_is_paused_is_refused(client: Client, which: str, everywhere: bool) -> None:
+def test_move_to_paused_target_is_rejected(client: Client, which: str, everywhere: bool) -> None:
     client.admin.create_queue("target")
     client.send(named("a"))
     client.admin.pause_consumption("q")
@@ -159,7 +161,7 @@ def test_if_35_a_target_that_is_paused_is_refused(client: Client, which: str, ev
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_in_the_store(connect: Connect, tmp_path: Any) -> None:
+def test_management_changes_survive_restart(connect: Connect, tmp_path: Any) -> None:
     """What management did is true after a restart."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
@@ -192,7 +194,7 @@ def test_if_35_in_the_store(connect: Connect, tmp_path: Any) -> None:
     ],
 )
 @pytest.mark.parametrize("given", ["word", "outcome"])
-def test_if_35_recover_stuck_by_owner(
+def test_recover_stuck_settles_all_messages_of_owner(
     client: Client, events: list[Event], outcome: str, left: list[tuple[str, int]], dead: int, given: str
 ) -> None:
     client.send("a", "b")
@@ -210,7 +212,7 @@ def test_if_35_recover_stuck_by_owner(
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_recover_stuck_by_message(client: Client) -> None:
+def test_recover_stuck_settles_single_message_by_id(client: Client) -> None:
     client.send(named("a"), named("b"))
     receiver, arrivals = client.take(2, hand_over=True)
     assert client.admin.recover_stuck("ID:b") == 1
@@ -221,7 +223,7 @@ def test_if_35_recover_stuck_by_message(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_recover_stuck_follows_the_session_that_inherited(client: Client) -> None:
+def test_recover_stuck_accepts_session_as_owner(client: Client) -> None:
     """IF-9: the owner's name is then the session's."""
     client.send(named("a"))
     receiver, _ = client.take(1, hand_over=True)
@@ -233,7 +235,7 @@ def test_if_35_recover_stuck_follows_the_session_that_inherited(client: Client) 
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_recover_stuck_redelivers_at_once_and_the_late_owner_changes_nothing(client: Client, connect: Connect) -> None:
+def test_recover_stuck_redelivers_and_ignores_late_settlement(client: Client, connect: Connect) -> None:
     client.send(named("a"))
     stuck, arrivals = client.take(1, hand_over=True)
     other = connect()
@@ -252,7 +254,7 @@ def test_if_35_recover_stuck_redelivers_at_once_and_the_late_owner_changes_nothi
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_recover_stuck_of_a_hung_handler_through_the_public_api(client: Client, url: str) -> None:
+def test_recover_stuck_redelivers_message_of_hung_session(client: Client, url: str) -> None:
     client.send(named("a"))
     with connect_public(url) as connection, connection.create_session() as session, connection.create_session() as second:
         with connection.create_session(AcknowledgeMode.CLIENT) as stuck:
@@ -271,7 +273,7 @@ def test_if_35_recover_stuck_of_a_hung_handler_through_the_public_api(client: Cl
 
 
 @pytest.mark.rule("IF-35")
-def test_if_35_recover_stuck_applies_the_delay_it_is_given(timed: Client, clock: ManualClock) -> None:
+def test_recover_stuck_applies_outcome_delay(timed: Client, clock: ManualClock) -> None:
     timed.send(named("a"))
     timed.take(1, hand_over=True)
     timed.admin.recover_stuck("ID:a", Outcome(verb=Verb.RELEASE, delay=5.0))
@@ -283,7 +285,7 @@ def test_if_35_recover_stuck_applies_the_delay_it_is_given(timed: Client, clock:
 # -- making and removing destinations ------------------------------------------------------------------------------------
 
 
-def test_delete_destination_with_all_its_messages(timed: Client, clock: ManualClock) -> None:
+def test_delete_destination_removes_all_messages(timed: Client, clock: ManualClock) -> None:
     timed.send("a", content("unborn", delivery_time=clock.wall() + 100), content("expiring", expiration=clock.wall() + 5))
     timed.admin.delete_destination("q")
     assert timed.admin.destinations() == []
@@ -295,7 +297,7 @@ def test_delete_destination_with_all_its_messages(timed: Client, clock: ManualCl
 
 
 @pytest.mark.parametrize("state", ["consumer", "held", "uncommitted"])
-def test_delete_destination_is_refused_while_somebody_uses_it(client: Client, connect: Connect, state: str) -> None:
+def test_delete_destination_is_rejected_while_in_use(client: Client, connect: Connect, state: str) -> None:
     client.send("a")
     if state == "consumer":
         client.receiver()
@@ -323,7 +325,7 @@ def test_destinations_are_listed_by_uri(client: Client) -> None:
     ]
 
 
-def test_messages_are_listed_by_state_and_selector(every_state: Client) -> None:
+def test_messages_are_filtered_by_state_and_selector(every_state: Client) -> None:
     admin = every_state.admin
     assert next(one.message_id for one in admin.messages("q")) == "ID:visible"
     listed = {state: [one.message_id for one in admin.messages("q", state=state)] for state in ("visible", "ordered", "receive")}
@@ -336,7 +338,7 @@ def test_messages_are_listed_by_state_and_selector(every_state: Client) -> None:
 
 
 @pytest.mark.parametrize("thread", ["main", "another"])
-def test_a_send_that_meets_the_removal_of_its_queue_is_not_lost(client: Client, thread: str) -> None:
+def test_send_racing_queue_deletion_is_not_lost(client: Client, thread: str) -> None:
     """It found the queue before it went; what is confirmed is in the new queue of that name."""
     client.send("old")
     line = client.broker.dispatcher.queues["q"]
@@ -355,7 +357,7 @@ def _refused(client: Client, line: Any, message: Any) -> None:
     assert client.broker.put(line, [message]) is False  # and it goes the long way
 
 
-def test_a_send_that_meets_the_removal_of_a_temporary_queue_makes_none(client: Client) -> None:
+def test_send_racing_deletion_does_not_recreate_temporary_queue(client: Client) -> None:
     place = client.session.create_temporary("queue", None)
     line = client.broker.dispatcher.queues[place.name]
     client.session.delete_temporary(place, None)

@@ -59,7 +59,7 @@ MISSING: dict[str, Call] = {
 
 
 @pytest.mark.parametrize("call", MISSING)
-def test_a_destination_that_is_not_there_is_named(client: Client, call: str) -> None:
+def test_missing_or_invalid_destination_is_rejected(client: Client, call: str) -> None:
     before = _prepared(client)
     with pytest.raises(InvalidDestinationError):
         MISSING[call](client.admin)
@@ -139,7 +139,7 @@ WRONG |= {
 
 
 @pytest.mark.parametrize("call", WRONG)
-def test_a_value_that_cannot_work_is_named_and_changes_nothing(client: Client, call: str) -> None:
+def test_invalid_argument_is_rejected_without_side_effects(client: Client, call: str) -> None:
     before = _prepared(client)
     with pytest.raises(ConfigurationError) as raised:
         WRONG[call](client.admin)
@@ -165,7 +165,7 @@ def _snapshot(client: Client) -> list[object]:
     return [places, [client.stats(one) for one in places], settings, sorted(client.broker.catalogue.quotas)]
 
 
-def test_wrong_states_are_named(client: Client) -> None:
+def test_call_in_wrong_state_is_rejected_without_side_effects(client: Client) -> None:
     """Each of these is refused because of what there is, not of what is asked; nothing changes."""
     client.admin.create_queue("target")
     before = _prepared(client)
@@ -181,7 +181,7 @@ def test_wrong_states_are_named(client: Client) -> None:
     assert _snapshot(client) == before
 
 
-def test_administration_of_a_closed_or_lost_connection(client: Client, connect: Connect) -> None:
+def test_closed_or_lost_connection_rejects_administration(client: Client, connect: Connect) -> None:
     client.send("a")
     lost, closed = connect(), connect()
     for one, end in ((lost, lost.transport.lose), (closed, lambda: closed.transport.close(None))):

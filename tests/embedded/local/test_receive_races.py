@@ -90,7 +90,7 @@ class Races:
 
 
 @pytest.mark.rule("IF-6")
-def test_if_6_ten_thousand_races_of_send_timeout_cancel_and_close_conserve_the_count(url: str, client: Client) -> None:
+def test_receives_racing_sends_and_closes_conserve_messages(url: str, client: Client) -> None:
     seed = random.randrange(1 << 30)
     races = Races(url)
     helpers = [Background(races.send), Background(lambda: races.close(random.Random(f"{seed}c")))]
@@ -252,7 +252,7 @@ class Crowd:
 
 @pytest.mark.rule("IF-7", "IF-28", "IF-31")
 @pytest.mark.parametrize(("stored", "rounds"), [(False, 1000), (True, 300)], ids=["memory", "store"])
-def test_if_7_if_28_if_31_transactions_pauses_quotas_closes_and_cut_links_at_once(
+def test_concurrent_transactions_pauses_and_disconnects_conserve_messages(
     connect: Connect, url: str, stored: bool, rounds: int, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
     seed = random.randrange(1 << 30)
@@ -349,7 +349,7 @@ STRUCK = [pytest.param(strike, 0.001 if "drain" in name else TIMEOUT, id=name) f
 
 @pytest.mark.rule("IF-4")
 @pytest.mark.parametrize(("strike", "timeout"), STRUCK)
-def test_if_4_whatever_raises_inside_a_receive_leaves_no_waiter(
+def test_interrupted_receive_leaves_no_demand(
     client: Client, url: str, strike: Strike, timeout: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The next message goes to another consumer, and nothing keeps it from there (the WebLogic case)."""
@@ -371,7 +371,7 @@ def test_if_4_whatever_raises_inside_a_receive_leaves_no_waiter(
 
 @pytest.mark.rule("IF-4")
 @pytest.mark.parametrize(("strike", "timeout"), STRUCK)
-def test_if_4_who_receives_again_at_once_gets_the_next_message(client: Client, url: str, strike: Strike, timeout: float) -> None:
+def test_receive_after_interruption_gets_next_message(client: Client, url: str, strike: Strike, timeout: float) -> None:
     """What is undone of the first wait takes nothing from the second."""
     with connect_publicly(url) as connection, connection.create_session() as session:
         consumer = session.create_consumer("q", prefetch=0)
@@ -394,7 +394,7 @@ def test_if_4_who_receives_again_at_once_gets_the_next_message(client: Client, u
 
 
 @pytest.mark.rule("IF-4")
-def test_if_4_user_code_that_raises_inside_a_sink_strands_nothing(client: Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_sink_exception_strands_no_messages(client: Client, caplog: pytest.LogCaptureFixture) -> None:
     """What it was given is its own until it closes; the broker goes on, for it and for the others."""
 
     def raises(batch: list[Arrival]) -> None:

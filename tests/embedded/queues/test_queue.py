@@ -71,7 +71,7 @@ def ids(entries: list[QueueEntry]) -> list[str | None]:
     return [one.content.message_id for one in entries]
 
 
-def test_first_sent_first_taken_and_counted_as_pending(bench: Bench) -> None:
+def test_take_is_fifo_and_counts_messages_as_pending(bench: Bench) -> None:
     bench.add("a", "bb", "ccc")
     assert ids(bench.take(2)) == ["a", "bb"]
     numbers = bench.queue.statistics()
@@ -79,7 +79,7 @@ def test_first_sent_first_taken_and_counted_as_pending(bench: Bench) -> None:
     assert (numbers.bytes_current, numbers.bytes_pending, numbers.bytes_received) == (3, 3, 6)
 
 
-def test_priorities_go_first_and_values_beyond_the_range_are_clamped(bench: Bench) -> None:
+def test_higher_priority_is_taken_first_and_range_is_clamped(bench: Bench) -> None:
     bench.add("low", priority=0)
     bench.add("normal")
     bench.add("high", priority=9)
@@ -89,7 +89,7 @@ def test_priorities_go_first_and_values_beyond_the_range_are_clamped(bench: Benc
 
 
 @pytest.mark.parametrize("given_back", [(0,), (1,), (2,), (0, 2), (2, 0), (1, 2, 0)])
-def test_what_comes_back_takes_its_old_place(bench: Bench, given_back: tuple[int, ...]) -> None:
+def test_requeued_message_regains_its_position(bench: Bench, given_back: tuple[int, ...]) -> None:
     bench.add("a", "b", "c", "d")
     taken = bench.take(3)
     for index in given_back:
@@ -98,7 +98,7 @@ def test_what_comes_back_takes_its_old_place(bench: Bench, given_back: tuple[int
     assert [one.count for one in taken] == [0, int(1 in given_back), 0]
 
 
-def test_rule_order_after_mixed_priorities_come_back(bench: Bench) -> None:
+def test_requeued_messages_keep_priority_order(bench: Bench) -> None:
     bench.add("low 1", "low 2", priority=1)
     bench.add("high 1", "high 2", priority=8)
     taken = bench.take(3)
@@ -106,7 +106,7 @@ def test_rule_order_after_mixed_priorities_come_back(bench: Bench) -> None:
     assert bench.order() == ["high 1", "high 2", "low 1", "low 2"]
 
 
-def test_a_delay_ends_at_its_time_in_the_old_place(bench: Bench) -> None:
+def test_delayed_message_regains_its_position_when_due(bench: Bench) -> None:
     bench.add("a", "b")
     taken = bench.take(1)
     bench.back(*taken, counted=True, delay=5.0)
@@ -119,7 +119,7 @@ def test_a_delay_ends_at_its_time_in_the_old_place(bench: Bench) -> None:
 
 
 @pytest.mark.rule("IF-3")
-def test_if_3_an_unborn_message_follows_the_wall_clock(bench: Bench) -> None:
+def test_scheduled_message_follows_wall_clock(bench: Bench) -> None:
     bench.add("later", delivery_time=WALL + 60)
     bench.add("at once", delivery_time=WALL - 60)
     assert ids(bench.take(5)) == ["at once"]
@@ -131,7 +131,7 @@ def test_if_3_an_unborn_message_follows_the_wall_clock(bench: Bench) -> None:
 
 @pytest.mark.rule("IF-13")
 @pytest.mark.parametrize(("limit", "deliveries"), [(0, 1), (1, 2), (3, 4)])
-def test_if_13_limit_n_is_n_plus_one_deliveries(limit: int, deliveries: int) -> None:
+def test_limit_n_allows_n_plus_one_deliveries(limit: int, deliveries: int) -> None:
     bench = Bench(redelivery_limit=limit)
     bench.add("a")
     for delivery in range(1, deliveries + 1):
@@ -145,28 +145,28 @@ def test_if_13_limit_n_is_n_plus_one_deliveries(limit: int, deliveries: int) -> 
 
 
 @pytest.mark.rule("IF-13")
-def test_if_13_minus_one_is_no_limit(bench: Bench) -> None:
+def test_redelivery_limit_minus_one_is_unlimited(bench: Bench) -> None:
     bench.add("a")
     for _ in range(50):
         assert bench.back(*bench.take(1), counted=True) == []
     assert bench.take(1)[0].count == 50
 
 
-def test_a_receiver_that_may_not_have_it_finds_that_it_has_expired(bench: Bench) -> None:
+def test_take_by_excluded_owner_still_expires_message(bench: Bench) -> None:
     bench.add("a", expiration=WALL + 0.5)
     bench.back(*bench.take(1), counted=True, exclude_owner=True)
     assert bench.take(1, wall=WALL + 0.7) == []
     assert (bench.queue.stats.expired, bench.order()) == (1, [])
 
 
-def test_settlement_retry_elsewhere_is_not_offered_to_that_owner_again(bench: Bench) -> None:
+def test_excluded_owner_is_not_offered_message_again(bench: Bench) -> None:
     bench.add("a", "b")
     bench.back(*bench.take(1), counted=True, exclude_owner=True)
     assert ids(bench.take(5)) == ["b"]
     assert ids(bench.take(5, owner=1)) == ["a"]
 
 
-def test_accepted_is_gone_and_its_owner_forgets_it(bench: Bench) -> None:
+def test_accept_removes_message_from_queue_and_owner(bench: Bench) -> None:
     bench.add("a", "b")
     taken = bench.take(2)
     bench.queue.accept(taken[:1])
@@ -176,14 +176,14 @@ def test_accepted_is_gone_and_its_owner_forgets_it(bench: Bench) -> None:
 
 
 @pytest.mark.rule("IF-33")
-def test_if_33_expired_messages_are_never_taken(bench: Bench) -> None:
+def test_expired_messages_are_never_taken(bench: Bench) -> None:
     bench.add("dies", expiration=WALL + 1)
     bench.add("lives", expiration=WALL + 10)
     granted, expired = bench.queue.take(bench.owners[0], 5, WALL + 1)
     assert (ids(granted), ids(expired)) == (["lives"], ["dies"])
 
 
-def test_the_scan_finds_visible_delayed_and_unborn_and_leaves_received(bench: Bench) -> None:
+def test_expiry_scan_skips_received_messages(bench: Bench) -> None:
     bench.add("received", "delayed", "visible", expiration=WALL + 1)
     bench.add("unborn", expiration=WALL + 1, delivery_time=WALL + 5)  # IF-32: it expires unseen
     bench.add("stays")
@@ -198,7 +198,7 @@ def test_the_scan_finds_visible_delayed_and_unborn_and_leaves_received(bench: Be
     assert bench.queue.expiring == 0
 
 
-def test_what_is_being_stored_is_pending_and_not_received_yet(bench: Bench) -> None:
+def test_message_being_stored_is_pending_but_not_received(bench: Bench) -> None:
     stored, failed = bench.entries("stored"), bench.entries("failed")
     bench.queue.begin_send(stored)
     bench.queue.begin_send(failed)
@@ -215,7 +215,7 @@ def test_what_is_being_stored_is_pending_and_not_received_yet(bench: Bench) -> N
 
 
 @pytest.mark.rule("IF-15")
-def test_if_15_high_is_the_peak_of_current(bench: Bench) -> None:
+def test_high_water_mark_is_peak_of_current_messages(bench: Bench) -> None:
     bench.add("a", "b", "c")
     bench.queue.accept(bench.take(3))
     bench.add("d")
@@ -232,6 +232,6 @@ def test_if_15_high_is_the_peak_of_current(bench: Bench) -> None:
         ({"default_read_ahead": "yes"}, "default_read_ahead='yes'"),
     ],
 )
-def test_a_setting_that_cannot_work_is_named(settings: dict[str, Any], named: str) -> None:
+def test_invalid_setting_is_named_in_error(settings: dict[str, Any], named: str) -> None:
     with pytest.raises(ConfigurationError, match=named):
         QueueSettings(**settings)

@@ -59,9 +59,7 @@ def consume(client: Client, number: int = 1, queue: str = "q") -> None:
 # -- through the public API -----------------------------------------------------------------------------------------
 
 
-def test_a_a_send_without_room_raises_at_its_time_out_and_is_invisible(
-    client: Client, connection: Connection, maximum: dict[str, Any]
-) -> None:
+def test_send_to_full_queue_times_out_without_enqueuing(client: Client, connection: Connection, maximum: dict[str, Any]) -> None:
     connection.administration.create_queue("q", **maximum)
     fill(client)
     with connection.create_session() as session:
@@ -79,7 +77,9 @@ def test_a_a_send_without_room_raises_at_its_time_out_and_is_invisible(
     assert client.stats().blocked_senders == 0
 
 
-def test_b_first_come_first_served(client: Client, connection: Connection, url: str, maximum: dict[str, Any]) -> None:
+def test_blocked_senders_are_admitted_in_fifo_order(
+    client: Client, connection: Connection, url: str, maximum: dict[str, Any]
+) -> None:
     client.admin.create_queue("q", **maximum)
     fill(client)
     with connection.create_session() as session, connect(url) as other, other.create_session() as second:
@@ -95,7 +95,7 @@ def test_b_first_come_first_served(client: Client, connection: Connection, url: 
 
 
 @pytest.mark.parametrize("what", ["connection", "session"])
-def test_c_close_from_another_thread_ends_a_send_that_waits(
+def test_close_from_another_thread_aborts_blocked_send(
     client: Client, connection: Connection, maximum: dict[str, Any], what: str
 ) -> None:
     client.admin.create_queue("q", **maximum)
@@ -114,7 +114,7 @@ def test_c_close_from_another_thread_ends_a_send_that_waits(
     assert client.numbers() == (4, 0)
 
 
-def test_d_what_can_never_fit_is_refused_at_once(client: Client, connection: Connection) -> None:
+def test_message_larger_than_quota_is_rejected_immediately(client: Client, connection: Connection) -> None:
     client.admin.create_queue("q", bytes_maximum=500)
     client.admin.create_queue("nothing", messages_maximum=0)
     client.admin.create_queue("no bytes", bytes_maximum=0)
@@ -128,9 +128,7 @@ def test_d_what_can_never_fit_is_refused_at_once(client: Client, connection: Con
         session.create_producer("q").send("x" * 500)
 
 
-def test_e_a_transaction_reserves_room_and_a_rollback_frees_it(
-    client: Client, connection: Connection, maximum: dict[str, Any]
-) -> None:
+def test_transaction_reserves_quota_until_rollback(client: Client, connection: Connection, maximum: dict[str, Any]) -> None:
     client.admin.create_queue("q", **maximum)
     fill(client, 4)
     with connection.create_session(AcknowledgeMode.TRANSACTED) as session:
@@ -148,7 +146,7 @@ def test_e_a_transaction_reserves_room_and_a_rollback_frees_it(
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_the_send_timeout_is_10_ms_unless_it_is_said(client: Client, connection: Connection) -> None:
+def test_default_send_timeout_fails_quickly_on_full_queue(client: Client, connection: Connection) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     fill(client, 1)
     with connection.create_session() as session:
@@ -163,7 +161,7 @@ def test_if_31_the_send_timeout_is_10_ms_unless_it_is_said(client: Client, conne
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_pending_messages_count_and_senders_that_wait_do_not(timed: Client, connect: Connect, url: str) -> None:
+def test_pending_messages_count_towards_quota(timed: Client, connect: Connect, url: str) -> None:
     timed.admin.create_queue("q", messages_maximum=4)
     transacted = connect(url, timed.clock, transacted=True)
     transacted.send("uncommitted")
@@ -198,7 +196,7 @@ def _failed(client: Client) -> None:
 
 @pytest.mark.rule("IF-31")
 @pytest.mark.parametrize("how", LEAVES)
-def test_if_31_whatever_leaves_makes_room(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
+def test_any_message_removal_admits_blocked_sender(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
     """T2: and the sender that waited gets it at once."""
     timed.admin.create_queue("q", messages_maximum=1, redelivery_limit=0)
     timed.admin.create_queue("elsewhere")
@@ -214,7 +212,7 @@ def test_if_31_whatever_leaves_makes_room(timed: Client, connect: Connect, url: 
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_rollback_wakes_who_waits(client: Client, connect: Connect) -> None:
+def test_rollback_admits_blocked_sender(client: Client, connect: Connect) -> None:
     """T6."""
     client.admin.create_queue("q", messages_maximum=1)
     transacted = connect(transacted=True)
@@ -227,7 +225,7 @@ def test_if_31_a_rollback_wakes_who_waits(client: Client, connect: Connect) -> N
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_message_of_any_size_that_fits_enters_to_the_last_byte(client: Client) -> None:
+def test_byte_quota_can_be_filled_exactly(client: Client) -> None:
     client.admin.create_queue("q", bytes_maximum=10, messages_maximum=3)
     client.send("12345")
     client.send("67890")
@@ -242,7 +240,7 @@ def test_if_31_a_message_of_any_size_that_fits_enters_to_the_last_byte(client: C
 
 @pytest.mark.rule("IF-31")
 @pytest.mark.parametrize("shared", [False, True], ids=["own", "shared"])
-def test_if_31_lowering_denies_new_sends_only_and_raising_admits(client: Client, connect: Connect, shared: bool) -> None:
+def test_lowering_quota_blocks_sends_and_raising_admits_them(client: Client, connect: Connect, shared: bool) -> None:
     admin = client.admin
 
     def set_maximum(number: int) -> None:
@@ -269,7 +267,7 @@ def test_if_31_lowering_denies_new_sends_only_and_raising_admits(client: Client,
 
 @pytest.mark.rule("IF-31")
 @pytest.mark.parametrize("to", ["another", "own", "none", "deleted"])
-def test_if_31_re_pointing_fails_those_who_wait(client: Client, connect: Connect, to: str) -> None:
+def test_switching_quota_fails_blocked_senders(client: Client, connect: Connect, to: str) -> None:
     admin = client.admin
     admin.create_quota("first", messages_maximum=1)
     admin.create_quota("second", messages_maximum=1000)
@@ -299,7 +297,7 @@ def test_if_31_re_pointing_fails_those_who_wait(client: Client, connect: Connect
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_quota_of_two_kinds_and_an_unknown_one_are_refused(client: Client) -> None:
+def test_unknown_or_conflicting_quota_is_rejected(client: Client) -> None:
     client.admin.create_queue("q", messages_maximum=7)
     with pytest.raises(ConfigurationError, match="no such quota"):
         client.admin.create_queue("q", quota="nobody's")
@@ -315,7 +313,7 @@ def test_if_31_a_quota_of_two_kinds_and_an_unknown_one_are_refused(client: Clien
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_template_quota_is_each_queues_own(connect: Connect, url: str) -> None:
+def test_url_quota_applies_to_each_queue_separately(connect: Connect, url: str) -> None:
     client = connect(f"{url}?messages_maximum=1")
     client.send("a", queue="q1")
     client.send("a", queue="q2")
@@ -328,7 +326,7 @@ def test_if_31_a_template_quota_is_each_queues_own(connect: Connect, url: str) -
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_transfers_to_an_error_destination_and_moves_ignore_its_quota(timed: Client, clock: ManualClock) -> None:
+def test_dead_lettering_and_moves_ignore_target_quota(timed: Client, clock: ManualClock) -> None:
     admin = timed.admin
     admin.create_queue("DLQ", messages_maximum=1)
     admin.create_queue("q", redelivery_limit=0, expiration_policy="redirect")
@@ -347,7 +345,7 @@ def test_if_31_transfers_to_an_error_destination_and_moves_ignore_its_quota(time
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_what_comes_back_needs_no_room(client: Client) -> None:
+def test_requeued_messages_ignore_quota(client: Client) -> None:
     client.admin.create_queue("q", messages_maximum=2)
     client.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)
@@ -357,7 +355,7 @@ def test_if_31_what_comes_back_needs_no_room(client: Client) -> None:
     assert client.bodies() == ["a", "b"]
 
 
-def test_an_insertion_pause_keeps_waiters_and_lets_them_in_afterwards(client: Client, connect: Connect) -> None:
+def test_insertion_pause_keeps_senders_blocked_until_resume(client: Client, connect: Connect) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
     sending = Background(lambda: connect().send("b"))
@@ -373,7 +371,7 @@ def test_an_insertion_pause_keeps_waiters_and_lets_them_in_afterwards(client: Cl
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_send_to_a_closed_session_waits_for_nothing(client: Client) -> None:
+def test_send_on_closed_session_fails_without_blocking(client: Client) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
     sender = client.session.open_sender(client.admin.destinations()[0], None)

@@ -49,7 +49,7 @@ def consume(client: Client, number: int = 1, queue: str = "q") -> None:
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_fifo_nobody_overtakes_a_large_one(client: Client, connect: Connect) -> None:
+def test_fifo_policy_keeps_small_sends_behind_large_send(client: Client, connect: Connect) -> None:
     client.admin.create_queue("q", bytes_maximum=500)
     fill(client)
     large = Background(lambda: connect().send(content("L" * 200)))
@@ -68,7 +68,7 @@ def test_if_31_fifo_nobody_overtakes_a_large_one(client: Client, connect: Connec
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_preemptive_whoever_fits_goes_first(client: Client, connect: Connect) -> None:
+def test_preemptive_policy_admits_any_send_that_fits(client: Client, connect: Connect) -> None:
     client.admin.create_quota("small", bytes_maximum=500, policy="preemptive")
     client.admin.create_queue("q", quota="small")
     fill(client)
@@ -87,7 +87,7 @@ def test_if_31_preemptive_whoever_fits_goes_first(client: Client, connect: Conne
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_shared_quota_bounds_its_members_together(client: Client, connect: Connect) -> None:
+def test_shared_quota_limits_total_of_its_queues(client: Client, connect: Connect) -> None:
     client.admin.create_quota("both", messages_maximum=2)
     for queue in ("q1", "q2"):
         client.admin.create_queue(queue, quota="both")
@@ -101,7 +101,7 @@ def test_if_31_a_shared_quota_bounds_its_members_together(client: Client, connec
     assert (client.bodies("q1"), client.bodies("q2")) == (["a", "c"], [])
 
 
-def test_room_that_is_freed_while_senders_are_admitted_is_given_too(client: Client, connect: Connect) -> None:
+def test_capacity_freed_during_admission_is_reused(client: Client, connect: Connect) -> None:
     """T2: a consumer of settled messages empties the queue while a sender of ten is admitted; all ten get through."""
     client.admin.create_queue("q", messages_maximum=2)
     client.send("a", "b")
@@ -116,7 +116,7 @@ def test_room_that_is_freed_while_senders_are_admitted_is_given_too(client: Clie
 # -- what ends a wait ----------------------------------------------------------------------------------------------------
 
 
-def test_by_the_clock_the_message_is_not_stored_later(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_timed_out_send_is_not_enqueued_later(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     timed.admin.create_queue("q", messages_maximum=1)
     timed.send("a")
     other = connect(url, clock)
@@ -133,7 +133,7 @@ def test_by_the_clock_the_message_is_not_stored_later(timed: Client, connect: Co
 
 
 @pytest.mark.parametrize("way", ["time", "close", "lost"])
-def test_who_gives_up_lets_the_next_one_in(timed: Client, connect: Connect, url: str, clock: ManualClock, way: str) -> None:
+def test_aborted_send_unblocks_next_sender(timed: Client, connect: Connect, url: str, clock: ManualClock, way: str) -> None:
     """FIFO: a large one at the head that goes away holds nobody up any more."""
     timed.admin.create_queue("q", bytes_maximum=500)
     timed.send(sized("a"))
@@ -155,7 +155,9 @@ def test_who_gives_up_lets_the_next_one_in(timed: Client, connect: Connect, url:
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_send_many_is_admitted_in_part_and_says_which(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_partly_admitted_batch_reports_confirmed_and_unsent_ids(
+    timed: Client, connect: Connect, url: str, clock: ManualClock
+) -> None:
     timed.admin.create_queue("q", messages_maximum=3)
     messages = [content(str(one)) for one in range(5)]
     ids = [str(one.message_id) for one in messages]
@@ -178,7 +180,7 @@ def test_if_31_send_many_is_admitted_in_part_and_says_which(timed: Client, conne
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_send_many_of_the_public_api_says_which(client: Client, connection: Connection) -> None:
+def test_send_many_reports_confirmed_and_unsent_messages(client: Client, connection: Connection) -> None:
     client.admin.create_queue("q", messages_maximum=2)
     with connection.create_session() as session, pytest.raises(SendError) as raised:
         session.create_producer("q").send_many(["a", "b", "c"])
@@ -189,7 +191,7 @@ def test_if_31_send_many_of_the_public_api_says_which(client: Client, connection
 @pytest.mark.rule("IF-40")
 @GUARDED
 @SWALLOWED
-def test_if_40_ctrl_c_while_a_send_waits_on_the_main_thread_leaves_no_waiter(client: Client, connection: Connection) -> None:
+def test_interrupt_cancels_blocked_send_on_main_thread(client: Client, connection: Connection) -> None:
     """IF-31 with IF-40: the exception leaves at once, the message is never stored, the next sender is served."""
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
@@ -208,7 +210,7 @@ def test_if_40_ctrl_c_while_a_send_waits_on_the_main_thread_leaves_no_waiter(cli
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_stored_sends_wait_and_are_confirmed_when_they_are_stored(connect: Connect, tmp_path: Any) -> None:
+def test_blocked_persistent_send_is_stored_when_admitted(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
     client.admin.create_queue("q", messages_maximum=2)
@@ -228,9 +230,7 @@ def test_if_31_stored_sends_wait_and_are_confirmed_when_they_are_stored(connect:
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_part_that_could_not_be_stored_ends_the_wait_and_says_which(
-    connect: Connect, tmp_path: Any, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_store_failure_aborts_rest_of_blocked_send(connect: Connect, tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     """What waits for room is not sent when what stood before it could not be stored; what was stored is confirmed."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client, other = connect(url), connect(url)
@@ -261,7 +261,7 @@ def test_if_31_a_part_that_could_not_be_stored_ends_the_wait_and_says_which(
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_a_paused_queue_holds_up_nobody_at_another_queue_of_its_quota(client: Client, connect: Connect) -> None:
+def test_paused_queue_does_not_block_queue_sharing_its_quota(client: Client, connect: Connect) -> None:
     client.admin.create_quota("both", messages_maximum=1)
     for queue in ("q", "other"):
         client.admin.create_queue(queue, quota="both")
@@ -279,7 +279,7 @@ def test_if_31_a_paused_queue_holds_up_nobody_at_another_queue_of_its_quota(clie
     assert (client.bodies("q"), client.bodies("other")) == (["b"], [])
 
 
-def test_a_lost_connection_ends_a_send_that_waits_and_says_so(client: Client, connect: Connect) -> None:
+def test_connection_loss_fails_blocked_send(client: Client, connect: Connect) -> None:
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
     other = connect()
@@ -292,7 +292,7 @@ def test_a_lost_connection_ends_a_send_that_waits_and_says_so(client: Client, co
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_shared_and_topic_quotas_after_a_restart(connect: Connect, tmp_path: Any) -> None:
+def test_shared_and_topic_quotas_survive_restart(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url, client_id="c")
     client.admin.create_quota("both", messages_maximum=3, policy="preemptive")
@@ -317,7 +317,7 @@ def test_if_31_shared_and_topic_quotas_after_a_restart(connect: Connect, tmp_pat
 
 
 @pytest.mark.rule("IF-31")
-def test_if_31_everything_in_one_transaction_counts_against_the_quota(client: Client, connect: Connect) -> None:
+def test_transacted_accept_frees_quota_only_at_commit(client: Client, connect: Connect) -> None:
     """What a transaction received frees its room when it commits, not when it is acknowledged."""
     client.admin.create_queue("q", messages_maximum=2)
     client.send("a", "b")

@@ -42,7 +42,7 @@ def got(sink: Any, count: int) -> list[str]:
 # -- on the broker -------------------------------------------------------------------------------------------------------
 
 
-def test_it_gets_only_its_messages_in_order_and_the_rest_keeps_its_place(client: Client) -> None:
+def test_selector_delivers_matches_in_order_and_leaves_others(client: Client) -> None:
     client.send(*(coloured(str(number), "red" if number % 3 else "blue") for number in range(9)))
     blue, sink = client.receiver(selector="colour = 'blue'", demand=10)
     assert got(sink, 3) == ["0", "3", "6"]
@@ -54,7 +54,7 @@ def test_it_gets_only_its_messages_in_order_and_the_rest_keeps_its_place(client:
     assert len(client.shown()) == 7
 
 
-def test_its_demand_is_kept_to_and_kept(client: Client) -> None:
+def test_selector_receiver_respects_demand(client: Client) -> None:
     client.send(*(coloured(str(number), "blue") for number in range(5)))
     blue, sink = client.receiver(selector="colour = 'blue'", demand=2)
     assert got(sink, 2) == ["0", "1"]
@@ -66,7 +66,7 @@ def test_its_demand_is_kept_to_and_kept(client: Client) -> None:
     check(client.broker)
 
 
-def test_what_it_gives_back_stands_where_it_stood_and_comes_to_it_again(client: Client) -> None:
+def test_released_message_keeps_position_for_selector_receiver(client: Client) -> None:
     client.send(coloured("1", "red"), coloured("2", "blue"), coloured("3", "blue"), coloured("4", "red"), coloured("5", "blue"))
     blue, sink = client.receiver(selector="colour = 'blue'", demand=3)
     blue.settle(sink.wait(3)[:2], RELEASE)
@@ -81,7 +81,7 @@ def test_what_it_gives_back_stands_where_it_stood_and_comes_to_it_again(client: 
     assert [arrival.content.body() for arrival in arrivals] == ["1", "2", "3", "4", "5"]
 
 
-def test_two_receivers_that_select_differently_and_one_that_takes_the_rest(client: Client) -> None:
+def test_receivers_with_different_selectors_split_the_queue(client: Client) -> None:
     _, blue = client.receiver(selector="colour = 'blue'", demand=100)
     _, red = client.receiver(selector="colour IN ('red', 'pink')", demand=100)
     colours = ["blue", "red", "green", "pink"] * 5
@@ -93,7 +93,7 @@ def test_two_receivers_that_select_differently_and_one_that_takes_the_rest(clien
     check(client.broker)
 
 
-def test_what_it_selects_goes_to_others_as_well(client: Client) -> None:
+def test_selected_messages_remain_available_to_other_receivers(client: Client) -> None:
     client.receiver(selector="colour = 'blue'")
     client.send(coloured("1", "blue"), coloured("2", "blue"))
     _, arrivals = client.take(2)
@@ -101,13 +101,13 @@ def test_what_it_selects_goes_to_others_as_well(client: Client) -> None:
     check(client.broker)
 
 
-def test_priorities_and_headers_are_honoured(client: Client) -> None:
+def test_selector_matches_headers_and_keeps_priority_order(client: Client) -> None:
     client.send(*(coloured(str(number), "blue", priority=number) for number in range(10)))
     _, sink = client.receiver(selector="JMSPriority BETWEEN 3 AND 5 AND JMSMessageID <> 'ID:4'", demand=5)
     assert got(sink, 2) == ["5", "3"]
 
 
-def test_the_delivery_count_can_be_selected(client: Client) -> None:
+def test_selector_can_match_delivery_count(client: Client) -> None:
     client.send("1", "2")
     _, again = client.receiver(selector="JMSXDeliveryCount > 1", demand=5)
     first, arrivals = client.take(2, hand_over=True)
@@ -117,7 +117,7 @@ def test_the_delivery_count_can_be_selected(client: Client) -> None:
     check(client.broker)
 
 
-def test_what_it_sent_elsewhere_does_not_come_to_it_again(client: Client) -> None:
+def test_retry_elsewhere_excludes_selector_receiver(client: Client) -> None:
     client.send(coloured("1", "blue"))
     blue, sink = client.receiver(selector="colour = 'blue'", demand=5)
     blue.settle(sink.wait(1), RETRY_ELSEWHERE)
@@ -127,7 +127,7 @@ def test_what_it_sent_elsewhere_does_not_come_to_it_again(client: Client) -> Non
     assert len(sink.arrivals) == 1
 
 
-def test_expired_messages_are_not_handed_to_it(connect: Connect) -> None:
+def test_selector_receiver_skips_expired_messages(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
     soon = clock.wall() + 5
@@ -140,7 +140,7 @@ def test_expired_messages_are_not_handed_to_it(connect: Connect) -> None:
     check(client.broker)
 
 
-def test_many_blocked_messages_are_judged_once_not_once_for_each_request(client: Client) -> None:
+def test_selector_is_evaluated_once_per_message(client: Client) -> None:
     client.send(*(coloured(str(number), "red") for number in range(20_000)))
     blue, sink = client.receiver(selector="colour = 'blue'")
     start = time.thread_time()
@@ -154,7 +154,7 @@ def test_many_blocked_messages_are_judged_once_not_once_for_each_request(client:
     assert [arrival.content.body() for arrival in arrivals] == [str(number) for number in range(20_000)]
 
 
-def test_selected_from_a_store_after_a_restart(connect: Connect, url: str, tmp_path: Any) -> None:
+def test_selector_matches_stored_messages_after_restart(connect: Connect, url: str, tmp_path: Any) -> None:
     stored = f"{url}?store={tmp_path / 'broker.db'}"
     first = connect(stored)
     first.send(*(coloured(str(number), "blue" if number % 2 else "red", persistent=True) for number in range(6)))
@@ -164,7 +164,7 @@ def test_selected_from_a_store_after_a_restart(connect: Connect, url: str, tmp_p
     assert got(sink, 3) == ["1", "3", "5"]
 
 
-def test_a_broken_selector_is_refused_and_a_blank_one_is_none(client: Client) -> None:
+def test_invalid_selector_is_rejected_and_blank_selector_ignored(client: Client) -> None:
     sink = client.receiver()[1]
     with pytest.raises(InvalidSelectorError, match="column 10"):
         client.session.open_receiver(ReceiverSpec(destination=Queue("q"), selector="load = 1 AMD x"), sink, None)
@@ -277,7 +277,7 @@ def connection(url: str) -> Any:
         yield connection
 
 
-def test_a_selecting_consumer_gets_its_messages_and_nothing_is_lost(connection: Connection) -> None:
+def test_consumer_with_selector_leaves_other_messages_queued(connection: Connection) -> None:
     session = connection.create_session()
     producer = session.create_producer("Q")
     for number in range(30):
@@ -292,7 +292,7 @@ def test_a_selecting_consumer_gets_its_messages_and_nothing_is_lost(connection: 
     assert [int(message.text or "") for message in iter(rest.receive_no_wait, None)] == [*range(5), *range(7, 20)]
 
 
-def test_no_wait_finds_nothing_behind_what_is_not_selected(connection: Connection) -> None:
+def test_receive_returns_none_when_no_message_matches(connection: Connection) -> None:
     session = connection.create_session()
     session.create_producer("Q").send("x")
     consumer = session.create_consumer("Q", "nope = 1")

@@ -27,7 +27,7 @@ def kinds(client: Client, queue: str = "q") -> dict[str, int]:
 # -- each kind of in-flight work -----------------------------------------------------------------------------------------
 
 
-def test_pending_by_kind_of_each_kind(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_pending_messages_are_counted_by_kind(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     """Un-born, un-committed (sent, received), un-acknowledged, redelivery delay, paused; blocked sends are in none."""
     transacted = connect(url, clock, transacted=True)
     timed.admin.create_queue("q", messages_maximum=6)
@@ -70,7 +70,7 @@ def test_pending_by_kind_of_each_kind(timed: Client, connect: Connect, url: str,
         sending.result()
 
 
-def test_the_states_shown_are_those_of_the_rules(timed: Client) -> None:
+def test_state_names_match_documented_states(timed: Client) -> None:
     assert set(STATE_NAMES) == {
         "send",
         "send+transaction",
@@ -84,7 +84,7 @@ def test_the_states_shown_are_those_of_the_rules(timed: Client) -> None:
     assert not CURRENT & PENDING
 
 
-def test_a_stored_send_under_way_is_uncommitted(connect: Connect, tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_send_being_stored_counts_as_uncommitted(connect: Connect, tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect(f"embedded:?store={tmp_path / 'shop.db'}")
     client.admin.create_queue("q")
     store = client.broker.store
@@ -109,7 +109,7 @@ def test_a_stored_send_under_way_is_uncommitted(connect: Connect, tmp_path: Any,
 
 
 @pytest.mark.rule("IF-15")
-def test_if_15_high_is_the_peak_of_current_and_reset_sets_it_to_now(client: Client) -> None:
+def test_high_water_mark_tracks_peak_and_resets_to_current(client: Client) -> None:
     client.send("aa", "bb", "cc")
     receiver, arrivals = client.take(2)
     found = client.stats()
@@ -124,14 +124,14 @@ def test_if_15_high_is_the_peak_of_current_and_reset_sets_it_to_now(client: Clie
 
 
 @pytest.mark.rule("IF-15")
-def test_if_15_pending_does_not_count_for_high(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_high_water_mark_excludes_pending_messages(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     timed.send(content("unborn", delivery_time=clock.wall() + 100))
     connect(url, clock, transacted=True).send("sent")
     assert timed.stats().messages_high == 0
 
 
 @pytest.mark.rule("IF-15")
-def test_if_15_received_counts_each_message_once(client: Client) -> None:
+def test_received_counter_ignores_redeliveries(client: Client) -> None:
     client.send("a")
     for _ in range(5):
         receiver, arrivals = client.take(1, hand_over=True)
@@ -142,7 +142,7 @@ def test_if_15_received_counts_each_message_once(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-7")
-def test_if_7_every_way_out_is_counted_once_in_messages_and_bytes(timed: Client, clock: ManualClock) -> None:
+def test_each_kind_of_removal_is_counted_once(timed: Client, clock: ManualClock) -> None:
     timed.admin.create_queue("q", redelivery_limit=0, error_destination=None)
     timed.admin.create_queue("other")
     timed.send(*(content(body * 10, message_id=f"ID:{body}") for body in "amdx"))
@@ -172,7 +172,7 @@ def test_if_7_every_way_out_is_counted_once_in_messages_and_bytes(timed: Client,
 
 
 @pytest.mark.rule("IF-7")
-def test_if_7_bytes_follow_the_messages(client: Client, connect: Connect) -> None:
+def test_byte_counters_follow_message_state(client: Client, connect: Connect) -> None:
     transacted = connect(transacted=True)
     transacted.send("12345")
     found = client.stats()
@@ -188,7 +188,7 @@ def test_if_7_bytes_follow_the_messages(client: Client, connect: Connect) -> Non
 # -- consumers -----------------------------------------------------------------------------------------------------------
 
 
-def test_consumers_current_high_and_total(client: Client, connect: Connect) -> None:
+def test_consumer_counters_track_current_peak_and_total(client: Client, connect: Connect) -> None:
     client.send("a")
 
     def consumers() -> tuple[int, int, int]:
@@ -214,7 +214,7 @@ def test_consumers_current_high_and_total(client: Client, connect: Connect) -> N
     assert consumers() == (0, 2, 4)
 
 
-def test_a_browser_is_no_consumer(client: Client) -> None:
+def test_browser_is_not_counted_as_consumer(client: Client) -> None:
     client.send("a")
     client.receiver(kind="browse")
     assert client.stats().consumers_total == 0
@@ -228,7 +228,7 @@ def owners(client: Client) -> list[str | None]:
 
 
 @pytest.mark.rule("IF-8")
-def test_if_8_each_message_in_receive_names_its_owner_and_no_other(client: Client) -> None:
+def test_each_received_message_shows_its_owner(client: Client) -> None:
     client.send("a", "b", "c")
     client.take(1)
     client.take(1)
@@ -241,7 +241,7 @@ def test_if_8_each_message_in_receive_names_its_owner_and_no_other(client: Clien
 
 @pytest.mark.rule("IF-9")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
-def test_if_9_a_closed_consumer_leaves_only_what_its_session_has_to_settle(client: Client, url: str, mode: AcknowledgeMode) -> None:
+def test_closed_consumer_leaves_only_unacknowledged_messages_with_session(client: Client, url: str, mode: AcknowledgeMode) -> None:
     client.send("a", "b", "c")
     with connect_public(url) as connection, connection.create_session(mode) as session:
         consumer = session.create_consumer("q")
@@ -260,7 +260,7 @@ def test_if_9_a_closed_consumer_leaves_only_what_its_session_has_to_settle(clien
 
 @pytest.mark.rule("IF-10")
 @pytest.mark.parametrize("transacted", [False, True])
-def test_if_10_a_dead_connection_gives_everything_back_at_once(
+def test_lost_connection_requeues_messages_without_delay(
     timed: Client, connect: Connect, url: str, clock: ManualClock, transacted: bool
 ) -> None:
     timed.admin.create_queue("q", redelivery_delay=100.0)
@@ -275,7 +275,7 @@ def test_if_10_a_dead_connection_gives_everything_back_at_once(
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_counts_rise_with_hand_overs_only(client: Client) -> None:
+def test_delivery_count_rises_only_on_hand_over(client: Client) -> None:
     """Prefetch, recall, browse and drain leave them alone."""
     client.send("a")
     for _ in range(3):
@@ -292,14 +292,14 @@ def test_if_11_counts_rise_with_hand_overs_only(client: Client) -> None:
     assert client.admin.messages("q")[0].delivery_count == 1
 
 
-def test_fresh_destination_has_no_numbers(client: Client) -> None:
+def test_new_destination_has_zero_statistics(client: Client) -> None:
     client.admin.create_queue("q")
     assert client.stats() == DestinationStatistics()
     client.admin.pause_insertion("q")
     assert client.stats() == replace(DestinationStatistics(), production_paused=False, insertion_paused=True)
 
 
-def test_statistics_after_a_restart_begin_with_what_is_stored(connect: Connect, tmp_path: Any) -> None:
+def test_statistics_after_restart_count_stored_messages(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
     client.send("aa", "bb")
@@ -311,7 +311,7 @@ def test_statistics_after_a_restart_begin_with_what_is_stored(connect: Connect, 
     assert found.messages_acknowledged == 0
 
 
-def test_the_age_of_a_message_is_counted_from_when_it_was_sent(connect: Connect, tmp_path: Any, clock: ManualClock) -> None:
+def test_message_age_is_measured_from_send_time(connect: Connect, tmp_path: Any, clock: ManualClock) -> None:
     """Across a restart and a step of the wall clock, and never negative."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url, clock)

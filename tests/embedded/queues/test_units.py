@@ -28,7 +28,7 @@ def ordered(timed: Client) -> Client:
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_only_the_head_is_visible_and_all_count_as_current(ordered: Client) -> None:
+def test_only_unit_head_is_visible_but_all_count_as_current(ordered: Client) -> None:
     ordered.send(one("a1", "a"), one("a2", "a"), one("b1", "b"), one("free", None), one("a3", "a"))
     assert ordered.bodies() == ["a1", "b1", "free"]
     assert ordered.shown() == [("visible", 0)] * 3 + [("ordered", 0)] * 2
@@ -130,7 +130,7 @@ def _settled(client: Client, clock: ManualClock, connect: Connect, url: str) -> 
 @pytest.mark.rule("IF-34")
 @pytest.mark.parametrize("waits", [False, True], ids=["asked later", "a receiver waits"])
 @pytest.mark.parametrize("how", FINISHES)
-def test_if_34_the_next_comes_when_the_head_has_finished(
+def test_next_message_is_visible_after_unit_head_finishes(
     ordered: Client, connect: Connect, url: str, clock: ManualClock, how: str, waits: bool
 ) -> None:
     ordered.send(one("head", expiration=clock.wall() + 100, type="head"), one("second"))
@@ -147,7 +147,7 @@ def test_if_34_the_next_comes_when_the_head_has_finished(
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_a_waiting_consumer_gets_one_after_the_other(ordered: Client) -> None:
+def test_unit_messages_are_delivered_one_at_a_time(ordered: Client) -> None:
     ordered.send(*(one(str(number)) for number in range(5)))
     receiver, sink = ordered.receiver(demand=10)
     for number in range(5):
@@ -159,7 +159,7 @@ def test_if_34_a_waiting_consumer_gets_one_after_the_other(ordered: Client) -> N
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_expired_heads_at_the_hand_over_do_not_strand_who_waits(ordered: Client, clock: ManualClock) -> None:
+def test_expired_unit_heads_do_not_block_consumer(ordered: Client, clock: ManualClock) -> None:
     """IF-33 with IF-34: many expired heads one behind the other, then one that lives."""
     ordered.send(*(one(str(number), expiration=clock.wall() + 5) for number in range(10)), one("alive"))
     clock.jump_wall(6)
@@ -170,7 +170,7 @@ def test_if_34_expired_heads_at_the_hand_over_do_not_strand_who_waits(ordered: C
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_settled_deliveries_walk_through_a_unit(ordered: Client) -> None:
+def test_pre_settled_deliveries_advance_through_unit(ordered: Client) -> None:
     ordered.send(*(one(str(number)) for number in range(10)))
     _, selecting = ordered.receiver(demand=1, selector="JMSType = 'last'")
     ordered.send(one("last", type="last"))
@@ -183,7 +183,7 @@ def test_if_34_settled_deliveries_walk_through_a_unit(ordered: Client) -> None:
 
 @pytest.mark.rule("IF-34")
 @pytest.mark.parametrize("how", ["released", "retried", "closed", "delayed"])
-def test_if_34_a_head_that_comes_back_is_the_head_still(ordered: Client, clock: ManualClock, how: str) -> None:
+def test_requeued_message_remains_unit_head(ordered: Client, clock: ManualClock, how: str) -> None:
     ordered.send(one("head"), one("second"))
     receiver, arrivals = ordered.take(1, hand_over=True)
     if how == "released":
@@ -203,7 +203,7 @@ def test_if_34_a_head_that_comes_back_is_the_head_still(ordered: Client, clock: 
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_an_unborn_message_does_not_block_its_unit(ordered: Client, clock: ManualClock) -> None:
+def test_scheduled_message_does_not_block_its_unit(ordered: Client, clock: ManualClock) -> None:
     """It is no head before it would be visible."""
     ordered.send(one("unborn", delivery_time=clock.wall() + 5), one("second"))
     assert ordered.bodies() == ["second"]
@@ -213,13 +213,13 @@ def test_if_34_an_unborn_message_does_not_block_its_unit(ordered: Client, clock:
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_priorities_within_a_unit_do_not_overtake_a_head(ordered: Client) -> None:
+def test_higher_priority_does_not_overtake_unit_head(ordered: Client) -> None:
     ordered.send(one("a", priority=1), one("b", priority=9), one("other", "v", priority=5))
     assert ordered.bodies() == ["other", "a"]
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_an_insertion_pause_and_its_end(ordered: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_unit_order_survives_insertion_pause(ordered: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     transacted = connect(url, clock, transacted=True)
     ordered.send(one("head"))
     transacted.send(one("second"), one("third"))
@@ -238,13 +238,13 @@ def test_if_34_an_insertion_pause_and_its_end(ordered: Client, connect: Connect,
 
 @pytest.mark.rule("IF-34")
 @pytest.mark.parametrize("value", [1, True, 1.5, ""])
-def test_if_34_the_unit_is_a_property_of_any_kind(ordered: Client, value: Any) -> None:
+def test_unit_property_can_have_any_type(ordered: Client, value: Any) -> None:
     ordered.send(content("a", properties={"unit": value}), content("b", properties={"unit": value}), one("c", "other"))
     assert ordered.bodies() == ["a", "c"]
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_a_head_that_no_selector_wants_is_reported_once(ordered: Client, clock: ManualClock, events: list[Event]) -> None:
+def test_unit_head_matching_no_selector_is_reported_once(ordered: Client, clock: ManualClock, events: list[Event]) -> None:
     ordered.send(one("head", message_id="ID:head"), one("second", type="wanted"))
     _, sink = ordered.receiver(demand=1, selector="JMSType = 'wanted'")
 
@@ -264,9 +264,7 @@ def test_if_34_a_head_that_no_selector_wants_is_reported_once(ordered: Client, c
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_no_report_where_nobody_waits_behind_or_consumption_is_paused(
-    ordered: Client, clock: ManualClock, events: list[Event]
-) -> None:
+def test_unit_is_not_reported_blocked_when_alone_or_paused(ordered: Client, clock: ManualClock, events: list[Event]) -> None:
     ordered.send(one("alone"))
     ordered.receiver(demand=1, selector="JMSType = 'wanted'")
     clock.advance(31)
@@ -279,7 +277,7 @@ def test_if_34_no_report_where_nobody_waits_behind_or_consumption_is_paused(
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_taken_from_the_middle_the_order_stays(ordered: Client) -> None:
+def test_deleting_from_middle_of_unit_keeps_order(ordered: Client) -> None:
     ordered.send(*(one(str(number), message_id=f"ID:{number}") for number in range(5)))
     ordered.admin.pause_consumption("q")
     assert ordered.admin.delete("q", message_ids=["ID:2", "ID:0"]).done == ("ID:0", "ID:2")
@@ -292,7 +290,7 @@ def test_if_34_taken_from_the_middle_the_order_stays(ordered: Client) -> None:
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_drained_at_once(ordered: Client) -> None:
+def test_drain_removes_whole_unit(ordered: Client) -> None:
     ordered.send(*(one(str(number)) for number in range(5)))
     ordered.admin.pause_consumption("q")
     assert len(ordered.admin.drain("q").done) == 5
@@ -302,7 +300,7 @@ def test_if_34_drained_at_once(ordered: Client) -> None:
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_after_a_restart(connect: Connect, tmp_path: Any) -> None:
+def test_unit_order_survives_restart(connect: Connect, tmp_path: Any) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
     client.admin.create_queue("q", unit_of_order="unit")
@@ -318,7 +316,7 @@ def test_if_34_after_a_restart(connect: Connect, tmp_path: Any) -> None:
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_sessions_of_the_public_api_share_a_unit(client: Client, url: str) -> None:
+def test_unit_order_holds_across_sessions(client: Client, url: str) -> None:
     """Two consumers with windows: a unit is at one of them at a time, in order."""
     client.admin.create_queue("q", unit_of_order="unit")
     number = 40
@@ -338,7 +336,7 @@ def test_if_34_sessions_of_the_public_api_share_a_unit(client: Client, url: str)
 
 @pytest.mark.rule("IF-34")
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_if_34_a_transaction_keeps_the_head_until_it_ends(client: Client, url: str, end: str) -> None:
+def test_transaction_holds_unit_head_until_it_ends(client: Client, url: str, end: str) -> None:
     client.admin.create_queue("q", unit_of_order="unit")
     client.send(one("head"), one("second"))
     with connect_public(url) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
@@ -355,7 +353,7 @@ def test_if_34_a_transaction_keeps_the_head_until_it_ends(client: Client, url: s
 
 
 @pytest.mark.rule("IF-34")
-def test_if_34_units_that_are_no_longer_wanted_end_with_their_messages(ordered: Client) -> None:
+def test_existing_units_keep_order_after_setting_is_removed(ordered: Client) -> None:
     """What waits behind a head when the setting goes still comes, in order, and without being asked for again."""
     ordered.send(*(one(str(number)) for number in range(3)))
     receiver, sink = ordered.receiver(demand=10)
@@ -376,7 +374,7 @@ def test_if_34_units_that_are_no_longer_wanted_end_with_their_messages(ordered: 
 
 
 @pytest.mark.parametrize("selector", [None, "unit IS NOT NULL"])
-def test_the_successor_of_an_expired_head_keeps_its_position(ordered, clock, selector):
+def test_successor_of_expired_head_keeps_its_position(ordered, clock, selector):
     ordered.send(one("a1", "a", expiration=clock.wall() + 5), one("a2", "a"), one("b1", "b"))
     clock.jump_wall(6)
     _, sink = ordered.receiver(demand=2, selector=selector)

@@ -38,9 +38,7 @@ def full(disk: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("public", [False, True])
-def test_a_rollback_is_done_although_its_counts_cannot_be_written(
-    client: Client, connect: Connect, url: str, disk: pytest.MonkeyPatch, public: bool
-) -> None:
+def test_rollback_succeeds_on_full_disk(client: Client, connect: Connect, url: str, disk: pytest.MonkeyPatch, public: bool) -> None:
     client.send("a", "b")
     if public:
         with connect_public(url) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
@@ -66,9 +64,7 @@ def test_a_rollback_is_done_although_its_counts_cannot_be_written(
 
 @pytest.mark.rule("IF-9")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
-def test_if_9_a_session_closes_although_nothing_can_be_written(
-    client: Client, url: str, disk: pytest.MonkeyPatch, mode: AcknowledgeMode
-) -> None:
+def test_session_closes_on_full_disk(client: Client, url: str, disk: pytest.MonkeyPatch, mode: AcknowledgeMode) -> None:
     client.send("a", "b")
     with connect_public(url) as connection:
         session = connection.create_session(mode)
@@ -81,7 +77,7 @@ def test_if_9_a_session_closes_although_nothing_can_be_written(
         disk.undo()
 
 
-def test_a_connection_closes_although_nothing_can_be_written(client: Client, connect: Connect, disk: pytest.MonkeyPatch) -> None:
+def test_connection_closes_on_full_disk(client: Client, connect: Connect, disk: pytest.MonkeyPatch) -> None:
     client.send("a")
     other = connect()
     other.take(1, hand_over=True)
@@ -93,7 +89,7 @@ def test_a_connection_closes_although_nothing_can_be_written(client: Client, con
     disk.undo()
 
 
-def test_a_connection_closes_all_of_its_sessions_and_then_says_that_nothing_can_be_written(
+def test_connection_closes_all_sessions_before_raising_store_error(
     client: Client, connect: Connect, disk: pytest.MonkeyPatch
 ) -> None:
     """The first session that could not write kept the others open, and the store held."""
@@ -111,7 +107,7 @@ def test_a_connection_closes_all_of_its_sessions_and_then_says_that_nothing_can_
     disk.undo()
 
 
-def test_what_was_refused_can_be_sent_again(client: Client, disk: pytest.MonkeyPatch) -> None:
+def test_send_can_be_retried_after_disk_recovers(client: Client, disk: pytest.MonkeyPatch) -> None:
     client.send("a")
     full(disk)
     for _ in range(3):
@@ -124,7 +120,7 @@ def test_what_was_refused_can_be_sent_again(client: Client, disk: pytest.MonkeyP
     wait_until(lambda: client.bodies() == ["a", "b"])
 
 
-def test_a_fault_that_nobody_thought_of_fails_the_batch_and_the_store_goes_on(client: Client, disk: pytest.MonkeyPatch) -> None:
+def test_unexpected_error_fails_batch_but_store_keeps_running(client: Client, disk: pytest.MonkeyPatch) -> None:
     """It ended the store's thread, and whoever sent waited for the whole confirmation time-out: so it was with `-W error`."""
 
     def statements(changes: Changes) -> list[Statement]:

@@ -28,7 +28,7 @@ def file(tmp_path: Path) -> Path:
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_the_last_mark_of_a_message_holds(tmp_path: Path) -> None:
+def test_last_record_for_message_wins(tmp_path: Path) -> None:
     first = journal(tmp_path)
     assert first.read() == {}
     first.start()
@@ -40,7 +40,7 @@ def test_if_11_the_last_mark_of_a_message_holds(tmp_path: Path) -> None:
     assert journal(tmp_path).read() == {1: 2, 2: 0}
 
 
-def test_a_journal_of_another_store_is_none(tmp_path: Path) -> None:
+def test_journal_of_another_store_is_ignored(tmp_path: Path) -> None:
     first = journal(tmp_path, ANOTHERS)
     first.start()
     first.mark([(1, 1)])
@@ -49,7 +49,7 @@ def test_a_journal_of_another_store_is_none(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("cut", range(1, STEP + 1))
-def test_a_torn_record_is_ignored_the_others_hold(tmp_path: Path, file: Path, cut: int) -> None:
+def test_torn_record_is_ignored_and_earlier_records_survive(tmp_path: Path, file: Path, cut: int) -> None:
     first = journal(tmp_path)
     first.start()
     first.mark([(1, 1), (2, 1)])
@@ -60,7 +60,7 @@ def test_a_torn_record_is_ignored_the_others_hold(tmp_path: Path, file: Path, cu
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_a_record_whose_count_was_not_stored_any_more_takes_nothing_back(tmp_path: Path, file: Path) -> None:
+def test_record_without_count_does_not_override_earlier_record(tmp_path: Path, file: Path) -> None:
     first = journal(tmp_path)
     first.start()
     first.mark([(7, 1)])
@@ -71,13 +71,13 @@ def test_if_11_a_record_whose_count_was_not_stored_any_more_takes_nothing_back(t
     first.close()
 
 
-def test_a_journal_of_the_format_before_is_read(tmp_path: Path, file: Path) -> None:
+def test_previous_journal_format_is_readable(tmp_path: Path, file: Path) -> None:
     file.write_bytes(struct.pack(">4sI16s", b"JMHO", 1, OURS) + struct.pack(">QIQIQI", 1, 1, 2, 5, 1, 3) + b"\0\0\0\0")
     assert journal(tmp_path).read() == {1: 3, 2: 5}
     assert journal(tmp_path, ANOTHERS).read() == {}
 
 
-def test_it_grows_and_keeps_what_it_has(tmp_path: Path) -> None:
+def test_journal_grows_without_losing_records(tmp_path: Path) -> None:
     first = journal(tmp_path)
     first.start()
     for number in range(MANY):
@@ -86,7 +86,7 @@ def test_it_grows_and_keeps_what_it_has(tmp_path: Path) -> None:
     first.close()
 
 
-def test_it_begins_at_the_front_again_when_nothing_is_needed(tmp_path: Path, file: Path) -> None:
+def test_journal_reuses_space_when_all_records_are_obsolete(tmp_path: Path, file: Path) -> None:
     first = journal(tmp_path)
     first.start()
     size = file.stat().st_size
@@ -99,7 +99,7 @@ def test_it_begins_at_the_front_again_when_nothing_is_needed(tmp_path: Path, fil
     first.close()
 
 
-def test_rotation_keeps_what_is_not_in_its_row_yet(tmp_path: Path, file: Path) -> None:
+def test_rotation_keeps_counts_not_yet_in_database(tmp_path: Path, file: Path) -> None:
     first = journal(tmp_path, rotate_at=200)
     first.start()
     for number in range(MANY):
@@ -116,7 +116,7 @@ def test_rotation_keeps_what_is_not_in_its_row_yet(tmp_path: Path, file: Path) -
     assert file.exists()  # 98 is not in its row: kept for the next start
 
 
-def test_a_journal_without_open_marks_is_removed_at_close(tmp_path: Path, file: Path) -> None:
+def test_close_removes_journal_without_pending_records(tmp_path: Path, file: Path) -> None:
     first = journal(tmp_path)
     first.start()
     first.mark([(1, 1)])
@@ -128,9 +128,7 @@ def test_a_journal_without_open_marks_is_removed_at_close(tmp_path: Path, file: 
 
 
 @pytest.mark.parametrize("room", [0, 5, 4096])
-def test_a_full_disk_fails_the_hand_over_and_leaves_no_torn_record(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int
-) -> None:
+def test_full_disk_fails_hand_over_without_torn_record(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, room: int) -> None:
     first = journal(tmp_path)
     first.start()
     write, left = os.pwrite, room
@@ -156,9 +154,7 @@ def test_a_full_disk_fails_the_hand_over_and_leaves_no_torn_record(
     first.close()
 
 
-def test_a_rotation_that_the_disk_has_no_room_for_leaves_the_old_one(
-    tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_rotation_on_full_disk_keeps_old_journal(tmp_path: Path, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     first = journal(tmp_path, rotate_at=FIRST)
     first.start()
     first.mark([(1, 1)])
@@ -177,7 +173,7 @@ def test_a_rotation_that_the_disk_has_no_room_for_leaves_the_old_one(
 
 
 @pytest.mark.rule("IF-40")
-def test_if_40_a_fork_marks_nothing_in_its_parents_journal(tmp_path: Path) -> None:
+def test_forked_child_cannot_write_to_parent_journal(tmp_path: Path) -> None:
     first = journal(tmp_path)
     first.start()
     first.mark([(1, 1)])

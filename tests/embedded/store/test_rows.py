@@ -73,7 +73,7 @@ def through_sqlite(row: Columns) -> tuple[object, object, object, object, object
         plain(timestamp=3.0),
     ],
 )
-def test_a_plain_message_is_in_columns(content: PlainContent) -> None:
+def test_plain_message_is_stored_in_columns(content: PlainContent) -> None:
     row = stored(content)
     assert row == (content.body(), content.message_id, content.timestamp, (content.destination, content.priority))
     again = read(*through_sqlite(row))
@@ -110,7 +110,7 @@ def test_a_plain_message_is_in_columns(content: PlainContent) -> None:
         plain(priority=None),
     ],
 )
-def test_any_other_is_an_envelope(content: PlainContent) -> None:
+def test_non_plain_message_is_stored_as_envelope(content: PlainContent) -> None:
     row = stored(content)
     assert row == envelope(content) == (encode(content), None, None, (None, None))
     assert everything(read(*through_sqlite(row))) == everything(content)
@@ -124,7 +124,7 @@ def test_any_other_is_an_envelope(content: PlainContent) -> None:
     priority=st.integers(-1, 11),
     more=st.sampled_from([{}, {"properties": {"a": True}}, {"type": "t"}, {"expiration": 2.0}]),
 )
-def test_everything_comes_back(
+def test_any_message_survives_row_round_trip(
     body: str | bytes,
     destination: str | None,
     message_id: str | None,
@@ -148,12 +148,12 @@ def test_everything_comes_back(
         (b"x", b"ID:1", "queue:///q", 4, 1.0),
     ],
 )
-def test_columns_that_nobody_writes_are_refused(row: tuple[object, object, object, object, object]) -> None:
+def test_invalid_column_values_are_rejected(row: tuple[object, object, object, object, object]) -> None:
     with pytest.raises(MessageFormatError):
         read(*row)
 
 
-def test_a_send_mixes_whatever_it_likes() -> None:
+def test_batch_can_mix_row_formats() -> None:
     sent = [
         plain("a"),
         plain("b", persistent=False),
@@ -176,7 +176,7 @@ def changed(number: int, place: InsertKey = ("q", 0, "queue:///q", 4)) -> Change
 
 
 @pytest.mark.parametrize("number", [1, 7, 8, 9, 63, 64, 65, 137])
-def test_any_number_of_messages_is_stored_whatever_a_statement_takes(tmp_path: Path, number: int) -> None:
+def test_batch_of_any_size_is_stored(tmp_path: Path, number: int) -> None:
     store = Store(tmp_path / "shop.db")
     store.write(changed(number))
     store.write(Changes(inserts={("r", 3, None, None): [(1000, encode(plain("ü")), None, None)]}))
@@ -190,7 +190,7 @@ def test_any_number_of_messages_is_stored_whatever_a_statement_takes(tmp_path: P
     store.close()
 
 
-def test_a_batch_that_is_one_statement_is_one_and_any_other_says_in_which_order() -> None:
+def test_changes_produce_minimal_statements_in_fixed_order() -> None:
     assert len(changed(64).statements()) == 1
     assert len(Changes(deletes=[4, 5, 6]).statements()) == 1
     both = changed(73)
@@ -198,7 +198,7 @@ def test_a_batch_that_is_one_statement_is_one_and_any_other_says_in_which_order(
     assert [sql.split()[0] for sql, _ in both.statements()] == ["INSERT"] * 3 + ["UPDATE", "DELETE", "DELETE", "INSERT", "DELETE"]
 
 
-def test_no_parameter_has_a_number() -> None:
+def test_statements_use_only_anonymous_placeholders() -> None:
     """Python 3.12.0 to 3.12.3 warn of each where a sequence is given: six times the cost of the row."""
     both = changed(73)
     both.deletes, both.counts, both.definitions = [5, 9], {7: 1}, {"q": {"a": 1}, "r": None}
@@ -208,7 +208,7 @@ def test_no_parameter_has_a_number() -> None:
 
 
 @pytest.mark.parametrize("number", [1, 64, 65])
-def test_a_batch_that_fails_is_not_there_at_all(tmp_path: Path, number: int) -> None:
+def test_failed_batch_stores_no_rows(tmp_path: Path, number: int) -> None:
     store = Store(tmp_path / "shop.db")
     store.write(changed(1, ("r", 0, None, None)))
     with pytest.raises(StoreError, match="nothing of the batch is stored"):
@@ -223,7 +223,7 @@ def test_a_batch_that_fails_is_not_there_at_all(tmp_path: Path, number: int) -> 
     store.close()
 
 
-def test_what_is_left_of_a_batch_that_failed_is_written_with_the_next(tmp_path: Path) -> None:
+def test_remainder_of_failed_batch_merges_with_next_batch(tmp_path: Path) -> None:
     first = changed(3)
     first.inserts[("r", 0, None, None)] = [(4, b"x", None, None)]
     assert first.without({2}) == {("q", 0, "queue:///q", 4): [(1, "1", "ID:1", 0.5), (3, "3", "ID:3", 1.5)]} | {
@@ -241,7 +241,7 @@ def test_what_is_left_of_a_batch_that_failed_is_written_with_the_next(tmp_path: 
 
 
 @pytest.mark.parametrize("version", [1, 2])
-def test_a_store_of_a_format_before_is_brought_to_the_present_one(tmp_path: Path, connect: Connect, version: int) -> None:
+def test_older_store_format_is_migrated(tmp_path: Path, connect: Connect, version: int) -> None:
     file = tmp_path / "shop.db"
     connection = sqlite3.connect(file)
     connection.executescript(
@@ -279,7 +279,7 @@ def test_a_store_of_a_format_before_is_brought_to_the_present_one(tmp_path: Path
 # -- what leaves ---------------------------------------------------------------------------------------------------------------
 
 
-def test_runs_have_no_gap() -> None:
+def test_runs_groups_consecutive_sequence_numbers() -> None:
     assert runs([5]) == [(5, 5)]
     assert runs([5, 6, 7]) == [(5, 7)]
     assert runs([7, 6, 5]) == [(5, 7)]
@@ -288,14 +288,14 @@ def test_runs_have_no_gap() -> None:
 
 
 @given(st.sets(st.integers(1, 60), min_size=1), st.permutations(range(1, 61)))
-def test_exactly_what_is_deleted_goes(deleted: set[int], order: list[int]) -> None:
+def test_runs_cover_exactly_the_deleted_sequence_numbers(deleted: set[int], order: list[int]) -> None:
     left = set(range(1, 61))
     for first, last in runs([one for one in order if one in deleted]):
         left -= set(range(first, last + 1))
     assert left == set(range(1, 61)) - deleted
 
 
-def test_rows_between_the_deleted_ones_stay(tmp_path: Path) -> None:
+def test_delete_keeps_rows_between_deleted_rows(tmp_path: Path) -> None:
     store = Store(tmp_path / "shop.db")
     store.write(changed(10))
     store.write(Changes(deletes=[9, 2, 3, 4, 6]))

@@ -48,7 +48,7 @@ def end(client: Client) -> None:
 # -- what survives ---------------------------------------------------------------------------------------------------------
 
 
-def test_messages_counts_and_order_outlive_the_broker_non_persistent_ones_do_not(connect: Connect, file: Path) -> None:
+def test_restart_keeps_persistent_messages_with_counts_and_order(connect: Connect, file: Path) -> None:
     client = connect()
     client.send("a", content("b", persistent=False), "c", "d", content("high", priority=9))
     receiver, sink = client.receiver(demand=3)
@@ -64,7 +64,7 @@ def test_messages_counts_and_order_outlive_the_broker_non_persistent_ones_do_not
     assert [one.content.body() for one in client.take(3)[1]] == ["a", "c", "d"]
 
 
-def test_everything_about_a_message_comes_back(connect: Connect) -> None:
+def test_restart_preserves_body_headers_and_properties(connect: Connect) -> None:
     client = connect()
     message = content(
         "body ü", properties={"uuid": "u", "n": 1, "yes": True}, correlation_id="c", reply_to="queue:///r", type="t", priority=7
@@ -82,7 +82,7 @@ def test_everything_about_a_message_comes_back(connect: Connect) -> None:
 
 
 @pytest.mark.rule("RA-6")
-def test_ra_6_mixed_persistence_of_one_send_keeps_its_order(connect: Connect) -> None:
+def test_send_with_mixed_persistence_keeps_order(connect: Connect) -> None:
     client = connect()
     _, sink = client.receiver(demand=10)
     client.send(content("n1", persistent=False), content("n2", persistent=False), "p3", content("n4", persistent=False))
@@ -90,7 +90,7 @@ def test_ra_6_mixed_persistence_of_one_send_keeps_its_order(connect: Connect) ->
     assert sink.bodies == ["n1", "n2", "p3", "n4"]
 
 
-def test_non_persistent_messages_never_touch_the_disk(connect: Connect, file: Path) -> None:
+def test_non_persistent_messages_are_not_stored(connect: Connect, file: Path) -> None:
     client = connect()
     client.send(content("secret", persistent=False))
     receiver, arrivals = client.take(1, hand_over=True)
@@ -100,7 +100,7 @@ def test_non_persistent_messages_never_touch_the_disk(connect: Connect, file: Pa
     assert b"secret" not in b"".join(path.read_bytes() for path in file.parent.iterdir() if path.is_file())
 
 
-def test_a_settlement_is_stored_when_flush_returns(connect: Connect, file: Path) -> None:
+def test_settlement_is_stored_when_flush_returns(connect: Connect, file: Path) -> None:
     client = connect()
     client.send("a", "b", "c")
     receiver, arrivals = client.take(3)
@@ -110,7 +110,7 @@ def test_a_settlement_is_stored_when_flush_returns(connect: Connect, file: Path)
     assert rows(file) == [("q", 1), ("q", 0)]
 
 
-def test_a_dead_letter_changes_its_queue_in_the_store(connect: Connect, file: Path) -> None:
+def test_dead_letter_is_stored_in_error_destination(connect: Connect, file: Path) -> None:
     client = connect()
     client.send("a", "b")
     receiver, arrivals = client.take(1, hand_over=True)
@@ -124,7 +124,7 @@ def test_a_dead_letter_changes_its_queue_in_the_store(connect: Connect, file: Pa
     assert dead.body() == "a"
 
 
-def test_the_settings_of_create_queue_outlive_the_broker(connect: Connect) -> None:
+def test_queue_settings_survive_restart(connect: Connect) -> None:
     client = connect()
     client.admin.create_queue("q", redelivery_limit=0, error_destination="errors")
     end(client)
@@ -136,7 +136,7 @@ def test_the_settings_of_create_queue_outlive_the_broker(connect: Connect) -> No
     assert client.shown("errors") == [("visible", 0)]
 
 
-def test_delivery_time_and_expiry_outlive_the_broker_a_redelivery_delay_does_not(connect: Connect) -> None:
+def test_restart_keeps_delivery_time_and_expiry_but_not_redelivery_delay(connect: Connect) -> None:
     client = connect()
     client.send(content("unborn", delivery_time=4e9), content("delayed"), content("expired", expiration=1.0))
     receiver, arrivals = client.take(1)
@@ -149,7 +149,7 @@ def test_delivery_time_and_expiry_outlive_the_broker_a_redelivery_delay_does_not
     assert client.shown() == [("delayed", 0), ("receive", 1)]
 
 
-def test_connections_share_one_broker_and_the_last_one_closes_the_store(connect: Connect, file: Path) -> None:
+def test_last_connection_closes_shared_store(connect: Connect, file: Path) -> None:
     first, second = connect(), connect()
     assert first.broker is second.broker
     first.transport.close(None)
@@ -159,7 +159,7 @@ def test_connections_share_one_broker_and_the_last_one_closes_the_store(connect:
     assert not Path(f"{file}.lock").exists()
 
 
-def test_a_named_broker_with_a_store_is_its_name(connect: Connect, file: Path, tmp_path: Path) -> None:
+def test_broker_name_is_bound_to_its_store(connect: Connect, file: Path, tmp_path: Path) -> None:
     client = connect(f"embedded:shop?store={file}")
     assert connect("embedded:shop").broker is client.broker
     with pytest.raises(ConfigurationError, match="other parameters"):
@@ -212,7 +212,7 @@ def killed(url: str, program: str) -> None:
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_kill_9_counts_what_was_handed_over_and_nothing_else(connect: Connect, url: str) -> None:
+def test_sigkill_counts_only_handed_over_messages(connect: Connect, url: str) -> None:
     killed(
         url,
         """
@@ -234,7 +234,7 @@ def test_if_11_kill_9_counts_what_was_handed_over_and_nothing_else(connect: Conn
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_the_hand_over_counts_before_anything_is_written_to_the_store(connect: Connect, url: str) -> None:
+def test_hand_over_is_counted_before_any_database_write(connect: Connect, url: str) -> None:
     for deliveries in (1, 2, 3):
         killed(
             url,
@@ -246,13 +246,13 @@ def test_if_11_the_hand_over_counts_before_anything_is_written_to_the_store(conn
         end(client)
 
 
-def test_an_acknowledged_send_survives_kill_9(connect: Connect, url: str) -> None:
+def test_confirmed_send_survives_sigkill(connect: Connect, url: str) -> None:
     killed(url, "for number in range(20): send(str(number))")
     assert connect().shown() == [("visible", 0)] * 20
 
 
 @pytest.mark.rule("IF-13")
-def test_if_13_a_hand_over_that_ended_in_kill_9_counts_for_the_limit(connect: Connect, url: str, file: Path) -> None:
+def test_hand_over_before_sigkill_counts_towards_redelivery_limit(connect: Connect, url: str, file: Path) -> None:
     limit = 'transport.administration().create_queue("q", redelivery_limit=0)'
     killed(url, f'{limit}\nsend("a", "b", "c", "d"){_TAKE_FOUR_SEE_ONE}')
     client = connect()
@@ -265,7 +265,7 @@ def test_if_13_a_hand_over_that_ended_in_kill_9_counts_for_the_limit(connect: Co
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_a_release_after_the_announcement_takes_it_back(connect: Connect, url: str) -> None:
+def test_release_cancels_journaled_hand_over(connect: Connect, url: str) -> None:
     killed(
         url,
         """
@@ -296,19 +296,19 @@ class _Deaf:
         raise AssertionError("nothing was connected")
 
 
-def test_a_file_that_is_not_sqlite_is_left_untouched(url: str, file: Path) -> None:
+def test_non_sqlite_file_is_rejected_and_unchanged(url: str, file: Path) -> None:
     file.write_text("my diary, not to be overwritten " * 10)
     refuse(url, StoreFormatError, "shop.db' is not an SQLite file", file.parent)
 
 
-def test_another_programs_database_is_left_untouched(url: str, file: Path) -> None:
+def test_foreign_database_is_rejected_and_unchanged(url: str, file: Path) -> None:
     connection = sqlite3.connect(file)
     connection.executescript("CREATE TABLE accounts (name TEXT); PRAGMA user_version = 7;")
     connection.close()
     refuse(url, StoreFormatError, "SQLite file of another program", file.parent)
 
 
-def test_a_newer_format_is_left_untouched(url: str, file: Path) -> None:
+def test_newer_store_format_is_rejected_and_unchanged(url: str, file: Path) -> None:
     connection = sqlite3.connect(file)
     connection.executescript(
         f"CREATE TABLE messages (x); PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {FORMAT + 1}"
@@ -322,7 +322,7 @@ def test_a_newer_format_is_left_untouched(url: str, file: Path) -> None:
     )
 
 
-def test_a_read_only_file_is_refused(connect: Connect, url: str, file: Path) -> None:
+def test_read_only_file_is_rejected(connect: Connect, url: str, file: Path) -> None:
     client = connect()
     client.send("a")
     end(client)
@@ -332,7 +332,7 @@ def test_a_read_only_file_is_refused(connect: Connect, url: str, file: Path) -> 
     assert connect().shown() == [("visible", 0)]
 
 
-def test_a_read_only_directory_is_refused(url: str, file: Path) -> None:
+def test_read_only_directory_is_rejected(url: str, file: Path) -> None:
     file.parent.chmod(0o555)
     try:
         refuse(url, StoreError, "is read-only", file.parent)
@@ -340,16 +340,16 @@ def test_a_read_only_directory_is_refused(url: str, file: Path) -> None:
         file.parent.chmod(0o755)
 
 
-def test_a_missing_directory_is_refused(tmp_path: Path) -> None:
+def test_missing_directory_is_rejected(tmp_path: Path) -> None:
     refuse(f"embedded:?store={tmp_path / 'no' / 'shop.db'}", StoreError, "directory .*no' does not exist", tmp_path)
 
 
-def test_a_directory_is_no_store(tmp_path: Path) -> None:
+def test_directory_as_store_path_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "shop.db").mkdir()
     refuse(f"embedded:?store={tmp_path / 'shop.db'}", StoreError, "not a regular file", tmp_path)
 
 
-def test_an_empty_file_becomes_a_store(connect: Connect, file: Path) -> None:
+def test_empty_file_is_initialized_as_store(connect: Connect, file: Path) -> None:
     file.touch()
     client = connect()
     client.send("a")
@@ -367,7 +367,7 @@ def test_an_empty_file_becomes_a_store(connect: Connect, file: Path) -> None:
         "queue = CAST(x'ff' AS TEXT)",
     ],
 )
-def test_a_row_that_cannot_be_read_is_named(connect: Connect, url: str, file: Path, damage: str) -> None:
+def test_corrupt_row_is_named_in_error(connect: Connect, url: str, file: Path, damage: str) -> None:
     client = connect()
     client.send("a")
     end(client)
@@ -379,7 +379,7 @@ def test_a_row_that_cannot_be_read_is_named(connect: Connect, url: str, file: Pa
     assert not Path(f"{file}.lock").exists()
 
 
-def test_a_second_process_on_one_store_is_refused_by_name(connect: Connect, url: str) -> None:
+def test_second_process_is_rejected_with_holder_pid(connect: Connect, url: str) -> None:
     client = connect()
     client.send("a")
     program = (
@@ -404,7 +404,7 @@ def fill(store: Store | None, pages: int = 0) -> None:
     store._connection.execute(f"PRAGMA max_page_count = {used + pages}")
 
 
-def test_a_full_disk_fails_the_send_and_leaves_the_store_sound(connect: Connect, file: Path) -> None:
+def test_full_disk_fails_send_and_keeps_store_consistent(connect: Connect, file: Path) -> None:
     client = connect()
     client.send("before")
     fill(client.broker.store)
@@ -423,9 +423,7 @@ def test_a_full_disk_fails_the_send_and_leaves_the_store_sound(connect: Connect,
     assert rows(file) == [("q", 1), ("q", 0)]
 
 
-def test_settlements_that_could_not_be_stored_are_stored_later(
-    connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_failed_settlement_writes_are_retried_later(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect()
     client.send("a", "b", "c")
     receiver, arrivals = client.take(3, hand_over=True)
@@ -449,7 +447,7 @@ def test_settlements_that_could_not_be_stored_are_stored_later(
     assert rows(file) == [("q", 0), ("DLQ", 0), ("q", 0)]
 
 
-def test_group_commit_many_senders_share_transactions(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_concurrent_sends_share_group_commit(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect()
     store = client.broker.store
     assert store is not None
@@ -482,9 +480,7 @@ def test_group_commit_many_senders_share_transactions(connect: Connect, monkeypa
     assert client.shown() == [("visible", 0)] * 8
 
 
-def test_a_confirmation_that_does_not_come_in_time_leaves_the_send_in_doubt(
-    connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_confirm_timeout_leaves_send_in_doubt(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect()
     store = client.broker.store
     assert store is not None
@@ -505,7 +501,7 @@ def test_a_confirmation_that_does_not_come_in_time_leaves_the_send_in_doubt(
 
 
 @pytest.mark.rule("RA-14")
-def test_ra_14_a_release_writes_nothing(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_release_does_not_write_to_store(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect()
     client.send("a", "b")
     store = client.broker.store
@@ -523,7 +519,7 @@ def test_ra_14_a_release_writes_nothing(connect: Connect, monkeypatch: pytest.Mo
 
 
 @pytest.mark.rule("IF-40")
-def test_if_40_after_a_fork_the_childs_copy_is_dead_and_the_parents_goes_on(connect: Connect, url: str, file: Path) -> None:
+def test_fork_disables_store_in_child_but_not_parent(connect: Connect, url: str, file: Path) -> None:
     client = connect()
     client.send("a")
     receiver, arrivals = client.take(1)

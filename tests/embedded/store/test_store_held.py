@@ -59,7 +59,7 @@ def without_its_lock(file: Path) -> Path:
 
 
 @pytest.mark.parametrize("come", [by_a_hard_link, without_its_lock])
-def test_a_second_process_is_refused_by_whatever_name(connect: Connect, file: Path, come: object) -> None:
+def test_second_process_is_rejected_despite_hard_link_or_missing_lock(connect: Connect, file: Path, come: object) -> None:
     client = connect(f"embedded:?store={file}")
     client.send("before")
     assert callable(come)
@@ -72,7 +72,7 @@ def test_a_second_process_is_refused_by_whatever_name(connect: Connect, file: Pa
     assert sorted(path.name for path in file.parent.glob("shop.db*")) == ["shop.db"]
 
 
-def test_who_attaches_comes_to_the_holder_without_the_lock_file_too(connect: Connect, file: Path) -> None:
+def test_attach_works_without_lock_file(connect: Connect, file: Path) -> None:
     client = connect(f"embedded:?store={file}")
     without_its_lock(file)
     done = run(_COME.replace("{sys.argv[1]}", "{sys.argv[1]}&attach=yes"), file)
@@ -80,7 +80,7 @@ def test_who_attaches_comes_to_the_holder_without_the_lock_file_too(connect: Con
     assert client.shown() == [("visible", 0)]
 
 
-def test_a_second_broker_of_this_process_is_refused_too(file: Path) -> None:
+def test_second_store_in_same_process_is_rejected(file: Path) -> None:
     store = Store(file)
     try:
         with pytest.raises(StoreInUseError):
@@ -90,7 +90,7 @@ def test_a_second_broker_of_this_process_is_refused_too(file: Path) -> None:
         store.close()
 
 
-def test_a_killed_holder_leaves_the_store_free_at_once(connect: Connect, file: Path) -> None:
+def test_store_is_free_immediately_after_holder_is_killed(connect: Connect, file: Path) -> None:
     for _ in range(2):
         assert run(_SEND_AND_DIE, file).returncode == -signal.SIGKILL
     assert connect(f"embedded:?store={file}").shown() == [("visible", 0)] * 6
@@ -110,7 +110,7 @@ def without_its_log(file: Path) -> None:
 
 
 @pytest.mark.parametrize("change", [removed, replaced, without_its_log])
-def test_a_send_to_a_store_that_is_not_there_any_more_raises(connect: Connect, file: Path, change: object) -> None:
+def test_send_fails_after_store_file_is_removed_or_replaced(connect: Connect, file: Path, change: object) -> None:
     client = connect(f"embedded:?store={file}")
     client.send("before")
     assert callable(change)
@@ -122,7 +122,7 @@ def test_a_send_to_a_store_that_is_not_there_any_more_raises(connect: Connect, f
         assert raised.value.confirmed == ()
 
 
-def test_a_store_that_is_put_back_serves_on(connect: Connect, file: Path) -> None:
+def test_store_recovers_when_file_is_restored(connect: Connect, file: Path) -> None:
     client = connect(f"embedded:?store={file}")
     client.send("a")
     file.rename(file.with_name("elsewhere.db"))
@@ -135,7 +135,7 @@ def test_a_store_that_is_put_back_serves_on(connect: Connect, file: Path) -> Non
 
 
 @pytest.mark.parametrize("renamed", [False, True])
-def test_what_a_killed_process_confirmed_is_not_lost_by_another_name(connect: Connect, file: Path, renamed: bool) -> None:
+def test_opening_by_another_name_does_not_lose_wal_writes(connect: Connect, file: Path, renamed: bool) -> None:
     """SQLite finds the log of what was written last by the name of the file."""
     assert run(_SEND_AND_DIE, file).returncode == -signal.SIGKILL
     other = by_a_hard_link(file)
@@ -150,7 +150,7 @@ def test_what_a_killed_process_confirmed_is_not_lost_by_another_name(connect: Co
     assert connect(f"embedded:?store={other}").shown() == [("visible", 0)] * 3
 
 
-def test_a_copy_has_nothing_to_do_with_the_log_of_its_original(connect: Connect, file: Path) -> None:
+def test_copied_store_ignores_wal_of_original(connect: Connect, file: Path) -> None:
     connect(f"embedded:?store={file}").transport.close(None)
     copy = file.with_name("copy.db")
     shutil.copyfile(file, copy)
@@ -160,7 +160,7 @@ def test_a_copy_has_nothing_to_do_with_the_log_of_its_original(connect: Connect,
     assert client.shown() == [("visible", 0)]
 
 
-def test_a_forked_child_that_ends_leaves_the_store_to_its_parent(file: Path) -> None:
+def test_forked_child_exit_leaves_parent_broker_store_intact(file: Path) -> None:
     """SQLite's copy in the child takes itself for the holder: closed there, it would remove the log under the parent."""
     program = """
 import os, sys, jmsclient
@@ -178,7 +178,7 @@ os.kill(os.getpid(), 9)
     assert bodies(file) == ["a", "b"]
 
 
-def test_a_store_alone_is_left_to_the_parent_too(file: Path) -> None:
+def test_forked_child_exit_leaves_standalone_store_intact(file: Path) -> None:
     """Where no thread of the parent's was inside the store, which would keep it from being collected."""
     program = """
 import os, pathlib, sys
@@ -198,7 +198,7 @@ os.kill(os.getpid(), 9)
     assert stored(file, "SELECT name FROM queues") == [("q",), ("r",)]
 
 
-def test_whoever_shares_a_store_hears_of_it_as_well(connect: Connect, file: Path) -> None:
+def test_attached_send_fails_after_store_file_is_removed(connect: Connect, file: Path) -> None:
     """An attached process's send is the holder's."""
     client: Client = connect(f"embedded:?store={file}")
     client.send("a")

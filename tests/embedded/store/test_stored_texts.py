@@ -106,7 +106,7 @@ class Side:
 
 @settings(max_examples=tries(300))
 @given(st.data())
-def test_texts_and_entries_are_stored_and_taken_alike(data: st.DataObject) -> None:
+def test_stored_text_batches_behave_like_individual_entries(data: st.DataObject) -> None:
     how: dict[str, Any] = data.draw(st.sampled_from(HOW))
     sides = [Side(together=True, **how), Side(together=False, **how)]
     open_sends, paused = 0, False
@@ -137,7 +137,7 @@ def test_texts_and_entries_are_stored_and_taken_alike(data: st.DataObject) -> No
     assert sides[0].look() == sides[1].look()
 
 
-def test_texts_that_nobody_looked_at_are_not_made_before_they_are_taken() -> None:
+def test_stored_text_batch_is_not_expanded_until_taken() -> None:
     side = Side(together=True)
     sent = texts("a", "b", "c")
     side.queue.begin_texts(sent, lambda count: 7)
@@ -208,7 +208,7 @@ def sending(client: Client, *bodies: str) -> tuple[threading.Thread, list[JmsCli
 
 
 @pytest.mark.parametrize("looked_at", [False, True])
-def test_they_are_visible_when_they_are_stored_in_their_place(client: Client, disk: Disk, looked_at: bool) -> None:
+def test_text_batch_becomes_visible_in_order_when_stored(client: Client, disk: Disk, looked_at: bool) -> None:
     thread, errors = sending(client, "a", "b", "c")
     disk.begun()
     client.send(content("later", persistent=False))
@@ -222,7 +222,7 @@ def test_they_are_visible_when_they_are_stored_in_their_place(client: Client, di
 
 
 @pytest.mark.parametrize("looked_at", [False, True])
-def test_they_are_not_there_if_they_could_not_be_stored(client: Client, disk: Disk, looked_at: bool) -> None:
+def test_text_batch_is_discarded_when_write_fails(client: Client, disk: Disk, looked_at: bool) -> None:
     thread, errors = sending(client, "a", "b")
     disk.begun()
     if looked_at:
@@ -240,7 +240,7 @@ def test_they_are_not_there_if_they_could_not_be_stored(client: Client, disk: Di
     assert client.bodies() == ["first", "again"]
 
 
-def test_what_is_removed_meanwhile_takes_them_along(client: Client, disk: Disk) -> None:
+def test_queue_deleted_during_write_discards_text_batch(client: Client, disk: Disk) -> None:
     sender = threading.Thread(target=client.send, args=("a", "b"), kwargs={"queue": "gone"})
     sender.start()
     disk.begun()
@@ -256,7 +256,7 @@ def test_what_is_removed_meanwhile_takes_them_along(client: Client, disk: Disk) 
     assert [row.content.body() for row in store.load()] == ["first"]
 
 
-def test_a_pause_that_comes_meanwhile_holds_them_back(client: Client, disk: Disk) -> None:
+def test_pause_during_write_withholds_text_batch(client: Client, disk: Disk) -> None:
     thread, _ = sending(client, "a", "b")
     disk.begun()
     client.broker.executor.call(lambda: client.broker.dispatcher.queues["q"].queue.pause_insertion(True))
@@ -267,7 +267,7 @@ def test_a_pause_that_comes_meanwhile_holds_them_back(client: Client, disk: Disk
     assert client.bodies() == ["first", "a", "b"]
 
 
-def test_a_selector_that_comes_meanwhile_sees_each(client: Client, disk: Disk) -> None:
+def test_selector_opened_during_write_receives_text_batch(client: Client, disk: Disk) -> None:
     thread, _ = sending(client, "a", "b")
     disk.begun()
     _, sink = client.receiver(demand=5, selector="JMSPriority = 4")
@@ -277,7 +277,7 @@ def test_a_selector_that_comes_meanwhile_sees_each(client: Client, disk: Disk) -
     assert sink.bodies == ["first", "a", "b"]
 
 
-def test_everything_about_them_comes_back_and_what_is_settled_is_stored(connect: Connect, url: str) -> None:
+def test_text_batch_and_settlements_survive_restart(connect: Connect, url: str) -> None:
     client = connect(url)
     client.send("a", "b", "c", "ü", "d")
     client.send("e", "f")
@@ -297,7 +297,7 @@ def test_everything_about_them_comes_back_and_what_is_settled_is_stored(connect:
         ]  # fmt: skip
 
 
-def test_a_quota_a_transaction_and_a_topic_take_them_one_by_one(connect: Connect, url: str) -> None:
+def test_text_batch_works_with_quota_transaction_and_topic(connect: Connect, url: str) -> None:
     client, tx = connect(url), connect(url, transacted=True)
     client.admin.create_quota("small", messages_maximum=2)
     client.admin.create_queue("limited", quota="small")
@@ -331,7 +331,7 @@ os.kill(os.getpid(), 9)
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_what_send_many_returned_from_survives_kill_9_and_so_does_who_has_seen_what(connect: Connect, url: str) -> None:
+def test_send_many_and_delivery_counts_survive_sigkill(connect: Connect, url: str) -> None:
     done = run_python("-c", _PROGRAM, url)
     assert done.returncode == -signal.SIGKILL, done.stderr
     client = connect(url)

@@ -78,7 +78,7 @@ ALL = (["3", "4"], ["a", "b"], ["c"])
 
 @pytest.mark.rule("IF-28")
 @pytest.mark.parametrize("point", ["after the receives", "between two sends", "before the end", *range(1, 9), "after the end"])
-def test_if_28_killed_at_any_point_of_a_commit_it_is_all_or_nothing(connect: Connect, tmp_path: Path, point: str | int) -> None:
+def test_commit_is_atomic_when_process_is_killed(connect: Connect, tmp_path: Path, point: str | int) -> None:
     file = tmp_path / "shop.db"
     confirmed, _ = run(file, point, "commit")
     client = connect(f"embedded:?store={file}")
@@ -94,7 +94,7 @@ def test_if_28_killed_at_any_point_of_a_commit_it_is_all_or_nothing(connect: Con
 
 @pytest.mark.rule("IF-28")
 @pytest.mark.parametrize("point", ["before the end", *range(1, 5), "after the end"])
-def test_if_28_killed_at_any_point_of_a_rollback_nothing_is_lost(connect: Connect, tmp_path: Path, point: str | int) -> None:
+def test_kill_during_rollback_loses_no_messages(connect: Connect, tmp_path: Path, point: str | int) -> None:
     file = tmp_path / "shop.db"
     run(file, point, "rollback")
     client = connect(f"embedded:?store={file}")
@@ -102,14 +102,14 @@ def test_if_28_killed_at_any_point_of_a_rollback_nothing_is_lost(connect: Connec
     assert [count for _, count in client.shown("in")] == [1, 1, 0, 0]
 
 
-def test_the_points_of_the_kill_reach_into_the_commit(tmp_path: Path) -> None:
+def test_numbered_kill_points_fall_inside_commit(tmp_path: Path) -> None:
     """The numbered points above are statements of the commit's one store transaction; the last lie behind it."""
     results = [run(tmp_path / f"{point}.db", point, "commit") for point in (1, 4, 100)]
     assert results == [(False, -signal.SIGKILL), (False, -signal.SIGKILL), (True, 0)]
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_a_full_disk_fails_the_commit_of_a_session_and_everything_comes_back(connect: Connect, tmp_path: Path) -> None:
+def test_full_disk_rolls_back_session_commit(connect: Connect, tmp_path: Path) -> None:
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
     client.send("in1", "in2", queue="in")

@@ -44,7 +44,7 @@ def rows(file: Path) -> list[str]:
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_a_commit_is_one_transaction_of_the_store(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_is_single_store_transaction(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
     client.send("in1", "in2")
@@ -69,9 +69,7 @@ def test_if_28_a_commit_is_one_transaction_of_the_store(connect: Connect, file: 
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_a_full_disk_fails_the_commit_and_everything_comes_back(
-    connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_full_disk_fails_commit_and_requeues_messages(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
     client.send("in1", "in2", "in3")
@@ -98,7 +96,7 @@ def test_if_28_a_full_disk_fails_the_commit_and_everything_comes_back(
 
 
 @pytest.mark.rule("IF-28")
-def test_if_28_while_it_is_written_it_belongs_to_the_commit(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_being_written_survives_connection_loss(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever becomes of the session meanwhile: its close does not give back what is being committed."""
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
@@ -129,7 +127,7 @@ def test_if_28_while_it_is_written_it_belongs_to_the_commit(connect: Connect, fi
     assert rows(file) == ["out"]
 
 
-def test_a_commit_that_is_not_answered_in_time_is_in_doubt(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_timeout_is_in_doubt(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """IF-28: neither success nor rolled back; the next transaction starts empty."""
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
@@ -151,7 +149,7 @@ def test_a_commit_that_is_not_answered_in_time_is_in_doubt(connect: Connect, fil
 
 
 @pytest.mark.rule("IF-11")
-def test_if_11_a_rollback_is_stored_with_its_count(connect: Connect, file: Path) -> None:
+def test_rollback_stores_delivery_count(connect: Connect, file: Path) -> None:
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
     client.send("a")
@@ -162,7 +160,7 @@ def test_if_11_a_rollback_is_stored_with_its_count(connect: Connect, file: Path)
     assert connect(url).shown() == [("visible", 1)]
 
 
-def test_uncommitted_sends_are_not_in_the_store(connect: Connect, file: Path) -> None:
+def test_uncommitted_sends_are_not_stored(connect: Connect, file: Path) -> None:
     url = f"embedded:?store={file}"
     tx = connect(url, transacted=True)
     tx.send("a")
@@ -176,7 +174,7 @@ def test_uncommitted_sends_are_not_in_the_store(connect: Connect, file: Path) ->
 
 
 @pytest.mark.parametrize("prefetch", [0, 1, 10])
-def test_first_run_through_a_transacted_session(client: Client, connection: Connection, prefetch: int) -> None:
+def test_transacted_session_redelivers_only_rolled_back_messages(client: Client, connection: Connection, prefetch: int) -> None:
     client.send(*map(str, range(1, 13)))
     with connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         consumer = session.create_consumer("q", prefetch=prefetch)
@@ -196,7 +194,7 @@ def test_first_run_through_a_transacted_session(client: Client, connection: Conn
 
 
 @pytest.mark.parametrize("prefetch", [0, 10])
-def test_second_run_priority_beats_redelivery(client: Client, connection: Connection, prefetch: int) -> None:
+def test_higher_priority_message_overtakes_redelivered_messages(client: Client, connection: Connection, prefetch: int) -> None:
     client.send("a", "b")
     with connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         consumer = session.create_consumer("q", prefetch=prefetch)
@@ -215,7 +213,7 @@ def test_second_run_priority_beats_redelivery(client: Client, connection: Connec
         session.commit()
 
 
-def test_through_sessions(client: Client, connection: Connection) -> None:
+def test_insertion_pause_withholds_messages_of_transacted_sessions(client: Client, connection: Connection) -> None:
     """With the public API: both calls succeed, the receive finds nothing, after the resume all four are there once."""
     admin = connection.administration
     client.send("m4")
