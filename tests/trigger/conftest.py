@@ -1,4 +1,4 @@
-"""A trigger on a scripted backend, run by its worker, and waiting for what it says."""
+"""Fixtures for the trigger tests: a scripted backend, captured events, a manual clock and fake histories."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def backend() -> Iterator[ScriptedBackend]:
 
 @pytest.fixture
 def events() -> Iterator[list[Event]]:
-    """Every event of the test, in order."""
+    """Collect all events that are emitted during the test, in order."""
     heard: list[Event] = []
     unsubscribe = subscribe(heard.append)
     yield heard
@@ -37,7 +37,7 @@ def events() -> Iterator[list[Event]]:
 
 @pytest.fixture
 def when() -> Callable[[Callable[[], Any], Callable[[], Any]], None]:
-    """Have something done by another thread once a condition is true."""
+    """Return a function that runs `call` on another thread as soon as `condition` is true."""
 
     def when(condition: Callable[[], Any], call: Callable[[], Any]) -> None:
         threading.Thread(target=lambda: (wait_until(condition), call()), daemon=True).start()
@@ -52,7 +52,7 @@ def clock() -> ManualClock:
 
 @pytest.fixture
 def by_hand(clock: ManualClock) -> Callable[[Worker], Worker]:
-    """Have a worker that was not started yet live on `clock`."""
+    """Return a function that makes a worker use the manual clock. The worker must not have started yet."""
 
     def by_hand(worker: Worker) -> Worker:
         config_of(worker).clock = clock
@@ -62,7 +62,7 @@ def by_hand(clock: ManualClock) -> Callable[[Worker], Worker]:
 
 
 class Leased(MemoryHistory):
-    """Its leases end by hand, and it counts how often they were renewed."""
+    """An in-memory history whose leases expire on the manual clock. It counts lease renewals."""
 
     def __init__(self, clock: ManualClock) -> None:
         super().__init__(clock=clock)
@@ -75,13 +75,16 @@ class Leased(MemoryHistory):
         return replies
 
     def outlast(self, lease: float) -> None:
-        """Let more than twice this lease pass, each third of which somebody renews it, counted from when it had the claim's reply:
-        that may be a moment after the claim."""
+        """Advance the clock by more than twice `lease`, in four steps, and wait for a renewal after each step.
+
+        The worker renews a lease after a third of its duration, measured from the reply to the claim. That reply may arrive
+        slightly after the claim, so each step is longer than a third.
+        """
         for _ in range(4):
             before = self._renewals
             for _ in range(3):
                 self._by_hand.advance(lease * 0.2)
-            wait_until(lambda: self._renewals > before)  # noqa: B023  it is called at once
+            wait_until(lambda: self._renewals > before)  # noqa: B023  # the lambda is called within this iteration
 
 
 @pytest.fixture
@@ -90,7 +93,7 @@ def leased(clock: ManualClock) -> Leased:
 
 
 class Switchable(DocumentHistory):
-    """A history that can be switched off, for the commands that `off` names."""
+    """A history that raises `HistoryUnavailableError` for commands of the type `failing_command`."""
 
     def __init__(self, inner: DocumentHistory) -> None:
         self.inner = inner

@@ -1,7 +1,8 @@
-"""Run as a program by test_forked_children.py: application code that forks, wherever the library calls it.
+"""A program for test_forked_children.py that forks in each kind of application callback.
 
-For each place there are three messages, whose bodies say how the child ends; the parent waits for that. What happened is noted in a
-file of the place's name, in the folder that the argument names, and what was said to the standard error beside it.
+Each scenario handles three messages. The message body determines how the child exits, and the parent waits for the child. The only
+argument is a folder. The program writes each scenario's log to the file `SCENARIO` in that folder, and its standard error to
+`SCENARIO.err`.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ from jmsclient.options import TriggerOptions
 FOLDER = Path(sys.argv[1])
 BODIES = ["return", "raise", "exit"]
 WARM = "warm"
-"""What handlers are done with at once, so that the pipeline's own thread runs them."""
+"""The body of warm-up messages. The handler returns immediately for them, so that the trigger switches to inline mode."""
 done: list[str] = []
-"""Whose handler has ended in this process, or is about to."""
+"""The bodies whose handlers have finished in this process, or are about to finish."""
 NOTES = 50
-"""The descriptor of the file of notes."""
+"""The file descriptor of the scenario's log."""
 
 
 def note(text: str) -> None:
@@ -34,7 +35,7 @@ def note(text: str) -> None:
 
 
 def fork(body: str) -> bool:
-    """Whether this is the child, which is to end now; the parent notes its exit code."""
+    """Fork, and return True in the child. The parent waits for the child and logs its exit code."""
     note(f"ran {body}")
     child = os.fork()
     if not child:
@@ -66,7 +67,7 @@ def with_session(body: str, session: Session) -> None:
 def batch(bodies: list[str], deliveries: list[Delivery]) -> None:
     for body, delivery in zip(bodies, deliveries, strict=True):
         delivery.send("queue:///sent", body)
-    any(fork(body) for body in bodies)  # a child goes no further
+    any(fork(body) for body in bodies)  # the child stops after its own fork
 
 
 async def asynchronous(body: str, delivery: Delivery) -> None:
@@ -77,7 +78,7 @@ async def asynchronous(body: str, delivery: Delivery) -> None:
 
 async def awaiting(body: str) -> None:
     if fork(body):
-        await asyncio.sleep(0)  # back to the loop, where the other handlers wait
+        await asyncio.sleep(0)  # yield to the event loop, which also holds the other handlers
         note("went on in the child")
 
 
@@ -110,7 +111,7 @@ def fails_once(body: str) -> None:
 
 
 def monitor() -> bool:
-    return any(fork(body) for body in BODIES) or True  # a child goes no further
+    return any(fork(body) for body in BODIES) or True  # the child stops after its own fork
 
 
 def listener(message: Message) -> None:
@@ -118,7 +119,7 @@ def listener(message: Message) -> None:
 
 
 def nothing(body: str) -> None:
-    """Another function forks."""
+    """Do nothing. In these scenarios the resolver or the activation function forks."""
 
 
 PLACES: dict[str, tuple[Callable[..., Any], dict[str, Any]]] = {
@@ -171,7 +172,7 @@ def run(place: str) -> None:
     url = f"embedded:?store={FOLDER / place}.db"
     with jmsclient.connect(url) as connection, connection.create_session(AcknowledgeMode.CLIENT) as session:
         session.create_producer("queue:///q").send_many([WARM] * 500 * (place == "quick") + BODIES)
-        if place == "resolver":  # only what was delivered before is asked about
+        if place == "resolver":  # the resolver is called only for redelivered messages
             consumer = session.create_consumer("queue:///q")
             assert all(consumer.receive(30.0) for _ in BODIES)
             session.recover()

@@ -1,8 +1,11 @@
-"""Run as a program by test_kill.py: one worker that kills itself with SIGKILL at a named step of a delivery, or runs to the end.
+"""A program for test_kill.py: a worker that kills itself with SIGKILL at a given step of a delivery, or runs to completion.
 
-Arguments: store, history URL, effects file, trigger name, step (of `STEPS`, `after_effect`, or `never`), and how many seconds it
-waits at most for something to happen. KILL_MODE says what its handler does: `plain`, `retries` (fails for now the first time),
-`fails` (for good), `transacted` (sends an invoice), `joins` (orders with payments). Prints the counters as JSON at its own end.
+The arguments are the broker's store, the history URL, the effects file, the trigger name, the step (a key of `STEPS`,
+`after_effect`, `never`, or `work` to run until the timeout), and a timeout in seconds. On a normal exit, the program prints the
+trigger's counters as JSON.
+
+KILL_MODE selects the handler: `plain`, `retries` (raises a transient error once), `fails` (always raises), `transacted` (sends an
+invoice) or `joins` (joins orders with payments).
 """
 
 from __future__ import annotations
@@ -48,7 +51,7 @@ STEPS: dict[str, tuple[str, Callable[[Command], bool]]] = {
     "before_join": ("before", lambda command: isinstance(command, Join)),
     "after_join": ("after", lambda command: isinstance(command, Join)),
 }
-"""Death before or after a call to the history that has such a command in it."""
+"""Maps each step to whether the process dies before or after a history call, and to a predicate for that call's commands."""
 jmsclient.trigger.pipeline.parked.POLL_INTERVAL = 0.1
 
 
@@ -57,7 +60,7 @@ def die() -> None:
 
 
 class DyingHistory(DocumentHistory):
-    """A real history, and death before or after its calls."""
+    """Wraps a real history and kills the process before or after the call that matches the step."""
 
     def __init__(self, history: DocumentHistory, step: str) -> None:
         self._history = history
@@ -94,7 +97,7 @@ class DyingHistory(DocumentHistory):
 
 
 def declare(worker: Worker, effects: str, trigger: str, step: str) -> None:
-    """The trigger of this mode."""
+    """Declare the trigger that KILL_MODE selects."""
 
     def effect(delivery: Delivery) -> None:
         with open(effects, "a", encoding="utf-8") as file:
@@ -145,14 +148,14 @@ def main(store: str, history_url: str, effects: str, trigger: str, step: str, pa
         end = time.monotonic() + float(patience)
         while time.monotonic() < end and (step == "work" or not ended(counters.counters)):
             time.sleep(0.02)
-        time.sleep(0.2)  # what would still come would be a fault
+        time.sleep(0.2)  # give unexpected further deliveries time to show up in the counters
         result = counters.counters
     print(json.dumps(result))
 
 
 def ended(counters: dict[str, float]) -> bool:
-    """Something has happened to the message, or to all of a set."""
-    if MODE == "joins":  # two members and their set, of which one may have joined before
+    """Return whether the message, or the whole set of a join, has reached a final state."""
+    if MODE == "joins":  # two members plus their set, and one member may be a duplicate from the previous run
         return counters["completed"] + counters["duplicate"] > 2
     return any(counters[name] for name in ("completed", "duplicate", "parked"))
 

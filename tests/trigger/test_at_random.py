@@ -1,6 +1,7 @@
-"""Faults and commands at random against a trigger with random settings: nothing is lost, nothing runs twice unseen, nothing stays.
+"""Runs a trigger with random settings under random faults and operator commands.
 
-TR-34, TR-37, TR-49, TR-59, TR-61, TR-62, TR-66, TR-67. `JMSCLIENT_TEST_RANDOM_RUNS` asks for more runs; a failure names its seed.
+No message may be lost, run twice without a decision, or stay unsettled (TR-34, TR-37, TR-49, TR-59, TR-61, TR-62, TR-66, TR-67).
+`JMSCLIENT_TEST_RANDOM_RUNS` sets the number of runs. The test id contains the random seed.
 """
 
 from __future__ import annotations
@@ -36,7 +37,10 @@ DECIDED_DUPLICATE = ("decided: duplicate", "resolver: duplicate")
 
 
 class Unreliable(MemoryHistory):
-    """Does not answer while `off`; else loses the share `losing` of its replies. It outlives the workers, so it is durable here."""
+    """A history that is unavailable while `is_down` is true, and otherwise loses the fraction `losing` of its replies.
+
+    It outlives the test's workers, so it counts as durable.
+    """
 
     durable = True
     off = False
@@ -64,7 +68,7 @@ class Unreliable(MemoryHistory):
 
 
 class Run:
-    """One trigger with its settings, its handler and its resolver, and what became of each message."""
+    """A trigger with random settings, its handler and resolver, and the outcome of each message."""
 
     def __init__(self, seed: int, clock: ManualClock, by_hand: ByHand) -> None:
         self.random = draw = random.Random(seed)
@@ -101,7 +105,7 @@ class Run:
         self.done: Counter[str] = Counter()
         self.said_new: Counter[str] = Counter()
 
-    # -- what the application does ------------------------------------------------------------------------------------
+    # -- the application -------------------------------------------------------------------------------------------------
 
     def _drawn(self) -> float:
         with self._lock:
@@ -154,7 +158,7 @@ class Run:
         worker.start()
         return worker
 
-    # -- what happens to it -------------------------------------------------------------------------------------------
+    # -- faults and operator commands ------------------------------------------------------------------------------------
 
     def deliver_new(self, backend: ScriptedBackend) -> None:
         new = [str(len(self.ids) + number) for number in range(self.random.randint(1, 5))]
@@ -172,7 +176,7 @@ class Run:
             self.history.decide(T, parked.id, status, "ada", source=parked.source)
 
     def disturb(self, backend: ScriptedBackend, worker: Worker, clock: ManualClock) -> Worker:
-        """One thing; returns the worker that runs then."""
+        """Apply one random action and return the current worker, which is new after a restart."""
         draw, what = self.random, self.random.random()
         trigger = worker.triggers[T]
         if what < 0.4 or not self.ids:
@@ -200,10 +204,10 @@ class Run:
             clock.advance(draw.choice((0.5, 2.0, 6.0)))
         return worker
 
-    # -- what has to be true in the end ---------------------------------------------------------------------------------
+    # -- final checks ----------------------------------------------------------------------------------------------------
 
     def faults(self, backend: ScriptedBackend) -> list[str]:
-        """Of messages that are all settled."""
+        """Return a description of each violated guarantee. All messages must be settled first."""
         done = Counter(str(one.properties()["uuid"]) for one in backend.waiting(OUT)) if self.transacted else self.done
         dead = {one.properties()["uuid"] for one in backend.waiting(ERRORS)}
         parked = {one.id for one in self.history.in_doubt(T)}
@@ -220,8 +224,9 @@ class Run:
                 )
                 found += [] if settled else [f"{id_} is completed, and nothing was done: {entry}"]
             elif entry.state is State.PROCESSING and self.transacted and done[id_] == 1:
-                pass  # committed, and its worker could not say so: a further copy would be In Doubt
-            elif id_ not in parked and entry.decision != "new":  # its run was cut off, and will be In Doubt again
+                pass  # committed but not recorded as completed, so a later copy would be In Doubt
+            # A run of a message decided as New may have been interrupted, and becomes In Doubt again.
+            elif id_ not in parked and entry.decision != "new":
                 found.append(f"{id_} is lost: {entry}")
         return found
 
@@ -232,7 +237,7 @@ def message(uuid: str) -> Message:
 
 @contextmanager
 def passing(clock: ManualClock) -> Iterator[None]:
-    """Time passes, twenty times as fast."""
+    """Advance the manual clock in the background at about twenty times real speed."""
     over = threading.Event()
 
     def tick() -> None:
@@ -259,12 +264,13 @@ def test_message_runs_once_or_is_in_doubt_despite_random_faults(clock: ManualClo
         while time.monotonic() < end:
             try:
                 worker = run.disturb(backend, worker, clock)
-            except (HistoryUnavailableError, IllegalStateError):  # nothing can be decided now; it is enabled while it stops
+            # A decision during an outage, or `enable` while the trigger is stopping.
+            except (HistoryUnavailableError, IllegalStateError):
                 pass
             time.sleep(run.random.random() * 0.01)
         run.calm, run.history.off, run.history.losing = True, False, 0.0
         worker.triggers[T].enable()
-        end = time.monotonic() + 60.0  # the same worker has to finish all of it
+        end = time.monotonic() + 60.0  # the current worker must finish all remaining messages
         while backend.waiting(Q) or backend.unsettled(Q) or run.history.decided(T):
             assert time.monotonic() < end, (backend.waiting(Q), backend.unsettled(Q), worker.triggers[T].reason, run.settings)
             worker.triggers[T].resume()

@@ -1,4 +1,4 @@
-"""Cases on the embedded broker: why a message is on the error destination, and retries in place beside copies (TR-57)."""
+"""Tests the error properties of dead letters, and a copy that arrives during a retry delay, on the embedded broker (TR-57)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_dead_letter_at_redelivery_limit_has_error_properties() -> None:
         assert said["JMS_jmsclient_deliveries"] == 2
         assert isinstance(said["JMS_jmsclient_failed_at"], float)
         assert all(name.replace("_", "a").isalnum() for name in said)
-        # Moved back it fails again: what it says is replaced, not multiplied.
+        # When the requeued message fails again, its error properties are replaced and not duplicated.
         broker.send(Q, Message(body, properties=said, correlation_id="c"))
         again = broker.receive(DLQ)
         assert again is not None

@@ -24,11 +24,12 @@ def expected_without_history(count: int, resolver: bool) -> object:
 @pytest.mark.parametrize(("count", "resolver"), list(product(COUNTS, (False, True))))
 @pytest.mark.parametrize("entry", [None, ABANDONED])
 def test_delivery_count_and_resolver_decide_without_history(count: int, resolver: bool, entry: Entry | None) -> None:
-    # whatever an entry said, there is no history to have said it
+    # without a history, the entry is ignored
     assert classify(count, entry, has_history=False, has_resolver=resolver) == expected_without_history(count, resolver)
 
 
-# entry -> (without resolver, with resolver); the count does not matter once there is an entry (TR-31)
+# name -> (entry, decision without a resolver, decision with a resolver). The delivery count is irrelevant if there is an entry
+# (TR-31).
 WITH_ENTRY = {
     "completed": (Entry(state=State.COMPLETED), Duplicate(), Duplicate()),
     "joined": (Entry(state=State.JOINED), Duplicate(), Duplicate()),

@@ -1,4 +1,4 @@
-"""A trigger that is disabled, or a worker that is stopped, while a handler runs, be it by that handler (TR-61, TR-37)."""
+"""Tests disabling a trigger or stopping a worker from inside a handler (TR-61, TR-37)."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_message_rolled_back_by_disable_is_new_and_not_failed(events: list[Event
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "transacted"])
 def test_stop_from_own_handler_raises_and_suggests_request_stop(mode: str) -> None:
     told: list[str] = []
-    worker = Worker(history="memory:", grace=600.0)  # what it would have waited for itself
+    worker = Worker(history="memory:", grace=600.0)  # a stop that waited for its own handler would block this long
 
     def stop() -> None:
         with pytest.raises(IllegalStateError, match="request_stop") as caught:

@@ -1,4 +1,4 @@
-"""An exception group is retried if all its members would be. TR-57."""
+"""Tests that an exception group is retried only if all its members are retryable (TR-57)."""
 
 from __future__ import annotations
 

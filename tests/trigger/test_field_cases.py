@@ -1,4 +1,4 @@
-"""Cases from the field about triggers: a killed worker's marker, a handler longer than its lease, back-off."""
+"""Tests timing in real time: the claim of a killed worker, a handler that outlasts its lease, and redelivery backoff."""
 
 from __future__ import annotations
 
@@ -50,13 +50,14 @@ def test_claim_of_killed_worker_expires_with_lease_not_history_ttl(redis_url: st
     with open_history(redis_url) as history, worker:
         counters = worker.triggers[trigger].pipeline.counters
         while True:
-            seen = (list(ran), counters.duplicate, counters.completed, counters.parked)  # before the lease is found alive
+            # Read the counters before checking that the lease is still alive.
+            seen = (list(ran), counters.duplicate, counters.completed, counters.parked)
             entry = history.lookup(trigger, uuid, source="uuid")
             if entry is None or not entry.lease_alive:
                 break
             assert seen == ([], 0, 0, 0)
             time.sleep(0.05)
-        assert counters.in_progress <= 3  # a bounded pace, no busy loop
+        assert counters.in_progress <= 3  # the message is rechecked at intervals and not in a busy loop
         if resolves:
             wait_until(lambda: counters.completed == 1)
             assert history.lookup(trigger, uuid, source="uuid").state is State.COMPLETED  # type: ignore[union-attr]
@@ -84,7 +85,7 @@ def test_handler_outlasting_lease_runs_once_while_copy_waits(redis_url: str, tmp
         with workers[0], workers[1]:
             broker.send(Q, "slow", properties={"uuid": "x"})
             wait_until(lambda: entered == ["slow"])
-            broker.send(Q, "slow", properties={"uuid": "x"})  # a second copy: the other worker has it
+            broker.send(Q, "slow", properties={"uuid": "x"})  # the other worker receives this second copy
             with open_history(redis_url, namespace=tmp_path.name) as history:
                 end = time.monotonic() + 3.0
                 while time.monotonic() < end:
@@ -118,10 +119,10 @@ def test_redelivery_delay_follows_each_messages_delivery_count() -> None:
             for number in range(20):
                 broker.send(Q, str(number))
             wait_until(lambda: len(broker.messages("queue:///E")) == 20)
-            assert time.monotonic() - started < 15.0  # one after the other it would be half a minute
+            assert time.monotonic() - started < 15.0  # serial delays would add up to 30 seconds
     assert len(seen) == 20
     for times in seen.values():
         assert [count for count, _ in times] == [1, 2, 3, 4, 5]
         gaps = [later - earlier for (_, earlier), (_, later) in itertools.pairwise(times)]
         for gap, planned in zip(gaps, (0.1, 0.2, 0.4, 0.8), strict=True):
-            assert planned * 0.5 <= gap <= planned * 1.5 + 5.0  # and what a busy machine adds
+            assert planned * 0.5 <= gap <= planned * 1.5 + 5.0  # allow five extra seconds for a busy machine

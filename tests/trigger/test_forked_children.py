@@ -1,5 +1,8 @@
-"""A child that application code forks ends when it comes back from it, and is no second worker: nothing runs twice, nothing is
-sent, settled or recorded by it. Wherever the library calls such code; `multiprocessing` works as ever."""
+"""Tests that a child process forked by application code exits when that code returns to the library.
+
+The child must not act as a second worker: it runs, sends, settles and records nothing. This holds for every kind of callback, and
+`multiprocessing` works normally.
+"""
 
 from __future__ import annotations
 
@@ -13,12 +16,12 @@ import pytest
 PROGRAM = Path(__file__).with_name("fork_program.py")
 ENDED = {"return": 0, "raise": 1, "exit": 7}
 AWAITED = {"return": 1, "raise": 1, "exit": 7}
-"""By the bodies: with which exit code the child ends. One that awaits has come back to the event loop."""
+"""The child's exit code for each message body, if the child awaits and so returns to the event loop."""
 
 
 @pytest.fixture(scope="module")
 def folder(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """What the program noted of each place, one after the other."""
+    """Run the program once for all scenarios and return the folder with its logs."""
     made = tmp_path_factory.mktemp("forks")
     done = subprocess.run([sys.executable, str(PROGRAM), str(made)], timeout=240, check=False)
     assert done.returncode == 0, {path.name: path.read_text() for path in made.glob("*.err")}

@@ -1,5 +1,8 @@
-"""SIGKILL between every two steps of claim → handler → complete → acknowledge, and of all that may come between, on SQLite and on
-real Redis: the table of docs/explanation/exactly-once.md. TR-34, TR-37, TR-45, TR-57, TR-63."""
+"""Kills a worker with SIGKILL between the steps of a delivery (claim, handler, complete, acknowledge), with SQLite and Redis
+histories.
+
+The tests verify the table in docs/explanation/exactly-once.md (TR-34, TR-37, TR-45, TR-57, TR-63).
+"""
 
 from __future__ import annotations
 
@@ -39,7 +42,7 @@ def history_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
     return str(request.getfixturevalue("redis_url"))
 
 
-# step -> what the second worker says, how often the effect is there in the end
+# step -> (the counter that the second worker increments, how often the handler's effect happened)
 EXPECTED = {
     "before_claim": ("completed", 1),
     "after_claim": ("parked", 0),
@@ -73,14 +76,14 @@ def test_kill_at_each_step_leads_to_expected_status(step: str, history_url: str,
     assert done == [sent] * times
     with open_history(history_url) as history:
         assert len(history.in_doubt(trigger)) == (counter == "parked")
-    with connect(f"embedded:kill?store={store}") as connection:  # nothing is left, whatever happened
+    with connect(f"embedded:kill?store={store}") as connection:  # the queue is empty in every case
         assert connection.create_session().create_consumer("queue:///orders").receive_no_wait() is None
     check = JournalCheck()
     check.read(store.with_name("journal.jsonl").read_text(encoding="utf-8").splitlines())
     assert check.report().findings == []
 
 
-# step -> what the second worker says, how often the effect is there in the end
+# step -> (the counter that the second worker increments, how often the handler's effect happened)
 CARRIED_OUT = {
     "before_claim": ("completed", 1),
     "after_claim": ("parked", 0),
@@ -102,7 +105,8 @@ def test_kill_during_decided_run_leaves_message_parked_or_completed(step: str, h
     killed = run(store, history_url, effects, trigger, step)
     assert killed.returncode == -signal.SIGKILL, killed.stderr
     counter, times = CARRIED_OUT[step]
-    with open_history(history_url) as history:  # without any worker: decidable as soon as the dead one's lease is over
+    # The message can be decided once the dead worker's lease expires, even with no worker running.
+    with open_history(history_url) as history:
         if counter == "parked":
             wait_until(lambda: [one.id for one in history.in_doubt(trigger)] == ["ID:1"])
     second = run(store, history_url, effects, trigger, "never", *([] if counter else ["0.5"]))
@@ -117,7 +121,7 @@ def test_kill_during_decided_run_leaves_message_parked_or_completed(step: str, h
 
 
 class Shop:
-    """A store, a history and a worker that dies where it is told, then one that does not."""
+    """Runs worker processes that share a broker store and a history, and inspects the results."""
 
     def __init__(self, folder: Path, history_url: str, mode: str) -> None:
         self.trigger = f"orders-{uuid4().hex}"  # a Redis server is shared by the tests
@@ -138,12 +142,12 @@ class Shop:
         return {name: value for name, value in json.loads(second.stdout).items() if not name.endswith("_time")}
 
     def works(self) -> None:
-        """A worker that lives for a while, whatever there is to do."""
+        """Run a worker for two seconds, whether or not it has messages."""
         done = run(self._store, self._history_url, self._effects, self.trigger, "work", "2", mode=self.mode)
         assert done.returncode == 0, done.stderr
 
     def retry(self) -> None:
-        """Somebody puts back what is on the error destination."""
+        """Requeue all messages from the error destination."""
         url = f"embedded:kill?store={self._store}"
         run_python("-m", "jmsclient", "dead-letters", "retry", "--all", "--queue", "errors", "--url", url)
 
@@ -151,7 +155,7 @@ class Shop:
         return self._effects.read_text().splitlines() if self._effects.exists() else []
 
     def waiting(self, queue: str) -> list[str | None]:
-        """The bodies that are left there; they are gone then."""
+        """Consume all messages of the queue and return their bodies."""
         with connect(f"embedded:kill?store={self._store}") as connection:
             consumer = connection.create_session().create_consumer(queue)
             found = []
@@ -187,7 +191,7 @@ def test_kill_during_retry_delay_resumes_with_next_attempt(shop: Shop) -> None:
     shop.dies("after_retrying")
     assert (shop.state(uuid), shop.effects()) == (State.RETRYING, [])
     counters = shop.lives()
-    assert (counters["completed"], counters["retrying"], counters["in_doubt"]) == (1, 0, 0)  # attempt 2 at once: no new pause
+    assert (counters["completed"], counters["retrying"], counters["in_doubt"]) == (1, 0, 0)  # attempt 2 runs without another delay
     assert len(shop.effects()) == 1
     assert shop.waiting("orders") == []
     assert shop.findings() == []
@@ -197,7 +201,7 @@ def test_kill_during_retry_delay_resumes_with_next_attempt(shop: Shop) -> None:
 @pytest.mark.parametrize("shop", ["fails"], indirect=True)
 @pytest.mark.parametrize(("step", "copies"), [("after_failed", 1), ("before_complete", 2)])
 def test_dead_lettering_interrupted_by_kill_is_finished_without_rerun(shop: Shop, step: str, copies: int) -> None:
-    """Killed after the copy was sent, it is sent again: both say which message they are."""
+    """If the worker is killed after it sent the dead letter, the next worker sends a second copy."""
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     shop.dies(step)
@@ -213,7 +217,7 @@ def test_dead_lettering_interrupted_by_kill_is_finished_without_rerun(shop: Shop
 @pytest.mark.parametrize("shop", ["fails"], indirect=True)
 @pytest.mark.parametrize("step", ["after_failed", "before_complete", "after_complete"])
 def test_dead_letter_interrupted_by_kill_runs_once_when_requeued(shop: Shop, step: str) -> None:
-    """However many copies there are, and whenever they are put back."""
+    """The result does not depend on the number of dead letters or on when they are requeued."""
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     shop.dies(step)
@@ -232,7 +236,7 @@ def test_dead_letter_interrupted_by_kill_runs_once_when_requeued(shop: Shop, ste
     ("step", "effects", "in_doubt"),
     [
         ("before_claim", 1, 0),
-        ("after_claim", 1, 0),  # it was refused, for the message is known
+        ("after_claim", 1, 0),  # the first claim was refused because the history already has the message
         ("after_claim_of_a_dead_letter", 0, 1),
         ("after_effect", 1, 1),
         ("before_complete", 1, 1),

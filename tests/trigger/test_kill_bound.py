@@ -1,4 +1,4 @@
-"""At most one message a handler is in doubt after any kill, whatever waits, and none is lost (TR-37, TR-62)."""
+"""Tests that a kill leaves at most one message per handler In Doubt, regardless of the backlog, and loses none (TR-37, TR-62)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_kill_leaves_at_most_one_message_per_handler_in_doubt(tmp_path: Path, co
         _kill_while_it_works(store, url, effects, concurrency, dice.randrange(5, 60))
         with open_history(url) as history:
             processing = history.statistics().get("processing", 0)
-        assert processing <= concurrency * (len(doubtful) + 1), f"seed {seed}"  # what earlier kills left is there still
+        assert processing <= concurrency * (len(doubtful) + 1), f"seed {seed}"  # the claims left by earlier kills are still counted
         doubtful.append(processing)
     worker = Worker(f"embedded:kill?store={store}", history=url)
     ran = effects.read_text().split()

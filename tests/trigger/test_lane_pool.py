@@ -17,7 +17,7 @@ CONCURRENCY = 4
 
 
 class Shop:
-    """A worker whose handlers wait for `go`."""
+    """A worker whose handlers block until `proceed` is set."""
 
     def __init__(self, backend):
         self.worker, self.go, self.started = Worker(backend.url, history="memory:"), threading.Event(), []

@@ -1,4 +1,6 @@
-"""A trigger with several lanes is one trigger to whoever looks: one event a change, one state, one monitor (TR-59, TR-60)."""
+"""Tests that a trigger with several lanes appears as one trigger, with one state, one monitor and one event per change (TR-59,
+TR-60).
+"""
 
 from __future__ import annotations
 
@@ -88,7 +90,7 @@ def test_history_outage_is_reported_once_for_all_lanes(
     policy: Any,
     names: tuple[str, str],
 ) -> None:
-    """It begins with the first lane that finds out, and is over when the last one has heard of the history again."""
+    """The outage begins when the first lane detects it, and ends when the last lane reaches the history again."""
     history = switchable(open_history("memory:"))
     worker = by_hand(Worker(backend.url, history=history))
     all_busy = threading.Barrier(LANES)
@@ -100,7 +102,7 @@ def test_history_outage_is_reported_once_for_all_lanes(
     with worker:
         trigger = worker.triggers[Q]
         history.off = Claim
-        for number in range(LANES):  # one for each: a lane that is suspended takes none
+        for number in range(LANES):  # one message per lane, because a suspended lane fetches nothing
             backend.deliver(Q, str(number))
             wait_until(lambda number=number: trigger.counters["store_errors"] >= number + 1 or policy == "run")
         wait_until(lambda: policy == "suspend" or trigger.counters["completed"] == LANES)
@@ -134,7 +136,9 @@ def test_trigger_is_suspended_if_any_lane_is_suspended(backend: ScriptedBackend,
 
 @pytest.mark.rule("TR-67")
 def test_deferred_copy_does_not_delay_concurrent_transacted_trigger(backend: ScriptedBackend, by_hand: ByHand) -> None:
-    """Nor does one that waits for its retry (TR-57): each lane has one handler, but the trigger is not serial."""
+    """A message that waits for a retry does not delay other messages either (TR-57). Each lane has one handler, but the trigger is
+    not serial.
+    """
     history = open_history("memory:")
     history.claim(Q, "held", source="uuid", lease=1000.0)
     ran: list[str] = []
@@ -150,7 +154,7 @@ def test_deferred_copy_does_not_delay_concurrent_transacted_trigger(backend: Scr
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, [Message(name, properties={"uuid": name}) for name in names])
-        wait_until(lambda: len(ran) == 20)  # though no time passes
+        wait_until(lambda: len(ran) == 20)  # without advancing the clock
         assert (trigger.counters["in_progress"], trigger.counters["retrying"]) == (1, 1)
         assert len(backend.unsettled(Q)) == 2
     history.close()
@@ -172,13 +176,13 @@ def test_copy_in_other_lane_is_decided_when_original_finishes(backend: ScriptedB
         backend.deliver(Q, [Message("first", properties={"uuid": "1"}) for _ in range(LANES)])
         wait_until(lambda: trigger.counters["in_progress"] == LANES - 1)
         go_on.set()
-        wait_until(lambda: trigger.counters["duplicate"] == LANES - 1)  # though no time passes
+        wait_until(lambda: trigger.counters["duplicate"] == LANES - 1)  # without advancing the clock
         wait_until(lambda: not backend.unsettled(Q))
     assert ran == ["first"]
 
 
 class Slow(MemoryHistory):
-    """Answers that a message is in progress only when that has long changed."""
+    """A history that calls `before_reply` before it returns an in-progress reply, so that the reply can become stale."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -197,7 +201,9 @@ class Slow(MemoryHistory):
 def test_stale_in_progress_reply_is_rechecked_immediately(
     backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, kind: str
 ) -> None:
-    """The store said that it runs; it had ended, and left, before that answer was read: there is nobody left to tell."""
+    """The history reports the original as running, but the original finishes in another lane before that reply is read. No later
+    completion will wake the copy.
+    """
     history = Slow(clock=clock)
     go_on = threading.Event()
     ran: list[str] = []
@@ -224,7 +230,7 @@ def test_stale_in_progress_reply_is_rechecked_immediately(
         backend.deliver(places[0], Message("first", properties={"uuid": "1"}))
         wait_until(lambda: ran)
         backend.deliver(places[1], Message("copy", properties={"uuid": "1"}))
-        wait_until(lambda: trigger.counters["duplicate"] == 1)  # though no time passes
+        wait_until(lambda: trigger.counters["duplicate"] == 1)  # without advancing the clock
         wait_until(lambda: not any(backend.unsettled(place) for place in places))
         assert trigger.counters["in_progress"] == 1
     assert ran == ["first"]

@@ -1,4 +1,6 @@
-"""A worker on the embedded broker: delays, error destination, counts, kept and taken (TR-28, TR-45, TR-64, TR-67)."""
+"""Tests a worker on the embedded broker: delays, the error destination, and kept and taken messages (TR-28, TR-45,
+TR-64, TR-67).
+"""
 
 from __future__ import annotations
 
@@ -99,7 +101,7 @@ def test_taken_messages_follow_close_policy(policy: str, ran_all: bool, when: Wh
 
 @pytest.mark.rule("TR-28")
 def test_history_inhibits_read_ahead() -> None:
-    """TR-64: every buffered message of a checking trigger is still held by the broker."""
+    """The broker still holds every buffered message of a trigger that has a history (TR-64)."""
     started, go_on = threading.Event(), threading.Event()
     worker = Worker(history="memory:")
 

@@ -1,4 +1,6 @@
-"""Whether a trigger reads ahead, and why not, can be asked and is told at the start (RA-1, RA-4, TR-64)."""
+"""Tests that a trigger reports whether it reads ahead and why, through `read_ahead` and in an event at start
+(RA-1, RA-4, TR-64).
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Triggers whose link is lost go on without a new receiver object of theirs: exactly once with a history. TR-62."""
+"""Tests that triggers continue after a lost connection, and handle each message exactly once if they have a history (TR-62)."""
 
 from __future__ import annotations
 
@@ -82,7 +82,8 @@ def test_each_message_runs_once_despite_many_reconnects(concurrency: int, backen
         for number in range(60):
             fresh = [f"m{number}-{one}" for one in range(chance.randrange(1, 8))]
             sent += fresh
-            enough = len(ran) + chance.randrange(len(fresh))  # first, or it may count handled messages twice and never be reached
+            # Compute the target before delivering, or it could count messages twice and never be reached.
+            enough = len(ran) + chance.randrange(len(fresh))
             backend.deliver("Q", list(fresh))
             wait_until(lambda enough=enough: len(ran) >= enough)
             lose(backend, worker)
@@ -95,7 +96,7 @@ def test_each_message_runs_once_despite_many_reconnects(concurrency: int, backen
 @pytest.mark.rule("TR-62")
 @pytest.mark.timeout(60)
 def test_transacted_trigger_sends_once_despite_many_reconnects(backend: ScriptedBackend) -> None:
-    """What was received over one link and sent over the next is rolled back; the message comes again, and is New."""
+    """A transaction that spans a reconnect is rolled back. The message is redelivered and is New."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
     chance = random.Random(seed)
@@ -112,7 +113,8 @@ def test_transacted_trigger_sends_once_despite_many_reconnects(backend: Scripted
         for number in range(40):
             fresh = [f"m{number}-{one}" for one in range(chance.randrange(1, 6))]
             sent += fresh
-            enough = len(ran) + chance.randrange(len(fresh))  # first, or it may count handled messages twice and never be reached
+            # Compute the target before delivering, or it could count messages twice and never be reached.
+            enough = len(ran) + chance.randrange(len(fresh))
             backend.deliver("Q", list(fresh))
             wait_until(lambda enough=enough: len(ran) >= enough)
             lose(backend, worker)
@@ -193,11 +195,11 @@ def test_worker_fails_when_reconnect_attempts_are_exhausted(backend: ScriptedBac
     assert ran == ["m"]
 
 
-# -- before there ever was a link -------------------------------------------------------------------------
+# -- the initial connection ------------------------------------------------------------------------------------------
 
 
 def counting(worker: Worker) -> list[str]:
-    """What its trigger got."""
+    """Add a trigger that stops the worker after one message, and return the list of bodies that it receives."""
     ran: list[str] = []
 
     @worker.trigger("Q")
@@ -276,11 +278,11 @@ def test_initial_connection_error_is_raised_when_retrying_is_not_possible(
     assert [one for one in left if "reconnect" in one.name or "pipeline" in one.name] == []
 
 
-# -- to another product -------------------------------------------------------------------------------------------------
+# -- failover to another broker product ------------------------------------------------------------------------------
 
 
 def test_delayed_release_is_not_used_after_failover_to_provider_without_it() -> None:
-    """TR-67: what the present provider can do decides, not what the first one could."""
+    """The trigger uses the capabilities of the current provider and not those of the first provider (TR-67)."""
     seen: list[str] = []
     with (
         ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=True)) as one,

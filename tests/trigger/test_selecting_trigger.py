@@ -1,4 +1,4 @@
-"""A trigger with a selector handles what it selects; a broken selector is refused before anything runs, and names its trigger."""
+"""Tests that a trigger handles only messages that match its selector, and that an invalid selector fails at start."""
 
 from __future__ import annotations
 

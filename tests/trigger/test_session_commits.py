@@ -1,4 +1,6 @@
-"""The core on a provider that behaves like a JMS client: it commits whole sessions and holds few messages."""
+"""Tests consumers and triggers on a provider that behaves like a JMS client: it commits whole sessions and allows few unsettled
+messages.
+"""
 
 from dataclasses import replace
 

@@ -1,4 +1,4 @@
-"""Enabled, suspended, disabled: who changed it, what runs on, and what comes again (TR-59, TR-61, TR-65)."""
+"""Tests the trigger states enabled, suspended and disabled, their events, and the trigger's counters (TR-59, TR-61, TR-65)."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_suspended_trigger_stops_fetching_and_runs_buffered_messages(
         wait_until(lambda: ran == ["1", "2", "3"])
         wait_until(lambda: len(backend.settlements) == 3)
         assert [one.body() for one in backend.waiting(Q)] == ["4"]
-        trigger.suspend("again")  # nothing changes
+        trigger.suspend("again")  # a second suspend has no effect
         trigger.resume("bob")
         wait_until(lambda: ran == ["1", "2", "3", "4"])
         assert trigger.running
@@ -86,7 +86,7 @@ def test_disable_waits_for_handler_and_closes_receiver(backend: ScriptedBackend,
         assert [one.body() for one in backend.waiting(Q)] == ["2"]
         trigger.enable()
         wait_until(lambda: ran == ["1", "2"])
-        wait_until(lambda: trigger.counters["completed"] == 2)  # they go on
+        wait_until(lambda: trigger.counters["completed"] == 2)  # the counters are kept across a disable
         trigger.enable()
     assert changes(events) == [("disabled", "disabled", "application"), ("enabled", "enabled", "application")]
     with pytest.raises(IllegalStateError):
@@ -104,7 +104,7 @@ def test_handler_outlasting_disable_completes_and_redelivery_is_duplicate(
     durable: bool,
     tmp_path: Path,
 ) -> None:
-    """Leases in SQLite end by the machine's own clock, so that has to pass."""
+    """SQLite leases expire on the system clock, so the durable case waits in real time."""
     ran: list[int] = []
     started, go_on = threading.Event(), threading.Event()
     history = open_history(f"sqlite:{tmp_path / 'history.db'}") if durable else leased
@@ -124,9 +124,10 @@ def test_handler_outlasting_disable_completes_and_redelivery_is_duplicate(
         assert len(backend.waiting(Q)) == 1
         trigger.enable()
         wait_until(lambda: trigger.counters["in_progress"] >= 1)
-        threading.Event().wait(2.5) if durable else leased.outlast(2.0)  # it is renewed
+        threading.Event().wait(2.5) if durable else leased.outlast(2.0)  # the lease is renewed during this time
         go_on.set()
-        wait_until(lambda: clock.advance(1.0) or trigger.counters["duplicate"] == 1)  # the copy is looked at again
+        # Advance the clock until the copy is checked again.
+        wait_until(lambda: clock.advance(1.0) or trigger.counters["duplicate"] == 1)
         wait_until(lambda: backend.waiting(Q) == backend.unsettled(Q) == [])
         assert trigger.counters["completed"] == 1
     assert ran == [1]
@@ -211,7 +212,7 @@ def test_counters_report_store_time_and_swept_entries(backend: ScriptedBackend) 
 
 @pytest.mark.rule("TR-56")
 def test_hung_resolver_does_not_block_disable_or_stop(backend: ScriptedBackend) -> None:
-    """Its message was decided without it."""
+    """The resolver has timed out, and its message has already been decided."""
     go_on = threading.Event()
     history = open_history("memory:")
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -230,6 +231,6 @@ def test_hung_resolver_does_not_block_disable_or_stop(backend: ScriptedBackend) 
         began = time.monotonic()
         trigger.disable(0.1)
         assert worker.stop(0.1).clean
-        assert time.monotonic() - began < 30  # not until the resolver returns
+        assert time.monotonic() - began < 30  # the resolver would block for 60 seconds
     finally:
         go_on.set()

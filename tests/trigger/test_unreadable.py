@@ -1,5 +1,7 @@
-"""Messages of which something cannot be read: each goes where any that failed goes, whole as it came, and ends no trigger (IF-19,
-TR-34, TR-45, TR-63)."""
+"""Tests messages with an unreadable body, property or header.
+
+Such a message is treated like any failed message, keeps its raw bytes, and does not stop the trigger (IF-19, TR-34, TR-45, TR-63).
+"""
 
 from __future__ import annotations
 
@@ -24,7 +26,7 @@ RAW = b"\xff as it came"
 
 
 class Garbled(PlainContent):
-    """Of which one part cannot be read."""
+    """Message content that raises when the given part is read."""
 
     __slots__ = ("part", "raw")
 

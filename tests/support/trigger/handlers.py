@@ -18,7 +18,9 @@ each_kind = pytest.mark.parametrize("kind", KINDS)
 
 
 def worker_of(kind, handle, *, url=None, history="sqlite:replaced-by-the-fixture.db", router=False, **settings):
-    """Return a worker whose handler of this kind calls `handle(delivery)`. Async kinds await a coroutine that it returns."""
+    """Return a worker whose handler of the given kind calls `handle(delivery)`. An async handler awaits the result if it is a
+    coroutine.
+    """
 
     def plain(delivery: Delivery):
         handle(delivery)

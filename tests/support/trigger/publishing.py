@@ -15,7 +15,10 @@ Q = "queue:///orders"
 
 
 class Shop:
-    """A worker whose handler sends each message's id to the queues in its body. `fault` may raise in place of a send."""
+    """Builds workers whose handler sends each message's id to the queues listed in the message body.
+
+    If `fault` is set, it is called before each send to a queue whose name starts with "bad", and may raise.
+    """
 
     def __init__(self, backend, url, history):
         self.backend, self.url, self.history = backend, url, history

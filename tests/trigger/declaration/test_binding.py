@@ -1,6 +1,8 @@
-"""What a handler takes: each kind of body by annotation, and a body that does not fit is dead-lettered with the field named.
+"""Tests the conversion of message bodies to a handler's annotated parameter type.
 
-TR-45: no value of a body is in an error, which goes to logs and to properties."""
+An invalid body is dead-lettered with the name of the invalid field. The error never contains a value from the body, because errors
+are written to logs and message properties (TR-45).
+"""
 
 from __future__ import annotations
 
@@ -75,7 +77,7 @@ class ModelOrder(pydantic.BaseModel):
 
 
 def taking(annotation: Any) -> Callable[[Any], Any]:
-    """A call of a handler with such a parameter, which returns what it was given. A dictionary is the body of a MAP."""
+    """Return a function that converts a body for a handler parameter with this annotation. A dict is sent as a MAP message."""
 
     def handler(body: Any) -> Any:
         return body
@@ -123,7 +125,7 @@ def test_dataclass_is_built_from_nested_json() -> None:
 
 @dataclasses.dataclass
 class Bill:
-    """Of what JSON has as text only."""
+    """A dataclass whose field types are represented as strings in JSON."""
 
     id: UUID
     when: datetime
@@ -154,11 +156,11 @@ class Route:
     size: tuple[int, float] | None = None
     tags: set[str] = dataclasses.field(default_factory=set)
     days: frozenset[date] = frozenset()
-    rest: tuple = ()  # type: ignore[type-arg]  # of anything
+    rest: tuple = ()  # type: ignore[type-arg]  # the element type is deliberately omitted
 
 
 def test_tuples_sets_and_typed_dicts_are_read_from_json() -> None:
-    """No message could ever fill such a field, or it was given a list."""
+    """JSON has only arrays and objects, so these fields need a conversion."""
     text = {"places": [{"x": 1, "inside": {"x": 2, "name": "b"}}], "size": [1, 2], "tags": ["a", "a"], "days": ["2026-02-01"]}
     assert taking(Route)(json.dumps({**text, "rest": [1, "x"]})) == Route(
         ({"x": 1, "inside": {"x": 2, "name": "b"}},), (1, 2.0), {"a"}, frozenset({date(2026, 2, 1)}), (1, "x")
@@ -245,7 +247,7 @@ def test_invalid_body_error_names_field_but_not_value(annotation: Any, body: Any
 
 @dataclasses.dataclass
 class Unresolved:
-    field: Missing  # type: ignore[name-defined]  # noqa: F821  that is what it is about
+    field: Missing  # type: ignore[name-defined]  # noqa: F821  # the name is deliberately undefined
 
 
 @pytest.mark.parametrize("annotation", [int, list[str], object, Order | int, set, Unresolved])
@@ -269,7 +271,7 @@ def test_invalid_body_is_dead_lettered_and_trigger_continues(kind: Any, is_async
 
     handler = book_async if is_async else book
     handler.__annotations__["order"] = kind
-    worker.trigger(Q, retry=5)(handler)  # fatal: it is not retried
+    worker.trigger(Q, retry=5)(handler)  # a conversion error is not retried
     with TestBroker(worker) as broker:
         broker.send(Q, '{"id": "x"}')
         broker.send(Q, '{"id": 2}')
@@ -285,7 +287,7 @@ def test_invalid_body_is_dead_lettered_and_trigger_continues(kind: Any, is_async
 
 
 def test_body_is_not_decoded_without_body_parameter(backend: ScriptedBackend) -> None:
-    """So a body that nobody reads is never in the way."""
+    """An undecodable body causes no error if the handler does not take the body."""
     calls: list[int] = []
     worker = Worker(backend.url)
 

@@ -1,4 +1,6 @@
-"""An id that another body has used, an entry that another version wrote: parked under a key of their own (TR-47, TR-34)."""
+"""Tests that a message is parked under a separate key if its id was used with another body, or if its history entry has an unknown
+version (TR-47, TR-34).
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,7 @@ def test_reused_id_with_different_body_is_parked_separately(
         assert all(p.id.startswith("1#") for p in listed)
         history.decide(Q, listed[0].id, Status.NEW, "ada")
         wait_until(lambda: counters.completed == 2)
-        backend.deliver(Q, one("coffee"))  # what was decided and done is a Duplicate now
+        backend.deliver(Q, one("coffee"))  # this body has been decided and handled, so it is now a Duplicate
         wait_until(lambda: len(backend.settlements) == 6)
         assert counters.duplicate == 2
     assert ran == ["tea", "coffee"]

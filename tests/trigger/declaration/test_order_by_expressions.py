@@ -1,4 +1,4 @@
-"""`order_by` takes the expressions of `id_from`, and property names. TR-71."""
+"""Tests that `order_by` accepts property names and the same expressions as `id_from` (TR-71)."""
 
 from __future__ import annotations
 

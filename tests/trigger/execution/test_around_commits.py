@@ -1,4 +1,4 @@
-"""A stop before a broker transaction commits, and sends after a history transaction has committed (TR-36, TR-37)."""
+"""Tests stopping before a broker transaction commits, and sending after a history transaction has committed (TR-36, TR-37)."""
 
 import sqlite3
 import threading
@@ -126,7 +126,7 @@ def test_transacted_handler_waits_for_paused_destination(shop, events):
 
 @pytest.fixture
 def committing(shop, tmp_path, monkeypatch):
-    """Returns a worker whose history calls `callback(delivery)` after each commit, as Django calls those of `on_commit`."""
+    """Return a factory for workers whose history calls `callback(delivery)` after each commit, like Django's `on_commit`."""
     with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
         shop.history, real, callbacks = history, history.transaction, threading.local()
 

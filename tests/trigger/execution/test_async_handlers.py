@@ -1,4 +1,4 @@
-"""`async def` handlers and resolvers: one event loop a trigger, up to `concurrency` at once, cancelled gently at the end."""
+"""Tests `async def` handlers and resolvers: one event loop per trigger, the concurrency limit, and cancellation at shutdown."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_async_handler_errors_are_retried_or_reported(backend: ScriptedBackend, 
         await asyncio.sleep(0)
         delivery.send("queue:///invoices", body)
         if body == "bad":
-            raise asyncio.CancelledError  # its own affair, not ours: an error like any other
+            raise asyncio.CancelledError  # raised by the handler and not by the worker, so it is an ordinary error
         if delivery.attempt == 1:
             raise TransientError("busy")
 
@@ -182,7 +182,7 @@ def test_async_resolver_timeout_cancels_resolver_and_leaves_message_in_doubt(
         wait_until(lambda: len(backend.settlements) == 1)
         assert worker.triggers[Q].pipeline.counters.in_doubt == 1
         assert ended.wait(30)
-        backend.deliver(Q, message("b", "2"))  # it keeps nobody waiting
+        backend.deliver(Q, message("b", "2"))  # the timed-out resolver does not delay later messages
         wait_until(lambda: ran == ["b"])
 
 
@@ -214,7 +214,7 @@ def test_handler_exceeding_grace_period_is_cancelled_and_not_acknowledged(
 ) -> None:
     monkeypatch.setattr(
         "jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 20.0
-    )  # they need none of it, unless the machine is busy
+    )  # the handlers need this time only on a busy machine
     cleaned_up: list[str] = []
     started = threading.Barrier(2)
     worker = Worker(backend.url, history=history)
@@ -238,7 +238,8 @@ def test_handler_exceeding_grace_period_is_cancelled_and_not_acknowledged(
     report = worker.stop(0.05)
     assert time.monotonic() - begun < 30.0  # the handlers would take a minute
     assert sorted(cleaned_up) == ["a", "b"]
-    assert (report.triggers[0].unfinished, report.triggers[0].finished) == (1, 1)  # b chose to finish when told
+    # Handler "b" caught the cancellation and returned.
+    assert (report.triggers[0].unfinished, report.triggers[0].finished) == (1, 1)
     assert sorted(verbs(backend), key=str) == [Verb.ACCEPT, Verb.RETRY]
     assert state(history, "1") is State.PROCESSING
     assert state(history, "2") is State.COMPLETED
@@ -276,7 +277,7 @@ def test_loop_stopped_as_last_handler_ends_closes_cleanly() -> None:
 
     async def execute(item: Any) -> None:
         loops.append(asyncio.get_running_loop())
-        loops[0].stop()  # the task has ended then, and the loop has not heard of it yet
+        loops[0].stop()  # the loop stops before it runs the finished task's callbacks
 
     loop = HandlerLoop("test", 1, SimpleNamespace(execute_async=execute), done.append)
     loop.begin()
@@ -295,7 +296,7 @@ def test_cancelled_work_is_returned_only_after_rollback_finishes() -> None:
 
     def roll_back(running: asyncio.AbstractEventLoop) -> None:
         loop.cancel()
-        for _ in range(5):  # turns of the loop, in which a task that gave up would end
+        for _ in range(5):  # run enough loop iterations for a cancelled task to end
             turned.clear()
             running.call_soon_threadsafe(turned.set)
             turned.wait(30)

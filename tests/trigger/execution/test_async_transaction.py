@@ -1,4 +1,4 @@
-"""A transacted handler with an `aio.Session`: all that it sends and receives is in its transaction, and nothing else (TR-72)."""
+"""Tests that the transaction of a handler with an `aio.Session` contains exactly that handler's sends and receives (TR-72)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def jms(request: pytest.FixtureRequest) -> Iterator[Jms]:
 
 
 def handle(jms: Jms, handler: Any, bodies: list[str], **settings: Any) -> tuple[list[Any], list[Any]]:
-    """The invoices and the dead letters that come of these orders, on an application's loop."""
+    """Handle the given orders on an application's event loop, and return the invoices and the dead letters."""
     worker = Worker(history="memory:")
     worker.trigger("orders", transacted=True, **settings)(handler)
 
@@ -50,7 +50,7 @@ def test_all_sends_commit_or_roll_back_with_message(jms: Jms, concurrency: int) 
         await producer.send(body)
         await asyncio.gather(in_a_task(), in_a_task())
         delivery.send("invoices", body)
-        producer.send(body)  # still under way when the handler ends
+        producer.send(body)  # this send is still in progress when the handler returns
         if body == "bad":
             raise ValueError(body)
         if body == "again" and not rolled_back:

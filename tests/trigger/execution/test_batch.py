@@ -1,4 +1,6 @@
-"""Batch triggers: one call for several messages, each checked, completed and acknowledged on its own (TR-48)."""
+"""Tests batch triggers. One call handles several messages, and each message is checked, completed and acknowledged separately
+(TR-48).
+"""
 
 from __future__ import annotations
 
@@ -116,7 +118,7 @@ def test_batch_messages_are_claimed_together(backend: ScriptedBackend, switchabl
         history.off = None
         wait_until(lambda: len([one for one in backend.settlements if one.outcome.verb is Verb.ACCEPT]) == 5)
     assert calls
-    assert groups[-len(calls) :] == calls  # a call's messages were claimed together
+    assert groups[-len(calls) :] == calls  # the messages of each call were claimed together
 
 
 @pytest.mark.rule("TR-45")
@@ -176,7 +178,7 @@ def test_batch_is_claimed_only_when_handler_is_free(backend: ScriptedBackend) ->
     backend.deliver(Q, [order(number) for number in range(9)])
     with worker:
         wait_until(lambda: len(calls) == 1)
-        assert history.statistics() == {"processing": calls[0]}  # nothing is claimed that nobody runs
+        assert history.statistics() == {"processing": calls[0]}  # only the messages of the running call are claimed
         go_on.set()
         wait_until(lambda: len(backend.settlements) == 9)
     assert set(calls) <= {1, 2}

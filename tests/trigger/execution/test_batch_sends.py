@@ -1,4 +1,4 @@
-"""The sends of a batch keep their order through a stop, and a refused one fails only its own message (TR-48)."""
+"""Tests that the sends of a batch keep their order across a stop, and that a refused send fails only its own message (TR-48)."""
 
 import uuid
 from contextlib import ExitStack
@@ -88,7 +88,7 @@ def test_refused_send_in_transacted_batch_redelivers_other_messages(shop, interr
     timeouts = [errors.RequestTimeoutError("no answer")] * interruptions
 
     def fault(contents, send):
-        if len(contents) == 1 and timeouts:  # while the refused message is being searched for
+        if len(contents) == 1 and timeouts:  # time out while the trigger sends messages singly to find the refused message
             raise timeouts.pop()
         too_large("m1")(contents, send)
 

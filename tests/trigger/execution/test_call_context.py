@@ -1,4 +1,4 @@
-"""What a handler logs names its trigger, its message and the attempt (TR-74)."""
+"""Tests that a handler's log records include the trigger, the message id and the attempt (TR-74)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ log = logging.getLogger("shop")
 @pytest.fixture
 def lines(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
     written: list[str] = []
-    monkeypatch.setattr(instruments, "log_context", False)  # and so again afterwards
+    monkeypatch.setattr(instruments, "log_context", False)  # monkeypatch restores the flag after the test
     handler = logging.Handler()
     handler.addFilter(HandlerLogFilter())
     handler.setFormatter(logging.Formatter("%(message)s %(jms_trigger)s %(jms_message_id)s %(jms_attempt)s"))

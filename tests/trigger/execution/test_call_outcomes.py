@@ -1,4 +1,7 @@
-"""A call's messages go out, unchanged and in order, if and only if it succeeded; a timeout repeats no work that still runs."""
+"""Tests that a handler's messages are sent, unchanged and in order, if and only if the handler succeeded.
+
+Also tests that a timeout does not retry a call whose work is still running.
+"""
 
 import asyncio
 import sqlite3
@@ -38,7 +41,7 @@ def sent(backend, queue="out"):
     return [content.body() for content in backend.waiting(queue)]
 
 
-# -- if and only if -----------------------------------------------------------------------------------------------------
+# -- messages are sent only on success -------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("kind", ["plain", "async", "batch"])
@@ -82,7 +85,7 @@ def test_suppressed_send_middleware_error_sends_nothing(jms, kind, settings):
 
 
 @contextmanager
-def fails_at_exit():  # as a database transaction does when its commit fails
+def fails_at_exit():  # like a database transaction whose commit fails
     yield
     raise ValueError("afterwards")
 
@@ -112,7 +115,7 @@ def test_middleware_cannot_suppress_a_failed_commit(backend, database, monkeypat
     real = database.transaction
 
     @contextmanager
-    def failing(completion):  # as a framework reports a deferred constraint
+    def failing(completion):  # like a framework that reports a deferred constraint at commit
         with real(completion) as transaction:
             yield transaction
             raise ValueError("at the commit")
@@ -135,7 +138,7 @@ def test_middleware_cannot_suppress_a_failed_commit(backend, database, monkeypat
 
 @pytest.fixture
 def outage(backend, tmp_path, monkeypatch):
-    """A worker whose history fails from just before its handler returns, until `down` is cleared."""
+    """Provide a worker whose history fails from just before the handler returns until the event `down` is cleared."""
     monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.005)
     monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_TIMEOUT", 0.0)
     down, ran = threading.Event(), []
@@ -176,7 +179,7 @@ def test_stop_during_history_outage_reports_dropped_sends(outage, events):
     assert "run it again" in text
 
 
-# -- as it was given ----------------------------------------------------------------------------------------------------
+# -- messages are sent unchanged -------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("settings", [{}, {"transacted": True}, {"outbox": True}, {"middleware": [Recorder("stamp", [])]}])
@@ -218,7 +221,7 @@ def test_refused_message_is_not_overtaken_by_later_sends(monkeypatch, mode):
     real, refused = SenderCache.send, set()
 
     def send(cache, destination, contents, deadline=None):
-        """Refuse every tenth message once, and accept those behind it."""
+        """Refuse every tenth message once, and accept the messages after it."""
         unsent = [one for one in contents if one.body().endswith("5") and one.body() not in refused]
         refused.update(one.body() for one in unsent)
         accepted = [one for one in contents if one not in unsent]

@@ -1,5 +1,8 @@
-"""A copy on its way to the error destination, which may wait for room: nothing else of its trigger waits for it, its original is
-settled behind it and not before, and whatever happens neither is lost (TR-45, TR-57, TR-61, TR-62)."""
+"""Tests dead-letter sends that block, for example because the error destination is full.
+
+Other messages of the trigger are not delayed, the original message is settled only after the send is confirmed, and no message is
+lost (TR-45, TR-57, TR-61, TR-62).
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ ByHand = Callable[[Worker], Worker]
 
 
 class Noting(MemoryHistory):
-    """Notes what it is asked."""
+    """An in-memory history that records the commands it receives."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
@@ -55,14 +58,14 @@ def history(clock: ManualClock) -> Noting:
 
 @pytest.fixture
 def full() -> Iterator[TestBroker]:
-    """A broker whose error queue has no room: a send to it waits."""
+    """Provide a broker whose error queue is full, so that a send to that queue blocks."""
     with TestBroker() as broker, connect(broker.url) as connection:
         connection.administration.create_queue("errors", messages_maximum=1)
         broker.send(ERRORS, "it was here before")
         yield broker
 
 
-# -- what goes on meanwhile -------------------------------------------------------------------------------------------
+# -- while a dead letter is being sent -------------------------------------------------------------------------------
 
 
 @pytest.mark.rule("TR-45")
@@ -107,7 +110,9 @@ def test_blocked_dead_letter_does_not_block_other_messages(full: TestBroker) -> 
 
 @pytest.mark.rule("TR-37")
 def test_dead_letter_send_does_not_commit_running_handlers_sends(full: TestBroker) -> None:
-    """Both are in the lane's one transaction: what the handler sent would be there although it raises."""
+    """The failed message and the running handler share one lane, and so one transaction. A commit for the dead letter would also
+    commit sends that the handler later rolls back.
+    """
     holds, sends, raises, hold = (threading.Event() for _ in range(4))
     worker = Worker(full.url, history="memory:")
 
@@ -129,13 +134,14 @@ def test_dead_letter_send_does_not_commit_running_handlers_sends(full: TestBroke
         assert holds.wait(30)
         full.send(Q, "bad")
         wait_until(lambda: worker.triggers[Q].counters["failed"] == 1)
-        for number in range(6):  # some wait in the window of the lane that is held
+        for number in range(6):  # some of these messages wait in the busy lane's prefetch window
             full.send(Q, f"good {number}")
         assert sends.wait(30)
         full.receive(ERRORS, 10.0)
         wait_until(lambda: worker.triggers[Q].counters["dead_lettered"] == 1)
         wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
-        for lane in worker.triggers[Q]._lanes:  # one more turn: that in which it was completed is over
+        # Force another loop iteration, so that the iteration that completed the message has ended.
+        for lane in worker.triggers[Q]._lanes:
             lane.pipeline.poll_decided()
         wait_until(lambda: not any(lane.pipeline._requests for lane in worker.triggers[Q]._lanes))
         assert full.messages("queue:///invoices") == []
@@ -147,7 +153,7 @@ def test_dead_letter_send_does_not_commit_running_handlers_sends(full: TestBroke
 
 @pytest.mark.rule("TR-62")
 def test_serial_trigger_waits_for_pending_dead_letter(full: TestBroker) -> None:
-    """It may go back, and would then come after those behind it."""
+    """If the send fails, the message is released and must still run before later messages."""
     ran: list[str] = []
     history = Noting()
     worker = Worker(full.url, history=history)
@@ -163,7 +169,7 @@ def test_serial_trigger_waits_for_pending_dead_letter(full: TestBroker) -> None:
         full.send(Q, message("1"))
         full.send(Q, message("2", "good"))
         wait_until(lambda: history.asked_for(Release, "1"))
-        trigger.suspend()  # its thread is free to hear that
+        trigger.suspend()  # the blocked send does not occupy the pipeline thread
         wait_until(lambda: trigger.state == "suspended")
         trigger.resume()
         assert ran == ["bad"]
@@ -174,7 +180,7 @@ def test_serial_trigger_waits_for_pending_dead_letter(full: TestBroker) -> None:
 
 @pytest.mark.rule("TR-45")
 def test_paused_error_destination_delays_only_failed_messages() -> None:
-    """The embedded broker refuses such a send at once: it is tried again after a while, not in a circle."""
+    """The embedded broker refuses the send immediately. The trigger retries it after a delay and not in a busy loop."""
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, concurrency=2, error_destination=ERRORS)
@@ -235,7 +241,7 @@ def test_refused_dead_letter_is_resent_after_delay(
 
 @pytest.mark.rule("TR-45")
 def test_redelivery_during_dead_letter_send_becomes_duplicate(backend: ScriptedBackend, history: Noting, by_hand: ByHand) -> None:
-    """It finds `failed`, as after a kill; but the copy is on its way, and must not be sent twice."""
+    """The second delivery finds the state `failed`, as it would after a crash, but must not send a second dead letter."""
     worker = by_hand(Worker(backend.url, history=history))
 
     @worker.trigger(Q, concurrency=2, error_destination=ERRORS)
@@ -251,7 +257,7 @@ def test_redelivery_during_dead_letter_send_becomes_duplicate(backend: ScriptedB
         wait_until(lambda: trigger.counters["in_progress"] == 1)
         assert backend.settlements == []
         backend.release_confirmations()
-        wait_until(lambda: trigger.counters["duplicate"] == 1)  # though no time passes
+        wait_until(lambda: trigger.counters["duplicate"] == 1)  # without advancing the clock
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT] * 2)
     assert len(backend.waiting(ERRORS)) == 1
 
@@ -289,12 +295,12 @@ def test_finished_resolver_does_not_time_out_during_dead_letter_send(
     assert len(backend.waiting(ERRORS)) == 1
 
 
-# -- the end ------------------------------------------------------------------------------------------------------------
+# -- stopping and disabling ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
 def test_dead_letter_unsent_at_stop_is_sent_by_next_worker(full: TestBroker, concurrency: int) -> None:
-    """Its original comes back, is not run again, and its copy is sent by whoever gets it: once."""
+    """The original message is redelivered. The second worker sends one dead letter and does not run the handler again."""
     history = Noting()
     ran: list[int] = []
 
@@ -369,11 +375,11 @@ def test_dead_letter_confirmed_after_disable_is_completed(
     assert len(backend.waiting(ERRORS)) == 1
 
 
-# -- the room itself ------------------------------------------------------------------------------------------------------
+# -- DeadLetterSender ------------------------------------------------------------------------------------------------
 
 
 class Sent:
-    """Takes what `DeadLetterSender` sends, when it may."""
+    """A send function for `DeadLetterSender` that blocks until `allowed` is set and records its arguments."""
 
     def __init__(self) -> None:
         self.may = threading.Event()

@@ -54,7 +54,7 @@ class AsyncTranslator(Middleware):
             raise TransientError("busy") from error
 
 
-# -- each setting meets retries, order_by, a stop, a reconnect and a crash ----------------------------------------------
+# -- each setting combined with retries, order_by, a stop, a reconnect and a crash -----------------------------------
 
 SETTINGS = {
     "middleware": [Recorder("seen", [])],
@@ -80,7 +80,7 @@ MESSAGES = ["a1", "b1", "a2", "b2", "a3", "b3"]
 
 @pytest.fixture
 def settings(request, tmp_path, monkeypatch):
-    """The arguments for `worker_of`. The entry `file` becomes the settings file instead."""
+    """Return the arguments for `worker_of`. The entry `file` is written to the settings file instead."""
     arguments = dict(request.param)
     (tmp_path / "jmsclient.toml").write_text(arguments.pop("file", ""))
     monkeypatch.chdir(tmp_path)
@@ -485,7 +485,7 @@ def test_low_rate_limit_survives_reconnect_and_does_not_delay_stop(backend):
 
 
 def test_abandoned_thread_cannot_commit_history_transaction(backend, events, release, tmp_path, monkeypatch):
-    monkeypatch.setattr(SqlHistory, "has_single_writer", lambda _: False)  # SQLite stands in for a server
+    monkeypatch.setattr(SqlHistory, "has_single_writer", lambda _: False)  # treat SQLite like a database server
     connect = functools.partial(sqlite3.connect, tmp_path / "shop.db")
     with closing(connect()) as database, SqlHistory(connect) as history:
         database.execute("CREATE TABLE orders (name)")

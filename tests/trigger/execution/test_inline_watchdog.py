@@ -1,4 +1,6 @@
-"""A serial handler on its pipeline thread, and the watchdog that keeps its lease and hears a stop (TR-40, TR-61)."""
+"""Tests serial handlers that run on the pipeline thread, and the watchdog that renews their leases and reacts to a stop (TR-40,
+TR-61).
+"""
 
 from __future__ import annotations
 
@@ -106,7 +108,7 @@ def test_watchdog_renews_lease_of_inline_handler(
 
     with worker:
         (id_,) = backend.deliver(Q, "1")
-        assert started.wait(30)  # from here on the trigger knows of its lease
+        assert started.wait(30)  # the trigger is now tracking the lease
         leased.outlast(30.0)
         assert leased.lookup(Q, id_).lease_alive
         go_on.set()

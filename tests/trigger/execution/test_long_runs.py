@@ -1,4 +1,4 @@
-"""Finding running handlers and their source lines."""
+"""Tests that `long_runs` finds running handlers and their current source lines."""
 
 import asyncio
 import faulthandler
@@ -59,7 +59,7 @@ def test_running_handler_is_located_without_reading_live_frames(jms, release, mo
 
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"timeout": 600}, {"transacted": True}, {"batch": 2}])
 def test_handler_from_installed_package_is_located_by_caller_frame(jms, release, monkeypatch, settings):
-    """No frame is the application's own, so the result depends on recognizing the frame that calls the handler."""
+    """All frames count as library code here, so the handler must be identified by the frame that calls it."""
 
     def single(body: str):
         release.wait(30)

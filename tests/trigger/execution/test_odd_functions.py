@@ -1,5 +1,8 @@
-"""Application functions that misbehave in ways of their own: what they raise is a result of their message, and no trigger ends or
-waits for ever because of it (TR-45, TR-55, TR-57, TR-60, TR-63); one that ran nothing has not handled its message (TR-37)."""
+"""Tests application functions that misbehave.
+
+Any exception fails only the current message and never stops or blocks the trigger (TR-45, TR-55, TR-57, TR-60, TR-63). A handler
+that only returns a coroutine or generator has not handled its message (TR-37).
+"""
 
 from __future__ import annotations
 
@@ -30,7 +33,7 @@ class SpeechlessError(Exception):
 
 
 class BusyError(TransientError):
-    """Of an application that does not call the constructor above it."""
+    """An application's error class that does not call the base class constructor."""
 
     def __init__(self, retry_after: Any = None) -> None:
         if retry_after is not None:
@@ -74,10 +77,10 @@ def test_any_handler_exception_dead_letters_message_and_trigger_continues(
     settings: dict[str, dict[str, Any]] = {"threads": {"concurrency": 2}, "batch": {"batch": 2}, "transacted": {"transacted": True}}
     worker.trigger(Q, **settings.get(mode, {}))(handler(mode, error))
     with worker:
-        for text in ("a", "b"):  # the second only after the first has failed
+        for text in ("a", "b"):  # deliver the second message only after the first has failed
             sent = len(backend.dead_letters)
             backend.deliver(Q, text)
-            wait_until(lambda: len(backend.dead_letters) > sent)  # noqa: B023  it is called at once
+            wait_until(lambda: len(backend.dead_letters) > sent)  # noqa: B023  # the lambda is called within this iteration
         assert worker.triggers[Q].error is None
     said = [one.text for one in events if one.name == "handler_failed"]
     assert len(said) == 2
@@ -205,7 +208,7 @@ def test_sync_handler_returning_coroutine_or_generator_fails(
 
     @worker.trigger("queue:///result")
     def result(body: str) -> int:
-        return 17  # nobody looks at it
+        return 17  # an ordinary return value is ignored
 
     with worker:
         for queue in (Q, "queue:///whole", "queue:///batch", "queue:///result"):
@@ -239,7 +242,7 @@ def test_invalid_resolver_result_leaves_message_in_doubt(backend: ScriptedBacken
 
 class Handler:
     def book(self, body: str) -> None:
-        """A method."""
+        """Do nothing. The test passes this method without an instance."""
 
 
 @pytest.mark.parametrize(

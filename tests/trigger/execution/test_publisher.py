@@ -1,4 +1,6 @@
-"""How a trigger sends its handlers' messages, and what follows if the broker does not confirm them (TR-36, TR-37, TR-45, TR-71)."""
+"""Tests how a trigger sends its handlers' messages, and what happens if the broker does not confirm them (TR-36, TR-37, TR-45,
+TR-71).
+"""
 
 import json
 import sqlite3

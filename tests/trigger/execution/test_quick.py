@@ -1,4 +1,6 @@
-"""Quick handlers run on the pipeline's own thread; where one is not, another thread takes the pipeline over (TR-62, TR-40)."""
+"""Tests inline mode: fast handlers run on the pipeline thread, and another thread takes over the pipeline if a handler is slow
+(TR-62, TR-40).
+"""
 
 from __future__ import annotations
 
@@ -26,7 +28,7 @@ LONG = 60.0
 
 @pytest.fixture(autouse=True)
 def _any_group_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """However busy the machine is; what is not quick is found by the watcher."""
+    """Count every group as fast, even on a busy machine. The watching thread still detects slow calls."""
     monkeypatch.setattr(quick, "FAST_GROUP_SECONDS", LONG)
 
 
@@ -36,7 +38,7 @@ def chain_of(execute: Callable[[Any], None] = lambda call: call()) -> Any:
 
 
 class Giver:
-    """Hands groups of calls to handler threads, as a pipeline does: it begins on a thread of its own."""
+    """Dispatches groups of calls to `HandlerThreads` as a pipeline does, starting on its own thread."""
 
     def __init__(self, number: int, groups: list[list[Callable[[], None]]]) -> None:
         self.groups = iter(groups)
@@ -105,7 +107,7 @@ def threads_before() -> Iterator[None]:
 
 
 def calls(number: int) -> list[Callable[[], None]]:
-    """Each its own."""
+    """Return `number` distinct functions that do nothing."""
     return [lambda one=one: None for one in range(number)]  # type: ignore[misc]
 
 
@@ -219,7 +221,7 @@ def test_replaced_pipeline_thread_exits_after_stop() -> None:
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("threads_before")
 def test_late_handler_thread_takes_no_call_from_inline_group() -> None:
-    """It would be one call at once too many, with all who could watch inside calls."""
+    """If the late thread took a call, the concurrency limit would be exceeded and no thread would be free to watch the pipeline."""
     number, go_on, late = 2, threading.Event(), threading.Event()
     inside, lock, most = [0], threading.Lock(), [0]
     begun = threading.Semaphore(0)
@@ -239,7 +241,7 @@ def test_late_handler_thread_takes_no_call_from_inline_group() -> None:
     def woken() -> None:
         if threading.current_thread().name.startswith("jmsclient-") and not late.is_set():
             came_back.release()
-            _waited(late)  # where a thread may be for any time: its work is back, and it has not looked for the next
+            _waited(late)  # pause after the thread has returned its work and before it polls for more
 
     def go_on_elsewhere() -> bool:
         taken_over.set()
@@ -322,7 +324,7 @@ def test_slow_group_resets_fast_group_count(monkeypatch: pytest.MonkeyPatch) -> 
 
     def group(seconds: float) -> bool:
         one.on_dispatched()
-        one.on_dispatched()  # more is handed out before all is back: it counts from the first
+        one.on_dispatched()  # a second dispatch in the same group does not restart the timer
         now[0] += seconds
         return one.on_group_finished()
 
@@ -377,7 +379,7 @@ def test_replaced_thread_wakes_pipeline_when_its_call_ends() -> None:
 
 
 class Book:
-    """A handler that returns at once, until it is called on the pipeline's thread: that call hangs until `go_on`."""
+    """A handler that returns immediately, except that its first call on the pipeline thread blocks until `proceed` is set."""
 
     def __init__(self) -> None:
         self.go_on, self.hangs = threading.Event(), threading.Event()
@@ -392,7 +394,7 @@ class Book:
             _waited(self.go_on)
 
     def delivered_to(self, backend: ScriptedBackend) -> int:
-        """Messages are, until one hangs; how many."""
+        """Deliver messages until a call blocks, and return the number of messages delivered."""
         number = 0
         while not self.hangs.is_set():
             backend.deliver(Q, [str(one) for one in range(number, number + 100)])

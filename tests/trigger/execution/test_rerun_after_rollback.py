@@ -1,4 +1,4 @@
-"""A transacted handler can tell that it runs again because a lost connection rolled back its transaction."""
+"""Tests that a transacted handler can detect a rerun after a lost connection rolled back its transaction."""
 
 import secrets
 

@@ -1,4 +1,4 @@
-"""Which waits of an async handler leave work on another thread, so that a timeout must not retry the call."""
+"""Tests the detection of work that an async handler leaves running on another thread. A timeout must not retry such a call."""
 
 import asyncio
 import threading
@@ -17,7 +17,7 @@ from tests.support.waiting import wait_until
 
 
 class Database:
-    """Has the shape of aiosqlite: a thread per connection, and awaitables that wrap a coroutine."""
+    """Imitates aiosqlite, which has a thread per connection and awaitables that wrap a coroutine."""
 
     def __init__(self, job):
         self._thread = threading.Thread(target=job)

@@ -1,6 +1,8 @@
-"""Transacted triggers: a session, a window and a transaction for each handler; commit → completed, rollback → retrying.
+"""Tests transacted triggers (TR-37, TR-46, TR-62).
 
-TR-37, TR-46, TR-62."""
+Each handler has its own session, prefetch window and transaction. A commit marks the message `completed`, and a rollback marks it
+`retrying`.
+"""
 
 from __future__ import annotations
 
@@ -130,7 +132,7 @@ def test_each_handler_has_its_own_session_and_window(backend: ScriptedBackend) -
         together.wait(60)
 
     with worker:
-        wait_until(lambda: backend.demand(Q) == 6)  # three windows
+        wait_until(lambda: backend.demand(Q) == 6)  # three lanes with a prefetch of two each
         backend.deliver(Q, [str(number) for number in range(6)])
         wait_until(lambda: len(backend.settlements) == 6)
         assert worker.triggers[Q].counters["new"] == 6
@@ -267,7 +269,9 @@ def test_session_parameter_requires_transacted_trigger_and_provider_support() ->
 
 @pytest.mark.rule("TR-37")
 def test_copy_after_unconfirmed_commit_is_in_doubt(backend: ScriptedBackend, tmp_path: Path) -> None:
-    """As after a kill between commit and `completed`: the message is gone, its effects are there."""
+    """This is the state after a crash between the commit and the `completed` record: the message is consumed and its sends are
+    committed.
+    """
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     worker = Worker(backend.url, history=history)
     ran: list[str] = []

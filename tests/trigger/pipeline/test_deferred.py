@@ -1,5 +1,8 @@
-"""Copies of messages in progress, where the provider cannot delay what goes back: held here, decided again when there is a reason
-to, and never longer than the provider allows (TR-67, TR-35, RA-15). Time is moved by hand."""
+"""Tests deferred copies of in-progress messages, on a provider that cannot delay a redelivery.
+
+The trigger holds such a copy, decides it again when its state may have changed, and releases it before the provider's hold limit
+(TR-67, TR-35, RA-15). The tests use a manual clock.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +40,7 @@ def history(clock: ManualClock) -> DocumentHistory:
 
 @pytest.fixture
 def limited() -> Any:
-    """A provider that holds nothing for longer than twenty seconds."""
+    """Provide a backend with a hold limit of twenty seconds."""
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, hold_limit=20.0)) as backend:
         yield backend
         assert backend.violations == []
@@ -49,7 +52,7 @@ def limited() -> Any:
 def test_deferred_copies_are_decided_when_original_finishes(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, settings: dict[str, int], fails: bool
 ) -> None:
-    """At once, though no time passes: nobody waits for the five seconds of TR-35."""
+    """The copies are decided immediately, without the five-second delay of TR-35."""
     go_on = threading.Event()
     ran: list[str] = []
     worker = by_hand(Worker(backend.url, history=history))
@@ -75,7 +78,7 @@ def test_deferred_copies_are_decided_when_original_finishes(
 def test_copy_runs_as_next_attempt_after_original_is_released(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand
 ) -> None:
-    """TR-46: `retrying` says so. What went back is then a Duplicate."""
+    """The entry is `retrying`, so the copy runs (TR-46). The redelivered original is then a Duplicate."""
     go_on = threading.Event()
     attempts: list[int] = []
     worker = by_hand(Worker(backend.url, history=history))
@@ -98,7 +101,8 @@ def test_copy_runs_as_next_attempt_after_original_is_released(
 
 
 @pytest.mark.rule("TR-67")
-@pytest.mark.parametrize("settings", [{"concurrency": 2}, {"micro_batch": 2}], ids=str)  # threads; inline, with the watchdog
+# Handler threads, or inline with the watchdog.
+@pytest.mark.parametrize("settings", [{"concurrency": 2}, {"micro_batch": 2}], ids=str)
 def test_due_copy_causes_no_busy_loop_while_handlers_are_busy(
     backend: ScriptedBackend,
     history: DocumentHistory,
@@ -149,7 +153,7 @@ def test_deferred_message_is_released_at_half_the_hold_limit(
             assert limited.settlements == []
             advance_while_held(5.0)  # TR-35
         wait_until(lambda: len(limited.settlements) == 1)
-        wait_until(lambda: trigger.counters["in_progress"] == 3)  # it came again: held anew
+        wait_until(lambda: trigger.counters["in_progress"] == 3)  # the message was redelivered and deferred again
         assert [event.fields["released"] for event in named(events, "hold_limit")] == [1]
         advance_while_held(5.0)
         wait_until(lambda: trigger.counters["in_progress"] == 4)
@@ -188,7 +192,7 @@ def test_hold_limit_includes_buffer_time_and_preserves_serial_order(
         assert verbs(limited) == [Verb.ACCEPT]
         clock.advance(0.1)
         wait_until(lambda: trigger.counters["in_progress"] == 2)
-        assert verbs(limited)[1:] == [Verb.RELEASE] * 3  # what is behind the head goes back with it
+        assert verbs(limited)[1:] == [Verb.RELEASE] * 3  # the messages behind the deferred message are released with it
         assert ran == [("a", 1)]
         history.complete(Q, "2", source="uuid", token=claim.token)
         clock.advance(5.0)
@@ -201,7 +205,7 @@ def test_hold_limit_includes_buffer_time_and_preserves_serial_order(
 def test_handler_exceeding_hold_limit_completes_and_redelivery_is_duplicate(
     limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
 ) -> None:
-    """The provider ends its hold by closing the receiver, as RabbitMQ does at its delivery timeout."""
+    """The provider closes the receiver at its hold limit, as RabbitMQ does at its delivery timeout."""
     go_on = threading.Event()
     ran: list[int] = []
     worker = by_hand(Worker(f"failover:({limited.url})?initial_reconnect_delay=0.001", history=history))
@@ -220,7 +224,7 @@ def test_handler_exceeding_hold_limit_completes_and_redelivery_is_duplicate(
         wait_until(lambda: len(limited.waiting(Q)) == 1)
 
         def comes_again() -> bool:
-            clock.advance(0.01)  # whoever opens the receiver again begins to wait when it likes
+            clock.advance(0.01)  # keep advancing, because the reconnect delay may start at any time
             return trigger.counters["in_progress"] == 1
 
         wait_until(comes_again)
@@ -241,7 +245,9 @@ def test_suspended_trigger_releases_deferred_messages(
     clock: ManualClock,
     switchable: Any,
 ) -> None:
-    """It would keep the copy from those workers whose history answers; and it comes again when this one's does."""
+    """Holding the copy would keep it from workers whose history is available. It is redelivered when this worker's history
+    recovers.
+    """
     claim = history.claim(Q, "1", source="uuid", lease=1000.0)
     switched = switchable(history)
     ran: list[str] = []
@@ -298,7 +304,7 @@ def test_stop_and_disable_release_deferred_messages(
         counts.append(delivery.delivery_count)
 
     with second:
-        wait_until(lambda: counts == [1])  # nobody saw it: not counted
+        wait_until(lambda: counts == [1])  # no handler saw the message, so its delivery count did not rise
 
 
 @pytest.mark.rule("TR-67")

@@ -1,5 +1,6 @@
-"""Messages that are claimed and completed together, of which one fares otherwise: it leaves the others alone. TR-35, TR-38, TR-39,
-TR-61, TR-66."""
+"""Tests groups of messages that are claimed and completed together. A different outcome for one message does not affect the others
+(TR-35, TR-38, TR-39, TR-61, TR-66).
+"""
 
 from __future__ import annotations
 
@@ -25,7 +26,10 @@ NUMBER = 12
 
 
 class Gated(MemoryHistory):
-    """It answers the first call that has such a command when it is told to; `lost` is the id whose completion is refused."""
+    """A history that blocks the first call with a command of the given type until `opened` is set.
+
+    It refuses to complete the id in `lost`, as if the lease had been lost.
+    """
 
     def __init__(self, kind: type[Command]) -> None:
         super().__init__()
@@ -164,7 +168,7 @@ def test_group_finishing_after_disable_is_recorded_but_not_acknowledged(backend:
 def test_group_completion_decides_only_its_own_deferred_copies(
     backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], clock: ManualClock
 ) -> None:
-    """At once: no time passes."""
+    """The copies are decided immediately, without advancing the clock."""
     go_on, last = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = by_hand(Worker(backend.url, history=MemoryHistory(clock=clock)))

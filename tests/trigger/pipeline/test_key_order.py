@@ -1,5 +1,8 @@
-"""Messages of one key run one after the other and in order, those of different keys at once (TR-71), and one handler may let others
-pass a message that waits (TR-62)."""
+"""Tests `order_by` and `ordered`.
+
+Messages with the same key run serially and in order, and different keys run concurrently (TR-71). With `ordered=False`, later
+messages may overtake a waiting message (TR-62).
+"""
 
 from __future__ import annotations
 
@@ -33,13 +36,16 @@ ByHand = Callable[[Worker], Worker]
 
 
 def order(text: str, customer: str | None = None, **properties: Any) -> Message:
-    """`a1` is the first message of customer a, unless another is named; of customer `-`, there is none."""
+    """Return an order whose customer defaults to the first character of `text`. The customer `-` omits the property."""
     customer = customer or text[0]
     return Message(text, properties={"uuid": text, **({} if customer == "-" else {"customer": customer}), **properties})
 
 
 class Ran:
-    """A handler that notes what it begins and what ends well. What `gates` names waits for them; what `fails` names raises."""
+    """A handler that records the bodies that it starts and finishes.
+
+    It blocks on the event in `gates` for a body, and raises the error that `fails` returns.
+    """
 
     def __init__(self) -> None:
         self.begun: list[str] = []
@@ -81,7 +87,7 @@ def ran() -> Ran:
 
 @contextmanager
 def passing(clock: ManualClock) -> Iterator[None]:
-    """Time passes, fifty times as fast."""
+    """Advance the manual clock in the background at about fifty times real speed."""
     over = threading.Event()
 
     def tick() -> None:
@@ -99,7 +105,7 @@ def passing(clock: ManualClock) -> Iterator[None]:
 
 @pytest.fixture(params=["scripted", "embedded"])
 def url(request: pytest.FixtureRequest) -> Iterator[str]:
-    """A provider that cannot delay, and one that does."""
+    """Provide the URL of a provider that cannot delay a redelivery (scripted) or that can (embedded)."""
     if request.param == "embedded":
         yield f"embedded:keys-{secrets.token_hex(6)}?redelivery_limit=-1"
     else:
@@ -110,7 +116,7 @@ def url(request: pytest.FixtureRequest) -> Iterator[str]:
 
 @pytest.fixture
 def put(url: str, clock: ManualClock) -> Iterator[Callable[[list[str]], None]]:
-    """Send orders, on the clock of the worker."""
+    """Provide a function that sends orders over a connection that uses the manual clock."""
     with connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
         producer = own.create_session().create_producer(Q)
         yield lambda texts: producer.send_many(map(order, texts)) and None
@@ -150,7 +156,7 @@ def test_key_order_is_kept_despite_random_failures(
 
 @pytest.mark.rule("TR-71")
 def test_busy_key_does_not_block_other_keys(backend: ScriptedBackend, ran: Ran) -> None:
-    """Not even behind more messages than handlers would be given in a second."""
+    """Other keys run even if they are queued behind a long backlog of the busy key."""
     ran.gates = {"a0": threading.Event(), "b0": threading.Event()}
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=3, order_by="customer")(ran)
@@ -213,7 +219,7 @@ def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
         clock.advance(5.0)
         wait_until(lambda: len(backend.settlements) == 3)
     told = [one for one in events if one.name == "order_waits"]
-    assert len(told) == (0 if "ordered" in settings else 1)  # said once a message, however often it is looked at
+    assert len(told) == (0 if "ordered" in settings else 1)  # emitted once per message, however often the message is checked
     for one in told:
         assert (one.fields["seconds"], one.fields["lease_left"]) == (5.0, 20.0)
     assert Verb.RELEASE not in [one.outcome.verb for one in backend.settlements]
@@ -222,7 +228,7 @@ def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
 @pytest.mark.rule("TR-71")
 def test_parked_message_frees_key_and_waits_for_key_once_decided(backend: ScriptedBackend, ran: Ran, tmp_path: Any) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
-    history.claim(Q, "a0", source="uuid", lease=0.001)  # by a worker that died
+    history.claim(Q, "a0", source="uuid", lease=0.001)  # the claim of a worker that died
     ran.gates = {"a1": threading.Event()}
     worker = Worker(backend.url, history=history)
     worker.trigger(Q, concurrency=4, order_by="customer")(ran)
@@ -264,7 +270,7 @@ def test_key_stays_busy_until_dead_letter_is_confirmed(backend: ScriptedBackend,
 def test_key_order_is_kept_across_suspension_and_restart(
     url: str, put: Callable[[list[str]], None], ran: Ran, clock: ManualClock, by_hand: ByHand
 ) -> None:
-    """Retries are used up, the trigger is suspended, and later its worker is started anew."""
+    """The retries are exhausted, the trigger is suspended, and then the worker is restarted."""
     ran.fails = lambda body, run: TransientError("down") if run == 1 and body in ("a0", "b0") else None
     worker = by_hand(Worker(url, history=MemoryHistory(clock=clock)))
     worker.trigger(Q, concurrency=4, order_by="customer", on_retry_failure="suspend")(ran)
@@ -301,7 +307,7 @@ def test_running_handler_keeps_key_busy_after_connection_loss(backend: ScriptedB
 def test_messages_released_at_hold_limit_keep_their_order(
     ran: Ran, by_hand: ByHand, clock: ManualClock, settings: dict[str, Any]
 ) -> None:
-    """The younger ones go back too, or would be run before it."""
+    """Newer messages are released too, because they would otherwise overtake the released message."""
     ran.gates = {"a0": threading.Event()}
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, hold_limit=20.0)) as backend:
         worker = by_hand(Worker(backend.url, history=MemoryHistory(clock=clock)))

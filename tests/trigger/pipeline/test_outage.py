@@ -1,4 +1,4 @@
-"""A history that does not answer (TR-49, TR-50): each policy, the mark on each message, and what is told when it is back."""
+"""Tests each `history_unavailable` policy, and the events emitted during and after a history outage (TR-49, TR-50)."""
 
 from __future__ import annotations
 
@@ -84,11 +84,11 @@ def test_run_policy_handles_and_reports_each_message_during_outage(
     with worker:
         backend.deliver(Q, [message("a", "1"), message("b", "2")])
         wait_until(lambda: len(backend.settlements) == 2)
-        assert worker.triggers[Q].pipeline.counters.store_errors < 3  # not asked for each message
+        assert worker.triggers[Q].pipeline.counters.store_errors < 3  # the history is not called for every message
         assert worker.triggers[Q].pipeline.suspended is None
         away.off = None
         wait_until(lambda: history.lookup(Q, "2", source="uuid") is not None)
-        backend.deliver(Q, [message("a", "1"), message("c", "3")])  # what ran meanwhile is known now
+        backend.deliver(Q, [message("a", "1"), message("c", "3")])  # message 1 ran during the outage and has now been recorded
         wait_until(lambda: len(backend.settlements) == 4)
     assert ran == ["a", "b", "c"]
     assert marked(events) == ["1", "2"]
@@ -123,7 +123,7 @@ def test_run_policy_acknowledges_message_and_records_it_later(
 def test_committed_message_is_recorded_when_history_recovers(
     history: DocumentHistory, events: list[Event], switchable: Switchable
 ) -> None:
-    """TR-37: the message was committed with what its handler sent; a further copy of it is a Duplicate."""
+    """The message was committed together with the handler's sends, so a later copy must be a Duplicate (TR-37)."""
     away = switchable(history)
     ran: list[str] = []
 
@@ -283,7 +283,7 @@ def test_messages_without_id_run_unrecorded_with_one_warning(
     with worker:
         for text in ("1", "2", "3", "4"):
             one = Message(text, properties={"uuid": ""} if text == "4" else {})
-            one.content.message_id = ""  # what a provider makes of a sender that asked for none
+            one.content.message_id = ""  # providers report an empty id if the sender disabled message ids
             backend.deliver(Q, one)
         backend.deliver(Q, message("5", "X"))
         backend.deliver("queue:///other", message("6", "X"))

@@ -1,4 +1,6 @@
-"""Decisions about parked copies, carried out by a running worker (TR-34): run once, through the same pipeline, never lost."""
+"""Tests that a running worker carries out decisions about parked messages. Each message runs once, through the normal pipeline, and
+is never lost (TR-34).
+"""
 
 from __future__ import annotations
 
@@ -38,7 +40,7 @@ def history(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Document
 
 
 def park(history: DocumentHistory, id: str = "1", body: str = "tea", *, delivery_count: int = 2) -> None:  # noqa: A002
-    """What a worker left that died in its handler, parked by another."""
+    """Park a message as if one worker had died in its handler and another had found the abandoned claim."""
     content = PlainContent(kind=MessageKind.TEXT, body=body, message_id=f"ID:{id}", destination=Q, properties={"uuid": id})
     assert history.claim(Q, id, token=f"owner of {id}", source="uuid", lease=0.0).claimed
     history.park(Q, id, token="parker", source="uuid", envelope=encode(content), reason="abandoned", delivery_count=delivery_count)
@@ -68,7 +70,7 @@ def test_decision_new_runs_parked_message_with_original_id(
     with worker:
         counters = worker.triggers[Q].pipeline.counters
         backend.deliver(Q, [Message("late copy", properties={"uuid": "1"})])
-        wait_until(lambda: backend.settlements)  # acknowledged: the parked copy stands for it
+        wait_until(lambda: backend.settlements)  # the late copy is acknowledged because the message is already parked
         history.decide(Q, "1", Status.NEW, "ada")
         wait_until(lambda: state(history) is State.COMPLETED)
         wait_until(lambda: counters.completed == 1)
@@ -228,7 +230,8 @@ def test_abandoned_decided_message_is_parked_again_or_resolved(backend: Scripted
     die_with_it()
     ran: list[int] = []
     plain = Worker(backend.url, history=history)
-    plain.trigger(Q, in_doubt="acknowledge")(lambda: None)  # whatever the policy: the history has the only copy
+    # The message is parked despite this policy, because the history has the only copy.
+    plain.trigger(Q, in_doubt="acknowledge")(lambda: None)
     with plain:
         wait_until(lambda: plain.triggers[Q].pipeline.counters.parked == 1)
     (one,) = history.in_doubt(Q)

@@ -1,4 +1,4 @@
-"""The pipeline on a scripted backend: what is run, settled and written, for each decision.
+"""Tests which messages the pipeline runs, settles and records for each decision, on a scripted backend.
 
 TR-28, TR-32, TR-34, TR-35, TR-37, TR-39, TR-40, TR-45, TR-46, TR-49, TR-50, TR-55, TR-62, TR-66, TR-67.
 """
@@ -132,7 +132,7 @@ def test_failed_message_is_settled_according_to_on_error(
         if on_error == "dead_letter":
             assert first.outcome.properties["JMS_jmsclient_error_type"] == "ValueError"
             assert first.outcome.properties["JMS_jmsclient_error_text"] == "bad iban second line"
-        if on_error == "redeliver" and with_history:  # TR-46: our own redelivery is New, attempt 2
+        if on_error == "redeliver" and with_history:  # a redelivery that the trigger requested is New, as attempt 2 (TR-46)
             wait_until(lambda: len(backend.settlements) == 2)
             assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]
     if history is not None:
@@ -189,7 +189,7 @@ def test_resolver_decides_abandoned_message(backend: ScriptedBackend, answer: St
         backend.deliver(Q, again)
         wait_until(lambda: len(backend.settlements) == 2)
     assert verbs(backend) == [Verb.ACCEPT] * 2
-    assert len(asked) == 1  # the next copy finds the answer in the history
+    assert len(asked) == 1  # the resolver's result is in the history when the second copy arrives
     assert asked[0].entry is not None
     assert (asked[0].id, asked[0].source, asked[0].delivery_count) == ("1", "uuid", 2)
     assert ran == ([2] if answer is Status.NEW else [])
@@ -226,7 +226,7 @@ def test_in_doubt_message_is_parked_once_with_full_copy(backend: ScriptedBackend
 
 @pytest.mark.rule("TR-35")
 def test_copy_in_progress_is_deferred_then_duplicate(backend: ScriptedBackend, history: DocumentHistory) -> None:
-    """TR-67: the scripted backend cannot delay a release, so the client holds it, unsettled."""
+    """The scripted backend cannot delay a release, so the client holds the copy unsettled (TR-67)."""
     claim = history.claim(Q, "1", source="uuid", lease=2.0)
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -237,7 +237,7 @@ def test_copy_in_progress_is_deferred_then_duplicate(backend: ScriptedBackend, h
 
     with worker:
         backend.deliver(Q, [Message("copy", properties={"uuid": "1"}), Message("other", properties={"uuid": "2"})])
-        wait_until(lambda: ran == ["other"])  # held ones delay no other message
+        wait_until(lambda: ran == ["other"])  # a deferred message does not delay other messages
         assert counters(worker).in_progress == 1
         history.complete(Q, "1", source="uuid", token=claim.token)
         wait_until(lambda: len(backend.settlements) == 2)
@@ -281,7 +281,7 @@ def test_message_with_lost_lease_is_neither_completed_nor_accepted(
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})])
         wait_until(lambda: len(backend.settlements) == 2)
-    assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]  # given back (TR-66), then a Duplicate
+    assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]  # released (TR-66), then accepted as a Duplicate
     assert [one.name for one in events if one.name == "lease_lost"] == ["lease_lost"]
 
 
@@ -297,7 +297,7 @@ def test_lease_is_renewed_while_handler_runs(backend: ScriptedBackend, by_hand: 
 
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})])
-        assert started.wait(30)  # from here on the trigger knows of its lease
+        assert started.wait(30)  # the trigger is now tracking the lease
         leased.outlast(30.0)
         assert leased.lookup(Q, "1", source="uuid").lease_alive
         release.set()
@@ -322,7 +322,7 @@ def test_trigger_suspends_during_history_outage_and_resumes(
         backend.deliver(Q, ["a", "b"])
         wait_until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
         assert ran == []
-        wait_until(lambda: len(backend.waiting(Q)) == 2)  # given back, uncounted
+        wait_until(lambda: len(backend.waiting(Q)) == 2)  # released without increasing the delivery count
         failing.off = None
         wait_until(lambda: len(ran) == 2)
     assert ran == [1, 1]
@@ -497,14 +497,13 @@ def test_later_stop_cannot_extend_grace_period(backend: ScriptedBackend) -> None
     backend.deliver(Q, "1")
     assert started.wait(30)
     worker.request_stop(0.0)
-    report = worker.stop(60.0)  # the drain was ended already: it does not wait for the handler
+    report = worker.stop(60.0)  # the first request set the grace period to zero, so this call does not wait
     go_on.set()
     assert report.triggers[0].unfinished == 1
 
 
 @pytest.mark.rule("TR-58")
 def test_message_over_delivery_limit_is_dead_lettered_unless_duplicate(backend: ScriptedBackend, history: DocumentHistory) -> None:
-    """TR-58."""
     claim = history.claim(Q, "done", source="uuid")
     history.complete(Q, "done", source="uuid", token=claim.token)
     ran: list[str] = []

@@ -1,4 +1,4 @@
-"""Used-up retries suspend the trigger; a monitor, or the application, resumes it (TR-56, TR-57, TR-59, TR-60)."""
+"""Tests that exhausted retries suspend a trigger, and that a monitor or the application resumes it (TR-56, TR-57, TR-59, TR-60)."""
 
 from __future__ import annotations
 
@@ -166,7 +166,7 @@ def test_transient_resolver_error_suspends_trigger_if_configured(backend: Script
         wait_until(lambda: suspended(worker) == "retry_failure")
         ready.set()
         wait_until(lambda: [one.outcome.verb for one in backend.settlements][-1:] == [Verb.ACCEPT])
-    assert counts == [1]  # no handler had seen it: given back uncounted
+    assert counts == [1]  # no handler saw the message, so its delivery count did not rise
 
 
 def test_monitor_without_suspend_policy_is_rejected(backend: ScriptedBackend) -> None:
@@ -181,7 +181,7 @@ def test_monitor_without_suspend_policy_is_rejected(backend: ScriptedBackend) ->
 
 @pytest.mark.rule("RA-16")
 def test_stop_while_suspended_runs_taken_messages() -> None:
-    """Taken messages are acknowledged already: under DELIVER_ALL only a handler can save them."""
+    """Taken messages are already acknowledged, so with DELIVER_ALL they must run or they are lost."""
     ran: list[str] = []
     worker = Worker()
 

@@ -1,4 +1,6 @@
-"""What a trigger read ahead, and a worker that stops: the provider has it no more, so it is run or named (RA-16, TR-57)."""
+"""Tests stopping a worker that has read ahead. The provider no longer has the taken messages, so each is run or reported as
+discarded (RA-16, TR-57).
+"""
 
 from __future__ import annotations
 
@@ -21,8 +23,10 @@ When = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 
 class Busy:
-    """A worker inside its first call, whose buffer has four more messages that were taken. Each call takes `seconds` of the manual
-    clock, once `go` is set."""
+    """A worker that has taken five messages and is blocked in its first call.
+
+    Once `proceed` is set, each call advances the manual clock by `seconds`.
+    """
 
     def __init__(
         self,
@@ -69,7 +73,7 @@ def ids_of(events: list[Event]) -> list[str]:
 def test_stop_with_default_grace_runs_all_taken_messages(
     busy: Callable[..., Busy], when: When, events: list[Event], concurrency: int
 ) -> None:
-    """However long that takes; at the signal it says how many messages that are."""
+    """The stop has no time limit, and the worker reports how many taken messages remain."""
     one = busy(seconds=40.0, concurrency=concurrency)
     when(lambda: named(events, "taken_left"), one.go.set)
     report = one.worker.stop()
@@ -83,12 +87,13 @@ def test_stop_with_default_grace_runs_all_taken_messages(
 def test_explicit_grace_period_discards_and_reports_remaining_messages(
     busy: Callable[..., Busy], when: When, events: list[Event]
 ) -> None:
-    """No handler begins after the grace: it would be cut off in the middle of its work."""
+    """No handler starts after the grace period, because it would be interrupted before it finishes."""
     one = busy(seconds=20.0, grace=30.0)
     when(lambda: named(events, "taken_left"), one.go.set)
     report = one.worker.stop()
     assert one.ran == ["1", "2"]
-    assert sorted(ids_of(events)) == one.ids[2 - report.triggers[0].unfinished :]  # the grace ends just as the second call does
+    # The grace period may expire just before or just after the second call returns.
+    assert sorted(ids_of(events)) == one.ids[2 - report.triggers[0].unfinished :]
     assert (report.clean, report.triggers[0].discarded) == (False, 3)
     assert "any left after 30 s are dropped" in named(events, "taken_left")[0].text
 
@@ -110,7 +115,7 @@ def test_second_stop_request_discards_taken_messages_and_reports_ids(
 def test_keyboard_interrupt_during_stop_closes_worker(
     busy: Callable[..., Busy], monkeypatch: pytest.MonkeyPatch, events: list[Event]
 ) -> None:
-    """As a second Ctrl-C does in a program that called `run`."""
+    """This happens on a second Ctrl-C in a program that called `run`."""
     one = busy()
     trigger = one.worker.triggers["t"]
     join = trigger.join
@@ -131,7 +136,7 @@ def test_keyboard_interrupt_during_stop_closes_worker(
 def test_stop_waits_for_retries_of_taken_message(
     backend: ScriptedBackend, clock: ManualClock, by_hand: Any, events: list[Event], when: When
 ) -> None:
-    """What the provider brings again goes back instead; a taken one was gone."""
+    """A stop releases a kept message that waits for a retry. A taken message cannot be released and would be lost."""
     ran: list[str] = []
     worker = by_hand(Worker(backend.url))
 
@@ -148,7 +153,7 @@ def test_stop_waits_for_retries_of_taken_message(
     passing = threading.Event()
 
     def pass_time() -> None:
-        while len(ran) < 3 and not passing.wait(0.005):  # what is closed then has seconds for it, not a moment
+        while len(ran) < 3 and not passing.wait(0.005):  # stop advancing after the last attempt, so that closing does not time out
             clock.advance(5.0)
 
     threading.Thread(target=pass_time, daemon=True).start()

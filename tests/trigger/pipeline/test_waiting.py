@@ -1,4 +1,6 @@
-"""What waits in a trigger's buffer behind busy handlers goes back after a while, uncounted, and comes again when one is free."""
+"""Tests that messages buffered behind busy handlers are released after a while, without counting as a delivery, and that fetching
+then resumes.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +20,8 @@ Q = "queue:///orders"
 
 
 @pytest.mark.rule("RA-13")
-@pytest.mark.parametrize("concurrency", [1, 2])  # one is inline: the watchdog looks
+# With a concurrency of 1 the handler runs inline and the watchdog releases the messages.
+@pytest.mark.parametrize("concurrency", [1, 2])
 def test_idle_buffered_messages_are_released_and_fetching_resumes(
     events: list[Event], monkeypatch: pytest.MonkeyPatch, concurrency: int
 ) -> None:
@@ -74,7 +77,7 @@ def test_buffered_messages_are_released_at_half_the_hold_limit(events: list[Even
 
 @pytest.mark.rule("RA-9")
 def test_slow_handler_prefetches_few_messages() -> None:
-    """Of twelve slow messages one worker took ten, while the other had nothing to do."""
+    """A slow worker must not prefetch most of the queue while another worker is idle."""
     go_on = threading.Event()
     done: list[str] = []
     slow, free = Worker(history="memory:"), Worker(history="memory:")

@@ -1,5 +1,7 @@
-"""A message that a handler failed on comes again a little later each time, and what a trigger gives back because it stops or is
-suspended uses up no redelivery limit (IF-12, TR-45, TR-57, TR-62, TR-66, TR-67). Time is moved by hand."""
+"""Tests the growing redelivery delay after handler failures (IF-12, TR-45, TR-57, TR-62, TR-66, TR-67).
+
+A release caused by a stop or a suspension does not count towards the redelivery limit. The tests use a manual clock.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +29,7 @@ ByHand = Callable[[Worker], Worker]
 
 @pytest.fixture(params=["scripted", "embedded"])
 def url(request: pytest.FixtureRequest) -> Iterator[str]:
-    """A provider that cannot delay, and one that does."""
+    """Provide the URL of a provider that cannot delay a redelivery (scripted) or that can (embedded)."""
     if request.param == "embedded":
         yield f"embedded:backing-off-{secrets.token_hex(6)}?redelivery_limit=-1"
     else:
@@ -37,7 +39,7 @@ def url(request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 class Ran:
-    """A handler that raises for what begins with `!`, as long as it is `broken`."""
+    """A handler that records its calls. While `broken` is true, it raises for bodies that start with `!`."""
 
     def __init__(self) -> None:
         self.broken = True
@@ -57,21 +59,21 @@ class Ran:
 
     @property
     def silent(self) -> bool:
-        """It is not called; a moment is given to whoever would."""
+        """Whether no new call has been recorded after a short wait."""
         time.sleep(0.03)
         return self._ran.empty()
 
 
 @pytest.fixture
 def put(url: str, clock: ManualClock) -> Iterator[Callable[..., None]]:
-    """Send texts, on the clock of the worker."""
+    """Provide a function that sends texts over a connection that uses the manual clock."""
     with connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
         producer = own.create_session().create_producer(Q)
         yield lambda *texts: producer.send_many(texts) and None
 
 
 def until_next(ran: Ran, clock: ManualClock, wait: float) -> tuple[str, int]:
-    """The next run, for which about `wait` seconds have to pass and no less."""
+    """Advance the clock until the handler runs again, and return that call. Assert that at least `wait` seconds passed."""
     passed = 0.0
     while ran.silent:
         assert passed < 2 * wait + 1, "it was not run again"
@@ -103,7 +105,7 @@ def test_redelivery_backs_off_from_second_failure(
 def test_backoff_blocks_later_messages_only_on_ordered_trigger(
     url: str, put: Callable[..., None], by_hand: ByHand, clock: ManualClock, settings: dict[str, Any], others_wait: bool
 ) -> None:
-    """A serial trigger, or a window of one; else the others go on."""
+    """Order is kept by a serial trigger or a prefetch of one. Otherwise later messages continue."""
     ran = Ran()
     worker = by_hand(Worker(url, history=MemoryHistory(clock=clock)))
     worker.trigger(Q, on_error="redeliver", **settings)(ran)
@@ -120,7 +122,7 @@ def test_backoff_blocks_later_messages_only_on_ordered_trigger(
 
 @pytest.mark.rule("TR-67")
 def test_at_most_half_the_window_backs_off_in_client(backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock) -> None:
-    """Beyond that a message goes back at once, counted, and no more is asked for before one is due."""
+    """Further failed messages are released immediately and counted as deliveries. Fetching pauses until a held message is due."""
     ran = Ran()
     worker = by_hand(Worker(backend.url, history=MemoryHistory(clock=clock)))
     worker.trigger(Q, on_error="redeliver", concurrency=2, prefetch=8, resolver=lambda _: Status.NEW)(ran)
@@ -137,7 +139,7 @@ def test_at_most_half_the_window_backs_off_in_client(backend: ScriptedBackend, b
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("how", ["a suspension", "a stop"])
 def test_release_on_suspend_or_stop_does_not_count_as_redelivery(how: str) -> None:
-    """The fault is not the message's: its queue would have it on the error destination after one failure."""
+    """The redelivery limit is zero, so a single counted redelivery would dead-letter the message."""
     url = f"embedded:uncounted-{secrets.token_hex(6)}?redelivery_limit=0"
     ran = Ran()
 
@@ -172,7 +174,7 @@ def test_release_on_suspend_or_stop_does_not_count_as_redelivery(how: str) -> No
 
 @pytest.mark.parametrize("with_history", [True, False])
 def test_trigger_does_not_dead_letter_to_its_own_queue(by_hand: ByHand, clock: ManualClock, with_history: bool) -> None:
-    """It copied them to where they were: without an end, or until the copy was taken for a Duplicate and was gone."""
+    """A copy to the same queue would loop forever, or be discarded as a Duplicate."""
     url = f"embedded:own-{secrets.token_hex(6)}"
     ran = Ran()
     worker = by_hand(Worker(url, history=MemoryHistory(clock=clock) if with_history else None))

@@ -1,4 +1,4 @@
-"""What the log says of a handler that failed (TR-45, TR-57)."""
+"""Tests the log output for failed handlers (TR-45, TR-57)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TR-45: the next worker finishes dead-lettering that a stop has interrupted."""
+"""Tests that the next worker finishes dead-lettering that a stop interrupted (TR-45)."""
 
 import threading
 import uuid

@@ -1,4 +1,4 @@
-"""Joins: AND, OR and XOR by activation id; sets survive a restart, and what waits too long is parked (TR-63)."""
+"""Tests AND, OR and XOR joins by activation id. Sets survive a restart, and expired sets are parked (TR-63)."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_and_join_runs_complete_set_once_in_declared_order(backend: ScriptedBack
 
     with worker:
         backend.deliver(B, [part({"amount": 1}, "b1"), part({"amount": 2}, "b2", "y")])
-        wait_until(lambda: len(backend.settlements) == 2)  # acknowledged: the history has them
+        wait_until(lambda: len(backend.settlements) == 2)  # the members are acknowledged once the history has stored them
         assert ran == []
         backend.deliver(B, [part({"amount": 1}, "b1")])  # a second copy of a member
         wait_until(lambda: worker.triggers[J].counters["duplicate"] == 1)
@@ -97,7 +97,7 @@ def test_set_survives_restart_and_transient_error(backend: ScriptedBackend, hist
         wait_until(lambda: len(backend.settlements) == 1)
     with make() as worker:
         backend.deliver(B, part("b", "b1"))
-        wait_until(lambda: worker.triggers[J].counters["completed"] == 2)  # the member, then the set
+        wait_until(lambda: worker.triggers[J].counters["completed"] == 2)  # the member and the set each count once
     assert attempts == [1, 2]
 
 
@@ -170,7 +170,7 @@ def test_or_join_runs_every_message(backend: ScriptedBackend) -> None:
         backend.deliver(A, part("a", "1"))
         backend.deliver(B, [part("b", "2", None), part("again", "1")])
         wait_until(lambda: len(backend.settlements) == 3)
-        assert worker.triggers[J].counters["duplicate"] == 1  # one history for all of its destinations
+        assert worker.triggers[J].counters["duplicate"] == 1  # all destinations of the join share one history
         assert worker.triggers[J].disable() == 0
         assert (backend.demand(A), backend.demand(B)) == (0, 0)
     assert sorted(ran) in (["a", "b"], ["again", "b"])
@@ -281,7 +281,8 @@ def test_dead_lettered_set_runs_once_when_members_are_requeued(
             backend.deliver(B, [part("b", "b1")])
         wait_until(lambda: len(backend.waiting(errors)) == size)
         wait_until(lambda: worker.triggers[J].counters["completed"] >= size + 1)
-        dead = sorted(backend.waiting(errors), key=lambda one: str(one.properties()["uuid"]))  # they joined in any order
+        # The members may have joined in any order.
+        dead = sorted(backend.waiting(errors), key=lambda one: str(one.properties()["uuid"]))
         assert [one.properties()[ORIGINAL_DESTINATION] for one in dead] == [A, B][:size]
         broken = False
         copies = [Message(str(one.body()), properties=dict(one.properties())) for one in dead]
@@ -289,7 +290,7 @@ def test_dead_lettered_set_runs_once_when_members_are_requeued(
             backend.deliver(where, [message])
         wait_until(lambda: len(ran) == 2)
         wait_until(lambda: history.decided(J) == [])
-        for message, where in zip(copies, (A, B), strict=False):  # a second time
+        for message, where in zip(copies, (A, B), strict=False):  # requeue the members a second time
             backend.deliver(where, [message])
         wait_until(lambda: worker.triggers[J].counters["duplicate"] == size)
     assert ran == [["a1", "b1"][:size]] * 2

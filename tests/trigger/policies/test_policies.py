@@ -1,4 +1,4 @@
-"""What the settings of a trigger say about messages that are no plain New or Duplicate: each policy, and what it may not do.
+"""Tests the trigger settings for messages that are neither plainly New nor Duplicate.
 
 TR-28, TR-32 to TR-36, TR-39, TR-40, TR-45, TR-55, TR-58.
 """
@@ -39,17 +39,17 @@ def message(uuid: str, body: str = "a") -> Message:
 
 @pytest.fixture
 def history(clock: ManualClock) -> DocumentHistory:
-    """Its time stands still, as the worker's does that lives on `clock`."""
+    """Return an in-memory history on the manual clock."""
     return MemoryHistory(clock=clock)
 
 
-# policy -> how it is settled, how often it ran, what is then known of it, how many copies are at the error destination
+# policy -> (settlement, number of runs, final history state, number of dead letters)
 IN_DOUBT = {
     "acknowledge": (Verb.ACCEPT, 0, State.PROCESSING, 0),
     "dead_letter": (Verb.ACCEPT, 0, State.PROCESSING, 1),
     "redeliver": (Verb.RETRY, 0, State.PROCESSING, 0),
     "run": (Verb.ACCEPT, 1, State.COMPLETED, 0),
-    None: (Verb.ACCEPT, 0, State.PROCESSING, 1),  # not durable: dead_letter
+    None: (Verb.ACCEPT, 0, State.PROCESSING, 1),  # the default is dead_letter if the history is not durable
 }
 
 
@@ -70,7 +70,7 @@ def test_abandoned_message_follows_in_doubt_policy(
     with worker:
         backend.deliver(Q, message("1"), delivery_count=2)
         wait_until(lambda: backend.settlements)
-        counters = worker.triggers[Q].counters  # a message that goes back comes again
+        counters = worker.triggers[Q].counters  # a released message is redelivered and counted again
         assert counters["abandoned"] == 1 or (policy == "redeliver" and counters["abandoned"] == counters["in_doubt"] > 0)
     assert verbs(backend)[0] is verb
     assert ran == [2] * runs
@@ -96,7 +96,7 @@ def test_park_needs_a_durable_history(backend: ScriptedBackend) -> None:
 def test_in_progress_message_can_be_treated_as_in_doubt(
     backend: ScriptedBackend, events: list[Event], tmp_path: Path, durable: bool
 ) -> None:
-    """Acknowledged while the first worker still runs: its `complete` then settles the parked copy (TR-34)."""
+    """The copy is acknowledged while the first worker still runs. That worker's `complete` then removes the parked copy (TR-34)."""
     history = open_history(f"sqlite:{tmp_path / 'history.db'}" if durable else "memory:")
     claim = history.claim(Q, "1", source="uuid", lease=60.0)
     worker = Worker(backend.url, history=history)
@@ -140,7 +140,7 @@ def test_abandoned_retry_option_reruns_message_and_reports_it(
 def test_lease_is_renewed_only_until_max_run_time(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, taken_over: bool
 ) -> None:
-    """Past its lease a run still completes with its own token, unless another has the entry now (TR-39)."""
+    """A run can still complete after its lease has expired, unless another worker has taken over the entry (TR-39)."""
     go_on = threading.Event()
     worker = by_hand(Worker(backend.url, history=history))
 
@@ -254,7 +254,7 @@ def test_message_without_id_reaches_resolver_and_is_not_recorded(
 
 @pytest.mark.rule("TR-33")
 def test_triggers_on_same_topic_have_separate_histories() -> None:
-    """And one that keeps its name keeps its history, whatever its function is called."""
+    """The history belongs to the trigger's name, so renaming the handler function keeps it."""
     history = open_history("memory:")
     ran: list[str] = []
     worker, renamed = Worker(history=history), Worker(history=history)
@@ -285,7 +285,7 @@ def test_triggers_on_same_topic_have_separate_histories() -> None:
 
 
 class LosesReplies(MemoryHistory):
-    """Carries out, then says that it did not answer, as often as asked to."""
+    """A history that executes the next `losing` claim calls and then raises as if their replies were lost."""
 
     losing = 0
 
@@ -299,7 +299,9 @@ class LosesReplies(MemoryHistory):
 
 @pytest.mark.rule("TR-39")
 def test_unconfirmed_claim_is_released_by_token(backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock) -> None:
-    """It was made, nobody heard: without the release its message would be in progress for a lease, and then In Doubt."""
+    """The claim was stored but its reply was lost. Without the release, the message would be in progress until the lease expires,
+    and then In Doubt.
+    """
     history = LosesReplies(clock=clock)
     history.losing = 1
     attempts: list[int] = []
@@ -316,7 +318,7 @@ def test_unconfirmed_claim_is_released_by_token(backend: ScriptedBackend, by_han
         assert entry is not None
         assert entry.state is State.PROCESSING
         assert attempts == []
-        clock.advance(1.0)  # the probe
+        clock.advance(1.0)  # triggers the next probe of the history
         wait_until(lambda: verbs(backend)[-1:] == [Verb.ACCEPT])
         assert worker.triggers[Q].counters["in_progress"] == 0
     assert attempts == [1]
@@ -327,7 +329,9 @@ def test_unconfirmed_claim_is_released_by_token(backend: ScriptedBackend, by_han
 def test_message_resolved_by_two_workers_runs_at_most_once(
     backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, answer: Status
 ) -> None:
-    """The claim is what decides, for both were asked about the same abandoned run; and it is counted once a delivery (TR-65)."""
+    """Both resolvers are called for the same abandoned run, so the claim decides which worker runs it. Each delivery is counted
+    once (TR-65).
+    """
     history.claim("book", "1", source="uuid", lease=0.0)
     both_asked = threading.Barrier(2)
     go_on = threading.Event()
@@ -436,7 +440,7 @@ def test_message_over_delivery_limit_is_not_run(
         ran.append(delivery.delivery_count)
 
     with worker:
-        for number, count in enumerate((3, 4, -1)):  # the limit itself, above it, a count that says nothing
+        for number, count in enumerate((3, 4, -1)):  # at the limit, above the limit, and unknown
             backend.deliver(Q, message(str(number)), delivery_count=count)
         wait_until(lambda: len(backend.settlements) == 3)
     assert ran == [3, -1]
@@ -465,7 +469,7 @@ def test_concurrent_transacted_trigger_on_topic_is_rejected(backend: ScriptedBac
     ids=["on_error", "in_doubt", "on_max_deliveries"],
 )
 def test_dead_letter_policy_without_any_error_destination_fails_at_start(settings: dict[str, Any]) -> None:
-    """Else the first such message would end it."""
+    """Otherwise the first message to be dead-lettered would stop the trigger."""
     capabilities = Capabilities(drain="yes", reject="requeue", release_without_count=True)
     with ScriptedBackend(capabilities) as backend:
         for history in (None, "memory:"):
@@ -477,7 +481,7 @@ def test_dead_letter_policy_without_any_error_destination_fails_at_start(setting
             elsewhere.trigger(Q, error_destination=ERRORS, **settings)(lambda: None)
             with elsewhere:
                 assert elsewhere.triggers[Q].running
-    assert DEFAULT_CAPABILITIES.reject == "dead_letter"  # what the other tests of this file rely on
+    assert DEFAULT_CAPABILITIES.reject == "dead_letter"  # the other tests in this file rely on this default
 
 
 @pytest.mark.rule("TR-33")

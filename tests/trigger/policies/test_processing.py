@@ -1,6 +1,7 @@
-"""Each way of a message that does not simply run and end well, driven by hand: what it asks for, in order, and how it ends.
+"""Tests the policy generators directly: the effects that each requests, in order, and its final outcome.
 
-No thread, provider or trigger: the history is a dictionary on a clock that stands still, and all else is played by `Life`.
+The tests use no threads, provider or trigger. The history is in memory on a manual clock, and `PolicyDriver` simulates everything
+else.
 """
 
 from __future__ import annotations
@@ -59,13 +60,13 @@ NO_QUEUE = InvalidDestinationError("there is no such queue")
 
 
 class Durable(MemoryHistory):
-    """As far as a trigger asks."""
+    """An in-memory history that claims to be durable."""
 
     durable = True
 
 
 class Life:
-    """One message and all that it meets; `steps` is what happened, `told` the events about it."""
+    """Runs the policies for one message and records the requested effects in `steps`."""
 
     def __init__(
         self,
@@ -118,7 +119,7 @@ class Life:
         self._handler, self._resolver, self._copy, self._stops = iter(handler), resolver, copy, stops
 
     def lead(self) -> FinalAction | MarkCompleted | Redeliver | Defer:
-        """From its claim to its end."""
+        """Claim the message, run its policies and handler, and return the final outcome."""
         claim = self.context.commands.claim(self.work, take_over=False, despite_loss=False)
         way = self.processing.decide(self.work, self._exchange(claim))
         while (end := self.along(way)) is FinalAction.RUN:
@@ -131,7 +132,7 @@ class Life:
         return end
 
     def along(self, way: PolicySteps) -> FinalAction | MarkCompleted | Redeliver | Defer:
-        """To the end of one way."""
+        """Run one policy generator to completion and return its outcome."""
         came: Any = None
         while True:
             try:
@@ -168,7 +169,7 @@ class Life:
 
     @property
     def entry(self) -> str | None:
-        """The state in which the message is left in the history."""
+        """The state of the message's history entry, or None if there is no entry."""
         found = self.history.lookup("t", "1", source="uuid")
         return None if found is None else found.state.value
 
@@ -187,7 +188,7 @@ def told() -> Iterator[list[str]]:
 
 
 def brief(end: FinalAction | MarkCompleted | Redeliver | Defer) -> str:
-    """An end in a few words."""
+    """Return a short description of a final outcome."""
     match end:
         case MarkCompleted(outcome=outcome):
             return f"completed: {outcome}"
@@ -200,7 +201,7 @@ def brief(end: FinalAction | MarkCompleted | Redeliver | Defer) -> str:
 
 
 def claimed_before(lease: float) -> Callable[[Life], None]:
-    """By a worker that has not said what became of it."""
+    """Return a setup function that adds another worker's unfinished claim with this lease."""
 
     def before(life: Life) -> None:
         life.history.claim("t", "1", source="uuid", token="theirs", lease=lease)
@@ -209,7 +210,7 @@ def claimed_before(lease: float) -> Callable[[Life], None]:
 
 
 def claimed_by(owner: str) -> Callable[[Life], None]:
-    """By this process."""
+    """Return a setup function that adds a claim owned by the process `owner`."""
 
     def before(life: Life) -> None:
         life.history.exchange([Claim(trigger="t", id="1", source="uuid", token="theirs", owner=owner)])
@@ -218,7 +219,7 @@ def claimed_by(owner: str) -> Callable[[Life], None]:
 
 
 def nothing(_: Life) -> None:
-    """The history knows nothing."""
+    """Leave the history empty."""
 
 
 def completed_before(life: Life) -> None:
@@ -227,7 +228,7 @@ def completed_before(life: Life) -> None:
 
 
 def taken_over_meanwhile(life: Life) -> None:
-    """While its handler runs, somebody else takes it over."""
+    """Make another worker take over the claim while the handler runs."""
 
     def handler() -> Iterator[BaseException]:
         life.clock.advance(100.0)
@@ -238,7 +239,7 @@ def taken_over_meanwhile(life: Life) -> None:
 
 
 def tried_before(times: int) -> Callable[[Life], None]:
-    """Other workers ran it, and it is to be tried again."""
+    """Return a setup function that records `times` attempts by other workers and leaves the entry `retrying`."""
 
     def before(life: Life) -> None:
         for _ in range(times):
@@ -249,7 +250,7 @@ def tried_before(times: int) -> Callable[[Life], None]:
 
 
 DEAD = this_process() + "0"
-"""A process of this number that began at another time."""
+"""The identity of a dead process: the current process id with a different start time."""
 ABANDONED, ELSEWHERE = claimed_before(0.0), claimed_before(9.0)
 RETRY_ONCE = ["run", "release", "pause 10", "claim", "run"]
 ONCE = Retry(1, first=10.0)
@@ -469,7 +470,7 @@ def test_policy_produces_expected_steps_outcome_and_events(
 
 @pytest.mark.rule("TR-69")
 def test_claim_of_dead_process_is_abandoned_after_five_seconds() -> None:
-    """And not five seconds after it was seen again; a last word that arrives meanwhile counts."""
+    """The five seconds start when the dead process is first detected. A completion that arrives during that time is honoured."""
     life = Life()
     claimed_by(DEAD)(life)
     assert brief(life.lead()) == "later: 5 s"
@@ -486,7 +487,7 @@ def test_claim_of_dead_process_is_abandoned_after_five_seconds() -> None:
 
 
 ENTRIES = {
-    "tr45-dead-lettered": "failed",  # `completed` is written by whoever carries the end out
+    "tr45-dead-lettered": "failed",  # the pipeline writes `completed` later, when it applies the outcome
     "tr45-redelivered": "retrying",
     "tr45-nowhere-to-go": "in_doubt",
     "tr57-stopped-meanwhile": "retrying",

@@ -1,4 +1,4 @@
-"""Whoever puts a dead letter back, with whatever tool, has it run: once, and also where the body was mended (TR-70)."""
+"""Tests that a requeued dead letter runs exactly once, whichever tool requeued it and even if its body was corrected (TR-70)."""
 
 from __future__ import annotations
 
@@ -31,13 +31,13 @@ def history(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
 
 
 def put_back(broker: TestBroker, dead: Message, body: str) -> None:
-    """As any program would: what is there goes on with the properties that it has."""
+    """Requeue a dead letter as any client would, by sending `body` with the dead letter's properties."""
     properties = {name: value for name, value in dead.properties.items() if not name.startswith("JMSX")}
     broker.send(Q, Message(body, properties=properties))
 
 
 @pytest.mark.rule("TR-70")
-@pytest.mark.parametrize("level", [logging.WARNING, logging.INFO])  # a duplicate that nobody hears of is accepted at once
+@pytest.mark.parametrize("level", [logging.WARNING, logging.INFO])  # a duplicate takes a faster path if its event is not logged
 @pytest.mark.parametrize("mended", ["as it was", "mended"])
 def test_requeued_dead_letter_runs_once(
     history: DocumentHistory, caplog: pytest.LogCaptureFixture, level: int, mended: str
@@ -59,7 +59,7 @@ def test_requeued_dead_letter_runs_once(
         first = broker.receive(DLQ)
         assert first is not None
         wait_until(lambda: counters.completed == 1)
-        put_back(broker, first, "as it was")  # and the bug is still there
+        put_back(broker, first, "as it was")  # the handler is still broken
         second = broker.receive(DLQ)
         assert second is not None
         wait_until(lambda: counters.completed == 2)
@@ -101,7 +101,9 @@ def test_dead_letter_requeued_during_outage_runs_after_recovery(
 def test_message_dead_lettered_again_during_outage_can_be_requeued(
     switchable: Any, events: list[Event], *, policy: Any, known: bool, named_run: dict[str, str]
 ) -> None:
-    """The second copy named a run that the history never heard of, and was acknowledged as a Duplicate."""
+    """The second dead letter must not refer to a run that the history never recorded, or it would be acknowledged
+    as a Duplicate.
+    """
     with switchable(open_history("memory:")) as history:
         if known:
             history.complete(Q, "1", source="uuid", token="failed", outcome="dead_lettered" if named_run else "failed")
@@ -126,7 +128,7 @@ def test_message_dead_lettered_again_during_outage_can_be_requeued(
 
 @pytest.mark.rule("TR-70")
 def test_requeued_dead_letter_runs_if_worker_died_before_completion(history: DocumentHistory) -> None:
-    """The original comes again too, and is a Duplicate then."""
+    """The original message is redelivered too, and is then a Duplicate."""
     history.claim(Q, "1", source="uuid", token="killed")
     history.release(Q, "1", source="uuid", token="killed", to=State.FAILED)
     ran: list[str] = []
@@ -161,7 +163,7 @@ def test_old_format_dead_letter_runs_once_if_entry_failed(history: DocumentHisto
 
     with TestBroker(worker) as broker:
         counters = worker.triggers[Q].pipeline.counters
-        for _ in range(2):  # the second as if the first had been killed before its acknowledge
+        for _ in range(2):  # the second send simulates a redelivery after a crash before the acknowledgement
             broker.send(Q, Message("a", properties={"uuid": "1", FAILED_AT: 1.0}))
         wait_until(lambda: counters.completed + counters.duplicate == 2)
     assert len(ran) == runs
@@ -193,7 +195,7 @@ def test_message_dead_lettered_by_provider_is_new_when_requeued(backend: Scripte
 
 @pytest.mark.rule("TR-70")
 def test_rejection_reaches_provider_before_history(backend: ScriptedBackend) -> None:
-    """Or a kill between the two would have a failed message run again by itself."""
+    """In the opposite order, a crash between the two steps would make the failed message run again."""
     settled_before: list[int] = []
 
     class Noting(type(open_history("memory:"))):  # type: ignore[misc]
@@ -216,7 +218,7 @@ def test_rejection_reaches_provider_before_history(backend: ScriptedBackend) -> 
 
 @pytest.mark.rule("TR-70")
 def test_requeued_in_doubt_dead_letter_is_new() -> None:
-    """Whoever puts it back has looked, and says so by that."""
+    """Requeuing the message counts as the operator's decision that it should run."""
     history = open_history("memory:")
     history.claim(Q, "1", source="uuid", token="killed", lease=0.0)
     ran: list[str] = []
@@ -238,7 +240,7 @@ def test_requeued_in_doubt_dead_letter_is_new() -> None:
 
 @pytest.mark.rule("TR-70")
 def test_dead_letter_moved_back_by_administrator_runs(tmp_path: Path) -> None:
-    """As a console does it, by administration."""
+    """The message is moved through the administration API, as a broker console would move it."""
     history = open_history("memory:")
     ran: list[str] = []
     broken = True

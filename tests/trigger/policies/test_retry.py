@@ -1,4 +1,6 @@
-"""Retries in place (TR-45, TR-46, TR-57): the entry while it waits, the attempts, their order, and a stop in the pause."""
+"""Tests in-process retries: the history entry during the delay, attempt numbers, ordering, and stopping during the delay (TR-45,
+TR-46, TR-57).
+"""
 
 from __future__ import annotations
 
@@ -53,7 +55,7 @@ def test_transient_error_is_retried_before_settlement(backend: ScriptedBackend, 
     assert verbs(backend) == [Verb.ACCEPT]
     assert [one.name for one in events].count("retrying") == 2
     if history is not None:
-        assert fences == sorted(set(fences))  # TR-39: it rises with every claim
+        assert fences == sorted(set(fences))  # the fencing token rises with every claim (TR-39)
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
         assert (entry.state, entry.attempt) == (State.COMPLETED, 3)
@@ -82,7 +84,7 @@ def test_entry_is_retrying_with_live_lease_during_retry_delay(
         leased.outlast(30.0)
         entry = leased.lookup(Q, "1", source="uuid")
         assert (entry.state, entry.lease_alive, attempts) == (State.RETRYING, True, [1])
-        clock.advance(900.0)  # and what it waits longer by chance
+        clock.advance(900.0)  # the 600 s delay plus the maximum jitter
         wait_until(lambda: len(backend.settlements) == 1)
     assert attempts == [1, 2]
 
@@ -201,13 +203,13 @@ def test_stop_interrupts_retry_delay_and_releases_message(backend: ScriptedBacke
     report = worker.stop(60.0)
     assert time.monotonic() - begun < 30.0
     assert report.clean
-    assert verbs(backend) == [Verb.RELEASE]  # a stop uses up no redelivery limit
+    assert verbs(backend) == [Verb.RELEASE]  # a stop does not count towards the redelivery limit
     if history is None:
         return
     entry = history.lookup(Q, "1", source="uuid")
     assert entry is not None
     assert (entry.state, entry.lease_alive) == (State.RETRYING, False)
-    with worker:  # TR-46: it is New, whatever its count
+    with worker:  # the message is New regardless of its delivery count (TR-46)
         wait_until(lambda: len(backend.settlements) == 2)
     assert attempts == [1, 2]
     assert verbs(backend) == [Verb.RELEASE, Verb.ACCEPT]
@@ -230,7 +232,7 @@ def test_transient_error_during_stop_releases_message_immediately(backend: Scrip
     worker.request_stop(10.0)
     go_on.set()
     assert worker.stop(10.0).clean
-    assert verbs(backend) == [Verb.RELEASE]  # a stop uses up no redelivery limit
+    assert verbs(backend) == [Verb.RELEASE]  # a stop does not count towards the redelivery limit
     entry = history.lookup(Q, "1", source="uuid")
     assert entry is not None
     assert entry.state is State.RETRYING
@@ -258,12 +260,12 @@ def test_retry_taken_over_by_other_worker_is_released(
         history.complete(Q, "1", source="uuid", token="somebody else")
         wait_until(lambda: len(backend.settlements) == 2)
     assert ran == ["a"]
-    assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]  # then a Duplicate
+    assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]  # the redelivery is accepted as a Duplicate
     assert "lease_lost" in [one.name for one in events]
 
 
 @pytest.mark.rule("TR-62")
-@pytest.mark.parametrize("history", ["memory:", None])  # without one there is nothing to tell before it goes back
+@pytest.mark.parametrize("history", ["memory:", None])  # without a history, the message is released without a history call first
 def test_serial_trigger_keeps_order_after_redelivery(backend: ScriptedBackend, history: str | None) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -282,7 +284,7 @@ def test_serial_trigger_keeps_order_after_redelivery(backend: ScriptedBackend, h
 
 @pytest.mark.rule("TR-62")
 def test_prefetched_messages_are_shared_by_all_threads(backend: ScriptedBackend) -> None:
-    """22 messages, 4 threads, prefetch 10: no thread idles while another has more than one waiting."""
+    """With 22 messages, 4 threads and a prefetch of 10, no message waits for the one blocked thread."""
     import threading
 
     slow = threading.Event()
@@ -297,7 +299,7 @@ def test_prefetched_messages_are_shared_by_all_threads(backend: ScriptedBackend)
 
     backend.deliver(Q, [str(number) for number in range(22)])
     with worker:
-        wait_until(lambda: sum(map(len, ran.values())) == 22)  # all others, though one thread is busy with the first
+        wait_until(lambda: sum(map(len, ran.values())) == 22)  # all other messages run while one thread is blocked on the first
         slow.set()
         wait_until(lambda: len(backend.settlements) == 22)
     (busy,) = [numbers for numbers in ran.values() if 0 in numbers]

@@ -1,4 +1,4 @@
-"""What a handler still sends when it has returned: the call says so, and nothing is lost without a word (TR-37, TR-62)."""
+"""Tests that a send after the handler has returned raises an error, so that no message is lost silently (TR-37, TR-62)."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def sent(broker: TestBroker) -> list[Any]:
 
 
 def refused(kept: list[Delivery]) -> None:
-    """Each of these says that its handler has returned."""
+    """Assert that each delivery rejects a send because its handler has returned."""
     assert kept
     for delivery in kept:
         with pytest.raises(IllegalStateError, match="the handler of this message has returned"):
@@ -268,7 +268,7 @@ def test_session_is_unusable_after_handler_returns() -> None:
             wait_until(lambda body=body: sent(broker) == list("ab"[: "ab".index(body) + 1]))
             wait_until(lambda body=body: worker.triggers[Q].counters["completed"] == "ab".index(body) + 1)
             for session, delivery, producer, consumer in kept:
-                not_lent(lambda: producer.send("stray"))  # noqa: B023  called at once
+                not_lent(lambda: producer.send("stray"))  # noqa: B023  # the lambdas are called within this iteration
                 not_lent(lambda: producer.send_many(["stray"]))  # noqa: B023
                 not_lent(lambda: session.create_producer(OUT))  # noqa: B023
                 not_lent(lambda: session.create_consumer(OUT))  # noqa: B023
@@ -353,7 +353,9 @@ def test_async_handlers_threads_can_use_session_but_stale_task_cannot(batch: int
 
 @pytest.mark.rule("TR-46")
 def test_session_call_in_progress_is_rolled_back_when_handler_raises() -> None:
-    """A thread that an async handler left behind is inside its session; the end waits for that, and it is in the transaction."""
+    """A thread started by an async handler is still using the session when the handler raises. The rollback waits for that thread
+    and undoes its send.
+    """
     inside, ended = threading.Event(), threading.Event()
     threads: list[threading.Thread] = []
     attempts: list[str] = []

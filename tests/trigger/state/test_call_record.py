@@ -1,4 +1,4 @@
-"""The states of a handler call, and what a failure in each leaves of its outgoing messages."""
+"""Tests the states of a handler call, and how a failure in each state affects the call's outgoing messages."""
 
 import pytest
 

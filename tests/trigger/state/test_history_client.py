@@ -1,4 +1,4 @@
-"""The talk of a trigger with its history: what is sent ahead, and that nothing counts as told that was not. TR-38, TR-39, TR-50."""
+"""Tests that `HistoryClient` pipelines commands and never treats an unanswered command as recorded (TR-38, TR-39, TR-50)."""
 
 from __future__ import annotations
 
@@ -17,10 +17,13 @@ from jmsclient.trigger.state.work_item import WorkItem
 
 
 class Store(DocumentHistory):
-    """Writes down which groups it is sent and which it is asked about; `silent`: those that it does not answer, by number."""
+    """A fake history that records the groups it receives and the groups whose replies are read.
+
+    Reading the reply raises for the group numbers in `unavailable_groups`.
+    """
 
     sends_ahead = True
-    exchange = in_doubt = lookup_many = purge_expired = statistics = close = None  # type: ignore[assignment]  # not asked
+    exchange = in_doubt = lookup_many = purge_expired = statistics = close = None  # type: ignore[assignment]  # never called
 
     def __init__(self) -> None:
         self.sent: list[list[Command]] = []
@@ -47,7 +50,7 @@ Store.__abstractmethods__ = frozenset()  # type: ignore[attr-defined]
 
 
 class Asker:
-    """Adds claims and hears what becomes of them."""
+    """Adds claims to a `HistoryClient` and records which claims got a reply."""
 
     def __init__(self, client: HistoryClient) -> None:
         self.client = client
@@ -93,7 +96,7 @@ def test_many_commands_are_pipelined_in_growing_groups(store: Store, asker: Aske
     sizes = [len(group) for group in store.sent]
     assert sizes == [MIN_GROUP_SIZE, 2 * MIN_GROUP_SIZE, *[MAX_GROUP_SIZE] * (MAX_CALLS_IN_FLIGHT - 2)]
     assert store.asked == []
-    assert len(asker.client) == 40 * MIN_GROUP_SIZE - sum(sizes) + MAX_CALLS_IN_FLIGHT  # a group that is sent counts as one
+    assert len(asker.client) == 40 * MIN_GROUP_SIZE - sum(sizes) + MAX_CALLS_IN_FLIGHT  # each group in flight counts as one
     asker.client.exchange()
     assert [len(group) for group in store.sent] == [*sizes, 40 * MIN_GROUP_SIZE - sum(sizes)]
     assert asker.told == tokens
@@ -113,7 +116,7 @@ def test_store_without_pipelining_gets_one_call(store: Store) -> None:
 @pytest.mark.parametrize("silent", [0, 1, 2])
 def test_failed_group_leaves_later_groups_unconfirmed(store: Store, asker: Asker, silent: int) -> None:
     store.silent = {silent}
-    tokens = asker.add(5 * MIN_GROUP_SIZE)  # two groups sent ahead, and the rest
+    tokens = asker.add(5 * MIN_GROUP_SIZE)  # two pipelined groups and a remainder
     with pytest.raises(HistoryUnavailableError):
         asker.client.exchange()
     answered = sum(len(group) for group in store.sent[:silent])
@@ -126,7 +129,7 @@ def test_failed_group_leaves_later_groups_unconfirmed(store: Store, asker: Asker
     again = store.sent[-1]
     assert [type(command) for command in again] == [Release] * len(asker.untold)
     assert [command.token for command in again] == asker.untold
-    assert asker.told == tokens[:answered]  # nobody waits for a release
+    assert asker.told == tokens[:answered]  # the releases have no callbacks
 
 
 @pytest.mark.rule("TR-49")
@@ -148,7 +151,7 @@ def test_commands_are_not_pipelined_during_outage(store: Store, asker: Asker) ->
 @pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("number", [1, 20, MIN_GROUP_SIZE, 3 * MAX_GROUP_SIZE])
 def test_backlog_of_deferred_writes_produces_no_empty_group(store: Store, number: int) -> None:
-    """As after an outage, when handlers that ran without the history end all at once."""
+    """This happens after an outage, when many handlers that ran without the history finish together."""
     client = HistoryClient(store, ManualClock())
     for one in range(MIN_GROUP_SIZE + 36):
         client.write_later(Complete(trigger="t", id=f"n{one}", token=f"n{one}"), work_of(f"n{one}"))

@@ -1,4 +1,4 @@
-"""The commands that a trigger makes for every message are whole, and say what they have in common (TR-38, TR-53)."""
+"""Tests that a trigger's history commands have all their fields, and that batches share a template (TR-38, TR-53)."""
 
 from __future__ import annotations
 
