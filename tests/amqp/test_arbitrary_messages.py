@@ -91,7 +91,7 @@ SETUPS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("setup", SETUPS)
-def test_no_message_stops_a_worker_or_disappears(peer, heard, tmp_path, setup, seed):
+def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, heard, tmp_path, setup, seed):
     rng = random.Random(f"{setup} {seed}")
     peer.product, peer.credit = "generic", 10 * MESSAGES
     if setup == "parked":

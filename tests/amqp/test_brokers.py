@@ -79,7 +79,7 @@ def bodies(consumer: Any, count: int) -> list[Any]:
 # -- who is there -------------------------------------------------------------------------------------------------------
 
 
-def test_if_29_the_product_decides_the_capabilities(connection: Connection) -> None:
+def test_if_29_capabilities_match_broker_product(connection: Connection) -> None:
     product = connection.metadata.provider_name.lower()
     rows = {
         "apache-activemq-artemis": {"transactions": True, "reject": "dead_letter", "drain": "yes", "delayed_delivery": True},
@@ -95,7 +95,7 @@ def test_if_29_the_product_decides_the_capabilities(connection: Connection) -> N
         assert getattr(connection.capabilities, name) == value, name
 
 
-def test_a_wrong_password(url: str) -> None:
+def test_wrong_password_raises_without_showing_password(url: str) -> None:
     with pytest.raises(ConfigurationError, match="user name and password") as caught:
         jmsclient.connect(url, password="wrong-one")
     assert "wrong-one" not in str(caught.value)
@@ -124,7 +124,7 @@ def widths(values: Any) -> Any:
     return [type(value) for value in values] if isinstance(values, list) else None
 
 
-def test_every_kind_there_and_back(connection: Connection, queue: str) -> None:
+def test_each_message_kind_round_trips(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     producer = session.create_producer(queue, priority=7)
     properties: dict[str, Any] = {
@@ -157,7 +157,7 @@ def test_every_kind_there_and_back(connection: Connection, queue: str) -> None:
     assert (serialized.kind, serialized.body) == (MessageKind.OBJECT, b"\xac\xed")
 
 
-def test_json_there_and_on_and_back(connection: Connection, queue: str) -> None:
+def test_json_body_survives_round_trip_and_forwarding(connection: Connection, queue: str) -> None:
     """A message that was received and is sent on is read as the first one was; and each is a text to whoever wants that."""
     session = connection.create_session()
     producer = session.create_producer(queue)
@@ -174,7 +174,7 @@ def test_json_there_and_on_and_back(connection: Connection, queue: str) -> None:
 
 
 @pytest.mark.parametrize("size", [5, 15], ids=["5 MiB", "15 MiB"])
-def test_large_messages_with_small_ones_behind(url: str, queue: str, size: int) -> None:
+def test_large_and_small_messages_arrive_intact_and_in_order(url: str, queue: str, size: int) -> None:
     large = secrets.token_bytes(size << 20)
     with jmsclient.connect(f"{url}{'&' if '?' in url else '?'}max_frame_bytes=16384", request_timeout=60.0) as connection:
         session = connection.create_session()
@@ -188,7 +188,7 @@ def test_large_messages_with_small_ones_behind(url: str, queue: str, size: int) 
     assert digests == [hashlib.sha256(body).hexdigest() for body in (large, b"small", b"small")]
 
 
-def test_many_messages_in_order(connection: Connection, queue: str) -> None:
+def test_many_messages_arrive_in_order(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     session.create_producer(queue, persistent=False).send_many(str(number) for number in range(3000))
     consumer = session.create_consumer(queue, prefetch=100)
@@ -196,7 +196,7 @@ def test_many_messages_in_order(connection: Connection, queue: str) -> None:
     assert consumer.receive(0.0) is None or connection.capabilities.drain != "yes"
 
 
-def test_a_message_that_expires_is_never_handed_over(connection: Connection, queue: str) -> None:
+def test_expired_message_is_not_delivered(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     producer = session.create_producer(queue)
     producer.send("dead", time_to_live=0.2)
@@ -212,7 +212,7 @@ def test_a_message_that_expires_is_never_handed_over(connection: Connection, que
 # -- counts and settlement ----------------------------------------------------------------------------------------------
 
 
-def test_recover_is_seen_as_a_redelivery(connection: Connection, queue: str) -> None:
+def test_recover_marks_message_as_redelivered(connection: Connection, queue: str) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT)
     session.create_producer(queue).send("again")
     consumer = session.create_consumer(queue)
@@ -230,7 +230,7 @@ def test_recover_is_seen_as_a_redelivery(connection: Connection, queue: str) -> 
         assert (first.redelivered, second.redelivered) == (False, True)
 
 
-def test_a_limit_of_the_broker_is_reached_by_failed_attempts(url: str) -> None:
+def test_repeated_recover_reaches_broker_delivery_limit(url: str) -> None:
     queue = f"queue:///max3.{secrets.token_hex(6)}"
     with jmsclient.connect(url) as connection:
         if connection.metadata.provider_name not in ("apache-activemq-artemis", "Apache Qpid Broker-J Core"):
@@ -251,7 +251,7 @@ def test_a_limit_of_the_broker_is_reached_by_failed_attempts(url: str) -> None:
         message.acknowledge()
 
 
-def test_unread_messages_go_back_when_a_consumer_closes(connection: Connection, queue: str) -> None:
+def test_consumer_close_releases_unread_messages(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     session.create_producer(queue).send_many(str(number) for number in range(50))
     with session.create_consumer(queue, prefetch=20) as first:
@@ -263,7 +263,7 @@ def test_unread_messages_go_back_when_a_consumer_closes(connection: Connection, 
         assert [one.delivery_count for one in found if one is not None] == [1] * 47
 
 
-def test_at_most_once(connection: Connection, queue: str) -> None:
+def test_at_most_once_delivers_all_and_rejects_client_mode(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     session.create_producer(queue, persistent=False).send_many(str(number) for number in range(20))
     consumer = session.create_consumer(queue, prefetch=5, at_most_once=True)
@@ -275,7 +275,7 @@ def test_at_most_once(connection: Connection, queue: str) -> None:
 # -- what not every broker can ------------------------------------------------------------------------------------------
 
 
-def test_selectors(connection: Connection, queue: str) -> None:
+def test_selector_filters_messages_if_supported(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     producer = session.create_producer(queue)
     for number in range(4):
@@ -291,7 +291,7 @@ def test_selectors(connection: Connection, queue: str) -> None:
     assert bodies(session.create_consumer(queue), 2) == ["0", "1"]
 
 
-def test_browsing(connection: Connection, queue: str) -> None:
+def test_browser_lists_messages_without_consuming_if_supported(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     session.create_producer(queue).send_many(str(number) for number in range(30))
     if not needs(connection, "browse"):
@@ -303,7 +303,7 @@ def test_browsing(connection: Connection, queue: str) -> None:
     assert bodies(session.create_consumer(queue), 30) == [str(number) for number in range(30)]
 
 
-def test_if_28_transactions(connection: Connection, queue: str) -> None:
+def test_if_28_transactions_commit_and_roll_back_if_supported(connection: Connection, queue: str) -> None:
     if not needs(connection, "transactions"):
         with pytest.raises(UnsupportedFeatureError, match="does not support transactions"):
             connection.create_session(AcknowledgeMode.TRANSACTED)
@@ -339,7 +339,7 @@ def test_if_28_transactions(connection: Connection, queue: str) -> None:
     assert consumer.receive(0.0) is None
 
 
-def test_topics(connection: Connection, topic: str) -> None:
+def test_topic_delivers_to_all_current_subscribers(connection: Connection, topic: str) -> None:
     session = connection.create_session()
     producer = session.create_producer(topic)
     producer.send("nobody listens")
@@ -351,7 +351,7 @@ def test_topics(connection: Connection, topic: str) -> None:
         assert (message.body, str(message.destination)) == ("news", topic)
 
 
-def test_no_local_leaves_out_what_the_same_connection_published(connection: Connection, url: str, topic: str) -> None:
+def test_no_local_skips_messages_from_same_connection(connection: Connection, url: str, topic: str) -> None:
     session = connection.create_session()
     if connection.metadata.provider_name.lower().startswith("rabbitmq"):
         with pytest.raises(UnsupportedFeatureError, match="no_local"):
@@ -364,7 +364,7 @@ def test_no_local_leaves_out_what_the_same_connection_published(connection: Conn
     assert bodies(consumer, 1) == ["another's"]
 
 
-def test_durable_subscriptions(connection: Connection, topic: str) -> None:
+def test_durable_subscription_keeps_messages_until_unsubscribe(connection: Connection, topic: str) -> None:
     session = connection.create_session()
     name = f"sub-{secrets.token_hex(4)}"
     if not needs(connection, "durable_subscriptions"):
@@ -388,7 +388,7 @@ def test_durable_subscriptions(connection: Connection, topic: str) -> None:
     session.unsubscribe(name)
 
 
-def test_shared_subscriptions(connection: Connection, topic: str) -> None:
+def test_shared_subscription_delivers_each_message_once(connection: Connection, topic: str) -> None:
     session = connection.create_session()
     name = f"shared-{secrets.token_hex(4)}"
     if not needs(connection, "shared_subscriptions"):
@@ -406,9 +406,7 @@ def test_shared_subscriptions(connection: Connection, topic: str) -> None:
     assert sorted(found) == [str(number) for number in range(10)], "each message once"
 
 
-def test_unsubscribe_ends_the_durable_subscription_whoever_consumes_from_another_of_that_name(
-    connection: Connection, topic: str
-) -> None:
+def test_unsubscribe_ignores_non_durable_subscription_with_same_name(connection: Connection, topic: str) -> None:
     """JM 4.11: a shared subscription that is not durable is another one, whatever it is called."""
     session = connection.create_session()
     name = f"sub-{secrets.token_hex(4)}"
@@ -424,7 +422,7 @@ def test_unsubscribe_ends_the_durable_subscription_whoever_consumes_from_another
 
 
 @pytest.mark.parametrize("client_id", [True, False], ids=["client id", "no client id"])
-def test_a_shared_durable_subscription_lives_until_it_is_unsubscribed(url: str, topic: str, client_id: bool) -> None:
+def test_shared_durable_subscription_persists_until_unsubscribe(url: str, topic: str, client_id: bool) -> None:
     """JM 4.11.4: with or without a client id; in use it cannot be deleted, by whomever; what waits in it goes with it."""
     name = f"shared-{secrets.token_hex(4)}"
     identity = f"live-{secrets.token_hex(4)}" if client_id else None
@@ -457,7 +455,7 @@ def test_a_shared_durable_subscription_lives_until_it_is_unsubscribed(url: str, 
         session.unsubscribe(name)
 
 
-def test_temporary_queues(connection: Connection) -> None:
+def test_temporary_queue_delivers_and_can_be_deleted(connection: Connection) -> None:
     session = connection.create_session()
     if connection.metadata.provider_name == "RabbitMQ" and connection.metadata.provider_version.startswith("3"):
         with pytest.raises(UnsupportedFeatureError, match="temporary"):
@@ -474,7 +472,7 @@ def test_temporary_queues(connection: Connection) -> None:
     temporary.delete()
 
 
-def test_delayed_delivery(connection: Connection, queue: str) -> None:
+def test_delivery_delay_is_applied_if_supported(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     if not needs(connection, "delayed_delivery"):
         with pytest.raises(UnsupportedFeatureError, match="delayed delivery"):
@@ -487,7 +485,7 @@ def test_delayed_delivery(connection: Connection, queue: str) -> None:
     assert time.monotonic() - start >= 0.45
 
 
-def test_a_client_of_one_thread_a_session(connection: Connection, queue: str) -> None:
+def test_concurrent_sessions_share_one_io_thread(connection: Connection, queue: str) -> None:
     """Sessions of one connection work at the same time and share its one I/O thread."""
     before = set(threading.enumerate())  # with that of the connection, and those of tests before this one
     found: list[list[Any]] = [[], []]
@@ -513,7 +511,7 @@ def test_a_client_of_one_thread_a_session(connection: Connection, queue: str) ->
 # -- refusals and faults, on Artemis ------------------------------------------------------------------------------------
 
 
-def test_no_such_queue_and_no_rights(artemis_url: str) -> None:
+def test_missing_or_forbidden_queue_raises_and_keeps_session_usable(artemis_url: str) -> None:
     with jmsclient.connect(artemis_url) as connection:
         session = connection.create_session()
         with pytest.raises(InvalidDestinationError, match=r"absent\.queue"):
@@ -525,7 +523,7 @@ def test_no_such_queue_and_no_rights(artemis_url: str) -> None:
         session.create_consumer("queue:///live.still")
 
 
-def test_no_such_queue_or_exchange_on_broker_j(broker_j_url: str) -> None:
+def test_missing_queue_or_exchange_raises_on_broker_j(broker_j_url: str) -> None:
     """It makes none of that name by itself; the error says what to do, and the session goes on."""
     with jmsclient.connect(broker_j_url) as connection:
         session = connection.create_session()
@@ -537,7 +535,7 @@ def test_no_such_queue_or_exchange_on_broker_j(broker_j_url: str) -> None:
         assert session.create_consumer("queue:///live.still").receive(0.0) is None
 
 
-def test_a_full_address_withholds_credit(artemis_url: str) -> None:
+def test_send_to_full_address_times_out_waiting_for_credit(artemis_url: str) -> None:
     queue = f"queue:///full.{secrets.token_hex(4)}"
     with jmsclient.connect(artemis_url) as connection:
         session = connection.create_session()
@@ -554,7 +552,7 @@ def test_a_full_address_withholds_credit(artemis_url: str) -> None:
         assert 0.4 < time.monotonic() - start < 10.0
 
 
-def test_a_broker_that_is_killed_and_started_again(artemis: Any, connect_to: Callable[..., Client]) -> None:
+def test_unacknowledged_messages_survive_broker_kill(artemis: Any, connect_to: Callable[..., Client]) -> None:
     queue = Queue(f"live.{secrets.token_hex(6)}")
     client = connect_to(artemis.url)
     client.send(*map(str, range(10)), to=queue, persistent=True)
@@ -575,7 +573,7 @@ def test_a_broker_that_is_killed_and_started_again(artemis: Any, connect_to: Cal
     assert sink.bodies[-7:] == ["3", "4", "5", "6", "7", "8", "9"]
 
 
-def test_a_broker_that_is_frozen_is_noticed(artemis: Any, connect_to: Callable[..., Client]) -> None:
+def test_frozen_broker_is_detected_by_idle_timeout(artemis: Any, connect_to: Callable[..., Client]) -> None:
     client = connect_to(f"{artemis.url}?idle_timeout=2")
     client.receive(destination=Queue("live.frozen"))
     artemis.send_signal(signal.SIGSTOP)
@@ -587,7 +585,7 @@ def test_a_broker_that_is_frozen_is_noticed(artemis: Any, connect_to: Callable[.
         artemis.send_signal(signal.SIGCONT)
 
 
-def test_a_connection_lost_before_the_commit(artemis: Any, connect_to: Callable[..., Client]) -> None:
+def test_connection_loss_before_commit_rolls_back(artemis: Any, connect_to: Callable[..., Client]) -> None:
     queue = Queue(f"live.{secrets.token_hex(6)}")
     client = connect_to(artemis.url, transacted=True)
     client.send("never", to=queue)
@@ -604,7 +602,7 @@ def test_a_connection_lost_before_the_commit(artemis: Any, connect_to: Callable[
 
 
 @pytest.mark.timeout(300, method="thread")  # see `lightning`
-def test_if_40_exceptions_from_signal_handlers_strand_nothing(artemis_url: str, queue: str) -> None:
+def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis_url: str, queue: str) -> None:
     count = 4000
     found: list[int] = []
     message: Message | None = None
@@ -658,7 +656,7 @@ def lost(client: Client) -> Exception:
 # -- a worker -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_trigger_handles_each_message_once(url: str, queue: str, tmp_path: Path) -> None:
+def test_trigger_handles_each_message_once(url: str, queue: str, tmp_path: Path) -> None:
     seen: list[int] = []
     worker = jmsclient.Worker(url, history=f"sqlite:{tmp_path / 'history.db'}")
     with jmsclient.connect(url) as connection:

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.real
 
 
 @pytest.mark.parametrize("broker", ["broker_j", "classic"])
-def test_concurrent_calls_each_keep_their_order(request, broker):
+def test_concurrent_handlers_each_keep_send_order(request, broker):
     url, source, target = (
         request.getfixturevalue(f"{broker}_url"),
         f"live.files-{uuid.uuid4().hex}",

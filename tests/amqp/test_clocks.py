@@ -44,7 +44,7 @@ def connect_ahead(url: str) -> Callable[[float], Connection]:
 
 @pytest.mark.parametrize("sender", [-HOUR, 0.0, HOUR], ids=["sender behind", "sender right", "sender ahead"])
 @pytest.mark.parametrize("receiver", [-HOUR, 0.0, HOUR], ids=["receiver behind", "receiver right", "receiver ahead"])
-def test_ra_11_a_message_lives_as_long_as_its_sender_said(
+def test_ra_11_time_to_live_is_unaffected_by_clock_skew(
     connect_ahead: Callable[[float], Connection], sender: float, receiver: float
 ) -> None:
     queue = f"queue:///live.{secrets.token_hex(6)}"
@@ -62,7 +62,7 @@ def test_ra_11_a_message_lives_as_long_as_its_sender_said(
 
 
 @pytest.mark.parametrize("sender", [-HOUR, HOUR], ids=["sender behind", "sender ahead"])
-def test_if_30_a_message_waits_as_long_as_its_sender_said(connect_ahead: Callable[[float], Connection], sender: float) -> None:
+def test_if_30_delivery_delay_is_unaffected_by_clock_skew(connect_ahead: Callable[[float], Connection], sender: float) -> None:
     queue = f"queue:///live.{secrets.token_hex(6)}"
     with connect_ahead(sender) as ours:
         session = ours.create_session()
@@ -79,7 +79,7 @@ def test_if_30_a_message_waits_as_long_as_its_sender_said(connect_ahead: Callabl
         assert message.delivery_time == pytest.approx(message.timestamp + 0.7, abs=0.002)
 
 
-def test_ra_11_one_that_waited_at_the_broker_does_not_seem_to_live_longer(connect_ahead: Callable[[float], Connection]) -> None:
+def test_ra_11_time_on_queue_does_not_extend_expiration(connect_ahead: Callable[[float], Connection]) -> None:
     queue = f"queue:///live.{secrets.token_hex(6)}"
     with connect_ahead(0.0) as connection:
         session = connection.create_session()

@@ -30,7 +30,7 @@ def test_zero_width_elements_are_limited_for_the_whole_value(pair, constructor):
         read(pair(array(2049, bytes([constructor]))))
 
 
-def test_a_large_map_is_refused_only_if_its_keys_collide():
+def test_large_map_is_refused_only_if_keys_collide():
     def uuid_map(step):
         return encode_map([part for number in range(500) for part in (b"\x98" + (number * step).to_bytes(16, "big"), NULL)])
 

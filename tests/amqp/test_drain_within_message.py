@@ -11,7 +11,7 @@ pytestmark = pytest.mark.real
 
 
 @pytest.mark.parametrize(("body", "note"), [("x" * 70_000, ""), ("x", "x" * 70_000)], ids=["body", "property"])
-def test_a_message_of_several_frames_does_not_block_its_dead_letter_queue(artemis_url, body, note):
+def test_multi_frame_message_does_not_block_dead_letter_queue(artemis_url, body, note):
     queue = Queue(f"dead.{secrets.token_hex(4)}")
     with connect(artemis_url) as connection:
         connection.send(queue, "first")

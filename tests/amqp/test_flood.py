@@ -105,7 +105,7 @@ def settled_down(consumer: MessageConsumer) -> int:
 @pytest.mark.parametrize(
     "sizes", [[MIB] * 200, [100] * 700 + [MIB] * 200, [100, 3 * MIB] * 60], ids=["large", "small first", "mixed"]
 )
-def test_ra_9_a_peer_that_sends_all_it_may(peer: Peer, taken: bool, sizes: list[int]) -> None:
+def test_ra_9_consumer_buffer_stays_bounded_under_flood(peer: Peer, taken: bool, sizes: list[int]) -> None:
     flood = Flood(peer, sizes)
     with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
         consumer = connection.create_session().create_consumer(
@@ -137,7 +137,7 @@ def most_held(browser: jmsclient.QueueBrowser, count: int) -> int:
     [[MIB] * 200, SMALL_PAGES + [MIB] * 200, SMALL_PAGES + [3 * MIB] * 60 + [100] * 300],
     ids=["large", "small first", "small again"],
 )
-def test_ra_9_a_browser_is_not_flooded(peer: Peer, sizes: list[int]) -> None:
+def test_ra_9_browser_page_stays_bounded_under_flood(peer: Peer, sizes: list[int]) -> None:
     """A page is asked for by the size of those before; where larger ones come, what is not on its way is taken back."""
     flood = Flood(peer, sizes)
     with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
@@ -154,7 +154,7 @@ def connection(url: str) -> Iterator[Connection]:
 
 @pytest.mark.real
 @pytest.mark.parametrize("taken", [True, False], ids=["taken", "kept"])
-def test_ra_9_large_messages_after_small_ones_on_a_broker(connection: Connection, taken: bool) -> None:
+def test_ra_9_consumer_buffer_stays_bounded_when_message_size_grows(connection: Connection, taken: bool) -> None:
     """Demand is taken back on the wire and asked for anew: nothing is lost, nothing comes twice, nothing stands still."""
     queue = f"queue:///live.flood.{secrets.token_hex(4)}"
     session = connection.create_session()
@@ -183,7 +183,7 @@ def test_ra_9_large_messages_after_small_ones_on_a_broker(connection: Connection
 
 
 @pytest.mark.real
-def test_ra_9_a_browser_of_large_messages_after_small_ones_on_a_broker(connection: Connection) -> None:
+def test_ra_9_browser_page_stays_bounded_when_message_size_grows(connection: Connection) -> None:
     """Each message is shown once, in order, whatever was taken back on the way."""
     if not connection.capabilities.browse:
         return

@@ -22,7 +22,7 @@ os.kill(os.getpid(), 9)
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
-def test_if_10_a_forked_child_does_not_keep_its_parents_link() -> None:
+def test_if_10_forked_child_does_not_keep_parent_connection_open() -> None:
     with Peer() as peer:
         arguments = [sys.executable, "-c", PROGRAM, peer.url]
         with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:

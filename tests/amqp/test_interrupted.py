@@ -22,7 +22,7 @@ def sending_link(peer: Peer) -> Link:
 
 
 @pytest.mark.parametrize("many", [False, True], ids=["send", "send_many"])
-def test_a_send_that_waits_without_a_limit_stays_interruptible(peer: Peer, many: bool) -> None:
+def test_signal_interrupts_send_waiting_for_credit(peer: Peer, many: bool) -> None:
     peer.credit = 0
     with jmsclient.connect(peer.url, request_timeout=60.0) as connection:
         producer = connection.create_session().create_producer("q", send_timeout=math.inf)

@@ -87,7 +87,7 @@ def widths(values: Any) -> Any:
     return [type(value) for value in values] if isinstance(values, list) else None
 
 
-def test_what_java_sends(url: str, peer: Peer, queue: str) -> None:
+def test_messages_from_qpid_jms_are_decoded_correctly(url: str, peer: Peer, queue: str) -> None:
     ids = peer("send", queue)
     found: dict[str | None, Message] = {}
     with jmsclient.connect(url) as connection:
@@ -142,7 +142,7 @@ TO_JAVA: list[tuple[Any, str, list[str]]] = [
 ]  # fmt: skip
 
 
-def test_what_java_receives(url: str, peer: Peer, queue: str) -> None:
+def test_qpid_jms_decodes_sent_messages_correctly(url: str, peer: Peer, queue: str) -> None:
     ids = []
     with jmsclient.connect(url) as connection:
         producer = connection.create_session().create_producer(f"queue:///{queue}", priority=7, time_to_live=60)

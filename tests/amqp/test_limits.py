@@ -38,7 +38,7 @@ def single(peer: Peer, request: pytest.FixtureRequest, monkeypatch: pytest.Monke
     return peer
 
 
-def test_where_a_broker_allows_one_session_all_share_it(single: Peer) -> None:
+def test_jms_sessions_share_single_allowed_amqp_session(single: Peer) -> None:
     with jmsclient.connect(f"{single.url}{'&' if '?' in single.url else '?'}reconnect=no") as connection:
         sessions = [connection.create_session(AcknowledgeMode.CLIENT) for _ in range(3)]
         consumers = [session.create_consumer(f"queue:///q{number}") for number, session in enumerate(sessions)]
@@ -68,14 +68,14 @@ def link_from(conversation: Conversation, name: str) -> Any:
     return next((conversation.links[key] for key in wanted if conversation.links[key].credit > 0), None)
 
 
-def test_a_broker_that_does_not_tell_the_state_of_its_session_costs_a_moment(single: Peer, connect: Connect) -> None:
+def test_flush_completes_when_broker_ignores_echo(single: Peer, connect: Connect) -> None:
     """It should, and need not (2.7.4)."""
     client = connect(single.url)
     single.on[FLOW] = lambda conversation, frame: None
     client.session.flush(client.deadline())
 
 
-def test_more_sessions_than_a_broker_allows_are_refused_and_the_others_go_on(peer: Peer) -> None:
+def test_session_limit_refuses_only_the_excess_session(peer: Peer) -> None:
     peer.channel_max = 3
     with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
         sessions = [connection.create_session() for _ in range(3)]
@@ -85,7 +85,7 @@ def test_more_sessions_than_a_broker_allows_are_refused_and_the_others_go_on(pee
         connection.create_session().create_producer("queue:///q").send("a")
 
 
-def test_more_links_than_a_broker_allows_are_refused_and_the_others_go_on(peer: Peer, connect: Connect) -> None:
+def test_link_limit_refuses_only_the_excess_link(peer: Peer, connect: Connect) -> None:
     peer.handle_max = 1
     client = connect(peer.url)
     receiver, sink = client.receive()

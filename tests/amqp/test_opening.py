@@ -32,7 +32,7 @@ def refused(url: str, **options: Any) -> JmsClientError:
         ("amqp:unauthorized-access", None, ConfigurationError, "check user name, password and permissions"),
     ],
 )
-def test_a_connection_that_is_closed_instead_of_opened(
+def test_close_during_open_raises_with_reason_and_fix(
     peer: Peer, name: str, client_id: str | None, kind: type[JmsClientError], says: str
 ) -> None:
     def close(conversation: Conversation, frame: Frame) -> None:
@@ -47,7 +47,7 @@ def test_a_connection_that_is_closed_instead_of_opened(
         raise error
 
 
-def test_a_broker_that_asks_for_another_log_in(peer: Peer) -> None:
+def test_second_sasl_header_raises_credentials_error(peer: Peer) -> None:
     """As one does that lets in who it then finds to be nobody."""
     peer.header = SASL
     error = refused(peer.url)
@@ -57,7 +57,7 @@ def test_a_broker_that_asks_for_another_log_in(peer: Peer) -> None:
 
 @pytest.mark.real
 @pytest.mark.timeout(300)
-def test_nobody_is_let_in_without_a_user_name(url: str) -> None:
+def test_anonymous_login_is_refused(url: str) -> None:
     where = url.partition("@")[2]
     error = refused(f"amqp://{where}")
     assert isinstance(error, ConfigurationError)
@@ -66,7 +66,7 @@ def test_nobody_is_let_in_without_a_user_name(url: str) -> None:
 
 @pytest.mark.real
 @pytest.mark.timeout(300)
-def test_a_client_id_is_of_one_connection_at_a_time(url: str) -> None:
+def test_client_id_is_exclusive_to_one_connection(url: str) -> None:
     client_id = f"mine-{secrets.token_hex(4)}"
     with jmsclient.connect(url, client_id=client_id) as first:
         if first.metadata.provider_name == "RabbitMQ":  # it does not look
@@ -81,7 +81,7 @@ def test_a_client_id_is_of_one_connection_at_a_time(url: str) -> None:
 @pytest.mark.real
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("broker", "says"), [("broker_j", "virtual host"), ("rabbitmq", "permissions")])
-def test_a_virtual_host_that_is_not_there(broker: str, says: str, request: pytest.FixtureRequest) -> None:
+def test_unknown_virtual_host_raises_configuration_error(broker: str, says: str, request: pytest.FixtureRequest) -> None:
     running: Any = request.getfixturevalue(broker)
     error = refused(f"{running.url}?vhost=vhost:nowhere")
     assert isinstance(error, ConfigurationError)

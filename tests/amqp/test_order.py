@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a
 ROUNDS = 60
 
 
-def test_if_20_recover_keeps_the_order_every_time(artemis_url: str) -> None:
+def test_if_20_repeated_recover_keeps_order(artemis_url: str) -> None:
     """One round of ten had later messages first: the broker had the new credit before the outcomes."""
     queue = f"queue:///live.order.{secrets.token_hex(6)}"
     texts = [str(number) for number in range(20)]
@@ -36,7 +36,7 @@ def test_if_20_recover_keeps_the_order_every_time(artemis_url: str) -> None:
             session.acknowledge()
 
 
-def test_if_27_the_end_of_a_session_takes_no_longer_than_its_answer(artemis_url: str) -> None:
+def test_if_27_session_close_does_not_stall(artemis_url: str) -> None:
     """Now and then the broker has the end of a session and looks at it only when something more comes, or two seconds later."""
     took: list[float] = []
     with jmsclient.connect(artemis_url) as connection:
@@ -48,7 +48,7 @@ def test_if_27_the_end_of_a_session_takes_no_longer_than_its_answer(artemis_url:
     assert max(took) < max(1.9, 100 * statistics.median(took))  # two seconds, where the broker does not look
 
 
-def test_if_14_what_a_plain_subscriber_rolls_back_comes_before_what_it_has_not_seen(classic_url: str) -> None:
+def test_if_14_rollback_keeps_order_for_non_durable_subscriber(classic_url: str) -> None:
     """The broker brought again what was in the transaction after what the client had given back."""
     topic = f"topic:///live.order.{secrets.token_hex(6)}"
     texts = [str(number) for number in range(20)]
@@ -66,7 +66,7 @@ def test_if_14_what_a_plain_subscriber_rolls_back_comes_before_what_it_has_not_s
             session.commit()
 
 
-def test_if_28_what_was_committed_does_not_come_again_where_another_was_given_back(classic_url: str) -> None:
+def test_if_28_idle_release_does_not_undo_open_transaction(classic_url: str) -> None:
     """The broker keeps that one; closing the link for a moment undid the transaction, and no commit said so."""
     queue = f"queue:///live.order.{secrets.token_hex(6)}"
     with jmsclient.connect(classic_url) as connection:
@@ -88,7 +88,7 @@ def test_if_28_what_was_committed_does_not_come_again_where_another_was_given_ba
         assert consumer.receive(0.5) is None
 
 
-def test_if_28_a_commit_that_comes_after_the_close_commits_nothing_and_says_so(artemis_url: str) -> None:
+def test_if_28_commit_racing_with_close_raises_rolled_back(artemis_url: str) -> None:
     """The session was open when the commit looked. Its transaction is undone by then, and an empty one would be committed."""
     with jmsclient.connect(artemis_url) as connection:
         session: Any = connection.create_session(AcknowledgeMode.TRANSACTED)

@@ -25,7 +25,7 @@ KEYS, EACH = "abcde", 30
     ],
     ids=str,
 )
-def test_each_key_stays_in_order_though_handlers_fail(
+def test_each_key_stays_in_order_when_handlers_fail(
     broker: str, request: pytest.FixtureRequest, settings: dict[str, Any], failing: dict[str, Any]
 ) -> None:
     url: str = request.getfixturevalue(broker)
@@ -57,7 +57,7 @@ def test_each_key_stays_in_order_though_handlers_fail(
 
 @pytest.mark.rule("TR-71")
 @pytest.mark.parametrize("broker", ["artemis_url", "classic_url"])
-def test_a_message_group_has_one_worker(broker: str, request: pytest.FixtureRequest) -> None:
+def test_message_group_is_handled_by_one_worker(broker: str, request: pytest.FixtureRequest) -> None:
     """So here the order of `order_by=True` holds across workers too."""
     url: str = request.getfixturevalue(broker)
     queue = f"queue:///live.groups.{secrets.token_hex(6)}"

@@ -78,27 +78,27 @@ def test_every_type_is_read_and_skipped(name: str, data: str, value: Any) -> Non
     assert skip(raw, 0) == len(raw)
 
 
-def test_an_array_is_a_list() -> None:
+def test_array_is_decoded_as_list() -> None:
     raw = bytes.fromhex("e0050350010203")
     assert read(raw) == ([1, 2, 3], len(raw))
     assert read(symbols(["a", "bc"])) == (["a", "bc"], len(symbols(["a", "bc"])))
 
 
-def test_a_described_value_keeps_its_descriptor() -> None:
+def test_described_value_keeps_descriptor() -> None:
     raw = described(0x24, encode_list([]))
     assert read(raw) == (Described(0x24, []), len(raw))
     assert skip(raw, 0) == len(raw)
 
 
 @pytest.mark.parametrize("value", [0, 1, 255, 256, 1 << 31, (1 << 64) - 1])
-def test_unsigned_numbers_come_back(value: int) -> None:
+def test_unsigned_numbers_round_trip(value: int) -> None:
     assert read(ulong(value))[0] == value
     if value < 1 << 32:
         assert read(uint(value))[0] == value
 
 
 @pytest.mark.parametrize("length", [0, 1, 255, 256, 70000])
-def test_both_widths_of_text_bytes_and_symbols(length: int) -> None:
+def test_short_and_long_strings_binaries_and_symbols_round_trip(length: int) -> None:
     assert read(text("x" * length))[0] == "x" * length
     assert read(binary(b"x" * length))[0] == b"x" * length
     assert read(symbol("x" * length))[0] == Symbol("x" * length)
@@ -111,13 +111,13 @@ def test_both_widths_of_text_bytes_and_symbols(length: int) -> None:
         (Float(1.5), "723fc00000"), (1.5, "823ff8000000000000"),
     ],
 )  # fmt: skip
-def test_a_number_keeps_its_width(value: Any, data: str) -> None:
+def test_number_keeps_its_width(value: Any, data: str) -> None:
     raw = encode_simple(value)
     assert raw == bytes.fromhex(data)
     assert repr(read(raw)[0]) == repr(value)
 
 
-def test_a_small_int_is_an_int() -> None:
+def test_smallint_is_decoded_as_int() -> None:
     assert repr(read(b"\x54\xff")[0]) == "Int(-1)"
 
 
@@ -132,20 +132,20 @@ simple_values = st.one_of(
 
 
 @given(st.lists(simple_values, max_size=300))
-def test_lists_come_back(values: list[Any]) -> None:
+def test_lists_round_trip(values: list[Any]) -> None:
     raw = encode_list([encode_simple(value) for value in values])
     assert read(raw) == (values, len(raw))
     assert skip(raw, 0) == len(raw)
 
 
 @given(st.dictionaries(st.text(st.characters(exclude_categories=["Cs"])), simple_values))
-def test_maps_come_back(values: dict[str, Any]) -> None:
+def test_maps_round_trip(values: dict[str, Any]) -> None:
     raw = encode_map([part for name, value in values.items() for part in (text(name), encode_simple(value))])
     assert read(raw) == (values, len(raw))
 
 
 @given(st.binary(max_size=200))
-def test_no_bytes_do_more_than_raise(raw: bytes) -> None:
+def test_random_bytes_raise_only_message_format_error(raw: bytes) -> None:
     try:
         _, end = read(raw)
     except MessageFormatError:
@@ -154,7 +154,7 @@ def test_no_bytes_do_more_than_raise(raw: bytes) -> None:
 
 
 @given(st.integers(0, 40), st.data())
-def test_what_is_cut_short_is_refused(cut: int, data: st.DataObject) -> None:
+def test_truncated_value_is_refused(cut: int, data: st.DataObject) -> None:
     raw = encode_list([text("abc"), long(1 << 40), binary(b"xyz"), encode_map([text("k"), timestamp(5)])])
     with pytest.raises(MessageFormatError):
         read(raw[: min(cut, len(raw) - 1)])
@@ -182,7 +182,7 @@ def test_hostile_bytes_are_refused(raw: bytes) -> None:
         read(raw)
 
 
-def test_what_amqp_cannot_carry_is_refused() -> None:
+def test_unencodable_value_raises_message_format_error() -> None:
     for value in (1 << 63, object(), "\ud800"):
         with pytest.raises(MessageFormatError):
             encode_simple(value)

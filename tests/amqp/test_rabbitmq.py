@@ -36,7 +36,7 @@ def queue(request: pytest.FixtureRequest, rabbitmq: Any) -> str:
     return name
 
 
-def test_a_recover_is_seen_on_either_kind_of_queue(connection: Connection, queue: str) -> None:
+def test_recover_marks_redelivery_on_each_queue_type(connection: Connection, queue: str) -> None:
     """A quorum queue counts, but over AMQP 1.0 this version tells only "again"; a classic queue has no more to tell."""
     session = connection.create_session(AcknowledgeMode.CLIENT)
     session.create_producer(queue).send("again")
@@ -54,7 +54,7 @@ def test_a_recover_is_seen_on_either_kind_of_queue(connection: Connection, queue
     message.acknowledge()
 
 
-def test_what_nobody_saw_comes_again_with_the_flag(connection: Connection, queue: str) -> None:
+def test_released_unread_message_is_flagged_as_redelivered(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     session.create_producer(queue).send_many(["a", "b"])
     with connection.create_session() as first:
@@ -71,7 +71,7 @@ def test_what_nobody_saw_comes_again_with_the_flag(connection: Connection, queue
     assert (message.text, message.delivery_count, message.redelivered) == ("b", 2, True)
 
 
-def test_the_limit_of_a_quorum_queue_is_reached_by_failed_attempts(connection: Connection, rabbitmq: Any) -> None:
+def test_repeated_recover_reaches_quorum_queue_delivery_limit(connection: Connection, rabbitmq: Any) -> None:
     """(b): the broker counts by itself, what the client shows is 1, then 2 each time; (d): rejected goes there at once."""
     queue, dead = f"max3.{secrets.token_hex(6)}", f"dead.{secrets.token_hex(6)}"
     session = connection.create_session(AcknowledgeMode.CLIENT)
@@ -108,7 +108,7 @@ def make_user(rabbitmq: Any, configure: str, write: str, read: str) -> str:
     return user
 
 
-def test_no_right_to_send(connection: Connection, rabbitmq: Any) -> None:
+def test_unauthorized_send_raises_and_consumers_continue(connection: Connection, rabbitmq: Any) -> None:
     """It ends the session at the first message: an error at once, each time, and consumers of the connection go on."""
     user, queue = make_user(rabbitmq, ".*", "^$", ".*"), f"live.{secrets.token_hex(4)}"
     lost: list[str] = []
@@ -127,7 +127,7 @@ def test_no_right_to_send(connection: Connection, rabbitmq: Any) -> None:
     assert lost == []
 
 
-def test_no_rights(connection: Connection, rabbitmq: Any) -> None:
+def test_unauthorized_link_raises_and_keeps_session_usable(connection: Connection, rabbitmq: Any) -> None:
     """It ends the session of a link that is not allowed; the error comes at once, says so, and the connection lives."""
     user, queue = make_user(rabbitmq, "^mine.*", ".*", "^mine.*"), f"mine.{secrets.token_hex(4)}"
     with jmsclient.connect(rabbitmq.url, username=user, password=SECRET) as poor:

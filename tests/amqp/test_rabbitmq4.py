@@ -59,7 +59,7 @@ def receive(connection: Connection, queue: str) -> jmsclient.Message:
     return message
 
 
-def test_each_run_of_connect_send_receive_gets_its_message(rabbitmq4_url: str, name: str) -> None:
+def test_repeated_connect_send_receive_always_delivers(rabbitmq4_url: str, name: str) -> None:
     """A channel number that is used again at once, and credit before the peer's attach, made most such runs fail."""
     for number in range(20):
         with jmsclient.connect(rabbitmq4_url) as one:
@@ -68,7 +68,7 @@ def test_each_run_of_connect_send_receive_gets_its_message(rabbitmq4_url: str, n
 
 
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
-def test_a_missing_queue_is_declared_with_somewhere_for_its_dead_letters(rabbitmq4_url: str, name: str, kind: str) -> None:
+def test_missing_queue_is_declared_with_dead_letter_routing(rabbitmq4_url: str, name: str, kind: str) -> None:
     with jmsclient.connect(f"{rabbitmq4_url}?declare={kind}") as one:
         one.create_session().create_producer(jmsclient.Queue(name)).send("a")
         made, dead = (ask(pair_of(one), "GET", path(queue)).body for queue in (name, "DLQ"))
@@ -80,7 +80,7 @@ def test_a_missing_queue_is_declared_with_somewhere_for_its_dead_letters(rabbitm
     assert dead["type"] == "classic" or dead["arguments"]["x-delivery-limit"] == -1
 
 
-def test_connections_that_need_a_missing_queue_at_the_same_moment_all_get_it(rabbitmq4_url: str, name: str) -> None:
+def test_concurrent_declarations_of_missing_queue_all_succeed(rabbitmq4_url: str, name: str) -> None:
     """So workers start side by side. The broker refused the second declaration, and a consumer of a queue without a leader."""
     together = threading.Barrier(4, timeout=TIMEOUT)
 
@@ -101,7 +101,7 @@ def test_connections_that_need_a_missing_queue_at_the_same_moment_all_get_it(rab
     assert [use.exception() for use in uses] == [None] * 4
 
 
-def test_a_queue_that_exists_is_used_as_it_is_and_one_that_drops_is_named_once(connection: Connection, name: str) -> None:
+def test_existing_queue_without_dead_letter_exchange_warns_once(connection: Connection, name: str) -> None:
     heard: list[str] = []
     end = events.subscribe(lambda event: heard.append(event.text) if event.name == "drops_dead_letters" else None)
     arguments = {"x-queue-type": "quorum", "x-max-length": 5}
@@ -116,7 +116,7 @@ def test_a_queue_that_exists_is_used_as_it_is_and_one_that_drops_is_named_once(c
 
 
 @pytest.mark.rule("OP-9")
-def test_a_look_is_refused_where_it_could_delete_messages(connection: Connection, name: str) -> None:
+def test_peek_is_refused_if_delivery_limit_could_delete_messages(connection: Connection, name: str) -> None:
     queue, arguments = jmsclient.Queue(name), {"x-queue-type": "quorum", "x-delivery-limit": 0}
     ask(pair_of(connection), "PUT", path(name), {"durable": True, "arguments": arguments})
     assert list(peek_messages(connection, queue, 10)) == []
@@ -129,7 +129,7 @@ def test_a_look_is_refused_where_it_could_delete_messages(connection: Connection
 
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("act", [["retry", "--to", "elsewhere"], ["drop", "--yes"]], ids=["retry", "drop"])
-def test_an_act_on_one_dead_letter_never_costs_the_others(
+def test_dead_letter_action_does_not_delete_other_messages(
     connection: Connection, rabbitmq4_url: str, capsys: pytest.CaptureFixture[str], act: list[str]
 ) -> None:
     """What was passed over went back counted, and the broker deleted it. The way out that the refusal names keeps both."""
@@ -146,7 +146,7 @@ def test_an_act_on_one_dead_letter_never_costs_the_others(
 
 
 @pytest.mark.rule("OP-9")
-def test_a_look_uses_up_one_delivery_and_no_more(connection: Connection, name: str) -> None:
+def test_peek_uses_only_one_delivery_attempt(connection: Connection, name: str) -> None:
     queue = jmsclient.Queue(name)
     connection.administration.create_queue(name, redelivery_limit=5)
     connection.create_session().create_producer(queue).send("a")
@@ -155,7 +155,7 @@ def test_a_look_uses_up_one_delivery_and_no_more(connection: Connection, name: s
     assert receive(connection, name).text == "a"
 
 
-def test_only_a_quorum_queue_counts(rabbitmq4_url: str, name: str) -> None:
+def test_only_quorum_queue_reports_exact_delivery_count(rabbitmq4_url: str, name: str) -> None:
     seen = {}
     for kind in ("quorum", "classic"):
         with jmsclient.connect(f"{rabbitmq4_url}?declare={kind}") as one:
@@ -172,7 +172,7 @@ def test_only_a_quorum_queue_counts(rabbitmq4_url: str, name: str) -> None:
     assert seen == {"quorum": [(1, False), (2, False), (3, False)], "classic": [(1, True), (2, True), (2, True)]}
 
 
-def test_declare_no_makes_nothing_and_says_how_to(rabbitmq4_url: str, name: str) -> None:
+def test_declare_no_creates_nothing_and_suggests_command(rabbitmq4_url: str, name: str) -> None:
     with jmsclient.connect(f"{rabbitmq4_url}?declare=no") as one:
         session = one.create_session()
         with pytest.raises(InvalidDestinationError, match="rabbitmqadmin declare queue"):
@@ -182,7 +182,7 @@ def test_declare_no_makes_nothing_and_says_how_to(rabbitmq4_url: str, name: str)
         assert ask(pair_of(one), "GET", path(name)).status == 404
 
 
-def test_who_may_not_declare_is_told_how_to(rabbitmq4: Any, name: str) -> None:
+def test_unauthorized_declare_suggests_command(rabbitmq4: Any, name: str) -> None:
     """And the session lives on: the broker ends only that of the question."""
     for expression in (
         'rabbit_auth_backend_internal:add_user(<<"reader">>,<<"secret">>,<<"tests">>)',
@@ -204,7 +204,7 @@ def test_who_may_not_declare_is_told_how_to(rabbitmq4: Any, name: str) -> None:
         assert message.text == "may"
 
 
-def test_a_question_that_ends_the_session_ends_no_other(connection: Connection) -> None:
+def test_failed_management_request_does_not_affect_concurrent_requests(connection: Connection) -> None:
     pair = pair_of(connection)
     failures: list[Exception] = []
 
@@ -223,7 +223,7 @@ def test_a_question_that_ends_the_session_ends_no_other(connection: Connection) 
     assert len(failures) == 3
 
 
-def test_a_durable_subscription_is_one_of_its_name(connection: Connection) -> None:
+def test_durable_subscription_is_replaced_when_topic_changes(connection: Connection) -> None:
     name = secrets.token_hex(6)
     session = connection.create_session()
     session.create_shared_durable_consumer("topic:///news.a", name).close()
@@ -243,7 +243,7 @@ def test_a_durable_subscription_is_one_of_its_name(connection: Connection) -> No
         session.unsubscribe(name)
 
 
-def test_a_message_beyond_the_brokers_limit_is_refused_here(connection: Connection, name: str) -> None:
+def test_message_above_broker_size_limit_is_refused_locally(connection: Connection, name: str) -> None:
     """Sent, it would end the session, and what else was on its way would be in doubt."""
     producer = connection.create_session().create_producer(jmsclient.Queue(name))
     with pytest.raises(ResourceAllocationError, match="16777216"):
@@ -253,7 +253,7 @@ def test_a_message_beyond_the_brokers_limit_is_refused_here(connection: Connecti
 
 
 @pytest.mark.rule("TR-45")
-def test_what_fails_goes_to_the_dead_letters_of_its_queue(rabbitmq4_url: str, name: str) -> None:
+def test_failed_message_goes_to_default_dead_letter_queue(rabbitmq4_url: str, name: str) -> None:
     """With nothing configured but the URL."""
     worker = Worker(rabbitmq4_url)
 

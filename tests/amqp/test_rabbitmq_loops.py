@@ -60,7 +60,7 @@ def take(channel, queue, message_id):
 
 @kinds
 @histories
-def test_a_delayed_message_runs_once(url, channel, kind, history):
+def test_delayed_message_runs_once(url, channel, kind, history):
     name, runs = declare_loop(channel, kind), []
     worker = Worker(url, history=history)
 
@@ -76,7 +76,7 @@ def test_a_delayed_message_runs_once(url, channel, kind, history):
 
 @kinds
 @pytest.mark.parametrize("concurrency", [1, 4])
-def test_a_delayed_message_that_was_running_is_in_doubt(url, channel, kind, concurrency):
+def test_delayed_message_is_in_doubt_after_reconnect_during_handler(url, channel, kind, concurrency):
     name, runs = declare_loop(channel, kind), []
     worker = Worker(url)
 
@@ -96,7 +96,7 @@ class Unavailable(MemoryHistory):
         raise HistoryUnavailableError("the test has turned it off")
 
 
-def test_a_delayed_message_is_in_doubt_while_its_history_is_unavailable(url, channel):
+def test_delayed_message_is_in_doubt_while_history_is_unavailable(url, channel):
     name = declare_loop(channel, "classic")
     publish(channel, "", f"{name}.wait", "first")
     settings = {"history_unavailable": "run", "in_doubt": "dead_letter", "error_destination": f"{name}.failed"}
@@ -130,7 +130,7 @@ def publish_largest(channel, name):
     publish(channel, "", name, "small")
 
 
-def test_a_copy_that_is_too_large_is_parked_with_the_reason(url, channel, tmp_path):
+def test_oversized_dead_letter_is_parked_with_reason(url, channel, tmp_path):
     name, history = declare_loop(channel, "classic"), f"sqlite:{tmp_path}/history.db"
     publish_largest(channel, name)
     with failing_worker(url, name, history, error_destination=f"{name}.failed") as worker:
@@ -144,7 +144,7 @@ def test_a_copy_that_is_too_large_is_parked_with_the_reason(url, channel, tmp_pa
     assert str(MAX_MESSAGE_SIZE) in content.properties()["JMS_jmsclient_copy_refused"]
 
 
-def test_without_a_durable_history_it_is_held_while_others_pass(url, channel, heard):
+def test_oversized_dead_letter_is_held_without_durable_history(url, channel, heard):
     name = declare_loop(channel, "classic")
     publish_largest(channel, name)
     with failing_worker(url, name, error_destination=f"{name}.failed"):

@@ -40,7 +40,7 @@ def bound_queue(channel, queue, exchange, key, arguments=None):
 
 
 @pytest.mark.parametrize(("broker", "key"), [("rabbitmq42", "a/b ü+#"), ("rabbitmq42", ""), ("rabbitmq", "order.created")])
-def test_send_to_an_exchange(request, broker, name, key):
+def test_send_to_exchange_uses_routing_key(request, broker, name, key):
     url = request.getfixturevalue(f"{broker}_url")
     with channel_to(url) as channel, connect(url) as connection:
         channel.exchange_declare(name, "direct")
@@ -54,7 +54,7 @@ def test_send_to_an_exchange(request, broker, name, key):
                 connection._core.transport.check_queue(target, [], None)
 
 
-def test_more_routing_keys_than_a_session_has_links(connection, channel, name):
+def test_routing_keys_may_outnumber_session_link_limit(connection, channel, name):
     bound_queue(channel, name, name, "#")
     session = connection.create_session()
     producers = [session.create_producer(f"/exchanges/{name}/{number}") for number in range(300)]
@@ -74,7 +74,7 @@ def test_more_routing_keys_than_a_session_has_links(connection, channel, name):
         ("/dlx/{}", InvalidDestinationError, "error_destination"),
     ],
 )
-def test_a_send_that_reaches_no_queue_fails(connection, channel, name, target, error, text):
+def test_unroutable_send_raises(connection, channel, name, target, error, text):
     with pytest.raises(error, match=text):
         connection.create_session().create_producer(target.format(name)).send("17")
 
@@ -89,13 +89,13 @@ def test_a_send_that_reaches_no_queue_fails(connection, channel, name, target, e
         ("{0}-missing?offset=first", "?declare=no", "no stream"),
     ],
 )
-def test_a_consumer_that_cannot_work_is_refused(url, channel, name, source, parameters, text):
+def test_invalid_consumer_source_is_refused(url, channel, name, source, parameters, text):
     channel.queue_declare(name, durable=True)
     with connect(url + parameters) as connection, pytest.raises(InvalidDestinationError, match=text):
         connection.create_session().create_consumer(source.format(name))
 
 
-def test_a_trigger_declares_its_queue_and_bindings(url, channel, name):
+def test_trigger_declares_queue_and_bindings(url, channel, name):
     worker, ran = Worker(url), []
 
     @worker.trigger(Queue(name, bindings=[f"{name}/order.#", f"{name}/refund"]))
@@ -123,7 +123,7 @@ def test_a_trigger_declares_its_queue_and_bindings(url, channel, name):
         ("/exchanges/{}/back", {}, None),
     ],
 )
-def test_a_dead_letter_goes_through_the_exchange_or_to_the_default_queue(url, channel, name, errors, arguments, key):
+def test_dead_letter_goes_through_exchange_or_to_default_queue(url, channel, name, errors, arguments, key):
     channel.exchange_declare(f"{name}-dlx", "direct")
     bound_queue(channel, f"{name}-dead", f"{name}-dlx", key or "unused")
     bound_queue(channel, name, name, "#", {argument: value.format(name) for argument, value in arguments.items()})
@@ -154,14 +154,14 @@ def stream(channel, name):
         (None, "d", True),
     ],
 )
-def test_a_stream_starts_at_its_offset_or_warns(connection, channel, stream, heard, offset, expected, warns):
+def test_stream_starts_at_offset_or_warns(connection, channel, stream, heard, offset, expected, warns):
     consumer = connection.create_session().create_consumer(Queue(stream, offset=offset))
     publish(channel, "", stream, "d")
     assert "".join(consumer.receive(20).body for _ in expected) == expected
     assert bool(texts(heard, "stream_position")) == warns
 
 
-def test_a_stream_redelivers_only_unacknowledged_messages(connection, channel, stream, heard):
+def test_stream_redelivers_only_unacknowledged_messages(connection, channel, stream, heard):
     session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
     consumer = session.create_consumer(f"{stream}?offset=first")
     assert consumer.receive(20).body == "a"
@@ -177,7 +177,7 @@ def test_a_stream_redelivers_only_unacknowledged_messages(connection, channel, s
 
 
 @pytest.mark.parametrize("bodies", ["d", "defg"])
-def test_a_recreated_stream_is_reported(connection, channel, stream, heard, bodies):
+def test_recreated_stream_is_reported(connection, channel, stream, heard, bodies):
     consumer = connection.create_session().create_consumer(f"{stream}?offset=first")
     assert [consumer.receive(20).body for _ in "abc"] == list("abc")
     channel.queue_delete(stream)
@@ -187,7 +187,7 @@ def test_a_recreated_stream_is_reported(connection, channel, stream, heard, bodi
     wait_until(lambda: any("created again" in text for text in texts(heard, "stream_position")))
 
 
-def test_a_restarted_worker_runs_each_message_of_a_stream_once(url, channel, stream, tmp_path):
+def test_restarted_worker_runs_each_stream_message_once(url, channel, stream, tmp_path):
     ran = []
 
     def book(body: str) -> None:
@@ -234,7 +234,7 @@ def test_consumers_start_and_reconnect_during_an_alarm(rabbitmq42, name, heard):
         wait_until(lambda: publish(channel, "amq.topic", name, "e") or subscriber.receive(0.2))
 
 
-def test_the_documented_rights_are_enough(rabbitmq42, name):
+def test_documented_permissions_are_sufficient(rabbitmq42, name):
     subscription = f"jmsclient.durable..{name}"
     rights = {  # configure, write, read
         "consumer": ("", f"{name}-dlx", f"{name}|{subscription}"),
@@ -264,7 +264,7 @@ def test_the_documented_rights_are_enough(rabbitmq42, name):
     assert receive_all(rabbitmq42.url, f"{name}-dead") == ["17"]
 
 
-def test_a_shared_subscription_needs_no_transient_queue_and_ends_with_its_consumers(connection, name):
+def test_shared_subscription_queue_is_durable_and_deleted_with_last_consumer(connection, name):
     queues, queue = connection._core.transport.present.context.queues, f"jmsclient.shared..{name}"
     with connection.create_session().create_shared_consumer(Topic(name), name):
         assert queues.get_queue(queue, None)["durable"]
@@ -272,7 +272,7 @@ def test_a_shared_subscription_needs_no_transient_queue_and_ends_with_its_consum
 
 
 @pytest.mark.parametrize("legacy", [False, True])
-def test_subscriptions_with_dots_keep_their_own_messages(url, channel, name, legacy):
+def test_subscription_names_with_dots_do_not_collide(url, channel, name, legacy):
     with connect(url, client_id=f"{name}.b") as first, connect(url, client_id=name) as second:
         owner, other = first.create_session(), second.create_session()
         if legacy:

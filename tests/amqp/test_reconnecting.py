@@ -53,7 +53,9 @@ def left_over(url: str, *queues: str) -> list[str | None]:
 
 @pytest.mark.parametrize("restarts", [1, 3])
 @pytest.mark.timeout(150)
-def test_a_listener_of_a_client_session(artemis: Any, queue: str, restarts: int, heard: list[events.Event]) -> None:
+def test_client_mode_listener_resumes_after_broker_restart(
+    artemis: Any, queue: str, restarts: int, heard: list[events.Event]
+) -> None:
     sent = fill(artemis.url, queue)
     seen: list[str | None] = []
     acknowledged: list[str | None] = []
@@ -88,7 +90,9 @@ def test_a_listener_of_a_client_session(artemis: Any, queue: str, restarts: int,
 
 @pytest.mark.parametrize("restarts", [1, 3])
 @pytest.mark.timeout(150)
-def test_a_trigger_with_a_history(artemis: Any, queue: str, restarts: int, tmp_path: Path, heard: list[events.Event]) -> None:
+def test_trigger_with_history_runs_each_message_once_across_restarts(
+    artemis: Any, queue: str, restarts: int, tmp_path: Path, heard: list[events.Event]
+) -> None:
     sent = fill(artemis.url, queue)
     ran: list[str | None] = []
     worker = jmsclient.Worker(artemis.url, history=f"sqlite:{tmp_path / 'history.db'}")
@@ -113,7 +117,7 @@ def test_a_trigger_with_a_history(artemis: Any, queue: str, restarts: int, tmp_p
 
 
 @pytest.mark.timeout(90)
-def test_a_frozen_broker_is_noticed_and_consumption_goes_on(artemis: Any, queue: str, heard: list[events.Event]) -> None:
+def test_consumer_resumes_after_broker_freeze(artemis: Any, queue: str, heard: list[events.Event]) -> None:
     sent = fill(artemis.url, queue)
     with jmsclient.connect(f"{artemis.url}?idle_timeout=2", request_timeout=5.0) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(queue, prefetch=1)
@@ -137,7 +141,7 @@ def test_a_frozen_broker_is_noticed_and_consumption_goes_on(artemis: Any, queue:
 
 
 @pytest.mark.timeout(90)
-def test_b_and_c_over_a_restart(artemis: Any, queue: str) -> None:
+def test_broker_restart_rolls_back_open_transaction(artemis: Any, queue: str) -> None:
     with jmsclient.connect(artemis.url) as connection:
         session = connection.create_session(AcknowledgeMode.TRANSACTED)
         producer = session.create_producer(f"{queue}.r")
@@ -169,7 +173,7 @@ def test_b_and_c_over_a_restart(artemis: Any, queue: str) -> None:
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("broker", ["artemis", "broker_j", "classic", "rabbitmq"])
 @pytest.mark.timeout(300)
-def test_each_broker_is_stopped_and_started_again(
+def test_consumer_resumes_after_broker_stop_or_kill(
     broker: str, how: str, request: pytest.FixtureRequest, queue: str, heard: list[events.Event]
 ) -> None:
     """A gentle stop detaches links first with some brokers: the consumer goes on all the same. What was confirmed is there after a
@@ -207,7 +211,7 @@ def test_each_broker_is_stopped_and_started_again(
 
 
 @pytest.mark.timeout(90)
-def test_a_worker_that_is_started_before_its_broker(artemis: Any, queue: str, heard: list[events.Event]) -> None:
+def test_worker_waits_for_broker_to_start(artemis: Any, queue: str, heard: list[events.Event]) -> None:
     """It waits, and says once that it does; a wrong password is not waited for."""
     sent = fill(artemis.url, queue)
     artemis.kill()

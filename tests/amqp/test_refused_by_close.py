@@ -81,7 +81,7 @@ def heard() -> Iterator[list[str]]:
     ],
 )
 @pytest.mark.parametrize("what", ["receiver", "sender"])
-def test_the_one_attach_that_was_unanswered_raises_what_the_end_stands_for(
+def test_close_during_only_pending_attach_raises_mapped_error(
     peer: Peer, connect: Connect, name: str, raised: type[Exception], what: str
 ) -> None:
     client = connect(peer.url)
@@ -92,7 +92,7 @@ def test_the_one_attach_that_was_unanswered_raises_what_the_end_stands_for(
     assert not isinstance(found.value, OpeningLostError)
 
 
-def test_one_that_ends_the_session_is_no_other(peer: Peer, connect: Connect) -> None:
+def test_session_end_during_attach_raises_and_keeps_connection(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     peer.on[ATTACH] = lambda conversation, frame: conversation.end(frame.channel, error("amqp:internal-error"))
     with pytest.raises(IllegalStateError) as found:
@@ -104,7 +104,7 @@ def test_one_that_ends_the_session_is_no_other(peer: Peer, connect: Connect) -> 
 # -- what people see ----------------------------------------------------------------------------------------------------
 
 
-def test_the_attach_is_not_repeated_and_all_else_goes_on(peer: Peer, connection: Connection, heard: list[str]) -> None:
+def test_refused_attach_is_not_retried_and_other_links_recover(peer: Peer, connection: Connection, heard: list[str]) -> None:
     session = connection.create_session()
     consumer = session.create_consumer("good")
     peer.on[ATTACH] = closing("amqp:internal-error", "bad")
@@ -116,7 +116,7 @@ def test_the_attach_is_not_repeated_and_all_else_goes_on(peer: Peer, connection:
     assert heard == ["link_lost", "link_back"]
 
 
-def test_of_several_that_were_unanswered_each_is_tried_alone(peer: Peer, connection: Connection) -> None:
+def test_concurrent_attaches_are_retried_individually_after_close(peer: Peer, connection: Connection) -> None:
     names = ["a", "bad", "c"]
     sessions = {name: connection.create_session() for name in names}
     together = threading.Event()
@@ -153,7 +153,7 @@ def test_of_several_that_were_unanswered_each_is_tried_alone(peer: Peer, connect
 
 
 @pytest.mark.parametrize("how", ["cut", "amqp:connection:forced"])
-def test_a_connection_that_merely_broke_repeats_all(peer: Peer, connection: Connection, how: str) -> None:
+def test_attach_is_retried_after_ordinary_connection_loss(peer: Peer, connection: Connection, how: str) -> None:
     session = connection.create_session()
 
     def breaks(conversation: Conversation, frame: Frame) -> None:
@@ -168,9 +168,7 @@ def test_a_connection_that_merely_broke_repeats_all(peer: Peer, connection: Conn
     assert wanted(peer) == {"q": 2}
 
 
-def test_a_consumer_that_is_refused_so_when_it_is_opened_again_ends_alone(
-    peer: Peer, connection: Connection, heard: list[str]
-) -> None:
+def test_refusal_on_reconnect_fails_only_that_consumer(peer: Peer, connection: Connection, heard: list[str]) -> None:
     session = connection.create_session()
     good, bad = session.create_consumer("good"), session.create_consumer("bad")
     other = connection.create_session().create_consumer("other")
@@ -183,7 +181,7 @@ def test_a_consumer_that_is_refused_so_when_it_is_opened_again_ends_alone(
     assert heard.count("receiver_refused") == heard.count("link_lost") == 1
 
 
-def test_a_worker_ends_with_the_trigger_that_is_refused_so(peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
+def test_worker_stops_when_trigger_is_refused_on_reconnect(peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
     """Rather than end one connection after the other beside its other triggers."""
     caplog.set_level(logging.INFO, "jmsclient.worker")
     worker = jmsclient.Worker(f"{peer.url}?{FAST}")
@@ -200,7 +198,7 @@ def test_a_worker_ends_with_the_trigger_that_is_refused_so(peer: Peer, caplog: p
     assert wanted(peer)["bad"] == 2
 
 
-def test_a_session_that_cannot_begin_a_transaction_says_so(peer: Peer, connection: Connection) -> None:
+def test_refused_coordinator_raises_unsupported_feature(peer: Peer, connection: Connection) -> None:
     peer.on[ATTACH] = lambda conversation, _: conversation.send(0, CLOSE, error("amqp:not-implemented"))
     with pytest.raises(jmsclient.UnsupportedFeatureError):
         connection.create_session(jmsclient.AcknowledgeMode.TRANSACTED)
@@ -212,7 +210,9 @@ def test_a_session_that_cannot_begin_a_transaction_says_so(peer: Peer, connectio
 @pytest.mark.real
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("broker", ["artemis", "broker_j"])
-def test_a_shared_subscription_in_use_with_another_selector(request: pytest.FixtureRequest, broker: str, heard: list[str]) -> None:
+def test_shared_subscription_selector_conflict_fails_only_new_consumer(
+    request: pytest.FixtureRequest, broker: str, heard: list[str]
+) -> None:
     url, name, topic = request.getfixturevalue(f"{broker}_url"), f"s{secrets.token_hex(4)}", "topic:///topic.1"
     with jmsclient.connect(url) as ours, jmsclient.connect(url) as theirs:
         first = theirs.create_session().create_shared_consumer(topic, name, "x = 1")

@@ -42,7 +42,7 @@ def client(peer: Peer, connect: Connect) -> Client:
     return connect(f"{peer.url}?provider=rabbitmq")
 
 
-def test_a_queue_of_another_kind_is_received_from(peer: Peer, client: Client) -> None:
+def test_receiver_falls_back_to_existing_queue_address(peer: Peer, client: Client) -> None:
     peer.on[ATTACH] = refusing("amqp:precondition-failed", "/queue/q")
     receiver, sink = client.receive()
     assert [address(frame) for frame in peer.last.heard(ATTACH)] == ["/queue/q", "/amq/queue/q"]
@@ -52,7 +52,7 @@ def test_a_queue_of_another_kind_is_received_from(peer: Peer, client: Client) ->
     assert client.listener.losses == []
 
 
-def test_a_queue_of_another_kind_is_sent_to(peer: Peer, client: Client) -> None:
+def test_sender_falls_back_to_existing_queue_address(peer: Peer, client: Client) -> None:
     peer.on[ATTACH] = refusing("amqp:precondition-failed", "/queue/q")
     assert client.send("a")[0].message_id == "ID:a"
     assert [address(frame) for frame in peer.last.heard(ATTACH)] == ["/queue/q", "/amq/queue/q"]
@@ -68,7 +68,9 @@ def test_a_queue_of_another_kind_is_sent_to(peer: Peer, client: Client) -> None:
         ("amqp:precondition-failed", Queue("both"), InvalidDestinationError),
     ],
 )
-def test_a_refused_sender_fails_alone(peer: Peer, client: Client, name: str, destination: Queue, kind: type[Exception]) -> None:
+def test_refused_sender_does_not_affect_other_links(
+    peer: Peer, client: Client, name: str, destination: Queue, kind: type[Exception]
+) -> None:
     """At once, with the reason; what else the session has goes on, a sender by attaching again."""
     other = client.session.open_sender(Queue("other"), client.deadline())
     receiver, sink = client.receive(destination=Queue("third"))
@@ -85,7 +87,7 @@ def test_a_refused_sender_fails_alone(peer: Peer, client: Client, name: str, des
     client.session.close(client.deadline())
 
 
-def test_a_refused_message_fails_alone(peer: Peer, client: Client) -> None:
+def test_refused_message_does_not_affect_other_links(peer: Peer, client: Client) -> None:
     """Such as one without the right to send it: the error comes at once each time, and consumers hear nothing of it."""
     receiver, sink = client.receive(destination=Queue("third"))
     sender = client.session.open_sender(Queue("q"), client.deadline())
@@ -105,7 +107,7 @@ def test_a_refused_message_fails_alone(peer: Peer, client: Client) -> None:
     assert (client.listener.losses, sink.closings) == ([], [])
 
 
-def test_a_session_that_is_ended_without_a_sender_is_not_begun_again(peer: Peer, client: Client) -> None:
+def test_ended_session_without_sender_is_not_reopened(peer: Peer, client: Client) -> None:
     """It would go on for ever, where the broker allows none."""
     client.receive()
     peer.last.end(
@@ -117,7 +119,7 @@ def test_a_session_that_is_ended_without_a_sender_is_not_begun_again(peer: Peer,
 
 
 @pytest.mark.parametrize("name", ["amqp:unauthorized-access", "amqp:precondition-failed"])
-def test_a_refused_receiver_fails_alone(peer: Peer, client: Client, name: str) -> None:
+def test_refused_receiver_does_not_affect_other_links(peer: Peer, client: Client, name: str) -> None:
     peer.on[ATTACH] = refusing(name, "/queue/q", "/amq/queue/q")
     with pytest.raises((ConfigurationError, InvalidDestinationError), match="inequivalent arg"):
         client.receive()

@@ -23,7 +23,7 @@ POOR = "poor"
 
 
 @pytest.mark.parametrize("broker", ["broker_j", "classic"])
-def test_no_rights(broker: str, request: pytest.FixtureRequest) -> None:
+def test_unauthorized_access_raises_promptly_and_keeps_session_usable(broker: str, request: pytest.FixtureRequest) -> None:
     running: Any = request.getfixturevalue(broker)
     lost: list[str] = []
     end = events.subscribe(lambda event: lost.append(event.text) if event.name == "link_lost" else None)

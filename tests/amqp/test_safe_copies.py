@@ -78,7 +78,7 @@ def test_retry_follows_the_routing_of_artemis(artemis_url, name, user, settings,
     assert receive_all(artemis_url, f"{address}::{queue}" if requeued else name) == ["order"]
 
 
-def test_retry_to_a_topic_publishes_and_keeps_the_dead_letter(artemis_url, name):
+def test_retry_to_topic_publishes_and_keeps_dead_letter(artemis_url, name):
     send(artemis_url, name)
     with connect(artemis_url) as connection:
         subscriber = connection.create_session().create_consumer(Topic(f"t{name}"))
@@ -92,7 +92,7 @@ def test_retry_to_a_topic_publishes_and_keeps_the_dead_letter(artemis_url, name)
     ("broker", "errors"),
     [("artemis", "absent.{0}"), ("broker_j", "amq.direct/{0}"), ("classic", "topic:///{0}"), ("rabbitmq4", "topic:///{0}")],
 )
-def test_an_error_destination_without_a_queue_falls_back_to_the_default(request, name, heard, broker, errors):
+def test_error_destination_without_queue_falls_back_to_default(request, name, heard, broker, errors):
     url, errors = request.getfixturevalue(f"{broker}_url"), errors.format(name)
     with connect(url) as connection:
         default = connection._core.transport.error_destination
@@ -117,7 +117,7 @@ def rabbit(request):
 
 
 @pytest.mark.parametrize("durable", [True, False])
-def test_a_user_who_cannot_send_parks_or_keeps_the_message(rabbit, name, heard, tmp_path, durable):
+def test_worker_without_send_permission_parks_or_keeps_message(rabbit, name, heard, tmp_path, durable):
     send(rabbit.url, name)
     url = f"amqp://read-only:s3cret@127.0.0.1:{urlsplit(rabbit.url).port}"
     with failing_worker(url, name, f"sqlite:{tmp_path}/history.db" if durable else None) as worker:
@@ -127,7 +127,7 @@ def test_a_user_who_cannot_send_parks_or_keeps_the_message(rabbit, name, heard, 
         assert receive_all(rabbit.url, name) == ["order"]
 
 
-def test_an_error_queue_that_was_deleted_loses_no_later_message(rabbit, name):
+def test_deleted_error_queue_loses_no_later_message(rabbit, name):
     errors = f"{name}-errors"
     with failing_worker(rabbit.url, name, error_destination=errors) as worker:
         send(rabbit.url, name)

@@ -28,7 +28,7 @@ def provider(connection: Connection) -> str:
     return connection.metadata.provider_name.lower()
 
 
-def test_if_11_what_a_broken_connection_makes_of_the_count(
+def test_if_11_delivery_count_after_connection_loss_depends_on_broker(
     url: str, queue: Queue, connect_to: Callable[..., Client], connection: Connection
 ) -> None:
     """Nobody saw these. One broker counts them, one cannot say, one does so now and then, one says only "again"."""
@@ -48,7 +48,9 @@ def test_if_11_what_a_broken_connection_makes_of_the_count(
     receiver.settle(sink.arrivals, ACCEPT)
 
 
-def test_d_what_a_dead_letter_becomes(url: str, connect_to: Callable[..., Client], connection: Connection) -> None:
+def test_rejected_message_follows_broker_reject_capability(
+    url: str, connect_to: Callable[..., Client], connection: Connection
+) -> None:
     """At once to the dead letter address, or counted and offered again until the queue's limit, or dropped."""
     queue, name = Queue(f"max3.{secrets.token_hex(6)}"), f"dead-{secrets.token_hex(4)}"
     client = connect_to(url)
@@ -78,7 +80,7 @@ def test_d_what_a_dead_letter_becomes(url: str, connect_to: Callable[..., Client
         receiver.settle(sink.arrivals, ACCEPT)
 
 
-def test_the_common_order_of_both_kinds_is_kept_where_that_is_said(connection: Connection, queue: Queue) -> None:
+def test_mixed_persistence_keeps_order_if_supported(connection: Connection, queue: Queue) -> None:
     with connection.create_session() as session:
         producer = session.create_producer(queue)
         for number in range(20):
@@ -94,7 +96,7 @@ def test_the_common_order_of_both_kinds_is_kept_where_that_is_said(connection: C
         assert [number for number in numbers if number % 3 == kind] == list(range(kind, 20, 3)), "each kind keeps its own"
 
 
-def test_if_18_receive_0_asks_the_broker_where_it_can_be_asked(connection: Connection, queue: Queue) -> None:
+def test_if_18_receive_0_queries_broker_if_drain_is_supported(connection: Connection, queue: Queue) -> None:
     session = connection.create_session()
     consumer = session.create_consumer(queue, prefetch=0)
     assert consumer.receive(0) is None
@@ -108,7 +110,7 @@ def test_if_18_receive_0_asks_the_broker_where_it_can_be_asked(connection: Conne
     assert message.text == "there"
 
 
-def test_a_failed_message_is_tried_again_by_the_word_that_the_broker_knows(url: str, queue: Queue) -> None:
+def test_repeated_recover_uses_outcome_that_broker_supports(url: str, queue: Queue) -> None:
     """Where it knows no "modified", which would end the session, it is released."""
     with jmsclient.connect(url) as connection:
         connection.create_session().create_producer(queue).send("poor")
@@ -124,7 +126,7 @@ def test_a_failed_message_is_tried_again_by_the_word_that_the_broker_knows(url: 
         assert consumer.receive(0.0) is None
 
 
-def test_addresses_are_the_brokers_own(connection: Connection, queue: Queue) -> None:
+def test_destination_names_map_to_broker_addresses(connection: Connection, queue: Queue) -> None:
     """The name is the user's everywhere; what it becomes on the wire, and back in a reply-to, is the backend's."""
     session = connection.create_session()
     session.create_producer(queue).send("x", reply_to=Queue("live.back"))

@@ -68,7 +68,7 @@ def send(connection: Connection, queue: str, count: int, **options: Any) -> list
 # -- looking -------------------------------------------------------------------------------------------------------------
 
 
-def test_destinations_are_those_that_applications_made(connection: Connection, admin: Administration, name: str) -> None:
+def test_destinations_omit_temporary_and_internal_addresses(connection: Connection, admin: Administration, name: str) -> None:
     temporary = connection.create_session().create_temporary_queue()
     admin.create_topic(f"news.{name}")
     found = [one.address for one in admin.destinations()]
@@ -78,7 +78,9 @@ def test_destinations_are_those_that_applications_made(connection: Connection, a
     assert not [one for one in found if "activemq." in one]
 
 
-def test_statistics_count_by_kind_and_say_none_where_nobody_knows(connection: Connection, admin: Administration, name: str) -> None:
+def test_statistics_count_pending_kinds_and_report_unknown_values_as_none(
+    connection: Connection, admin: Administration, name: str
+) -> None:
     """IF-15; a number that the broker does not tell is not 0."""
     send(connection, name, 5)
     send(connection, name, 1, delivery_delay=3600)
@@ -93,7 +95,7 @@ def test_statistics_count_by_kind_and_say_none_where_nobody_knows(connection: Co
     assert (found.production_paused, found.consumption_paused) == (None, False)
 
 
-def test_statistics_of_a_topic_are_those_of_its_subscriptions(connection: Connection, admin: Administration, name: str) -> None:
+def test_topic_statistics_sum_over_subscriptions(connection: Connection, admin: Administration, name: str) -> None:
     topic = f"topic:///news.{name}"
     session = connection.create_session()
     for subscription in ("a", "b"):
@@ -103,7 +105,7 @@ def test_statistics_of_a_topic_are_those_of_its_subscriptions(connection: Connec
     assert len(admin.messages(topic)) == 2
 
 
-def test_messages_in_each_state_with_their_owner(connection: Connection, admin: Administration, name: str) -> None:
+def test_messages_are_listed_with_state_and_owner(connection: Connection, admin: Administration, name: str) -> None:
     ids = send(connection, name, 3)
     later = send(connection, name, 1, delivery_delay=3600, persistent=False, priority=7)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
@@ -118,7 +120,7 @@ def test_messages_in_each_state_with_their_owner(connection: Connection, admin: 
     assert [one.message_id for one in admin.messages(name, state="visible")] == ids[1:]
 
 
-def test_more_messages_than_a_listing_shows(connection: Connection, admin: Administration, name: str) -> None:
+def test_messages_are_listed_beyond_the_management_page_limit(connection: Connection, admin: Administration, name: str) -> None:
     """Artemis lists 200; all are there."""
     connection.create_session().create_producer(name).send_many([str(n) for n in range(450)])
     assert len(admin.messages(name)) == 450
@@ -127,7 +129,7 @@ def test_more_messages_than_a_listing_shows(connection: Connection, admin: Admin
 # -- pausing -------------------------------------------------------------------------------------------------------------
 
 
-def test_a_paused_queue_hands_nothing_out(connection: Connection, admin: Administration, name: str) -> None:
+def test_paused_queue_delivers_nothing(connection: Connection, admin: Administration, name: str) -> None:
     """IF-20, but for the window, which stays with its consumer."""
     assert admin.pause_consumption(name)
     assert not admin.pause_consumption(name)
@@ -151,7 +153,7 @@ def test_a_paused_queue_hands_nothing_out(connection: Connection, admin: Adminis
         pytest.param(lambda admin, name, target: admin.drain(name), id="drain"),
     ],
 )
-def test_nothing_is_taken_away_while_consumption_goes_on(
+def test_removing_messages_requires_paused_consumption(
     connection: Connection, admin: Administration, name: str, target: str, change: Callable[..., object]
 ) -> None:
     send(connection, name, 2)
@@ -160,9 +162,7 @@ def test_nothing_is_taken_away_while_consumption_goes_on(
     assert admin.statistics(name).messages_current == 2
 
 
-def test_if_35_a_move_names_what_it_did_and_what_it_did_not(
-    connection: Connection, admin: Administration, name: str, target: str
-) -> None:
+def test_if_35_move_reports_moved_and_refused_ids(connection: Connection, admin: Administration, name: str, target: str) -> None:
     ids = send(connection, name, 4)
     later = send(connection, name, 1, delivery_delay=3600)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
@@ -178,7 +178,7 @@ def test_if_35_a_move_names_what_it_did_and_what_it_did_not(
     assert {one.message_id for one in admin.messages(target)} == {*ids[1:], *later}
 
 
-def test_if_35_a_move_of_many_counts_them_all(connection: Connection, admin: Administration, name: str, target: str) -> None:
+def test_if_35_large_move_counts_every_message(connection: Connection, admin: Administration, name: str, target: str) -> None:
     connection.create_session().create_producer(name).send_many([str(n) for n in range(450)])
     admin.pause_consumption(name)
     result = admin.move(name, target)
@@ -199,7 +199,7 @@ def test_if_35_a_move_of_many_counts_them_all(connection: Connection, admin: Adm
         ("JMSMessageID = '{0}' OR JMSTimestamp = 0", [0]),
     ],
 )
-def test_header_fields_select_in_a_delete_as_for_a_consumer(
+def test_delete_selector_supports_jms_header_fields(
     connection: Connection, admin: Administration, name: str, selector: str, chosen: list[int]
 ) -> None:
     """Under their JMS names they match nothing in Artemis's management, without an error."""
@@ -214,7 +214,7 @@ def test_header_fields_select_in_a_delete_as_for_a_consumer(
     assert admin.statistics(name).messages_current == 4 - len(chosen)
 
 
-def test_if_35_what_does_not_fit_into_the_target_stays(connection: Connection, admin: Administration, name: str) -> None:
+def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(full := f"full.{name}", messages_maximum=2)
     ids = send(connection, name, 5)
     send(connection, full, 1)
@@ -227,9 +227,7 @@ def test_if_35_what_does_not_fit_into_the_target_stays(connection: Connection, a
     assert [one.message_id for one in admin.messages(name)] == ids[len(result.done) :]
 
 
-def test_a_target_that_drops_what_does_not_fit_is_refused(
-    connection: Connection, admin: Administration, name: str, target: str
-) -> None:
+def test_move_to_target_with_drop_policy_is_refused(connection: Connection, admin: Administration, name: str, target: str) -> None:
     """Artemis would count as moved what is gone for good."""
     control = ArtemisControl(connection._core.transport.present.context)  # type: ignore[attr-defined]
     control.call(BROKER, "addAddressSettings", target, json.dumps({"maxSizeMessages": 1, "addressFullMessagePolicy": "DROP"}))
@@ -240,7 +238,7 @@ def test_a_target_that_drops_what_does_not_fit_is_refused(
     assert admin.statistics(name).messages_current == 3
 
 
-def test_drain_leaves_what_consumers_hold(connection: Connection, admin: Administration, name: str) -> None:
+def test_drain_skips_messages_held_by_consumers(connection: Connection, admin: Administration, name: str) -> None:
     ids = send(connection, name, 4)
     session = connection.create_session(AcknowledgeMode.CLIENT)
     message = session.create_consumer(name, prefetch=0).receive(TIMEOUT)
@@ -253,7 +251,7 @@ def test_drain_leaves_what_consumers_hold(connection: Connection, admin: Adminis
     assert admin.messages(name) == []
 
 
-def test_if_7_nothing_is_lost_or_doubled_by_a_move_beside_consumers(
+def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, artemis_url: str
 ) -> None:
     """Paused, moved and resumed while two consumers work: each message is worked or moved, once."""
@@ -286,7 +284,7 @@ def test_if_7_nothing_is_lost_or_doubled_by_a_move_beside_consumers(
 # -- who holds what ------------------------------------------------------------------------------------------------------
 
 
-def test_a_holder_is_known_by_machine_and_process_and_can_be_freed(
+def test_holder_reports_host_and_pid_and_can_be_recovered(
     connection: Connection, admin: Administration, name: str, artemis_url: str
 ) -> None:
     """All that it holds goes to others, uncounted, though it lives on."""
@@ -313,7 +311,7 @@ def test_a_holder_is_known_by_machine_and_process_and_can_be_freed(
         assert [(one.message_id, one.delivery_count) for one in found if one is not None] == [(one, 1) for one in ids]
 
 
-def test_nobody_of_that_name(admin: Administration) -> None:
+def test_recover_stuck_rejects_unknown_owner(admin: Administration) -> None:
     with pytest.raises(InvalidDestinationError, match="'consumer-999999999' matches no held message"):
         admin.recover_stuck("consumer-999999999", "release")
 
@@ -321,7 +319,7 @@ def test_nobody_of_that_name(admin: Administration) -> None:
 # -- making --------------------------------------------------------------------------------------------------------------
 
 
-def test_if_13_a_queue_is_made_with_its_settings_or_given_them(connection: Connection, admin: Administration, name: str) -> None:
+def test_if_13_create_queue_applies_settings_to_existing_queue(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(name, redelivery_limit=1, error_destination=f"dead.{name}", consumption_paused_at_startup=True)
     assert admin.statistics(name).consumption_paused
     admin.resume_consumption(name)
@@ -335,7 +333,7 @@ def test_if_13_a_queue_is_made_with_its_settings_or_given_them(connection: Conne
     assert [one.message_id for one in admin.messages(f"dead.{name}")] == [sent]
 
 
-def test_settings_that_are_left_out_stay(connection: Connection, admin: Administration, name: str) -> None:
+def test_create_queue_keeps_omitted_settings(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(name, messages_maximum=2)
     admin.create_queue(name, redelivery_limit=3)
     control = ArtemisControl(connection._core.transport.present.context)  # type: ignore[attr-defined]
@@ -343,9 +341,7 @@ def test_settings_that_are_left_out_stay(connection: Connection, admin: Administ
     assert (settings["maxSizeMessages"], settings["addressFullMessagePolicy"], settings["maxDeliveryAttempts"]) == (2, "FAIL", 4)
 
 
-def test_if_35_messages_of_every_subscription_of_a_topic_are_moved(
-    connection: Connection, admin: Administration, name: str, target: str
-) -> None:
+def test_if_35_topic_move_covers_every_subscription(connection: Connection, admin: Administration, name: str, target: str) -> None:
     topic = f"topic:///news.{name}"
     session = connection.create_session()
     for subscription in ("a", "b"):
@@ -361,14 +357,14 @@ def test_if_35_messages_of_every_subscription_of_a_topic_are_moved(
     admin.resume_consumption(topic)
 
 
-def test_a_setting_that_artemis_has_not_is_refused_by_name(admin: Administration, name: str) -> None:
+def test_unsupported_queue_setting_is_named_in_the_error(admin: Administration, name: str) -> None:
     with pytest.raises(UnsupportedFeatureError, match="unit_of_order"):
         admin.create_queue(f"not.{name}", unit_of_order="customer")
     with pytest.raises(InvalidDestinationError, match=f"not.{name}"):
         admin.statistics(f"not.{name}")
 
 
-def test_a_destination_with_consumers_is_not_deleted(connection: Connection, admin: Administration, name: str) -> None:
+def test_destination_with_consumers_is_not_deleted(connection: Connection, admin: Administration, name: str) -> None:
     with connection.create_session().create_consumer(name), pytest.raises(IllegalStateError, match="consumers"):
         admin.delete_destination(name)
     wait_until(lambda: admin.statistics(name).consumers_current == 0)
@@ -398,7 +394,7 @@ def test_a_destination_with_consumers_is_not_deleted(connection: Connection, adm
         (lambda admin: admin.recover_stuck("consumer-1", "wrong"), ConfigurationError, "dead_letter"),
     ],
 )
-def test_a_refusal_has_its_reason(
+def test_invalid_administration_call_raises_with_reason(
     admin: Administration, call: Callable[[Administration], object], error: type[JmsClientError], said: str
 ) -> None:
     with pytest.raises(error, match=said):
@@ -406,7 +402,7 @@ def test_a_refusal_has_its_reason(
 
 
 @pytest.mark.parametrize("user", [CLERK, VISITOR])
-def test_who_may_not_administer_hears_what_is_missing_and_works_on(artemis: Any, user: str) -> None:
+def test_unauthorized_administration_names_permission_and_keeps_connection_usable(artemis: Any, user: str) -> None:
     with jmsclient.connect(artemis.url, username=user) as one:
         for _ in range(2):
             with pytest.raises(ConfigurationError, match="`manage` and `send` on activemq"):
@@ -417,7 +413,7 @@ def test_who_may_not_administer_hears_what_is_missing_and_works_on(artemis: Any,
         assert session.create_consumer(queue).receive(TIMEOUT) is not None
 
 
-def test_many_threads_ask_at_once_and_a_lost_link_fails_them(connection: Connection, name: str) -> None:
+def test_connection_loss_fails_all_concurrent_requests(connection: Connection, name: str) -> None:
     """Nobody waits for an answer that cannot come."""
     admin = connection.administration
     failures: list[Exception] = []

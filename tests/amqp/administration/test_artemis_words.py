@@ -28,11 +28,11 @@ from jmsclient_amqp.administration.artemis.vocabulary import (
         ("x3", "ID:x3"),
     ],
 )
-def test_an_id_in_a_filter(message_id: str, stored: str) -> None:
+def test_jms_message_id_is_converted_to_stored_id(message_id: str, stored: str) -> None:
     assert stored_id(message_id) == stored
 
 
-def test_an_id_of_a_listing_leads_back_to_its_message() -> None:
+def test_listed_id_converts_back_to_stored_id() -> None:
     for listed in ("ID:ID:x1", "ID:x2", "ID:77"):
         shown = jms_id(listed)
         assert shown is not None
@@ -53,11 +53,11 @@ def test_an_id_of_a_listing_leads_back_to_its_message() -> None:
         ("JMSCorrelationID = 'c'", "JMSCorrelationID = 'c'"),
     ],
 )
-def test_a_selector_as_a_filter(selector: str | None, written: str) -> None:
+def test_selector_is_translated_to_management_filter(selector: str | None, written: str) -> None:
     assert management_filter(selector) == written
 
 
-def test_ids_are_selected_so_many_at_once() -> None:
+def test_long_id_list_is_split_across_selectors() -> None:
     ids = tuple(f"ID:{n}'" for n in range(MAX_IDS_PER_FILTER + 1))
     first, second = selectors("n = 1 OR n = 2", ids)
     assert str(first).count("ID:") == MAX_IDS_PER_FILTER
@@ -74,13 +74,13 @@ def test_ids_are_selected_so_many_at_once() -> None:
         ('AMQ229102: Address "q" is full.', IllegalStateError),
     ],
 )
-def test_a_no_is_the_error_of_its_kind(text: str, error: type[Exception]) -> None:
+def test_broker_error_code_maps_to_exception_type(text: str, error: type[Exception]) -> None:
     found = refusal("move", text)
     assert type(found) is error
     assert text in str(found)
 
 
-def test_settings_keep_what_was_set_and_fit_each_other() -> None:
+def test_address_settings_merge_with_existing_values() -> None:
     before = {"maxSizeBytes": 20_000, "redeliveryDelay": 7}
     wishes = {"messages_maximum": 5, "redelivery_limit": 0, "error_destination": "D", "expiration_policy": "redirect"}
     assert address_settings(before, wishes) == {

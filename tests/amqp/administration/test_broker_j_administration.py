@@ -68,7 +68,7 @@ def ids(admin: Administration, queue: str) -> list[str | None]:
 # -- looking -------------------------------------------------------------------------------------------------------------
 
 
-def test_destinations_are_those_that_outlive_a_connection(connection: Connection, admin: Administration, name: str) -> None:
+def test_destinations_omit_temporary_and_internal_addresses(connection: Connection, admin: Administration, name: str) -> None:
     temporary = connection.create_session().create_temporary_queue()
     found = [one.address for one in admin.destinations()]
     assert found == sorted(found)
@@ -77,7 +77,7 @@ def test_destinations_are_those_that_outlive_a_connection(connection: Connection
     assert not [one for one in found if "amq." in one or "TempQueue" in one]
 
 
-def test_statistics_and_their_reset(connection: Connection, admin: Administration, name: str) -> None:
+def test_statistics_report_counts_and_reset_high_water_mark(connection: Connection, admin: Administration, name: str) -> None:
     """IF-15; what the broker does not tell is None."""
     send(connection, name, 5)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
@@ -90,12 +90,12 @@ def test_statistics_and_their_reset(connection: Connection, admin: Administratio
     assert admin.statistics(name).messages_high == 4
 
 
-def test_of_a_topic_no_number_is_known(admin: Administration) -> None:
+def test_topic_statistics_have_no_counts(admin: Administration) -> None:
     found = admin.statistics("topic:///topic.1")
     assert (found.messages_current, found.consumers_current, found.consumption_paused) == (None, None, False)
 
 
-def test_messages_in_each_state_with_their_owner(connection: Connection, admin: Administration, name: str) -> None:
+def test_messages_are_listed_with_state_and_owner(connection: Connection, admin: Administration, name: str) -> None:
     first, second, third = send(connection, name, 3)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
     assert consumer.receive(TIMEOUT) is not None
@@ -110,9 +110,7 @@ def test_messages_in_each_state_with_their_owner(connection: Connection, admin: 
 # -- moving and deleting -------------------------------------------------------------------------------------------------
 
 
-def test_if_35_a_move_beside_a_consumer_leaves_what_that_holds(
-    connection: Connection, admin: Administration, name: str, target: str
-) -> None:
+def test_if_35_move_skips_messages_held_by_consumers(connection: Connection, admin: Administration, name: str, target: str) -> None:
     sent = send(connection, name, 5)
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(name, prefetch=0)
@@ -128,14 +126,14 @@ def test_if_35_a_move_beside_a_consumer_leaves_what_that_holds(
     wait_until(lambda: ids(admin, name) == [])
 
 
-def test_if_35_a_move_of_many_counts_them_all(connection: Connection, admin: Administration, name: str, target: str) -> None:
+def test_if_35_large_move_counts_every_message(connection: Connection, admin: Administration, name: str, target: str) -> None:
     connection.create_session().create_producer(name).send_many([str(n) for n in range(450)])
     result = admin.move(name, target)
     assert (len(result.done), result.unnamed, result.refused) == (200, 250, ())
     assert admin.statistics(target).messages_current == 450
 
 
-def test_if_35_what_does_not_fit_into_the_target_stays(connection: Connection, admin: Administration, name: str) -> None:
+def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(full := f"full.{name}", messages_maximum=2)
     sent = send(connection, name, 6)
     result = admin.move(name, full)
@@ -146,9 +144,7 @@ def test_if_35_what_does_not_fit_into_the_target_stays(connection: Connection, a
     assert (ids(admin, full), ids(admin, name)) == (sent[:fits], sent[fits:])
 
 
-def test_deleted_messages_are_no_dead_letters_and_never_taken_from_a_consumer(
-    connection: Connection, admin: Administration, name: str
-) -> None:
+def test_delete_skips_held_messages_and_creates_no_dead_letters(connection: Connection, admin: Administration, name: str) -> None:
     """The broker's own operations delete what consumers hold, whose accept then changes nothing."""
     admin.create_queue(name, error_destination=f"dead.{name}")
     sent = send(connection, name, 5)
@@ -166,7 +162,7 @@ def test_deleted_messages_are_no_dead_letters_and_never_taken_from_a_consumer(
     assert not [one for one in admin.destinations() if "deleted" in one.name]
 
 
-def test_if_7_nothing_is_lost_or_doubled_by_a_move_beside_consumers(
+def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, broker_j_url: str
 ) -> None:
     worked: list[str | None] = []
@@ -199,7 +195,7 @@ def test_if_7_nothing_is_lost_or_doubled_by_a_move_beside_consumers(
 # -- who holds what ------------------------------------------------------------------------------------------------------
 
 
-def test_a_holder_is_known_by_machine_and_process_and_can_be_freed(
+def test_holder_reports_host_and_pid_and_can_be_recovered(
     connection: Connection, admin: Administration, name: str, broker_j_url: str
 ) -> None:
     """T14: its whole connection ends, and what it held comes back counted."""
@@ -226,7 +222,7 @@ def test_a_holder_is_known_by_machine_and_process_and_can_be_freed(
 # -- making --------------------------------------------------------------------------------------------------------------
 
 
-def test_if_13_a_queue_is_made_with_its_settings_or_given_them(connection: Connection, admin: Administration, name: str) -> None:
+def test_if_13_create_queue_applies_settings_to_existing_queue(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(name, redelivery_limit=1, error_destination=f"dead.{name}")
     (sent,) = send(connection, name, 1)
     session = connection.create_session(AcknowledgeMode.CLIENT)
@@ -237,9 +233,7 @@ def test_if_13_a_queue_is_made_with_its_settings_or_given_them(connection: Conne
     wait_until(lambda: ids(admin, f"dead.{name}") == [sent])
 
 
-def test_a_queue_is_deleted_with_its_messages_and_not_while_it_has_consumers(
-    connection: Connection, admin: Administration, name: str
-) -> None:
+def test_queue_and_messages_are_deleted_only_without_consumers(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(name, error_destination=f"dead.{name}")
     send(connection, name, 1)
     with connection.create_session().create_consumer(name, prefetch=0), pytest.raises(IllegalStateError, match="consumers"):
@@ -250,7 +244,7 @@ def test_a_queue_is_deleted_with_its_messages_and_not_while_it_has_consumers(
     assert ids(admin, f"dead.{name}") == []
 
 
-def test_a_topic_is_made_and_deleted(connection: Connection, admin: Administration, name: str) -> None:
+def test_topic_can_be_created_and_deleted(connection: Connection, admin: Administration, name: str) -> None:
     topic = f"topic:///news.{name}"
     for _ in range(2):
         admin.create_topic(f"news.{name}")
@@ -284,14 +278,16 @@ def test_a_topic_is_made_and_deleted(connection: Connection, admin: Administrati
         (lambda admin: admin.recover_stuck("connection-999999"), InvalidDestinationError, "connection-999999"),
     ],
 )
-def test_a_refusal_has_its_reason(
+def test_invalid_administration_call_raises_with_reason(
     admin: Administration, call: Callable[[Administration], object], error: type[JmsClientError], said: str
 ) -> None:
     with pytest.raises(error, match=said):
         call(admin)
 
 
-def test_who_may_not_administer_hears_what_is_missing_and_works_on(broker_j: Any, admin: Administration, name: str) -> None:
+def test_unauthorized_administration_names_permission_and_keeps_connection_usable(
+    broker_j: Any, admin: Administration, name: str
+) -> None:
     with jmsclient.connect(broker_j.url, username=CLERK) as one:
         assert Queue(name) in one.administration.destinations()
         assert one.administration.statistics(name).messages_current == 0

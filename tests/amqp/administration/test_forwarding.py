@@ -40,13 +40,13 @@ OURS = [symbol("x-opt-jms-msg-type"), b"\x51\x05", symbol("x-opt-jms-dest"), b"\
         pytest.param([symbol("x-last-death-reason"), text("r" * 300), symbol("x-routing-key"), text("k")], id="a wide map"),
     ],
 )
-def test_the_brokers_notes_are_left_out(notes: list[bytes]) -> None:
+def test_forwarding_strips_broker_annotations(notes: list[bytes]) -> None:
     header = described(HEADER, encode_list([b"\x41", b"\x50\x07", uint(2000), b"\x42", uint(4)]))  # delivered four times
     came = header + described(ANNOTATIONS, encode_map([*notes, *OURS])) + SENT[BEGINS:]
     assert encode_forwarded(came) == SENT
 
 
-def test_a_message_without_header_and_annotations_gets_the_header_that_it_meant() -> None:
+def test_forwarding_adds_default_header_if_missing() -> None:
     bare = SENT[BEGINS:]
     assert encode_forwarded(bare).endswith(bare)
     assert encode_forwarded(bare)[: -len(bare)] == described(HEADER, encode_list([b"\x42"]))

@@ -3,10 +3,10 @@
 from jmsclient_amqp.administration.partial import becomes_true
 
 
-def test_a_late_effect_is_awaited():
+def test_becomes_true_polls_until_condition_holds():
     answers = iter([False, False, True])
     assert becomes_true(lambda: next(answers), timeout=60)
 
 
-def test_the_wait_for_a_missing_effect_ends():
+def test_becomes_true_returns_false_on_timeout():
     assert not becomes_true(lambda: False, timeout=0.1)

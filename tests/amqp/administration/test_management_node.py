@@ -80,7 +80,7 @@ def admin(peer: Peer, manager: Manager) -> Iterator[Administration]:
         yield connection.administration
 
 
-def test_answers_in_another_order_reach_whoever_asked(admin: Administration, manager: Manager) -> None:
+def test_out_of_order_responses_are_matched_to_requests(admin: Administration, manager: Manager) -> None:
     """The three sizes are asked for at once."""
     manager.answers |= {"persistentSize": 70, "deliveringSize": 20, "scheduledSize": 5}
     manager.holds = {"persistentSize": 2}
@@ -88,7 +88,7 @@ def test_answers_in_another_order_reach_whoever_asked(admin: Administration, man
     assert (found.bytes_current, found.bytes_pending) == (45, 25)
 
 
-def test_an_answer_that_is_none_fails_its_call_and_no_other(admin: Administration, manager: Manager) -> None:
+def test_malformed_response_fails_only_its_request(admin: Administration, manager: Manager) -> None:
     good = manager.answers["listQueues"]
     for wrong in (text("no JSON"), b"\xa1\x01x"):
         manager.answers["listQueues"] = wrong
@@ -98,13 +98,13 @@ def test_an_answer_that_is_none_fails_its_call_and_no_other(admin: Administratio
     assert admin.statistics("q").messages_current == 0
 
 
-def test_what_another_version_does_not_tell_is_named(admin: Administration, manager: Manager) -> None:
+def test_missing_response_field_is_named_in_the_error(admin: Administration, manager: Manager) -> None:
     manager.answers["listQueues"] = json.dumps({"data": [{"name": "q", "address": "q"}]})
     with pytest.raises(UnsupportedFeatureError, match="this version of the broker does not report 'deliveringCount'"):
         admin.statistics("q")
 
 
-def test_a_rejected_request_says_which_rights_it_needs(admin: Administration, peer: Peer, manager: Manager) -> None:
+def test_rejected_request_raises_configuration_error(admin: Administration, peer: Peer, manager: Manager) -> None:
     assert admin.statistics("q").messages_current == 0
     rejected = described(0x25, encode_list([described(0x1D, encode_list([b"\xa3\x06failed", text("tx is null")]))]))
     usual = peer.on[TRANSFER]
@@ -117,9 +117,7 @@ def test_a_rejected_request_says_which_rights_it_needs(admin: Administration, pe
     assert admin.statistics("q").messages_current == 0
 
 
-def test_a_link_that_the_broker_closes_fails_who_waits_and_the_next_has_another(
-    admin: Administration, peer: Peer, manager: Manager
-) -> None:
+def test_detach_fails_pending_request_and_next_request_reattaches(admin: Administration, peer: Peer, manager: Manager) -> None:
     usual = peer.on[TRANSFER]
     error = described(0x1D, encode_list([b"\xa3\x0bamqp:forced", text("go away")]))
 
@@ -133,7 +131,7 @@ def test_a_link_that_the_broker_closes_fails_who_waits_and_the_next_has_another(
     assert admin.statistics("q").messages_current == 0
 
 
-def test_a_connection_that_ends_fails_who_waits(admin: Administration, peer: Peer, manager: Manager) -> None:
+def test_connection_loss_fails_pending_request(admin: Administration, peer: Peer, manager: Manager) -> None:
     failures: list[JmsClientError] = []
 
     def ask() -> None:

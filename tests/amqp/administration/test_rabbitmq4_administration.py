@@ -56,7 +56,7 @@ def take(connection: Connection, queue: str, count: int) -> list[jmsclient.Messa
     return [one for one in found if one is not None]
 
 
-def test_statistics_tell_what_can_be_taken_and_who_consumes(connection: Connection, admin: Administration, name: str) -> None:
+def test_statistics_report_ready_messages_and_consumers(connection: Connection, admin: Administration, name: str) -> None:
     """What the broker does not tell is None."""
     send(connection, name, 3)
     session = connection.create_session(AcknowledgeMode.CLIENT)
@@ -67,9 +67,7 @@ def test_statistics_tell_what_can_be_taken_and_who_consumes(connection: Connecti
     assert (found.messages_current, found.consumers_current, found.messages_pending, found.bytes_current) == (2, 1, None, None)
 
 
-def test_if_35_a_move_copies_each_message_whole_and_in_order(
-    connection: Connection, admin: Administration, name: str, target: str
-) -> None:
+def test_if_35_move_preserves_content_and_order(connection: Connection, admin: Administration, name: str, target: str) -> None:
     """What a consumer holds stays (T17)."""
     sent = send(connection, name, 250, properties={"small": Byte(7), "text": "ü"}, persistent=False, priority=7, type="order")
     holding = connection.create_session(AcknowledgeMode.CLIENT)
@@ -89,7 +87,7 @@ def test_if_35_a_move_copies_each_message_whole_and_in_order(
     assert again.message_id == sent[0]
 
 
-def test_a_dead_letter_goes_back_and_can_die_again(connection: Connection, admin: Administration, name: str) -> None:
+def test_requeued_dead_letter_can_be_dead_lettered_again(connection: Connection, admin: Administration, name: str) -> None:
     """Without the notes of its first death, by which the broker would take it for one that goes in circles."""
     admin.create_queue(retried := f"retried.{secrets.token_hex(6)}", redelivery_limit=0, error_destination=f"dead.{retried}")
     (sent,) = send(connection, retried, 1)
@@ -105,7 +103,7 @@ def test_a_dead_letter_goes_back_and_can_die_again(connection: Connection, admin
         assert admin.move(f"dead.{retried}", retried).done == (sent,)
 
 
-def test_if_35_what_the_target_does_not_take_stays(connection: Connection, admin: Administration, name: str) -> None:
+def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
     """It takes somewhat more than its limit, for it counts late."""
     admin.create_queue(full := f"full.{secrets.token_hex(6)}", messages_maximum=2)
     sent = connection.create_session().create_producer(Queue(name)).send_many([str(n) for n in range(400)])
@@ -118,7 +116,7 @@ def test_if_35_what_the_target_does_not_take_stays(connection: Connection, admin
     assert {one.message_id for one in left} == {*sent} - {*result.done}
 
 
-def test_if_7_nothing_is_lost_or_doubled_by_a_move_beside_consumers(
+def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, rabbitmq4_url: str
 ) -> None:
     worked: list[str | None] = []
@@ -146,7 +144,7 @@ def test_if_7_nothing_is_lost_or_doubled_by_a_move_beside_consumers(
     assert len(take(connection, target, len(result.done))) == len(result.done)
 
 
-def test_drain_leaves_what_consumers_hold(connection: Connection, admin: Administration, name: str) -> None:
+def test_drain_skips_messages_held_by_consumers(connection: Connection, admin: Administration, name: str) -> None:
     send(connection, name, 4)
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(Queue(name), prefetch=0)
@@ -158,9 +156,7 @@ def test_drain_leaves_what_consumers_hold(connection: Connection, admin: Adminis
     assert consumer.receive(TIMEOUT) is not None
 
 
-def test_a_queue_cannot_be_changed_and_not_be_deleted_while_it_has_consumers(
-    connection: Connection, admin: Administration, name: str
-) -> None:
+def test_changing_a_queue_or_deleting_a_queue_in_use_is_refused(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(name)
     with pytest.raises(IllegalStateError, match="cannot change"):
         admin.create_queue(name, messages_maximum=7)
@@ -191,14 +187,14 @@ def test_a_queue_cannot_be_changed_and_not_be_deleted_while_it_has_consumers(
         (lambda admin: admin.delete_destination("absent.none"), InvalidDestinationError, "absent.none"),
     ],
 )
-def test_a_refusal_has_its_reason(
+def test_invalid_administration_call_raises_with_reason(
     admin: Administration, call: Callable[[Administration], object], error: type[JmsClientError], said: str
 ) -> None:
     with pytest.raises(error, match=said):
         call(admin)
 
 
-def test_who_may_not_administer_hears_so_and_works_on(rabbitmq4: Any, admin: Administration, target: str) -> None:
+def test_unauthorized_administration_raises_and_keeps_connection_usable(rabbitmq4: Any, admin: Administration, target: str) -> None:
     """The broker ends the session of the question, and no other."""
     for expression in (
         'rabbit_auth_backend_internal:add_user(<<"clerk">>,<<"secret">>,<<"tests">>)',

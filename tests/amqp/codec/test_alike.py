@@ -68,9 +68,7 @@ PLAIN = message(HEADERS[2], ANNOTATIONS[1], IDS[1], (NULL, TIMES[1]), False, 2, 
 @settings(deadline=None, max_examples=400)
 @given(st.lists(MESSAGES, min_size=1, max_size=6), st.lists(st.tuples(st.integers(0, 1 << 10), st.integers(0, 255)), max_size=4))
 @example([PLAIN, message(HEADERS[2], ANNOTATIONS[1], IDS[2], (NULL, TIMES[3]), False, 2, BODIES[1])], [])
-def test_what_was_found_holds_for_messages_that_look_alike_and_for_no_other(
-    messages: list[bytes], changes: list[tuple[int, int]]
-) -> None:
+def test_cached_layout_equals_freshly_scanned_layout(messages: list[bytes], changes: list[tuple[int, int]]) -> None:
     changed = []
     for place, value in changes:
         one = bytearray(messages[place % len(messages)])
@@ -88,7 +86,7 @@ def test_what_was_found_holds_for_messages_that_look_alike_and_for_no_other(
                     finder.find(raw)
 
 
-def test_a_run_of_one_senders_messages_is_looked_into_once() -> None:
+def test_messages_with_same_structure_share_a_cached_layout() -> None:
     finder = LayoutCache()
     found = finder.find(PLAIN)
     other = message(HEADERS[2], ANNOTATIONS[1], IDS[2], (NULL, TIMES[3]), False, 2, BODIES[1])

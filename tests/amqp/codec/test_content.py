@@ -91,7 +91,7 @@ BODY_CASES: dict[str, tuple[bytes, MessageKind, Any]] = {
 
 
 @pytest.mark.parametrize(("raw", "kind", "body"), BODY_CASES.values(), ids=BODY_CASES.keys())
-def test_bodies(raw: bytes, kind: MessageKind, body: Any) -> None:
+def test_body_sections_decode_to_jms_kind_and_body(raw: bytes, kind: MessageKind, body: Any) -> None:
     found = content(raw)
     assert found.kind is kind
     assert found.body() == body
@@ -110,7 +110,7 @@ BROKEN_BODIES = {
 
 
 @pytest.mark.parametrize("raw", BROKEN_BODIES.values(), ids=BROKEN_BODIES.keys())
-def test_if_19_a_body_that_does_not_decode_fails_when_it_is_read(raw: bytes) -> None:
+def test_if_19_undecodable_body_raises_on_access(raw: bytes) -> None:
     found = content(raw)
     with pytest.raises(MessageFormatError):
         found.body()
@@ -131,13 +131,13 @@ BROKEN_FRAMES = {
 
 
 @pytest.mark.parametrize("raw", BROKEN_FRAMES.values(), ids=BROKEN_FRAMES.keys())
-def test_if_19_what_is_no_message_is_seen_before_hand_over(raw: bytes) -> None:
+def test_if_19_malformed_sections_are_detected_before_delivery(raw: bytes) -> None:
     with pytest.raises(MessageFormatError):
         content(raw)
 
 
 @given(st.binary(max_size=100))
-def test_if_19_no_bytes_do_more_than_raise(raw: bytes) -> None:
+def test_if_19_random_bytes_raise_only_message_format_error(raw: bytes) -> None:
     try:
         found = content(raw)
         expiry = absolute_expiry(raw, found.sections)
@@ -149,7 +149,7 @@ def test_if_19_no_bytes_do_more_than_raise(raw: bytes) -> None:
         pass
 
 
-def test_a_descriptor_may_be_a_symbol_or_a_long_number() -> None:
+def test_descriptor_may_be_symbol_or_ulong() -> None:
     named = b"\x00" + symbol("amqp:amqp-value:*") + text("x")
     wide = b"\x00\x80" + (0x77).to_bytes(8, "big") + text("x")
     assert content(named).body() == content(wide).body() == "x"
@@ -169,24 +169,24 @@ IDS = [
 
 
 @pytest.mark.parametrize(("encoded", "expected"), IDS)
-def test_message_ids_of_every_type(encoded: bytes, expected: str | None) -> None:
+def test_message_id_of_each_amqp_type_is_decoded(encoded: bytes, expected: str | None) -> None:
     assert content(properties(encoded)).message_id == expected
 
 
 @pytest.mark.parametrize(("encoded", "expected"), [*IDS[2:8], (text("corr"), "corr"), (text("ID:x"), "ID:x")])
-def test_correlation_ids_of_every_type(encoded: bytes, expected: str) -> None:
+def test_correlation_id_of_each_amqp_type_is_decoded(encoded: bytes, expected: str) -> None:
     assert content(properties(*(NULL,) * 5, encoded)).header("correlation_id") == expected
 
 
 @pytest.mark.parametrize("one", [expected for _, expected in IDS if expected])
-def test_ids_survive_the_way_there_and_back(one: str) -> None:
+def test_message_and_correlation_ids_round_trip(one: str) -> None:
     sent = PlainContent(kind=MessageKind.TEXT, body="x", message_id=one, correlation_id=one)
     found = content(encode(sent, "q", PLAIN))
     assert found.message_id == found.header("correlation_id") == one or one.startswith("ID:AMQP_NO_PREFIX")
 
 
 @pytest.mark.parametrize("encoded", [encoded for encoded, _ in IDS])
-def test_an_id_goes_back_as_what_another_client_sent(encoded: bytes) -> None:
+def test_received_id_is_reencoded_to_identical_bytes(encoded: bytes) -> None:
     """The id of a request becomes the correlation id of its answer, byte by byte."""
     assert correlation_id(content(properties(encoded)).message_id) == encoded
     assert correlation_id(content(properties(*(NULL,) * 5, encoded)).header("correlation_id")) == encoded
@@ -206,13 +206,13 @@ def test_an_id_goes_back_as_what_another_client_sent(encoded: bytes) -> None:
         "BINARY:0 1",
     ],
 )
-def test_a_typed_id_without_a_value_of_its_type_is_refused(one: str) -> None:
+def test_typed_id_with_invalid_value_is_refused(one: str) -> None:
     sent = PlainContent(kind=MessageKind.TEXT, body="x", message_id="ID:1", correlation_id=f"ID:AMQP_{one}")
     with pytest.raises(MessageFormatError, match=f"'ID:AMQP_{one}': expected .* or ID:AMQP_STRING:"):
         encode(sent, "q", PLAIN)
 
 
-def test_properties_of_every_width_are_read() -> None:
+def test_properties_of_each_amqp_type_are_decoded() -> None:
     sent = encode_map([
         text("byte"), b"\x51\x07", text("short"), b"\x61\x00\x07", text("int"), b"\x71\x00\x00\x00\x07", text("long"), b"\x55\x07",
         text("float"), b"\x72\x3f\x00\x00\x00", text("double"), encode_simple(0.5), text("bool"), b"\x41", text("text"), text("x"),
@@ -225,7 +225,7 @@ def test_properties_of_every_width_are_read() -> None:
     }  # fmt: skip
 
 
-def test_group_and_user_are_properties() -> None:
+def test_group_and_user_fields_map_to_jmsx_properties() -> None:
     fields = [text("ID:1"), binary(b"ada"), *(NULL,) * 8, text("g"), b"\x52\x03"]
     found = content(properties(*fields)).properties()
     assert repr(dict(found)) == repr({"JMSXUserID": "ada", "JMSXGroupID": "g", "JMSXGroupSeq": Int(3)})
@@ -235,7 +235,7 @@ def test_group_and_user_are_properties() -> None:
     assert dict(content(encode(sent, "q", PLAIN)).properties()) == {"JMSXGroupID": "g", "JMSXGroupSeq": 3, "a": 1}
 
 
-def test_destinations_are_told_apart_by_annotation_and_prefix() -> None:
+def test_destination_type_comes_from_annotation_or_prefix() -> None:
     fields = properties(text("ID:1"), NULL, text("to.here"), NULL, text("back"))
     assert content(fields).header("destination") == "queue:///to.here"
     assert content(fields, topic=True).header("destination") == "topic:///to.here"
@@ -267,7 +267,7 @@ FULL = PlainContent(
 )
 
 
-def test_the_bytes_of_a_message_are_what_other_clients_read() -> None:
+def test_encoded_message_matches_golden_bytes() -> None:
     raw = encode(FULL, "prices", PLAIN)
     assert raw.startswith(bytes.fromhex("005370c00903415007700000ea60"))
     assert bytes.fromhex("a3 12") + b"x-opt-jms-msg-type" + b"\x51\x05" in raw
@@ -280,7 +280,7 @@ def test_the_bytes_of_a_message_are_what_other_clients_read() -> None:
     assert text("n") + b"\x55\x07" + text("x") + b"\x82" + b"\x3f\xe0" + b"\x00" * 6 + text("yes") + b"\x41" in raw
 
 
-def test_every_header_survives_the_way_there_and_back() -> None:
+def test_all_headers_round_trip() -> None:
     found = content(encode(FULL, "prices", PLAIN))
     for name in (
         "destination", "persistent", "priority", "timestamp", "expiration", "delivery_time", "correlation_id", "reply_to", "type",
@@ -293,7 +293,7 @@ def test_every_header_survives_the_way_there_and_back() -> None:
         found.header("nonsense")
 
 
-def test_many_messages_are_encoded_as_one_by_one_whatever_their_neighbours_are() -> None:
+def test_batch_encoding_equals_individual_encoding() -> None:
     """What one has in common with the one before is made once; what differs must not be."""
 
     def one(**given: Any) -> PlainContent:
@@ -329,7 +329,7 @@ def test_many_messages_are_encoded_as_one_by_one_whatever_their_neighbours_are()
     assert encode_all([], "q", PLAIN) == []
 
 
-def test_a_long_body_is_left_where_it_is() -> None:
+def test_large_body_is_encoded_without_copying() -> None:
     """It goes from the application into the engine without a copy of it in between."""
     body = b"z" * 10_000
     (made,) = encode_all([PlainContent(kind=MessageKind.BYTES, body=body, message_id="ID:1", destination="q")], "q", PLAIN)
@@ -350,7 +350,7 @@ KINDS = [
 
 
 @pytest.mark.parametrize(("kind", "body", "ends"), KINDS)
-def test_every_kind_is_sent_and_read_back(kind: MessageKind, body: Any, ends: bytes) -> None:
+def test_each_message_kind_round_trips(kind: MessageKind, body: Any, ends: bytes) -> None:
     raw = encode(PlainContent(kind=kind, body=body, message_id="ID:1"), "q", PLAIN)
     assert raw.endswith(ends)
     found = content(raw)
@@ -358,7 +358,7 @@ def test_every_kind_is_sent_and_read_back(kind: MessageKind, body: Any, ends: by
     assert found.body() == (b"" if kind is MessageKind.BYTES and body is None else body)
 
 
-def test_a_time_to_live_of_more_than_49_days_travels_as_a_date() -> None:
+def test_ttl_over_49_days_is_sent_as_absolute_expiry() -> None:
     sent = PlainContent(kind=MessageKind.TEXT, body="x", message_id="ID:1", timestamp=0.0, expiration=1e7)
     found = content(encode(sent, "q", PLAIN))
     assert found.header("expiration") == 1e7
@@ -366,7 +366,7 @@ def test_a_time_to_live_of_more_than_49_days_travels_as_a_date() -> None:
 
 
 @pytest.mark.parametrize("body", [{"a": 1 << 63}, ["\ud800"]])
-def test_what_amqp_cannot_carry_is_refused(body: Any) -> None:
+def test_unencodable_body_raises_message_format_error(body: Any) -> None:
     kind = MessageKind.MAP if isinstance(body, dict) else MessageKind.STREAM
     with pytest.raises(MessageFormatError):
         encode(PlainContent(kind=kind, body=body, message_id="ID:1"), "q", PLAIN)
@@ -384,14 +384,14 @@ COUNT_CASES = [
 
 
 @pytest.mark.parametrize(("raw", "expected"), COUNT_CASES)
-def test_headers(raw: bytes, expected: Header) -> None:
+def test_header_is_decoded_the_same_with_and_without_cache(raw: bytes, expected: Header) -> None:
     headers = HeaderCache()
     for _ in range(2):  # read, then found
         sections = scan(raw + value(NULL))
         assert headers.header_at(raw + value(NULL), sections.header) == expected
 
 
-def test_if_19_a_message_is_read_alike_whatever_came_before_it() -> None:
+def test_if_19_decoding_does_not_depend_on_previous_message() -> None:
     """What begins as the one before is not walked again from its beginning: that must not show, in a good message or a bad one."""
     durable, again = described(0x70, encode_list([b"\x41"])), described(0x70, encode_list([b"\x42", NULL, NULL, NULL, b"\x52\x02"]))
     said, other = (described(0x72, encode_map([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))])) for kind in (3, 5))
@@ -442,7 +442,7 @@ def test_if_19_a_message_is_read_alike_whatever_came_before_it() -> None:
     message_id=st.text(st.characters(exclude_categories=["Cs"]), max_size=5),
     ttl=st.one_of(st.none(), st.integers(1, 1 << 31)),
 )
-def test_ra_11_expiry_is_found_wherever_it_is(
+def test_ra_11_expiry_comes_from_ttl_or_absolute_time(
     absolute: int | None, created: int | None, group: bool, encoding: str, message_id: str, ttl: int | None
 ) -> None:
     fields = [
@@ -474,7 +474,7 @@ EXPIRATIONS = [  # seconds: time to live, absolute time, creation time; whether 
 
 
 @pytest.mark.parametrize(("ttl", "absolute", "created", "counts_down", "shown"), EXPIRATIONS)
-def test_ra_11_what_a_message_says_about_its_end(
+def test_ra_11_expiration_header_tolerates_sender_clock_skew(
     ttl: int | None, absolute: int | None, created: int | None, counts_down: bool, shown: float | None
 ) -> None:
     header = described(0x70, encode_list([b"\x41", NULL, NULL if ttl is None else uint(ttl * 1000)]))
@@ -483,7 +483,7 @@ def test_ra_11_what_a_message_says_about_its_end(
     assert found.header("expiration") == shown
 
 
-def test_one_whose_id_cannot_be_read_has_none_and_is_kept_as_it_came() -> None:
+def test_unreadable_message_id_is_none_and_raw_bytes_are_kept() -> None:
     """Every event about a message asks for its id: one that raised would end whoever tells it (IF-19)."""
     raw = described(0x73, encode_list([b"\xa1\x7fID"])) + data(b"x")
     message = content(raw)

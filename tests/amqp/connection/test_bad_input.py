@@ -85,7 +85,7 @@ def _no_secret_in_any_record(caplog: pytest.LogCaptureFixture) -> None:
 
 @pytest.mark.parametrize("seed", range(25))
 @pytest.mark.parametrize("how", [cut, flipped, stuffed, oversized, undersized, confused])
-def test_what_a_peer_says_wrong_is_an_error_in_time(
+def test_corrupt_handshake_raises_within_timeout(
     how: Callable[[random.Random], bytes], seed: int, caplog: pytest.LogCaptureFixture
 ) -> None:
     chance = random.Random(f"{how.__name__}{seed}")
@@ -113,7 +113,7 @@ def piece_by_piece(data: bytes, at: int) -> Callable[[socket.socket], None]:
 
 
 @pytest.mark.parametrize("at", range(1, len(PARTS[0]) + len(PARTS[1]), 3))
-def test_what_comes_in_pieces_is_no_garbage(at: int) -> None:
+def test_fragmented_handshake_is_parsed(at: int) -> None:
     """However it is cut on its way, it is understood: what fails here is only that the peer says no more than its open."""
     with server(piece_by_piece(WHOLE, at)) as port:
         error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}", 0.4)
@@ -130,7 +130,7 @@ FIXES: dict[str, tuple[bytes, type[JmsClientError], str]] = {
 
 
 @pytest.mark.parametrize(("data", "kind", "fix"), FIXES.values(), ids=FIXES)
-def test_each_error_names_a_fix(data: bytes, kind: type[JmsClientError], fix: str) -> None:
+def test_handshake_error_suggests_a_fix(data: bytes, kind: type[JmsClientError], fix: str) -> None:
     with server(says(data, then_stays=kind is RequestTimeoutError)) as port:
         error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}", 0.4 if kind is RequestTimeoutError else 2.0)
     assert isinstance(error, kind)
@@ -168,7 +168,7 @@ def failing(kind: str, peer: Peer) -> str:
 
 @pytest.mark.parametrize("kind", ["refused", "wrong password", "unknown host", "IPv6"])
 @pytest.mark.parametrize("listed_", [False, True], ids=["one place", "a list"])
-def test_no_text_shows_the_password_of_a_url(kind: str, listed_: bool, peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
+def test_errors_events_and_logs_hide_url_password(kind: str, listed_: bool, peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
     where = failing(kind, peer)
     url = f"amqp://{quote(USER, safe='')}:{ENCODED}@{where}?sasl=PLAIN"
     heard: list[str] = []
@@ -184,7 +184,7 @@ def test_no_text_shows_the_password_of_a_url(kind: str, listed_: bool, peer: Pee
         assert {credentials for _, credentials in peer.credentials} == {f"\0{USER}\0{PASSWORD}".encode()}, "decoded once"
 
 
-def test_no_object_shows_the_password(peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
+def test_repr_and_str_hide_url_password(peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
     url = f"amqp://{quote(USER, safe='')}:{ENCODED}@127.0.0.1:{peer.port}?sasl=PLAIN"
     with jmsclient.connect(url) as connection:
         session = connection.create_session()
@@ -199,7 +199,7 @@ def test_no_object_shows_the_password(peer: Peer, caplog: pytest.LogCaptureFixtu
 
 
 @pytest.mark.parametrize("raw", ["p@s:s/w#r", "a#b", "a/b"])
-def test_a_raw_password_is_refused_with_a_hint_that_does_not_show_it(raw: str) -> None:
+def test_unescaped_password_is_refused_without_being_shown(raw: str) -> None:
     with pytest.raises(ConfigurationError, match="percent") as caught:
         jmsclient.connect(f"amqp://user:{raw}@127.0.0.1:1")
     assert raw not in "".join(traceback.format_exception(caught.value))

@@ -18,14 +18,14 @@ def disconnect(peer):
     peer.last.send(0, CLOSE, condition("amqp:connection:forced"))
 
 
-def test_the_failed_broker_is_tried_last(peer):
+def test_failed_broker_is_tried_last(peer):
     with Peer() as other, jmsclient.connect(f"failover:({peer.url},{other.url})"):
         disconnect(peer)
         until(lambda: other.conversations)
         assert len(peer.conversations) == 1
 
 
-def test_a_broker_that_hangs_during_the_reconnect_is_skipped(peer, monkeypatch):
+def test_broker_that_hangs_during_reconnect_is_skipped(peer, monkeypatch):
     monkeypatch.setattr("jmsclient.transport.reconnect.transport.STEP_TIMEOUT", 0.1)
     with Peer() as hanging, jmsclient.connect(f"failover:({peer.url},{hanging.url})", request_timeout=600) as connection:
         hanging.on[ATTACH] = lambda *_: None
@@ -35,7 +35,7 @@ def test_a_broker_that_hangs_during_the_reconnect_is_skipped(peer, monkeypatch):
 
 
 @pytest.mark.parametrize(("option", "connections"), [("", (1, 1)), ("?announced_backups=no", (2, 0))])
-def test_an_announced_backup_is_used(peer, option, connections):
+def test_announced_backup_is_used_unless_disabled(peer, option, connections):
     with Peer() as backup:
         entry = encode_map([symbol("network-host"), text("127.0.0.1"), symbol("port"), text(str(backup.port))])
         properties = encode_map([symbol("failover-server-list"), encode_list([entry])])
@@ -57,7 +57,7 @@ def test_an_announced_backup_is_used(peer, option, connections):
         ("two:5671", None),
     ],
 )
-def test_an_announcement_changes_only_host_and_port(entry, authority):
+def test_announced_backup_changes_only_host_and_port(entry, authority):
     url = "amqps://app:secret@{}?ca_file=ca.pem"
     found = announced_backups(parse_url(url.format("one")), {"failover-server-list": [entry]})
     assert found == ((parse_url(url.format(authority)),) if authority else ())
@@ -72,7 +72,7 @@ def test_an_announcement_changes_only_host_and_port(entry, authority):
         ("amqp:internal-error", "Failed to consume from queue 'q' in vhost '/': noproc"),
     ],
 )
-def test_a_consumer_waits_for_a_queue_whose_node_is_down(peer, when, name, description):
+def test_consumer_waits_for_queue_whose_node_is_down(peer, when, name, description):
     refusals, accepted, received = [], [], []
 
     def answer(conversation, frame):

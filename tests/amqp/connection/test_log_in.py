@@ -26,32 +26,32 @@ def user(broker: Any) -> str:
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
-def test_plain_over_tls_by_name_and_by_address(artemis: Any, host: str) -> None:
+def test_sasl_plain_over_tls_works_by_host_name_and_ip(artemis: Any, host: str) -> None:
     url = f"amqps://{user(artemis)}{host}:{artemis.tls_port}?ca_file={artemis.certificates / 'ca.pem'}"
     with jmsclient.connect(url) as connection:
         assert exchange(connection) == "x" * 100_000
 
 
-def test_external_with_a_client_certificate(artemis: Any) -> None:
+def test_sasl_external_authenticates_with_client_certificate(artemis: Any) -> None:
     folder = artemis.certificates
     url = f"amqps://localhost:{artemis.tls_port}?ca_file={folder / 'ca.pem'}&cert_file={folder / 'client.pem'}"
     with jmsclient.connect(f"{url}&key_file={folder / 'client.key'}&sasl=EXTERNAL") as connection:
         assert exchange(connection) == "x" * 100_000
 
 
-def test_an_authority_that_is_not_trusted(artemis: Any) -> None:
+def test_untrusted_ca_error_suggests_ca_file(artemis: Any) -> None:
     with pytest.raises(ConfigurationError, match="ca_file"):
         jmsclient.connect(f"amqps://{user(artemis)}localhost:{artemis.tls_port}")
 
 
-def test_tls_on_the_plain_port_and_the_reverse(artemis: Any) -> None:
+def test_tls_mismatch_error_suggests_other_scheme(artemis: Any) -> None:
     with pytest.raises(jmsclient.errors.JmsClientError, match="amqp://"):
         jmsclient.connect(f"amqps://{user(artemis)}localhost:{artemis.port}", request_timeout=2.0)
     with pytest.raises(jmsclient.errors.JmsClientError, match="amqps://"):
         jmsclient.connect(f"amqp://{user(artemis)}localhost:{artemis.tls_port}", request_timeout=2.0)
 
 
-def test_scram(broker_j: Any) -> None:
+def test_scram_accepts_only_the_correct_password(broker_j: Any) -> None:
     with jmsclient.connect(f"amqp://{user(broker_j)}127.0.0.1:{broker_j.scram_port}?sasl=SCRAM-SHA-256") as connection:
         assert exchange(connection) == "x" * 100_000
     with pytest.raises(ConfigurationError, match="user name and password"):

@@ -78,7 +78,7 @@ def run(ours: socket.socket) -> Owner:
     return owner
 
 
-def test_all_that_has_come_is_looked_at_once(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_available_bytes_are_read_before_events_are_handled(pair: tuple[socket.socket, socket.socket]) -> None:
     ours, theirs = pair
     theirs.sendall(b"x" * (3 * ROOM + 5))
     theirs.close()
@@ -87,7 +87,7 @@ def test_all_that_has_come_is_looked_at_once(pair: tuple[socket.socket, socket.s
     assert "without an AMQP close frame" in str(owner.error)
 
 
-def test_a_peer_that_never_pauses_is_looked_at_all_the_same(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_events_are_handled_while_peer_sends_continuously(pair: tuple[socket.socket, socket.socket]) -> None:
     ours, theirs = pair
     whole = 3 * MAX_READ_BYTES
     sending = threading.Thread(target=lambda: (theirs.sendall(b"x" * whole), theirs.close()))
@@ -99,7 +99,7 @@ def test_a_peer_that_never_pauses_is_looked_at_all_the_same(pair: tuple[socket.s
     assert all(after - before < MAX_READ_BYTES + ROOM for before, after in pairwise(looks))
 
 
-def test_what_came_before_a_fault_is_looked_at_and_the_fault_is_the_reason(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_data_before_framing_error_is_handled_and_error_is_reported(pair: tuple[socket.socket, socket.socket]) -> None:
     ours, theirs = pair
     theirs.sendall(b"x" * ROOM + b"\0")
     owner = run(ours)
@@ -110,7 +110,7 @@ def test_what_came_before_a_fault_is_looked_at_and_the_fault_is_the_reason(pair:
 @pytest.mark.parametrize(
     "waiting", [SignalSafeFuture(SYSTEM_CLOCK), SendBatch(["1"], [b"x"], SYSTEM_CLOCK)], ids=["an answer", "a send"]
 )
-def test_who_asks_as_the_thread_ends_is_told_and_not_left_to_wait(pair: tuple[socket.socket, socket.socket], waiting: Any) -> None:
+def test_request_posted_during_loop_shutdown_fails_immediately(pair: tuple[socket.socket, socket.socket], waiting: Any) -> None:
     """Told after the thread's last look, and before it said why it ends: a send then waited for its whole time-out."""
     engine = Engine()
     owner = Owner(engine)

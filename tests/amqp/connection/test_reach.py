@@ -42,7 +42,7 @@ ANSWERS = {
 
 @pytest.mark.parametrize(("data", "kind", "text"), ANSWERS.values(), ids=ANSWERS.keys())
 @pytest.mark.parametrize("stays", [False, True], ids=["closes", "stays"])
-def test_what_answers_is_named(data: bytes, kind: type[JmsClientError], text: str, stays: bool) -> None:
+def test_non_amqp_1_0_response_is_identified_in_the_error(data: bytes, kind: type[JmsClientError], text: str, stays: bool) -> None:
     silent = stays and kind is ConnectionLostError
     with server(says(data, then_stays=stays)) as port:
         error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}", 1.0 if silent else TIMEOUT)
@@ -54,21 +54,21 @@ def test_what_answers_is_named(data: bytes, kind: type[JmsClientError], text: st
     assert f"127.0.0.1:{port}" in str(error)
 
 
-def test_a_peer_that_takes_the_connection_and_never_answers() -> None:
+def test_unresponsive_peer_times_out() -> None:
     with server(says(b"", then_stays=True)) as port:
         error = refused(f"amqp://127.0.0.1:{port}", 0.3)
     assert isinstance(error, RequestTimeoutError)
     assert "amqps://" in str(error)
 
 
-def test_a_peer_that_logs_in_and_then_never_opens() -> None:
+def test_missing_open_frame_times_out() -> None:
     with Peer() as peer:
         peer.on[0x10] = lambda conversation, frame: None
         error = refused(peer.url, 0.3)
     assert isinstance(error, RequestTimeoutError)
 
 
-def test_nothing_listens() -> None:
+def test_refused_connection_error_suggests_default_port() -> None:
     with socket.create_server(("127.0.0.1", 0)) as one:
         port = one.getsockname()[1]
     error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}")
@@ -78,7 +78,7 @@ def test_nothing_listens() -> None:
     assert "usually on port 5671" in str(refused(f"amqps://127.0.0.1:{port}"))
 
 
-def test_an_unknown_host() -> None:
+def test_unknown_host_is_named_in_the_error() -> None:
     error = refused(f"amqp://user:{QUOTED}@no-such-host.invalid:5672", 10)
     assert isinstance(error, ConnectionLostError)
     assert "no-such-host.invalid" in str(error)
@@ -86,13 +86,13 @@ def test_an_unknown_host() -> None:
 
 
 @pytest.mark.parametrize("host", ["a" * 70 + ".example", "two..dots", "größe" * 20])
-def test_what_cannot_be_a_host(host: str) -> None:
+def test_invalid_host_name_raises_configuration_error(host: str) -> None:
     error = refused(f"amqp://user:{QUOTED}@{host}:5672")
     assert isinstance(error, ConfigurationError)
     assert "63 characters" in str(error)
 
 
-def test_a_name_service_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hanging_dns_lookup_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """It knows no time-out, so that nobody waits for it who has one."""
     over = threading.Event()
     asked: list[threading.Thread] = []
@@ -112,7 +112,7 @@ def test_a_name_service_that_does_not_answer(monkeypatch: pytest.MonkeyPatch) ->
         thread.join()
 
 
-def test_each_address_of_a_host_has_its_share_of_the_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_timeout_is_divided_among_host_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else a host whose first address never answers would not be reached, and three that do not would take three times as long."""
     shares: list[float] = []
     connect_to = connector._connect_address
@@ -132,7 +132,7 @@ def test_each_address_of_a_host_has_its_share_of_the_time(monkeypatch: pytest.Mo
     assert shares == [pytest.approx(30.0 / 3, abs=3.0), pytest.approx(30.0 / 2, abs=3.0), pytest.approx(30.0, abs=3.0)]
 
 
-def test_a_wrong_password() -> None:
+def test_wrong_password_error_names_the_user() -> None:
     with Peer() as peer:
         peer.sasl_code = 1
         error = refused(f"amqp://us%3Aer:{QUOTED}@127.0.0.1:{peer.port}")
@@ -141,13 +141,13 @@ def test_a_wrong_password() -> None:
     assert "'us:er'" in str(error)
 
 
-def test_a_broker_that_cannot_check_now() -> None:
+def test_temporary_sasl_failure_raises_connection_lost() -> None:
     with Peer() as peer:
         peer.sasl_code = 4
         assert isinstance(refused(peer.url), ConnectionLostError)
 
 
-def test_a_broker_that_closes_instead_of_opening() -> None:
+def test_unauthorized_close_after_open_raises_configuration_error() -> None:
     from tests.support.amqp.peer import CLOSE, described, encode_list, symbol, text
 
     with Peer() as peer:
@@ -163,7 +163,7 @@ def test_a_broker_that_closes_instead_of_opening() -> None:
     assert "not you" in str(error)
 
 
-def test_garbage_after_the_log_in() -> None:
+def test_garbage_after_sasl_raises_connection_lost() -> None:
     with Peer() as peer:
         peer.on[0x10] = lambda conversation, frame: conversation.socket.sendall(b"\x00" * 64)
         assert isinstance(refused(peer.url), ConnectionLostError)
@@ -238,14 +238,14 @@ BAD_CERTIFICATES = [
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
 @pytest.mark.parametrize(("name", "query", "text"), BAD_CERTIFICATES, ids=[row[0] for row in BAD_CERTIFICATES])
-def test_a_certificate_that_is_not_accepted(certificates: Path, host: str, name: str, query: str, text: str) -> None:
+def test_invalid_server_certificate_is_refused_with_reason(certificates: Path, host: str, name: str, query: str, text: str) -> None:
     with tls_server(certificates, name, says(b"")) as port:
         error = refused(f"amqps://user:{QUOTED}@{host}:{port}{query.format(ca=certificates / 'ca.pem')}", 5)
     assert isinstance(error, ConfigurationError)
     assert text in str(error) or (name == "other" and "address" in str(error))
 
 
-def test_a_certificate_that_is_accepted_by_lenient_checks_only(certificates: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_certificate_failing_strict_checks_suggests_reissuing(certificates: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Python 3.13 and later check strictly: what it says helps nobody who has used the same authority for years."""
     lenient = ssl.create_default_context
 
@@ -262,14 +262,16 @@ def test_a_certificate_that_is_accepted_by_lenient_checks_only(certificates: Pat
 
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
-def test_a_good_certificate_is_accepted_by_name_and_by_address(certificates: Path, host: str) -> None:
+def test_valid_certificate_is_accepted_by_host_name_and_ip(certificates: Path, host: str) -> None:
     with tls_server(certificates, "good", says(b"HTTP/1.1 400\r\n")) as port:
         error = refused(f"amqps://user:{QUOTED}@{host}:{port}?ca_file={certificates / 'ca.pem'}", 5)
     assert "HTTP" in str(error)  # so TLS was through
 
 
 @pytest.mark.parametrize(("name", "text"), [("good", "HTTP"), ("other", "another address")])
-def test_an_ipv6_address_is_verified_too(certificates: Path, monkeypatch: pytest.MonkeyPatch, name: str, text: str) -> None:
+def test_certificate_is_verified_against_ipv6_address(
+    certificates: Path, monkeypatch: pytest.MonkeyPatch, name: str, text: str
+) -> None:
     """By what is in the URL, wherever the connection goes: here to a socket of the other family, which every machine has."""
     with tls_server(certificates, name, says(b"HTTP/1.1 400\r\n")) as port:
         monkeypatch.setattr(connector, "_resolve", lambda settings: socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM))
@@ -290,7 +292,9 @@ OURS = [
 
 
 @pytest.mark.parametrize(("query", "kind", "text"), OURS)
-def test_a_broker_that_wants_a_certificate_of_ours(certificates: Path, query: str, kind: type[JmsClientError], text: str) -> None:
+def test_client_certificate_errors_give_reason_and_hide_key_password(
+    certificates: Path, query: str, kind: type[JmsClientError], text: str
+) -> None:
     for name in ("good.pem", "good.key", "stranger.pem", "stranger.key", "locked.key", "other.key"):
         query = query.replace(f"{{{name}}}", str(certificates / name))
     with tls_server(certificates, "good", says(b"HTTP/1.1 400\r\n"), wants_ours=True) as port:
@@ -301,14 +305,14 @@ def test_a_broker_that_wants_a_certificate_of_ours(certificates: Path, query: st
         assert secret not in str(error)
 
 
-def test_what_is_reset_in_the_log_in_may_be_for_lack_of_a_certificate(certificates: Path) -> None:
+def test_reset_during_tls_login_suggests_client_certificate(certificates: Path) -> None:
     with tls_server(certificates, "good", lambda connection: None) as port:
         error = refused(f"amqps://localhost:{port}?ca_file={certificates / 'ca.pem'}", 5)
     assert isinstance(error, ConnectionLostError)
     assert "cert_file" in str(error)
 
 
-def test_verification_can_be_turned_off_which_is_warned_of_once(certificates: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_disabled_verification_connects_and_warns_once(certificates: Path, caplog: pytest.LogCaptureFixture) -> None:
     with tls_server(certificates, "other", says(b"HTTP/1.1 400\r\n")) as port:
         assert "HTTP" in str(refused(f"amqps://localhost:{port}?verify=no", 5))
         refused(f"amqps://localhost:{port}?verify=no", 0.1)
@@ -317,7 +321,7 @@ def test_verification_can_be_turned_off_which_is_warned_of_once(certificates: Pa
     assert "ca_file=" in warnings[0]
 
 
-def test_tls_to_a_port_without_tls() -> None:
+def test_tls_to_plain_port_suggests_amqp_scheme() -> None:
     with Peer() as peer:
         error = refused(f"amqps://127.0.0.1:{peer.port}")
     assert "amqp://" in str(error)
@@ -327,7 +331,7 @@ def test_tls_to_a_port_without_tls() -> None:
         assert "amqp://" in str(refused(f"amqps://127.0.0.1:{port}", 1.0))
 
 
-def test_files_that_cannot_be_used(tmp_path: Path, certificates: Path) -> None:
+def test_missing_ca_file_is_named_in_the_error(tmp_path: Path, certificates: Path) -> None:
     with server(says(b"", then_stays=True)) as port:
         error = refused(f"amqps://127.0.0.1:{port}?ca_file={tmp_path / 'absent.pem'}")
     assert isinstance(error, ConfigurationError)

@@ -42,7 +42,7 @@ RFC = [
 
 
 @pytest.mark.parametrize(("name", "nonce", "first", "challenge", "final", "proof"), RFC, ids=[row[0] for row in RFC])
-def test_scram_as_in_the_rfc(name: str, nonce: str, first: bytes, challenge: bytes, final: bytes, proof: bytes) -> None:
+def test_scram_matches_rfc_examples(name: str, nonce: str, first: bytes, challenge: bytes, final: bytes, proof: bytes) -> None:
     scram = Scram(settings(), name, nonce)
     assert scram.initial_response() == first
     assert scram.respond(challenge) == final
@@ -52,7 +52,7 @@ def test_scram_as_in_the_rfc(name: str, nonce: str, first: bytes, challenge: byt
     scram.check_server_verified()
 
 
-def test_a_broker_that_does_not_know_the_password_is_found_out() -> None:
+def test_scram_rejects_wrong_server_signature() -> None:
     name, nonce, _, challenge, _, _ = RFC[1]
     scram = Scram(settings(), name, nonce)
     scram.respond(challenge)
@@ -72,13 +72,13 @@ def test_a_broker_that_does_not_know_the_password_is_found_out() -> None:
         b"r=mine+,s=QSXCR+Q6sek8bf92",
     ],
 )
-def test_scram_refuses_a_broken_challenge(challenge: bytes) -> None:
+def test_scram_rejects_malformed_challenge(challenge: bytes) -> None:
     with pytest.raises(ConfigurationError) as caught:
         Scram(settings(), "SCRAM-SHA-256", "mine").respond(challenge)
     assert "pencil" not in str(caught.value)
 
 
-def test_names_and_passwords_are_prepared() -> None:
+def test_credentials_are_normalized_with_saslprep() -> None:
     assert saslprep("I\u00adX") == "IX"
     assert saslprep("\u2168") == "IX"
     assert Scram(settings(username="a=b,c"), "SCRAM-SHA-1", "n").initial_response() == b"n,,n=a=3Db=2Cc,r=n"
@@ -107,7 +107,7 @@ NOBODY: dict[str, Any] = {"username": None, "password": None}
         ({"mechanisms": ("ANONYMOUS",)}, ALL, "ANONYMOUS"),
     ],
 )
-def test_the_best_mechanism_is_chosen(values: dict[str, Any], offered: tuple[str, ...], chosen: str) -> None:
+def test_strongest_usable_mechanism_is_chosen(values: dict[str, Any], offered: tuple[str, ...], chosen: str) -> None:
     assert choose_mechanism(settings(**values), offered).name == chosen
 
 
@@ -123,13 +123,13 @@ def test_the_best_mechanism_is_chosen(values: dict[str, Any], offered: tuple[str
         ({"mechanisms": ("EXTERNAL",), "tls": True}, ALL, "cert_file"),
     ],
 )
-def test_what_cannot_be_chosen_is_explained(values: dict[str, Any], offered: tuple[str, ...], says: str) -> None:
+def test_no_usable_mechanism_raises_with_reason(values: dict[str, Any], offered: tuple[str, ...], says: str) -> None:
     with pytest.raises(ConfigurationError, match=says) as caught:
         choose_mechanism(settings(**values), offered)
     assert "pencil" not in str(caught.value)
 
 
-def test_plain_sends_user_and_password_as_they_are() -> None:
+def test_plain_sends_credentials_unchanged() -> None:
     one = settings(host="localhost", username="us:er", password=SECRET)
     assert choose_mechanism(one, ("PLAIN",)).initial_response() == f"\0us:er\0{SECRET}".encode()
 
@@ -137,7 +137,7 @@ def test_plain_sends_user_and_password_as_they_are() -> None:
 # -- the URL ------------------------------------------------------------------------------------------------------------
 
 
-def test_the_url_gives_user_and_password_decoded_once() -> None:
+def test_url_credentials_are_percent_decoded_once() -> None:
     url = "amqp://us%3Aer:p%40s%3As%2Fw%23r%25d%2B%20x%2541@[::1]:1234?vhost=v%2Fh&sasl=plain,scram-sha-1&idle_timeout=0"
     found = parse_endpoint(parse_url(url))
     assert (found.host, found.port, found.username, found.password) == ("::1", 1234, "us:er", SECRET)
@@ -147,7 +147,7 @@ def test_the_url_gives_user_and_password_decoded_once() -> None:
 
 
 @pytest.mark.parametrize(("url", "port"), [("amqp://h", 5672), ("amqps://h", 5671), ("amqp://h:7", 7)])
-def test_the_port_has_a_default(url: str, port: int) -> None:
+def test_default_port_depends_on_scheme(url: str, port: int) -> None:
     assert parse_endpoint(parse_url(url)).port == port
 
 
@@ -174,6 +174,6 @@ def test_the_port_has_a_default(url: str, port: int) -> None:
         ("amqps://h?verify=maybe", "verify"),
     ],
 )
-def test_a_url_that_cannot_work_says_why(url: str, says: str) -> None:
+def test_invalid_url_raises_with_reason(url: str, says: str) -> None:
     with pytest.raises(ConfigurationError, match=says.replace("[", r"\[")):
         parse_endpoint(parse_url(url))

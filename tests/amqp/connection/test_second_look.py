@@ -44,7 +44,7 @@ def waits_for(understood: bytes, answer: bytes) -> Iterator[int]:
     ("scheme", "understood", "answer", "fix"),
     [("amqp", HELLO, ALERT, "write the URL as amqps://"), ("amqps", SASL_HEADER, SASL_HEADER, "write amqp://")],
 )
-def test_a_silent_port_that_wants_the_other_way_is_named(scheme: str, understood: bytes, answer: bytes, fix: str) -> None:
+def test_tls_mismatch_on_silent_port_is_detected_before_timeout(scheme: str, understood: bytes, answer: bytes, fix: str) -> None:
     with waits_for(understood, answer) as port:
         began = time.monotonic()
         with pytest.raises(ConfigurationError, match=fix):
@@ -53,6 +53,6 @@ def test_a_silent_port_that_wants_the_other_way_is_named(scheme: str, understood
 
 
 @pytest.mark.parametrize("scheme", ["amqp", "amqps"])
-def test_a_port_that_understands_neither_has_its_time(scheme: str) -> None:
+def test_port_that_ignores_tls_and_amqp_times_out(scheme: str) -> None:
     with waits_for(b"HELO", b"") as port, pytest.raises(RequestTimeoutError, match=r"127\.0\.0\.1"):
         jmsclient.connect(f"{scheme}://user:secret@127.0.0.1:{port}", request_timeout=2.5)

@@ -123,9 +123,7 @@ def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
 
 @settings(deadline=None, max_examples=150)
 @given(st.sampled_from([0, 250, (1 << 32) - 9, (1 << 31) - 4]), _MOVES, st.lists(st.integers(0, 1 << 14), max_size=12))
-def test_frames_alike_are_taken_as_if_each_was_decoded_wherever_they_are_cut(
-    first_id: int, moves: list[tuple[Any, ...]], cuts: list[int]
-) -> None:
+def test_fast_path_equals_full_decoding_for_any_fragmentation(first_id: int, moves: list[tuple[Any, ...]], cuts: list[int]) -> None:
     data = stream(first_id, moves)
     decoding, comparing, cut = Client(decodes=True), Client(decodes=False), Client(decodes=False)
     decoding.engine.receive(data)
@@ -138,7 +136,7 @@ def test_frames_alike_are_taken_as_if_each_was_decoded_wherever_they_are_cut(
     assert cut.result() == expected
 
 
-def test_a_run_of_messages_is_compared() -> None:
+def test_consecutive_transfers_use_fast_path() -> None:
     """That it is faster shows in the bench; here, that it happens at all."""
     pair = Pair()
     link, other = pair.receiver(credit=1000)
@@ -150,7 +148,7 @@ def test_a_run_of_messages_is_compared() -> None:
     assert sum(len(run.messages) for run in link.take().runs) == 800
 
 
-def test_one_disposition_a_message_is_compared() -> None:
+def test_consecutive_single_dispositions_use_fast_path() -> None:
     pair = Pair()
     link, other = pair.sender(credit=1000)
     first = link.send([b"x"] * 600)

@@ -75,12 +75,12 @@ def made(kind: type[Any]) -> st.SearchStrategy[Any]:
     st.sampled_from([kind for kind in COMPOSITE_TYPES if kind not in (Source, Target, Coordinator)]).flatmap(made),
     st.binary(max_size=20),
 )
-def test_what_is_written_is_read_back(performative: Performative, payload: bytes) -> None:
+def test_performatives_round_trip(performative: Performative, payload: bytes) -> None:
     data = encode_composite(performative) + payload
     assert decode_performative(memoryview(data)) == (performative, len(data) - len(payload))
 
 
-def test_a_symbolic_descriptor_is_as_good() -> None:
+def test_symbolic_descriptor_is_accepted() -> None:
     data = b"\x00" + symbol("amqp:open:list") + encode_list([text("me")])
     assert decode_performative(memoryview(data))[0] == Open("me")
 
@@ -99,21 +99,21 @@ WRONG: list[tuple[str, bytes, str]] = [
 
 
 @pytest.mark.parametrize(("data", "said"), [row[1:] for row in WRONG], ids=[row[0] for row in WRONG])
-def test_what_does_not_fit_is_said_by_name(data: bytes, said: str) -> None:
+def test_malformed_performative_raises_with_reason(data: bytes, said: str) -> None:
     with pytest.raises(MessageFormatError, match=said):
         decode_performative(memoryview(data))
 
 
 @pytest.mark.parametrize("last", [7, 9])
 @pytest.mark.parametrize("state", [b"\x00\x53\x24\x45", b"\x00\x53\x25" + encode_list([text("x" * 300)])])
-def test_dispositions_written_by_hand_are_those_of_the_table(last: int, state: bytes) -> None:
+def test_specialized_disposition_encoder_matches_generic_encoder(last: int, state: bytes) -> None:
     said, _ = decode_performative(memoryview(disposition(True, 7, last, state)))
     expected, _ = decode_performative(memoryview(encode_composite(Disposition(True, 7, last, settled=True, state=state))))
     assert isinstance(said, Disposition)
     assert said._replace(last=7 if said.last is None else said.last) == expected
 
 
-def test_an_attach_says_all_that_a_server_or_a_management_client_needs() -> None:
+def test_attach_round_trips_filters_capabilities_and_dynamic_source() -> None:
     """Link pairs, dynamic nodes, filters as described types, capabilities both ways."""
     sql = {Symbol("sql"): Described(Symbol("amqp:sql-filter"), "priority > 4")}
     policy = {Symbol("lifetime-policy"): Described(0x2B, [])}

@@ -13,7 +13,7 @@ from jmsclient_amqp.engine.states import FRESH
 from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, said
 
 
-def test_each_side_learns_what_the_other_says_of_itself() -> None:
+def test_open_frames_exchange_properties_and_capabilities() -> None:
     pair = Pair(
         client={"desired": ("SHARED-SUBS",), "properties": {"product": "ours"}},
         server={"offered": ("SHARED-SUBS", "LINK_PAIR_V1_0"), "max_frame": 9000},
@@ -26,7 +26,7 @@ def test_each_side_learns_what_the_other_says_of_itself() -> None:
     assert pair.client.remote_max_frame == 9000
 
 
-def test_frames_have_512_bytes_until_the_peer_has_opened() -> None:
+def test_frames_are_limited_to_512_bytes_before_peer_opens() -> None:
     """2.4.1: the peer may take no more yet; so all but the open waits until it has said how much it takes."""
     engine = Engine(container="client", properties={"padding": "x" * 600})
     engine.open()
@@ -48,20 +48,20 @@ def test_frames_have_512_bytes_until_the_peer_has_opened() -> None:
         (b"H", "begins with b'H'"),
     ],
 )
-def test_a_peer_that_speaks_something_else_is_named(data: bytes, what: str) -> None:
+def test_wrong_protocol_header_is_named_in_the_error(data: bytes, what: str) -> None:
     engine = Engine(container="client")
     engine.open()
     with pytest.raises(EngineError, match=what):
         engine.receive(data)
 
 
-def test_a_server_answers_the_header_before_it_has_decided_anything() -> None:
+def test_server_sends_protocol_header_before_opening() -> None:
     engine = Engine(container="server", is_server=True)
     engine.receive(HEADER)
     assert said(engine) == HEADER
 
 
-def test_heartbeats_both_ways() -> None:
+def test_heartbeats_are_sent_and_idle_timeout_is_enforced() -> None:
     """2.4.5: each says half of its patience, and gets a frame within half of what the other said."""
     pair = Pair(client={"idle_timeout": 10.0}, server={"idle_timeout": 4.0})
     assert pair.server.remote is not None
@@ -77,7 +77,7 @@ def test_heartbeats_both_ways() -> None:
     assert isinstance(pair.last(Open), Open)
 
 
-def test_a_heartbeat_counts_as_a_sign_of_life_and_as_nothing_else() -> None:
+def test_heartbeat_resets_idle_timer_without_events() -> None:
     pair = Pair(client={"idle_timeout": 10.0})
     pair.client.tick(0.0)
     pair.server.send_heartbeat()
@@ -86,7 +86,7 @@ def test_a_heartbeat_counts_as_a_sign_of_life_and_as_nothing_else() -> None:
     assert pair.client.tick(18.0) == 19.0
 
 
-def test_a_frame_as_large_as_was_offered_is_taken_and_a_larger_one_ends_the_connection() -> None:
+def test_frame_above_max_frame_size_ends_connection() -> None:
     most = READ_BUFFER_SIZE * 2
     pair = Pair(client={"max_frame": most})
     link, other = pair.receiver(credit=2)
@@ -98,7 +98,7 @@ def test_a_frame_as_large_as_was_offered_is_taken_and_a_larger_one_ends_the_conn
     assert len(pair.client.incoming) > 0, "no memory is set aside for what will not be taken"
 
 
-def test_a_large_message_goes_out_in_frames_that_the_peer_takes() -> None:
+def test_large_message_is_split_to_peer_max_frame_size() -> None:
     pair = Pair(server={"max_frame": 600})
     link, other = pair.sender(credit=9)
     link.send([b"a" * 5000, (b"b" * 5, b"b" * 5000), b"c"])
@@ -108,7 +108,7 @@ def test_a_large_message_goes_out_in_frames_that_the_peer_takes() -> None:
     assert bodies(other) == [b"a" * 5000, b"b" * 5005, b"c"]
 
 
-def test_close_is_answered_and_nothing_follows_it() -> None:
+def test_close_is_answered_and_is_the_last_frame() -> None:
     pair = Pair()
     session, _ = pair.session()
     session.flow()
@@ -121,7 +121,7 @@ def test_close_is_answered_and_nothing_follows_it() -> None:
     assert pair.server.fully_closed
 
 
-def test_closes_that_cross() -> None:
+def test_simultaneous_close_closes_both_sides() -> None:
     pair = Pair()
     pair.client.close()
     pair.server.close()
@@ -130,7 +130,7 @@ def test_closes_that_cross() -> None:
     assert pair.server.fully_closed
 
 
-def test_a_peer_that_closes_without_opening_still_says_why() -> None:
+def test_close_without_open_keeps_error_condition() -> None:
     engine = Engine(container="client")
     engine.open()
     engine.receive(HEADER + raw(Close(Condition("amqp:not-found", "no such host"))))
@@ -138,7 +138,7 @@ def test_a_peer_that_closes_without_opening_still_says_why() -> None:
     assert engine.condition == Condition("amqp:not-found", "no such host")
 
 
-def test_the_peers_channel_max_is_kept_and_a_channel_is_not_used_again_at_once() -> None:
+def test_channels_respect_channel_max_and_are_not_reused_immediately() -> None:
     pair = Pair(server={"channel_max": 2})
     assert pair.client.max_sessions == 3
     first, _ = pair.session()
@@ -154,7 +154,7 @@ def test_the_peers_channel_max_is_kept_and_a_channel_is_not_used_again_at_once()
     assert pair.session()[0].channel == 2
 
 
-def test_a_client_is_not_begun_upon() -> None:
+def test_client_rejects_sessions_and_links_initiated_by_peer() -> None:
     """Nobody answers there, so a hostile peer could fill its memory with sessions and links."""
     pair = Pair()
     session, other = pair.session()

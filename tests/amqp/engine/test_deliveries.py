@@ -33,7 +33,7 @@ def transfer(pair: Pair, link: object, payload: bytes, **fields: object) -> None
     pair.client.receive(raw(one, payload, channel=other.channel))
 
 
-def test_credit_and_deliveries_go_by_message_not_by_frame() -> None:
+def test_credit_is_counted_per_message_not_per_frame() -> None:
     """2.6.7."""
     pair = Pair(client={"max_frame": 600})
     link, other = pair.receiver(credit=3)
@@ -48,7 +48,7 @@ def test_credit_and_deliveries_go_by_message_not_by_frame() -> None:
     assert other.credit == 3
 
 
-def test_a_drain_moves_the_count_and_what_is_granted_later_is_granted_in_full() -> None:
+def test_drain_advances_delivery_count_and_later_credit_is_unaffected() -> None:
     """2.6.7: the sender uses up the credit that it has nothing for."""
     pair = Pair()
     link, other = pair.receiver(credit=100)
@@ -67,7 +67,7 @@ def test_a_drain_moves_the_count_and_what_is_granted_later_is_granted_in_full() 
     assert not other.drain_requested
 
 
-def test_credit_that_is_taken_back_owes_nothing() -> None:
+def test_withdrawn_credit_does_not_reduce_later_grants() -> None:
     pair = Pair()
     link, other = pair.receiver(credit=10)
     other.send([b"on", b"its", b"way"])
@@ -80,7 +80,7 @@ def test_credit_that_is_taken_back_owes_nothing() -> None:
     assert other.credit == 4
 
 
-def test_the_peer_is_told_once_of_all_credit_and_after_all_outcomes() -> None:
+def test_grants_are_merged_into_one_flow_after_dispositions() -> None:
     """A broker that had the credit first would send what comes after the messages that are given back (IF-28)."""
     pair = Pair()
     link, other = pair.receiver(credit=5)
@@ -95,7 +95,7 @@ def test_the_peer_is_told_once_of_all_credit_and_after_all_outcomes() -> None:
     assert other.credit == 6
 
 
-def test_frames_that_go_on_may_leave_the_delivery_id_out_and_settled_is_not_taken_back() -> None:
+def test_continuation_frames_inherit_delivery_id_and_settled_flag() -> None:
     """2.7.5."""
     pair = Pair()
     link, other = pair.receiver(credit=5)
@@ -108,7 +108,7 @@ def test_frames_that_go_on_may_leave_the_delivery_id_out_and_settled_is_not_take
     assert (second.messages, second.settled) == ([b"d"], False)
 
 
-def test_an_aborted_delivery_used_a_credit_and_is_none() -> None:
+def test_aborted_delivery_uses_credit_and_yields_no_message() -> None:
     pair = Pair()
     link, other = pair.receiver(credit=5)
     transfer(pair, other, b"a" * 100, delivery_id=0, delivery_tag=b"t", more=True)
@@ -133,7 +133,7 @@ OUTCOMES: list[tuple[DeliveryState, PeerOutcome]] = [
 
 
 @pytest.mark.parametrize(("state", "outcome"), OUTCOMES, ids=[f"{row[0].code:#x}-{place}" for place, row in enumerate(OUTCOMES)])
-def test_what_becomes_of_messages(state: DeliveryState, outcome: PeerOutcome) -> None:
+def test_delivery_state_is_reported_to_sender_as_outcome(state: DeliveryState, outcome: PeerOutcome) -> None:
     pair = Pair()
     link, other = pair.sender(credit=100)
     first = link.send([b"x"] * 10)
@@ -144,7 +144,7 @@ def test_what_becomes_of_messages(state: DeliveryState, outcome: PeerOutcome) ->
     assert len(pair.to_client[-1:]) == 1, "neighbours are settled by one frame"
 
 
-def test_outcomes_in_any_order_each_once() -> None:
+def test_out_of_order_outcomes_are_each_reported_once() -> None:
     pair = Pair()
     link, other = pair.sender(credit=100)
     first = link.send([b"x"] * 6)
@@ -157,7 +157,7 @@ def test_outcomes_in_any_order_each_once() -> None:
     assert decided == [1, 4, 5, 0, 2, 3]
 
 
-def test_an_outcome_that_is_not_settled_is_settled_by_us_and_received_is_none() -> None:
+def test_sender_settles_terminal_outcome_and_ignores_received_state() -> None:
     """3.4: `received` says how far a delivery has come. 2.6.12: a receiver that settles second waits for the sender."""
     pair = Pair()
     link, other = pair.sender(credit=100)
@@ -174,7 +174,7 @@ def test_an_outcome_that_is_not_settled_is_settled_by_us_and_received_is_none() 
     assert (answer.role, answer.first, answer.last, answer.settled) == (False, 0, 2, True)
 
 
-def test_settled_without_a_state_is_an_outcome_that_says_nothing() -> None:
+def test_settlement_without_state_yields_empty_outcome() -> None:
     pair = Pair()
     link, other = pair.sender(credit=100)
     link.send([b"x"])
@@ -183,7 +183,7 @@ def test_settled_without_a_state_is_an_outcome_that_says_nothing() -> None:
     assert [one.outcome for one in link.take_outcomes()] == [PeerOutcome(0)]
 
 
-def test_messages_of_a_transaction_say_so_in_each_frame_that_begins_one() -> None:
+def test_transactional_transfers_carry_transaction_state() -> None:
     pair = Pair(server={"max_frame": 600})
     link, _ = pair.sender(credit=100)
     link.send([b"small", b"x" * 2000], transactional(b"tx"))
@@ -193,7 +193,7 @@ def test_messages_of_a_transaction_say_so_in_each_frame_that_begins_one() -> Non
     assert len(states) > 3
 
 
-def test_nobody_hears_what_became_of_messages_that_were_abandoned() -> None:
+def test_abandoned_deliveries_report_no_outcome() -> None:
     pair = Pair()
     link, other = pair.sender(credit=100)
     first = link.send([b"x"] * 5)

@@ -62,7 +62,7 @@ CONNECTION: list[tuple[str, bytes, str]] = [
 
 
 @pytest.mark.parametrize(("data", "name"), [row[1:] for row in CONNECTION], ids=[row[0] for row in CONNECTION])
-def test_what_ends_the_connection(data: bytes, name: str) -> None:
+def test_connection_level_violation_closes_connection(data: bytes, name: str) -> None:
     pair = Pair()
     pair.receiver(credit=5)
     with pytest.raises(EngineError) as caught:
@@ -85,7 +85,7 @@ SESSION: list[tuple[str, list[bytes], str]] = [
 
 
 @pytest.mark.parametrize(("data", "name"), [row[1:] for row in SESSION], ids=[row[0] for row in SESSION])
-def test_what_ends_a_session(data: list[bytes], name: str) -> None:
+def test_session_level_violation_ends_only_that_session(data: list[bytes], name: str) -> None:
     pair = Pair()
     session, _ = pair.session()
     link, _ = pair.receiver(session, credit=5)
@@ -119,7 +119,7 @@ LINK: list[tuple[str, list[bytes], str]] = [
 
 
 @pytest.mark.parametrize(("data", "name"), [row[1:] for row in LINK], ids=[row[0] for row in LINK])
-def test_what_ends_a_link(data: list[bytes], name: str) -> None:
+def test_link_level_violation_detaches_only_that_link(data: list[bytes], name: str) -> None:
     pair = Pair(client={"max_message": 10_000})
     session, _ = pair.session()
     link, other = pair.receiver(session, credit=5)
@@ -137,7 +137,7 @@ def test_what_ends_a_link(data: list[bytes], name: str) -> None:
     assert not more.remote_closed
 
 
-def test_a_flood_without_credit_fills_no_memory() -> None:
+def test_transfers_without_credit_use_bounded_memory() -> None:
     """Taken apart by the run or one by one, it ends at the same bound."""
     pair = Pair()
     link, other = pair.receiver(credit=1)
@@ -272,13 +272,13 @@ def played(seed: int, count: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_frames_at_random_end_in_order(seed: int) -> None:
+def test_seeded_random_frames_raise_only_engine_error(seed: int) -> None:
     played(seed, 2000)
 
 
 @pytest.mark.slow
 @pytest.mark.timeout(900)
-def test_as_many_frames_as_there_is_time_for_end_in_order() -> None:
+def test_long_fuzz_run_raises_only_engine_error() -> None:
     """Others each time, so that a few runs make a million; JMSCLIENT_TEST_FRAMES=1000000 makes them at once."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")

@@ -8,7 +8,7 @@ from jmsclient_amqp.engine.performatives import Attach, Coordinator, Detach, Flo
 from tests.support.amqp.engine_pair import Pair, bodies, frames, said
 
 
-def test_what_was_asked_for_and_what_the_peer_makes_of_it() -> None:
+def test_attach_exchanges_termini_capabilities_and_properties() -> None:
     pair = Pair()
     session, _ = pair.session()
     pair.server.events()
@@ -27,7 +27,7 @@ def test_what_was_asked_for_and_what_the_peer_makes_of_it() -> None:
     assert not link.refused
 
 
-def test_a_refusal_is_an_attach_to_nothing_and_a_detach_that_says_why() -> None:
+def test_refused_link_gets_null_terminus_and_detach_with_error() -> None:
     pair = Pair()
     session, _ = pair.session()
     pair.server.events()
@@ -45,7 +45,7 @@ def test_a_refusal_is_an_attach_to_nothing_and_a_detach_that_says_why() -> None:
     assert link.fully_closed, "the engine answers the detach"
 
 
-def test_credit_goes_out_only_after_the_peers_attach() -> None:
+def test_credit_is_not_sent_before_peer_attaches() -> None:
     """And then what was asked for is asked for."""
     pair = Pair()
     session, _ = pair.session()
@@ -58,7 +58,7 @@ def test_credit_goes_out_only_after_the_peers_attach() -> None:
     assert link.credit == 5
 
 
-def test_credit_asked_for_early_is_told_when_the_peer_attaches() -> None:
+def test_early_credit_is_sent_when_peer_attaches() -> None:
     pair = Pair()
     session, _ = pair.session()
     pair.server.events()
@@ -72,7 +72,7 @@ def test_credit_asked_for_early_is_told_when_the_peer_attaches() -> None:
     assert other.credit == 5
 
 
-def test_detaches_that_cross() -> None:
+def test_simultaneous_detach_closes_both_ends() -> None:
     pair = Pair()
     link, other = pair.receiver(credit=3)
     other.send([b"on its way"])
@@ -84,7 +84,7 @@ def test_detaches_that_cross() -> None:
     assert bodies(link) == []
 
 
-def test_a_detach_without_closed_leaves_what_the_link_stood_for() -> None:
+def test_non_closing_detach_allows_reattach() -> None:
     pair = Pair()
     link, other = pair.receiver()
     link.detach()
@@ -96,7 +96,7 @@ def test_a_detach_without_closed_leaves_what_the_link_stood_for() -> None:
     assert other.fully_closed
 
 
-def test_a_link_given_up_before_the_peer_answered_does_not_take_the_answer_of_the_next() -> None:
+def test_reattach_with_same_name_ignores_closed_predecessor() -> None:
     """2.6.4: attach, detach and attach of one name are out before the first answer comes."""
     pair = Pair()
     session, _ = pair.session()
@@ -114,7 +114,7 @@ def test_a_link_given_up_before_the_peer_answered_does_not_take_the_answer_of_th
     assert not second.remote_closed
 
 
-def test_a_peers_handle_may_be_used_again_after_its_detach() -> None:
+def test_peer_may_reuse_handle_after_detach() -> None:
     pair = Pair(server={"handle_max": 0})
     session, _ = pair.session()
     for name in ("a", "b", "c"):
@@ -126,7 +126,7 @@ def test_a_peers_handle_may_be_used_again_after_its_detach() -> None:
         pair.run()
 
 
-def test_one_name_may_stand_for_a_link_in_each_direction() -> None:
+def test_sender_and_receiver_may_share_a_link_name() -> None:
     """As the two of a link pair do."""
     pair = Pair()
     session, _ = pair.session()
@@ -139,7 +139,7 @@ def test_one_name_may_stand_for_a_link_in_each_direction() -> None:
     assert bodies(link) == [b"response"]
 
 
-def test_a_link_may_send_what_is_settled_already() -> None:
+def test_presettled_transfers_are_not_tracked() -> None:
     pair = Pair()
     link, other = pair.receiver(credit=10)
     other.send([b"a", b"b"], settled=True)
@@ -149,7 +149,7 @@ def test_a_link_may_send_what_is_settled_already() -> None:
     assert not other.session.dispositions.unsettled
 
 
-def test_a_link_without_credit_says_so_when_it_is_drained() -> None:
+def test_drain_without_credit_completes() -> None:
     pair = Pair()
     link, _ = pair.receiver()
     link.drain()

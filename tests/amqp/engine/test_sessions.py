@@ -14,7 +14,7 @@ from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, said, sett
 NEAR_THE_END = (1 << 32) - 3
 
 
-def test_a_window_is_counted_in_frames_and_what_is_beyond_it_waits() -> None:
+def test_transfers_beyond_session_window_are_held_back() -> None:
     """2.5.6: three messages of four frames each are twelve transfers, and the peer takes five."""
     pair = Pair(server={"max_frame": 512})
     session, other = pair.session()
@@ -36,7 +36,7 @@ def test_a_window_is_counted_in_frames_and_what_is_beyond_it_waits() -> None:
     assert theirs.credit == 10
 
 
-def test_the_peers_window_is_renewed_before_it_is_used_up() -> None:
+def test_incoming_window_is_renewed_before_exhaustion() -> None:
     pair = Pair()
     link, other = pair.receiver(credit=10_000)
     session = link.session
@@ -46,7 +46,7 @@ def test_the_peers_window_is_renewed_before_it_is_used_up() -> None:
     assert pair.last(Flow).next_incoming_id == 1500
 
 
-def test_numbers_run_over_at_2_to_the_32() -> None:
+def test_sequence_numbers_wrap_at_32_bits() -> None:
     """2.8.10: transfers, deliveries and credit go on, whatever the 32 bits say."""
     pair = Pair(client={"first_id": NEAR_THE_END}, server={"first_id": NEAR_THE_END, "max_frame": 600})
     session, _ = pair.session()
@@ -71,7 +71,7 @@ def test_numbers_run_over_at_2_to_the_32() -> None:
     assert sum(one.deliveries for one in other.take_outcomes()) == 10
 
 
-def test_no_two_deliveries_of_a_connection_have_one_number() -> None:
+def test_delivery_numbers_are_unique_across_sessions() -> None:
     """Each session of the peer's counts from its own beginning; what was settled too late must not hit another message."""
     pair = Pair()
     numbers: list[int] = []
@@ -83,7 +83,7 @@ def test_no_two_deliveries_of_a_connection_have_one_number() -> None:
     assert len(set(numbers)) == 3
 
 
-def test_ends_that_cross_and_what_was_on_its_way() -> None:
+def test_simultaneous_end_discards_transfers_in_flight() -> None:
     """2.5.5: after our end, all that comes is discarded until the peer's."""
     pair = Pair()
     link, other = pair.receiver(credit=5)
@@ -98,7 +98,7 @@ def test_ends_that_cross_and_what_was_on_its_way() -> None:
     assert link.fully_closed
 
 
-def test_a_peer_that_ends_a_session_hears_our_end() -> None:
+def test_end_from_peer_is_answered() -> None:
     pair = Pair()
     session, other = pair.session()
     other.end()
@@ -107,7 +107,7 @@ def test_a_peer_that_ends_a_session_hears_our_end() -> None:
     assert session.fully_closed
 
 
-def test_a_peer_that_says_more_of_a_session_that_it_has_ended_is_not_heard() -> None:
+def test_frames_on_ended_session_are_ignored() -> None:
     """As one broker does."""
     pair = Pair()
     _, other = pair.session()
@@ -118,7 +118,7 @@ def test_a_peer_that_says_more_of_a_session_that_it_has_ended_is_not_heard() -> 
     assert pair.client.condition is None
 
 
-def test_the_peers_handle_max_is_kept_and_a_handle_is_not_used_again_at_once() -> None:
+def test_handles_respect_handle_max_and_are_not_reused_immediately() -> None:
     pair = Pair(server={"handle_max": 1})
     session, _ = pair.session()
     first, _ = pair.receiver(session, "a")
@@ -131,7 +131,7 @@ def test_the_peers_handle_max_is_kept_and_a_handle_is_not_used_again_at_once() -
         session.receiver("d", Source("q"), Target("d"))
 
 
-def test_a_flow_that_asks_for_an_answer_gets_one() -> None:
+def test_flow_with_echo_is_answered() -> None:
     pair = Pair()
     session, other = pair.session()
     session.flow(echo=True)
@@ -147,7 +147,7 @@ def test_a_flow_that_asks_for_an_answer_gets_one() -> None:
     assert (answer.handle, answer.link_credit) == (link.handle, 7)
 
 
-def test_a_session_begins_with_the_channel_that_it_answers() -> None:
+def test_begin_response_carries_remote_channel() -> None:
     pair = Pair()
     pair.session()
     ours, theirs = pair.session()

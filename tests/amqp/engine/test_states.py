@@ -23,7 +23,7 @@ from jmsclient_amqp.engine.states import (
 )
 
 
-def test_the_table_answers_every_frame_in_every_state() -> None:
+def test_state_table_covers_every_state_and_frame() -> None:
     assert set(VERDICTS) == set(product(EndpointState, EndpointState))
     assert all(len(row) == len(FrameRole) for row in VERDICTS.values())
 
@@ -35,13 +35,13 @@ def test_each_side_opens_once_and_closes_once(ours: EndpointState) -> None:
     assert VERDICTS[ours, CLOSED][FrameRole.CLOSES] is DISCARD
 
 
-def test_what_was_on_its_way_when_we_closed_is_discarded_until_the_peer_closes_too() -> None:
+def test_frames_after_local_close_are_discarded_until_peer_closes() -> None:
     """DISCARDING, CLOSE_SENT, END_SENT."""
     assert VERDICTS[CLOSED, OPEN] == (ILLEGAL, DISCARD, PROCESS)
 
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from(FrameRole))))
-def test_neither_side_ever_goes_back(moves: list[tuple[bool, FrameRole]]) -> None:
+def test_endpoint_states_only_advance(moves: list[tuple[bool, FrameRole]]) -> None:
     one = AmqpEndpoint()
     for says, step in moves:
         before = (one.local_state, one.remote_state)

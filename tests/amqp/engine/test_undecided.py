@@ -18,7 +18,7 @@ _MOVES = st.lists(
 
 
 @given(_MOVES)
-def test_each_delivery_is_decided_once_whatever_the_order(moves: list[tuple[str, int, object]]) -> None:
+def test_unsettled_deliveries_match_dictionary_model(moves: list[tuple[str, int, object]]) -> None:
     runs: UnsettledDeliveries[str] = UnsettledDeliveries()
     model: dict[int, str] = {}
     number = 0
@@ -37,7 +37,7 @@ def test_each_delivery_is_decided_once_whatever_the_order(moves: list[tuple[str,
         assert len(runs) == len(model)
 
 
-def test_a_peer_that_decides_from_the_oldest_on_costs_one_run() -> None:
+def test_in_order_settlement_keeps_a_single_range() -> None:
     runs: UnsettledDeliveries[str] = UnsettledDeliveries()
     for number in range(0, 1000, 10):
         runs.add(number, 10, "link")

@@ -116,7 +116,7 @@ def attached(connection: jmsclient.Connection) -> MessageProducer:
     return producer
 
 
-def test_if_30_the_next_part_is_on_its_way_while_one_waits(peer: Peer, connection: jmsclient.Connection) -> None:
+def test_if_30_next_batch_is_sent_before_previous_is_confirmed(peer: Peer, connection: jmsclient.Connection) -> None:
     deciding = Deciding(peer)
     producer = attached(connection)
     deciding.at_least = 10_000
@@ -133,7 +133,7 @@ def test_if_30_the_next_part_is_on_its_way_while_one_waits(peer: Peer, connectio
     assert numbers == list(range(numbers[0], numbers[0] + len(sent)))
 
 
-def test_the_bytes_under_way_are_bounded(peer: Peer, connection: jmsclient.Connection, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pipelined_bytes_are_bounded(peer: Peer, connection: jmsclient.Connection, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where two parts would be too much, one goes after the other."""
     monkeypatch.setattr(sending, "MAX_PIPELINED_BYTES", PART * 12)
     deciding = Deciding(peer)
@@ -144,7 +144,7 @@ def test_the_bytes_under_way_are_bounded(peer: Peer, connection: jmsclient.Conne
 
 
 @pytest.mark.parametrize("refused", [10, PART + 24, 3 * PART + 5], ids=["first part", "second part", "last part"])
-def test_if_30_an_error_says_what_became_of_each_that_was_under_way(
+def test_if_30_send_error_reports_outcome_of_each_pipelined_message(
     peer: Peer, connection: jmsclient.Connection, refused: int
 ) -> None:
     sent = bodies(4 * PART)
@@ -166,7 +166,7 @@ def test_if_30_an_error_says_what_became_of_each_that_was_under_way(
     producer.send(b"body-after")
 
 
-def test_parts_that_the_connection_does_not_survive_are_in_doubt(peer: Peer, connection: jmsclient.Connection) -> None:
+def test_unconfirmed_batches_are_in_doubt_after_connection_loss(peer: Peer, connection: jmsclient.Connection) -> None:
     deciding = Deciding(peer)
     producer = attached(connection)
     deciding.at_least = 10_000
@@ -178,9 +178,7 @@ def test_parts_that_the_connection_does_not_survive_are_in_doubt(peer: Peer, con
     assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (0, 2 * PART, 0)
 
 
-def test_what_the_link_lost_before_it_was_written_goes_out_in_order_on_the_next(
-    peer: Peer, connection: jmsclient.Connection
-) -> None:
+def test_unwritten_batches_are_sent_in_order_after_reconnect(peer: Peer, connection: jmsclient.Connection) -> None:
     deciding = Deciding(peer)
     peer.credit = 1
     producer = attached(connection)
@@ -201,7 +199,7 @@ def test_what_the_link_lost_before_it_was_written_goes_out_in_order_on_the_next(
     assert len(running.ids) == len(set(running.ids)) == len(sent)
 
 
-def test_what_is_behind_a_part_in_doubt_is_not_sent_on_the_next_link(peer: Peer, connection: jmsclient.Connection) -> None:
+def test_messages_after_in_doubt_batch_are_not_sent_after_reconnect(peer: Peer, connection: jmsclient.Connection) -> None:
     deciding = Deciding(peer)
     peer.credit = 1 + 40
     producer = attached(connection)
@@ -218,7 +216,7 @@ def test_what_is_behind_a_part_in_doubt_is_not_sent_on_the_next_link(peer: Peer,
     assert deciding.heard[41:] == [b"body-after"]
 
 
-def test_no_credit_in_time_stops_the_part_behind_too(peer: Peer, connection: jmsclient.Connection) -> None:
+def test_credit_timeout_also_cancels_next_batch(peer: Peer, connection: jmsclient.Connection) -> None:
     deciding = Deciding(peer)
     peer.credit = 1 + PART + 24
     producer = attached(connection)
@@ -233,7 +231,7 @@ def test_no_credit_in_time_stops_the_part_behind_too(peer: Peer, connection: jms
     assert len(deciding.heard) == 1 + PART + 24, "what timed out is never sent later"
 
 
-def test_a_part_has_its_time_from_when_it_is_waited_for(peer: Peer, connect: Callable[..., Client]) -> None:
+def test_confirm_timeout_starts_when_batch_is_awaited(peer: Peer, connect: Callable[..., Client]) -> None:
     """Those before it had theirs, as if they were sent one after the other."""
     deciding = Deciding(peer)
     clock = ManualClock()
@@ -253,7 +251,7 @@ def test_a_part_has_its_time_from_when_it_is_waited_for(peer: Peer, connect: Cal
     assert [one.message_id for one in found] == ["ID:1"]
 
 
-def test_an_iterable_that_raises_leaves_nothing_unconfirmed(peer: Peer, connection: jmsclient.Connection) -> None:
+def test_send_many_awaits_confirmations_when_iterable_raises(peer: Peer, connection: jmsclient.Connection) -> None:
     def some() -> Iterator[bytes]:
         yield from bodies(2 * PART + 8)
         raise LookupError("there are no more")
@@ -269,7 +267,7 @@ def test_an_iterable_that_raises_leaves_nothing_unconfirmed(peer: Peer, connecti
     assert len(deciding.accepted) == 1 + 2 * PART
 
 
-def test_a_transaction_sends_one_part_after_the_other(peer: Peer, connection: jmsclient.Connection) -> None:
+def test_transacted_sender_does_not_pipeline(peer: Peer, connection: jmsclient.Connection) -> None:
     """What is confirmed may be committed by whoever makes the bodies, so nothing is ahead of it."""
     session = connection.create_session(jmsclient.AcknowledgeMode.TRANSACTED)
     sender = session._core.transport_session.open_sender(Queue("q"), None)

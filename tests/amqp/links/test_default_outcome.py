@@ -43,7 +43,7 @@ def given_back(peer: Peer) -> list[tuple[int, int, list[Any]]]:
 
 @pytest.mark.parametrize("end", ["the consumer closes", "its session closes"])
 @pytest.mark.parametrize(("outcome", "state", "fields"), SAID)
-def test_do_1_what_was_seen_is_settled_when_the_consumer_closes(
+def test_do_1_close_settles_delivered_messages_with_default_outcome(
     peer: Peer, connect: Connect, outcome: str, state: int, fields: list[Any], end: str
 ) -> None:
     client = connect(peer.url)
@@ -72,7 +72,7 @@ def test_do_1_what_was_seen_is_settled_when_the_consumer_closes(
 
 
 @pytest.mark.parametrize(("outcome", "error"), [("received", InvalidFieldError), ("declared", NotImplementedOutcomeError)])
-def test_do_1_what_is_no_outcome_closes_the_consumer(peer: Peer, connect: Connect, outcome: str, error: type[Exception]) -> None:
+def test_do_1_invalid_default_outcome_closes_consumer(peer: Peer, connect: Connect, outcome: str, error: type[Exception]) -> None:
     client = connect(peer.url)
     receiver, sink = client.receive(pre_settled=True, default_outcome=outcome)
     receiver.request(5)
@@ -83,7 +83,7 @@ def test_do_1_what_is_no_outcome_closes_the_consumer(peer: Peer, connect: Connec
     assert sink.arrivals == []
 
 
-def test_do_1_a_default_outcome_that_removes_leaves_it_to_the_broker(peer: Peer, connect: Connect) -> None:
+def test_do_1_accepted_default_outcome_uses_presettled_link(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     for outcome in ("accepted", "amqp:accepted:list", None):
         receiver, _ = client.receive(pre_settled=True, default_outcome=outcome)
@@ -110,7 +110,7 @@ def texts(consumer: Any, count: int) -> list[str | None]:
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
 @pytest.mark.parametrize("outcome", ["released", "rejected", "modified", "modified(failed)"])
-def test_do_1_each_comes_once_and_is_there_for_others(
+def test_do_1_messages_are_delivered_once_and_stay_on_queue(
     connection: jmsclient.Connection, queue: str, outcome: str, mode: AcknowledgeMode
 ) -> None:
     session = connection.create_session(mode)
@@ -125,7 +125,7 @@ def test_do_1_each_comes_once_and_is_there_for_others(
 
 @pytest.mark.real
 @pytest.mark.timeout(300)
-def test_do_1_a_listener_that_raises_has_each_once(connection: jmsclient.Connection, queue: str) -> None:
+def test_do_1_failing_listener_gets_each_message_once(connection: jmsclient.Connection, queue: str) -> None:
     session = connection.create_session()
     sent = [str(number) for number in range(10)]
     session.create_producer(queue).send_many(sent)
@@ -148,7 +148,7 @@ def test_do_1_a_listener_that_raises_has_each_once(connection: jmsclient.Connect
 @pytest.mark.real
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("outcome", "error"), [("foo", InvalidFieldError), ("declared", NotImplementedOutcomeError)])
-def test_do_1_others_are_refused_as_on_the_embedded_broker(
+def test_do_1_unsupported_default_outcome_raises_and_keeps_message(
     connection: jmsclient.Connection, queue: str, outcome: str, error: type[Exception]
 ) -> None:
     session = connection.create_session()

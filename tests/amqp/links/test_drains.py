@@ -111,9 +111,7 @@ def half_taken(client: Client, peer: Peer, **spec: Any) -> tuple[Any, Any, Link]
 
 
 @pytest.mark.parametrize(("query", "limit"), [("", 60.0), ("&drain_timeout=5", 5.0)])
-def test_if_18_a_drain_without_an_answer_fails_its_link(
-    silent: Peer, connect: Connect, clock: ManualClock, query: str, limit: float
-) -> None:
+def test_if_18_drain_timeout_fails_link(silent: Peer, connect: Connect, clock: ManualClock, query: str, limit: float) -> None:
     client = connect(f"{silent.url}?idle_timeout=0{query}", clock=clock)
     receiver, sink, _ = half_taken(client, silent)
     draining = Draining(receiver)
@@ -138,7 +136,7 @@ def test_if_18_a_drain_without_an_answer_fails_its_link(
     assert client.receive()[0] is not receiver  # the session lives
 
 
-def test_if_18_what_comes_after_the_limit_goes_back(silent: Peer, connect: Connect, clock: ManualClock) -> None:
+def test_if_18_transfer_after_drain_timeout_is_not_delivered(silent: Peer, connect: Connect, clock: ManualClock) -> None:
     """The broker was late, not dead: it has sent before it hears of the detach."""
     client = connect(f"{silent.url}?idle_timeout=0", clock=clock)
     receiver, sink, link = half_taken(client, silent)
@@ -158,7 +156,7 @@ def test_if_18_what_comes_after_the_limit_goes_back(silent: Peer, connect: Conne
     assert sink.faults == []
 
 
-def test_a_message_that_is_arriving_is_an_answer(silent: Peer, connect: Connect, clock: ManualClock) -> None:
+def test_partial_transfer_extends_drain_timeout(silent: Peer, connect: Connect, clock: ManualClock) -> None:
     """Else a large message on a slow link would be begun again and again, and never arrive."""
     client = connect(f"{silent.url}?idle_timeout=0", clock=clock)
     receiver, sink = client.receive()
@@ -182,7 +180,7 @@ def test_a_message_that_is_arriving_is_an_answer(silent: Peer, connect: Connect,
     assert silent.last.heard(DETACH) == []
 
 
-def test_if_18_a_link_that_an_open_transaction_needs_stays(silent: Peer, connect: Connect, clock: ManualClock) -> None:
+def test_if_18_open_transaction_postpones_drain_timeout(silent: Peer, connect: Connect, clock: ManualClock) -> None:
     """To end it might undo, or do, what belongs to the transaction. After that it goes."""
     client = connect(f"{silent.url}?idle_timeout=0", clock=clock, transacted=True)
     receiver, _, _ = half_taken(client, silent)
@@ -198,7 +196,7 @@ def test_if_18_a_link_that_an_open_transaction_needs_stays(silent: Peer, connect
     silent.last.wait_for(lambda: silent.last.heard(DETACH), "the link was not given up")
 
 
-def test_if_28_what_is_accepted_too_late_is_not_committed(peer: Peer, connect: Connect) -> None:
+def test_if_28_accept_after_detach_rolls_back_commit(peer: Peer, connect: Connect) -> None:
     """The broker has the message back: a commit that said yes would see it come again."""
     client = connect(peer.url, transacted=True)
     receiver, sink, link = half_taken(client, peer)
@@ -214,7 +212,7 @@ def test_if_28_what_is_accepted_too_late_is_not_committed(peer: Peer, connect: C
 
 
 @pytest.mark.parametrize("how", ["receiver", "session"])
-def test_if_27_a_close_without_a_deadline_ends_all_the_same(silent: Peer, connect: Connect, clock: ManualClock, how: str) -> None:
+def test_if_27_close_without_deadline_ends_at_drain_timeout(silent: Peer, connect: Connect, clock: ManualClock, how: str) -> None:
     client = connect(f"{silent.url}?idle_timeout=0", clock=clock)
     receiver, _, _ = half_taken(client, silent)
     one = receiver if how == "receiver" else client.session
@@ -228,7 +226,7 @@ def test_if_27_a_close_without_a_deadline_ends_all_the_same(silent: Peer, connec
     silent.last.wait_for(lambda: silent.last.heard(DETACH), "no detach")
 
 
-def test_if_18_a_limit_of_0_is_none(silent: Peer, connect: Connect, clock: ManualClock) -> None:
+def test_if_18_zero_disables_drain_timeout(silent: Peer, connect: Connect, clock: ManualClock) -> None:
     client = connect(f"{silent.url}?idle_timeout=0&drain_timeout=0", clock=clock)
     receiver, _, _ = half_taken(client, silent)
     draining = Draining(receiver)
@@ -240,7 +238,7 @@ def test_if_18_a_limit_of_0_is_none(silent: Peer, connect: Connect, clock: Manua
     assert draining.ended() is None
 
 
-def test_a_durable_subscription_is_not_ended_with_its_link(silent: Peer, connect: Connect, clock: ManualClock) -> None:
+def test_durable_subscription_survives_drain_timeout(silent: Peer, connect: Connect, clock: ManualClock) -> None:
     client = connect(f"{silent.url}?idle_timeout=0", clock=clock, client_id="me")
     receiver, _, _ = half_taken(client, silent, destination=Topic("t"), kind="durable", name="sub")
     draining = Draining(receiver)
@@ -298,7 +296,7 @@ def another_link(peer: Peer, clock: ManualClock, connection: Connection) -> None
         time.sleep(0.002)  # else more time passes than an attach may take, before the peer has read it
 
 
-def test_if_18_a_consumer_goes_on_over_another_link(silent: Peer, clock: ManualClock, heard: list[events.Event]) -> None:
+def test_if_18_consumer_reattaches_after_drain_timeout(silent: Peer, clock: ManualClock, heard: list[events.Event]) -> None:
     with connected(silent, clock) as connection:
         consumer = connection.create_session().create_consumer("q", prefetch=10)
         receiving = Receiving(consumer, 0.0)
@@ -322,7 +320,7 @@ def test_if_18_a_consumer_goes_on_over_another_link(silent: Peer, clock: ManualC
     assert told(conversation) == {0: RELEASED, 1: RELEASED, 2: ACCEPTED}
 
 
-def test_if_18_without_a_window_too(silent: Peer, clock: ManualClock) -> None:
+def test_if_18_consumer_without_prefetch_reattaches_after_drain_timeout(silent: Peer, clock: ManualClock) -> None:
     with connected(silent, clock) as connection:
         consumer = connection.create_session().create_consumer("q", prefetch=0)
         receiving = Receiving(consumer, 0.0)
@@ -336,7 +334,7 @@ def test_if_18_without_a_window_too(silent: Peer, clock: ManualClock) -> None:
         assert receiving.ended() == "hello"
 
 
-def test_if_18_a_receive_without_a_window_ends_before_its_link_where_that_is_asked(silent: Peer, clock: ManualClock) -> None:
+def test_if_18_request_timeout_ends_receive_before_drain_timeout(silent: Peer, clock: ManualClock) -> None:
     """`request_timeout` bounds the call, `drain_timeout` the link: whoever asks again goes on over another one by itself."""
     with connected(silent, clock, request_timeout=30.0) as connection:
         consumer = connection.create_session().create_consumer("q", prefetch=0)
@@ -354,7 +352,7 @@ def test_if_18_a_receive_without_a_window_ends_before_its_link_where_that_is_ask
         assert receiving.ended() == "hello"
 
 
-def test_if_18_a_connection_that_does_not_reconnect_says_what_to_do(silent: Peer, clock: ManualClock) -> None:
+def test_if_18_drain_timeout_without_reconnect_suggests_new_consumer(silent: Peer, clock: ManualClock) -> None:
     with connected(silent, clock, "&reconnect=no") as connection:
         session = connection.create_session()
         consumer = session.create_consumer("q", prefetch=0)
@@ -373,7 +371,7 @@ def test_if_18_a_connection_that_does_not_reconnect_says_what_to_do(silent: Peer
         assert receiving.ended() == "hello"
 
 
-def test_ra_7_a_browser_says_so(silent: Peer, clock: ManualClock) -> None:
+def test_ra_7_browser_raises_on_drain_timeout(silent: Peer, clock: ManualClock) -> None:
     with connected(silent, clock) as connection:
         browser = connection.create_session().create_browser("q")
         failed: list[Exception] = []
@@ -392,7 +390,9 @@ def test_ra_7_a_browser_says_so(silent: Peer, clock: ManualClock) -> None:
         assert len(failed) == 1
 
 
-def test_if_18_what_was_handed_over_comes_again_counted(silent: Peer, clock: ManualClock, heard: list[events.Event]) -> None:
+def test_if_18_drain_timeout_counts_delivered_message_as_failed(
+    silent: Peer, clock: ManualClock, heard: list[events.Event]
+) -> None:
     """And its late acknowledge touches nothing else."""
     with connected(silent, clock) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q", prefetch=2)

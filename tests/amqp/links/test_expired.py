@@ -62,7 +62,9 @@ def send(url: str, queue: str) -> None:
         session.create_producer(queue).send("lasts")
 
 
-def test_if_19_a_receive_refuses_each_once_and_keeps_its_time(url: str, queue: str, leaping: Connection, clock: Leaping) -> None:
+def test_if_19_receive_drops_expired_messages_once_and_honors_timeout(
+    url: str, queue: str, leaping: Connection, clock: Leaping
+) -> None:
     """Each was released, came again at once, and so on: 18 000 times in ten seconds, in a `receive(1)`."""
     with jmsclient.connect(url) as connection:
         connection.create_session().create_producer(queue).send("first")
@@ -83,7 +85,7 @@ def test_if_19_a_receive_refuses_each_once_and_keeps_its_time(url: str, queue: s
     assert (figures.fetched, figures.expired, figures.released, figures.delivered) == (12, 10, 0, 2)
 
 
-def test_if_19_a_trigger_refuses_each_once(url: str, queue: str, clock: Leaping) -> None:
+def test_if_19_trigger_drops_expired_messages_once(url: str, queue: str, clock: Leaping) -> None:
     worker = Worker(url)
     config_of(worker).clock = clock
     seen: list[str] = []
@@ -109,7 +111,7 @@ def test_if_19_a_trigger_refuses_each_once(url: str, queue: str, clock: Leaping)
         assert (seen, counters().fetched, counters().expired) == (["first", "lasts"], 12, 10)
 
 
-def test_if_19_a_browser_leaves_them_out(url: str, queue: str, leaping: Connection, clock: Leaping) -> None:
+def test_if_19_browser_skips_expired_messages(url: str, queue: str, leaping: Connection, clock: Leaping) -> None:
     if leaping.capabilities.browse:
         send(url, queue)
         browser = iter(leaping.create_session().create_browser(queue))

@@ -86,7 +86,7 @@ def deliver(client: Client, peer: Peer, *messages: bytes, **spec: Any) -> tuple[
 # -- attach -------------------------------------------------------------------------------------------------------------
 
 
-def test_if_26_what_an_attach_asks_for(peer: Peer, connect: Connect) -> None:
+def test_if_26_attach_declares_settle_modes_outcomes_and_capabilities(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     client.receive()
     client.session.open_sender(Topic("t"), client.deadline())
@@ -100,7 +100,7 @@ def test_if_26_what_an_attach_asks_for(peer: Peer, connect: Connect) -> None:
     assert source[8] is None, "the engine cannot send a default outcome, so none is relied on (DO-2, IF-24)"
 
 
-def test_if_26_a_selector_that_is_not_echoed_is_refused(peer: Peer, connect: Connect) -> None:
+def test_if_26_selector_not_echoed_by_broker_is_refused(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     client.receive(selector="a = 1")
     filters = peer.last.heard(ATTACH)[0][5].value[7]
@@ -115,7 +115,7 @@ def test_if_26_a_selector_that_is_not_echoed_is_refused(peer: Peer, connect: Con
         client.receive(destination=Topic("t"), kind="topic", no_local=True)
 
 
-def test_no_local_is_refused_where_the_broker_echoes_it_and_ignores_it(peer: Peer, connect: Connect) -> None:
+def test_no_local_is_refused_if_broker_ignores_the_filter(peer: Peer, connect: Connect) -> None:
     client = connect(f"{peer.url}?provider=rabbitmq")
     with pytest.raises(UnsupportedFeatureError, match="no_local"):
         client.receive(destination=Topic("t"), kind="topic", no_local=True)
@@ -132,7 +132,9 @@ REFUSALS: list[tuple[str, type[JmsClientError], dict[str, Any]]] = [
 
 
 @pytest.mark.parametrize(("name", "kind", "spec"), REFUSALS, ids=[row[0] for row in REFUSALS])
-def test_a_refused_link_says_why(peer: Peer, connect: Connect, name: str, kind: type[JmsClientError], spec: dict[str, Any]) -> None:
+def test_link_refusal_maps_to_exception_with_reason(
+    peer: Peer, connect: Connect, name: str, kind: type[JmsClientError], spec: dict[str, Any]
+) -> None:
     def refuse(conversation: Conversation, frame: Frame) -> None:
         conversation.detach(attach(conversation, frame, source=NULL, target=NULL), error(name))
 
@@ -148,7 +150,7 @@ def test_a_refused_link_says_why(peer: Peer, connect: Connect, name: str, kind: 
     client.receive()
 
 
-def test_an_attach_that_is_never_answered(peer: Peer, connect: Connect) -> None:
+def test_unanswered_attach_times_out(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     peer.on[ATTACH] = lambda conversation, frame: None
     with pytest.raises(RequestTimeoutError, match="attach"):
@@ -176,7 +178,7 @@ SETTLEMENTS: list[tuple[Outcome, Any]] = [
 
 
 @pytest.mark.parametrize(("outcome", "state"), SETTLEMENTS, ids=[row[0].verb.value for row in SETTLEMENTS])
-def test_if_23_outcomes_on_the_wire(peer: Peer, connect: Connect, outcome: Outcome, state: Any) -> None:
+def test_if_23_outcome_maps_to_amqp_delivery_state(peer: Peer, connect: Connect, outcome: Outcome, state: Any) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, MESSAGE, MESSAGE)
     receiver.settle(sink.arrivals, outcome)
@@ -188,7 +190,7 @@ def test_if_23_outcomes_on_the_wire(peer: Peer, connect: Connect, outcome: Outco
     assert sorted(number for first, last, _, _ in found for number in range(first, last + 1)) == [0, 1]
 
 
-def test_neighbours_are_settled_by_one_frame(peer: Peer, connect: Connect) -> None:
+def test_consecutive_deliveries_are_settled_in_one_frame(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, *[MESSAGE] * 50)
     receiver.settle(sink.arrivals, ACCEPT)
@@ -196,7 +198,7 @@ def test_neighbours_are_settled_by_one_frame(peer: Peer, connect: Connect) -> No
     assert dispositions(peer.last) == [(0, 49, True, Described(0x24, []))]
 
 
-def test_what_the_peer_has_settled_is_never_answered(peer: Peer, connect: Connect) -> None:
+def test_presettled_deliveries_get_no_disposition(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, *[MESSAGE] * 5, pre_settled=True)
     assert peer.last.heard(ATTACH)[0][3] == 1
@@ -207,7 +209,7 @@ def test_what_the_peer_has_settled_is_never_answered(peer: Peer, connect: Connec
     assert peer.last.heard(DISPOSITION) == []
 
 
-def test_if_25_what_is_all_taken_is_sent_settled(peer: Peer, connect: Connect) -> None:
+def test_if_25_taking_consumer_requests_presettled_transfers(peer: Peer, connect: Connect) -> None:
     """Read ahead from a destination that is declared non-persistent: settling costs nothing, on neither side."""
     client = connect(peer.url)
     told: list[str] = []
@@ -229,16 +231,14 @@ def test_if_25_what_is_all_taken_is_sent_settled(peer: Peer, connect: Connect) -
 
 
 @pytest.mark.parametrize("provider", ["rabbitmq", "activemq", "generic"])
-def test_if_25_a_broker_that_settles_more_than_arrives_never_settles_when_it_sends(
-    peer: Peer, connect: Connect, provider: str
-) -> None:
+def test_if_25_presettling_is_not_requested_if_close_would_lose_messages(peer: Peer, connect: Connect, provider: str) -> None:
     """One cannot drain, one settles what it has only prepared to send: an orderly close would lose that."""
     client = connect(f"{peer.url}?provider={provider}")
     client.receive(takes_all=True)
     assert not peer.last.heard(ATTACH)[-1][3]
 
 
-def test_if_22_nothing_is_settled_without_an_outcome() -> None:
+def test_if_22_every_settlement_has_an_outcome() -> None:
     """What came is settled by one call in all of the code, and that writes the state that it has to be given."""
     found: list[str] = []
     for path in Path(amqp.__file__).parent.rglob("*.py"):
@@ -251,7 +251,7 @@ def test_if_22_nothing_is_settled_without_an_outcome() -> None:
     assert found == ["state.encoded"]
 
 
-def test_a_settlement_that_comes_too_late_is_counted_and_told_once(peer: Peer, connect: Connect) -> None:
+def test_stale_settlement_emits_one_event(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, MESSAGE, MESSAGE)
     heard: list[str] = []
@@ -273,7 +273,7 @@ def test_a_settlement_that_comes_too_late_is_counted_and_told_once(peer: Peer, c
 # -- messages in many frames, aborted ones, and what is none -------------------------------------------------------------
 
 
-def test_a_message_in_many_frames_with_small_ones_behind_it(peer: Peer, connect: Connect) -> None:
+def test_multi_frame_message_is_reassembled_in_order(peer: Peer, connect: Connect) -> None:
     client = connect(f"{peer.url}?max_frame_bytes=16384")
     body = bytes(range(256)) * 4096  # 1 MiB
     raw = described(0x75, binary(body))
@@ -296,7 +296,7 @@ def test_a_message_in_many_frames_with_small_ones_behind_it(peer: Peer, connect:
     assert dispositions(peer.last) == [(0, 2, True, Described(0x24, []))]
 
 
-def test_an_aborted_message_never_surfaces_and_its_credit_is_used_again(peer: Peer, connect: Connect) -> None:
+def test_aborted_message_is_dropped_and_credit_is_restored(peer: Peer, connect: Connect) -> None:
     client = connect(f"{peer.url}?max_frame_bytes=65536")
     receiver, sink = client.receive()
     receiver.request(1)
@@ -309,7 +309,7 @@ def test_an_aborted_message_never_surfaces_and_its_credit_is_used_again(peer: Pe
     assert sink.bodies == ["hello"]
 
 
-def test_if_19_a_thousand_undecodable_messages_never_stall_a_consumer(peer: Peer, connect: Connect) -> None:
+def test_if_19_undecodable_messages_do_not_stall_consumer(peer: Peer, connect: Connect) -> None:
     peer.product = "without a dead letter queue"
     client = connect(peer.url)
     receiver, sink = client.receive()
@@ -334,7 +334,7 @@ def test_if_19_a_thousand_undecodable_messages_never_stall_a_consumer(peer: Peer
 # -- drain and close ----------------------------------------------------------------------------------------------------
 
 
-def test_if_17_a_broker_that_sends_more_than_it_was_asked_for_owes_nothing(peer: Peer, connect: Connect) -> None:
+def test_if_17_excess_transfers_do_not_reduce_later_credit(peer: Peer, connect: Connect) -> None:
     """What was too much is not held against what is asked for later: else the two sides drift apart until nothing comes."""
     client = connect(peer.url)
     receiver, sink, link = deliver(client, peer, *[MESSAGE] * 2)
@@ -350,7 +350,7 @@ def test_if_17_a_broker_that_sends_more_than_it_was_asked_for_owes_nothing(peer:
     receiver.settle(sink.arrivals, ACCEPT)
 
 
-def test_if_18_a_drain_adds_no_credit_and_respects_its_deadline(peer: Peer, connect: Connect) -> None:
+def test_if_18_drain_adds_no_credit_and_respects_deadline(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink = client.receive()
     receiver.request(5)
@@ -373,7 +373,7 @@ def test_if_18_a_drain_adds_no_credit_and_respects_its_deadline(peer: Peer, conn
 
 
 @pytest.mark.parametrize("how", ["drain", "close"])
-def test_if_18_a_drain_that_the_peer_overlooks_is_asked_again(peer: Peer, connect: Connect, how: str) -> None:
+def test_if_18_ignored_drain_is_repeated(peer: Peer, connect: Connect, how: str) -> None:
     """As Artemis does with one that comes while it still answers the one before."""
     client = connect(peer.url)
     receiver, _ = client.receive()
@@ -392,7 +392,7 @@ def test_if_18_a_drain_that_the_peer_overlooks_is_asked_again(peer: Peer, connec
     assert [(frame[6], frame[8]) for frame in drains] == [(5, True), (5, True)], "the same again, and no more credit"
 
 
-def test_if_27_the_order_of_closing(peer: Peer, connect: Connect) -> None:
+def test_if_27_close_drains_settles_detaches_and_ends_in_order(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, link = deliver(client, peer, MESSAGE, MESSAGE)
     receiver.request(3)
@@ -410,7 +410,7 @@ def test_if_27_the_order_of_closing(peer: Peer, connect: Connect) -> None:
     assert dispositions(peer.last) == [(1, 1, True, Described(0x26, [])), (0, 0, True, FAILED)]
 
 
-def test_if_27_a_link_without_unsettled_messages_is_closed_at_once(peer: Peer, connect: Connect) -> None:
+def test_if_27_closed_receiver_detaches_after_last_settlement(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, MESSAGE)
     receiver.close(client.deadline())
@@ -420,7 +420,7 @@ def test_if_27_a_link_without_unsettled_messages_is_closed_at_once(peer: Peer, c
     assert closed[0][1] is True
 
 
-def test_a_close_whose_drain_is_never_answered_detaches_all_the_same(peer: Peer, connect: Connect) -> None:
+def test_close_detaches_when_drain_times_out(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, _ = client.receive()
     receiver.request(5)
@@ -431,7 +431,7 @@ def test_a_close_whose_drain_is_never_answered_detaches_all_the_same(peer: Peer,
     peer.last.wait_for(lambda: peer.last.heard(DETACH), "no detach")
 
 
-def test_where_a_release_counts_what_is_unread_goes_back_with_its_link(peer: Peer, connect: Connect) -> None:
+def test_unread_messages_are_returned_by_detach_if_release_is_counted(peer: Peer, connect: Connect) -> None:
     """ActiveMQ Classic: it counts what is released; a link that is closed gives back uncounted, and in order."""
     client = connect(f"{peer.url}?provider=activemq")
     receiver, sink, _ = deliver(client, peer, *[MESSAGE] * 4)
@@ -444,7 +444,7 @@ def test_where_a_release_counts_what_is_unread_goes_back_with_its_link(peer: Pee
     peer.last.wait_for(lambda: peer.last.heard(DETACH), "the link was not closed")
 
 
-def test_a_durable_subscription_is_detached_and_not_closed(peer: Peer, connect: Connect) -> None:
+def test_durable_subscription_is_detached_without_closing(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, client_id="me")
     receiver, _ = client.receive(destination=Topic("t"), kind="durable", name="sub")
     receiver.close(client.deadline())
@@ -461,7 +461,7 @@ def look_up(conversation: Conversation, frame: Frame, source: bytes) -> None:
         conversation.detach(link, error("amqp:not-found"))
 
 
-def test_unsubscribe_without_a_client_id_looks_for_a_shared_one(peer: Peer, connect: Connect) -> None:
+def test_unsubscribe_without_client_id_looks_up_global_shared_subscription(peer: Peer, connect: Connect) -> None:
     """The engine cannot say what a link desires, so that is written into its frame; nothing else is changed."""
     client = connect(peer.url)
     there = [described(0x28, encode_list([text("t")])), NULL]
@@ -483,7 +483,7 @@ def test_unsubscribe_without_a_client_id_looks_for_a_shared_one(peer: Peer, conn
     receiver.settle(sink.arrivals, ACCEPT)
 
 
-def test_unsubscribe_does_not_take_a_consumer_of_another_subscription_for_one_of_the_durable(peer: Peer, connect: Connect) -> None:
+def test_unsubscribe_ignores_non_durable_consumer_with_same_name(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, client_id="me")
     client.receive(destination=Topic("t"), kind="shared", name="sub")
     peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, described(0x28, encode_list([text("t")])))
@@ -494,14 +494,14 @@ def test_unsubscribe_does_not_take_a_consumer_of_another_subscription_for_one_of
         client.session.unsubscribe("sub", client.deadline())
 
 
-def test_unsubscribe_without_a_client_id_where_nothing_is_shared(peer: Peer, connect: Connect) -> None:
+def test_unsubscribe_needs_client_id_without_shared_subscription_support(peer: Peer, connect: Connect) -> None:
     peer.offers = ()
     client = connect(peer.url)
     with pytest.raises(UnsupportedFeatureError, match="client_id="):
         client.session.unsubscribe("s", client.deadline())
 
 
-def test_a_link_that_the_peer_closes_is_told_to_the_sink(peer: Peer, connect: Connect) -> None:
+def test_peer_detach_is_reported_to_sink(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, link = deliver(client, peer, MESSAGE)
     peer.last.detach(link, error("amqp:resource-deleted"))
@@ -514,7 +514,7 @@ def test_a_link_that_the_peer_closes_is_told_to_the_sink(peer: Peer, connect: Co
 
 
 @pytest.mark.parametrize("how", ["detach", "end", "cut"])
-def test_if_18_a_drain_that_its_link_does_not_survive_says_so(peer: Peer, connect: Connect, how: str) -> None:
+def test_if_18_link_loss_during_drain_raises(peer: Peer, connect: Connect, how: str) -> None:
     """Nobody knows whether something was on its way: it is not as if nothing was there."""
     client = connect(peer.url)
 
@@ -538,7 +538,7 @@ def test_if_18_a_drain_that_its_link_does_not_survive_says_so(peer: Peer, connec
     assert sink.arrivals == []
 
 
-def test_a_session_that_the_peer_ends(peer: Peer, connect: Connect) -> None:
+def test_peer_ending_session_keeps_connection_usable(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     _, sink, link = deliver(client, peer, MESSAGE)
     peer.last.end(link.channel, error("amqp:internal-error", "a bug"))
@@ -550,7 +550,7 @@ def test_a_session_that_the_peer_ends(peer: Peer, connect: Connect) -> None:
     client.send("a")
 
 
-def test_if_10_a_connection_that_the_peer_closes(peer: Peer, connect: Connect) -> None:
+def test_if_10_peer_close_is_reported_as_connection_loss(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     client.receive()
     peer.last.send(0, CLOSE, error("amqp:connection:forced", "going down"))
@@ -571,7 +571,7 @@ NOT_ACCEPTED = {
 
 
 @pytest.mark.parametrize(("state", "says"), NOT_ACCEPTED.values(), ids=NOT_ACCEPTED.keys())
-def test_if_30_what_is_not_accepted_is_an_error(peer: Peer, connect: Connect, state: bytes, says: str) -> None:
+def test_if_30_outcome_other_than_accepted_raises_send_error(peer: Peer, connect: Connect, state: bytes, says: str) -> None:
     client = connect(peer.url)
 
     def decide(conversation: Conversation, frame: Frame) -> None:
@@ -593,7 +593,7 @@ def test_if_30_what_is_not_accepted_is_an_error(peer: Peer, connect: Connect, st
         ("amqp:precondition-failed", None),
     ],
 )
-def test_a_rejected_message_says_whether_every_other_would_be_too(
+def test_rejection_condition_sets_cause_of_send_error(
     peer: Peer, connect: Connect, name: str, cause: type[Exception] | None
 ) -> None:
     def decide(conversation: Conversation, frame: Frame) -> None:
@@ -606,7 +606,7 @@ def test_a_rejected_message_says_whether_every_other_would_be_too(
     assert type(caught.value.__cause__) is (cause or type(None))
 
 
-def test_no_credit_in_time_sends_nothing(peer: Peer, connect: Connect) -> None:
+def test_credit_timeout_sends_nothing(peer: Peer, connect: Connect) -> None:
     peer.credit = 0
     client = connect(peer.url)
     start = time.monotonic()
@@ -619,7 +619,7 @@ def test_no_credit_in_time_sends_nothing(peer: Peer, connect: Connect) -> None:
     assert peer.last.heard(TRANSFER) == [], "what timed out is never sent later"
 
 
-def test_credit_for_some(peer: Peer, connect: Connect) -> None:
+def test_partial_credit_reports_confirmed_and_unsent_messages(peer: Peer, connect: Connect) -> None:
     peer.credit = 2
     client = connect(peer.url)
     with pytest.raises(SendError) as caught:
@@ -627,7 +627,7 @@ def test_credit_for_some(peer: Peer, connect: Connect) -> None:
     assert (caught.value.confirmed, caught.value.unsent) == (("ID:a", "ID:b"), ("ID:c",))
 
 
-def test_credit_that_comes_later_is_used(peer: Peer, connect: Connect) -> None:
+def test_send_waits_for_late_credit(peer: Peer, connect: Connect) -> None:
     peer.credit = 0
     client = connect(peer.url)
     timer = threading.Timer(0.1, lambda: grant(peer.last, next(iter(peer.last.links.values())), 3))
@@ -636,7 +636,7 @@ def test_credit_that_comes_later_is_used(peer: Peer, connect: Connect) -> None:
     timer.join()
 
 
-def test_close_from_another_thread_ends_a_send_that_waits(peer: Peer, connect: Connect) -> None:
+def test_close_from_another_thread_interrupts_waiting_send(peer: Peer, connect: Connect) -> None:
     peer.credit = 0
     client = connect(peer.url)
     caught: list[Exception] = []
@@ -655,7 +655,7 @@ def test_close_from_another_thread_ends_a_send_that_waits(peer: Peer, connect: C
     assert len(caught) == 1
 
 
-def test_a_send_that_is_never_confirmed_is_in_doubt(peer: Peer, connect: Connect) -> None:
+def test_unconfirmed_send_is_in_doubt(peer: Peer, connect: Connect) -> None:
     peer.on[TRANSFER] = lambda conversation, frame: None
     client = connect(peer.url)
     with pytest.raises(SendError, match=r"no confirmation within 0\.1 s") as caught:
@@ -665,7 +665,7 @@ def test_a_send_that_is_never_confirmed_is_in_doubt(peer: Peer, connect: Connect
     client.send("c")
 
 
-def test_a_send_that_the_connection_does_not_survive_is_in_doubt(peer: Peer, connect: Connect) -> None:
+def test_connection_loss_during_send_is_in_doubt(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     peer.on[TRANSFER] = lambda conversation, frame: conversation.socket.shutdown(2)
     with pytest.raises(SendError) as caught:
@@ -675,7 +675,7 @@ def test_a_send_that_the_connection_does_not_survive_is_in_doubt(peer: Peer, con
         client.send("b")
 
 
-def test_a_sender_that_the_peer_closed_is_attached_again(peer: Peer, connect: Connect) -> None:
+def test_sender_reattaches_after_peer_detach(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
     content = PlainContent(kind=MessageKind.TEXT, body="x", message_id="ID:x")
@@ -687,7 +687,7 @@ def test_a_sender_that_the_peer_closed_is_attached_again(peer: Peer, connect: Co
     assert len(peer.last.heard(ATTACH)) == 2
 
 
-def test_delayed_delivery_needs_a_broker_that_offers_it(peer: Peer, connect: Connect) -> None:
+def test_delayed_delivery_requires_offered_capability(peer: Peer, connect: Connect) -> None:
     peer.offers = ()
     client = connect(peer.url)
     assert not client.transport.capabilities.delayed_delivery
@@ -700,7 +700,7 @@ def test_delayed_delivery_needs_a_broker_that_offers_it(peer: Peer, connect: Con
 # -- transactions -------------------------------------------------------------------------------------------------------
 
 
-def test_if_28_receipts_and_sends_carry_the_transaction(peer: Peer, connect: Connect) -> None:
+def test_if_28_accepts_and_sends_carry_transaction_id(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     receiver, sink, _ = deliver(client, peer, MESSAGE, MESSAGE)
     receiver.settle(sink.arrivals[:1], ACCEPT)
@@ -726,7 +726,7 @@ def swallow_discharges(conversation: Conversation, frame: Frame) -> None:
         answer(conversation, frame)
 
 
-def test_a_commit_whose_answer_never_comes_is_in_doubt(peer: Peer, connect: Connect) -> None:
+def test_unanswered_commit_is_in_doubt(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
     peer.on[TRANSFER] = swallow_discharges
@@ -741,7 +741,7 @@ def test_a_commit_whose_answer_never_comes_is_in_doubt(peer: Peer, connect: Conn
     assert len(discharged) == len(set(discharged)) == 2, "the commit in doubt is never sent again"
 
 
-def test_a_commit_that_the_connection_does_not_survive_is_in_doubt(peer: Peer, connect: Connect) -> None:
+def test_connection_loss_during_commit_is_in_doubt(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
 
@@ -753,7 +753,7 @@ def test_a_commit_that_the_connection_does_not_survive_is_in_doubt(peer: Peer, c
         client.session.commit(client.deadline())
 
 
-def test_a_connection_lost_before_the_commit_has_rolled_it_back(peer: Peer, connect: Connect) -> None:
+def test_connection_loss_before_commit_rolls_back(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
     cut(client.transport)
@@ -763,7 +763,7 @@ def test_a_connection_lost_before_the_commit_has_rolled_it_back(peer: Peer, conn
         client.session.commit(client.deadline())
 
 
-def test_if_28_a_coordinator_lost_before_the_commit_has_rolled_it_back(peer: Peer, connect: Connect) -> None:
+def test_if_28_coordinator_loss_before_commit_rolls_back(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
     coordinator = next(link for link in peer.last.links.values() if "coordinator" in link.name)
@@ -775,7 +775,7 @@ def test_if_28_a_coordinator_lost_before_the_commit_has_rolled_it_back(peer: Pee
     client.session.commit(client.deadline())
 
 
-def test_if_28_a_commit_that_the_broker_rejects_has_rolled_it_back(peer: Peer, connect: Connect) -> None:
+def test_if_28_rejected_commit_rolls_back(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
 
@@ -791,7 +791,7 @@ def test_if_28_a_commit_that_the_broker_rejects_has_rolled_it_back(peer: Peer, c
         client.session.commit(client.deadline())
 
 
-def test_if_28_a_send_in_doubt_dooms_its_transaction(peer: Peer, connect: Connect) -> None:
+def test_if_28_in_doubt_send_forces_rollback(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     peer.on[TRANSFER] = lambda conversation, frame: None
     with pytest.raises(SendError):
@@ -804,7 +804,7 @@ def test_if_28_a_send_in_doubt_dooms_its_transaction(peer: Peer, connect: Connec
     )
 
 
-def test_if_28_an_open_transaction_is_rolled_back_when_its_session_closes(peer: Peer, connect: Connect) -> None:
+def test_if_28_session_close_rolls_back_open_transaction(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
     client.session.close(client.deadline())
@@ -815,7 +815,7 @@ def test_if_28_an_open_transaction_is_rolled_back_when_its_session_closes(peer: 
 # -- time ---------------------------------------------------------------------------------------------------------------
 
 
-def test_a_peer_that_falls_silent_is_noticed_within_the_idle_time_out(peer: Peer, connect: Connect) -> None:
+def test_silent_peer_is_detected_by_idle_timeout(peer: Peer, connect: Connect) -> None:
     client = connect(f"{peer.url}?idle_timeout=2")
     client.receive()
     start = time.monotonic()
@@ -824,7 +824,7 @@ def test_a_peer_that_falls_silent_is_noticed_within_the_idle_time_out(peer: Peer
     assert "idle timeout" in str(client.listener.losses[0])
 
 
-def test_heartbeats_go_out_while_everybody_is_busy(connect: Connect) -> None:
+def test_heartbeats_are_sent_for_peer_idle_timeout(connect: Connect) -> None:
     with Peer(idle_timeout=400) as peer:
         client = connect(f"{peer.url}?idle_timeout=0")
         heartbeats = 0
@@ -843,7 +843,7 @@ def test_heartbeats_go_out_while_everybody_is_busy(connect: Connect) -> None:
         assert client.listener.losses == []
 
 
-def test_nothing_is_left_of_a_closed_connection(peer: Peer) -> None:
+def test_close_leaves_no_socket_or_thread(peer: Peer) -> None:
     client = Client(peer.url)
     client.receive()
     client.transport.close(client.deadline())
@@ -851,14 +851,14 @@ def test_nothing_is_left_of_a_closed_connection(peer: Peer) -> None:
     assert not [thread for thread in threading.enumerate() if thread.name.endswith(f":{peer.port}")]
 
 
-def test_a_destination_of_any_name_is_an_address(peer: Peer, connect: Connect) -> None:
+def test_non_ascii_destination_name_is_sent_unchanged(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     client.session.open_sender(Queue("größe/ä b"), client.deadline())
     assert peer.last.heard(ATTACH)[0][6].value[0] == "größe/ä b"
 
 
 @pytest.mark.parametrize("seed", range(25))
-def test_a_peer_that_sends_garbage_after_the_handshake_is_lost(peer: Peer, connect: Connect, seed: int) -> None:
+def test_garbage_after_handshake_ends_connection(peer: Peer, connect: Connect, seed: int) -> None:
     """Frames with random bytes, wrong sizes or cut ends: the connection ends, told once, and no call waits for ever."""
     chance = random.Random(seed)
     client = connect(peer.url)
@@ -882,7 +882,7 @@ def test_a_peer_that_sends_garbage_after_the_handshake_is_lost(peer: Peer, conne
 
 
 @pytest.mark.rule("IF-14")
-def test_credit_follows_what_is_given_back(peer: Peer, connect: Callable[..., Client]) -> None:
+def test_disposition_is_sent_before_new_credit(peer: Peer, connect: Callable[..., Client]) -> None:
     """Else the broker sends younger messages for it before it has the older ones back, and `recover` changes their order."""
     client = connect(peer.url)
     receiver, sink = client.receive()
@@ -906,9 +906,7 @@ def test_credit_follows_what_is_given_back(peer: Peer, connect: Callable[..., Cl
 
 
 @pytest.mark.rule("IF-9")
-def test_a_plain_subscriber_gets_again_what_it_gives_back_to_a_broker_that_keeps_it_for_the_link(
-    peer: Peer, connect: Callable[..., Client]
-) -> None:
+def test_non_durable_subscriber_redelivers_locally_without_detaching(peer: Peer, connect: Callable[..., Client]) -> None:
     """Closing that link for a moment, as is done for queues, would end the subscription, and lose its messages."""
     peer.product = "ActiveMQ"
     receiver, sink = connect(peer.url).receive(destination=Topic("t"), kind="topic")

@@ -27,7 +27,7 @@ def seen_again(connection: jmsclient.Connection) -> int:
 
 @pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
-def test_a_listener_that_recovers_gets_its_message_again(
+def test_recover_in_listener_redelivers_current_message(
     connection: jmsclient.Connection, queue: str, mode: AcknowledgeMode
 ) -> None:
     heard: queues.Queue[tuple[object, int]] = queues.Queue()
@@ -51,7 +51,7 @@ def test_a_listener_that_recovers_gets_its_message_again(
 
 
 @pytest.mark.rule("IF-14")
-def test_recover_has_the_sessions_delay(connection: jmsclient.Connection, queue: str) -> None:
+def test_recover_applies_session_redelivery_delay(connection: jmsclient.Connection, queue: str) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT, redelivery_delay=0.5)
     session.create_producer(queue).send("a")
     consumer = session.create_consumer(queue)
@@ -66,7 +66,7 @@ def test_recover_has_the_sessions_delay(connection: jmsclient.Connection, queue:
 
 
 @pytest.mark.rule("IF-14")
-def test_closing_the_consumer_ends_the_delay(connection: jmsclient.Connection, queue: str) -> None:
+def test_closing_consumer_cancels_redelivery_delay(connection: jmsclient.Connection, queue: str) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT, redelivery_delay=3600.0)
     session.create_producer(queue).send("a")
     consumer = session.create_consumer(queue)
@@ -81,9 +81,7 @@ def test_closing_the_consumer_ends_the_delay(connection: jmsclient.Connection, q
 
 @pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("prefetch", [None, 1])
-def test_a_listener_that_raises_is_called_again_later_and_later(
-    connection: jmsclient.Connection, queue: str, prefetch: int | None
-) -> None:
+def test_failing_listener_is_retried_with_backoff(connection: jmsclient.Connection, queue: str, prefetch: int | None) -> None:
     """With a window of one, what is behind it waits, unless the broker cannot take demand back; where it does not count, the client
     does."""
     heard: queues.Queue[tuple[str, float]] = queues.Queue()
@@ -107,7 +105,7 @@ def test_a_listener_that_raises_is_called_again_later_and_later(
 
 
 @pytest.mark.rule("IF-14")
-def test_what_is_recovered_comes_first_and_in_order(connection: jmsclient.Connection, queue: str) -> None:
+def test_recovered_messages_are_redelivered_first_and_in_order(connection: jmsclient.Connection, queue: str) -> None:
     """Whatever was prefetched; where the broker can take demand back. Each round is a race that one broker in two lost."""
     for number in range(15 if connection.capabilities.drain != "no" else 0):
         where = f"{queue}.{number}"
@@ -122,7 +120,7 @@ def test_what_is_recovered_comes_first_and_in_order(connection: jmsclient.Connec
 
 
 @pytest.mark.rule("TR-62")
-def test_a_serial_trigger_keeps_its_order_though_a_handler_fails(url: str, queue: str) -> None:
+def test_serial_trigger_keeps_order_when_handler_fails(url: str, queue: str) -> None:
     ran: list[str] = []
     worker = jmsclient.Worker(url, history="memory:")
 

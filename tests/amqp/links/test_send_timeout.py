@@ -9,7 +9,7 @@ import jmsclient
 
 
 @pytest.mark.real
-def test_a_rabbitmq_session_survives_an_unconfirmed_send(rabbitmq42):
+def test_rabbitmq_session_survives_unconfirmed_send(rabbitmq42):
     queue = f"q.{uuid.uuid4().hex}"
     # The wait for the confirmation must end well before the idle timeout ends the connection.
     with jmsclient.connect(rabbitmq42.url, request_timeout=8) as connection:

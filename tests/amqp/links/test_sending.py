@@ -39,7 +39,7 @@ def silent(conversation: Conversation, frame: Frame) -> None:
     """The peer says nothing of what it got."""
 
 
-def test_if_30_outcomes_are_those_of_their_message_behind_one_that_nobody_waits_for_any_more(peer: Peer, connect: Connect) -> None:
+def test_if_30_outcomes_match_messages_after_timed_out_send(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
     peer.on[TRANSFER] = silent
@@ -59,7 +59,7 @@ def test_if_30_outcomes_are_those_of_their_message_behind_one_that_nobody_waits_
     assert send(client, sender, "g") == ["ID:g"]
 
 
-def test_if_30_a_late_outcome_changes_nothing_and_is_nobody_elses(peer: Peer, connect: Connect) -> None:
+def test_if_30_late_outcome_does_not_affect_next_send(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
     peer.on[TRANSFER] = silent
@@ -76,7 +76,7 @@ def test_if_30_a_late_outcome_changes_nothing_and_is_nobody_elses(peer: Peer, co
 
 
 @pytest.mark.parametrize("refused", range(5))
-def test_credit_in_pieces_keeps_the_order_and_names_the_one_that_was_refused(peer: Peer, connect: Connect, refused: int) -> None:
+def test_incremental_credit_keeps_order_and_identifies_rejected_message(peer: Peer, connect: Connect, refused: int) -> None:
     client = connect(peer.url)
     peer.credit = 1
 
@@ -98,7 +98,7 @@ def test_credit_in_pieces_keeps_the_order_and_names_the_one_that_was_refused(pee
 
 
 @pytest.mark.parametrize(("size", "count"), [(3000, 150), (10_000, 150), (200_000, 7)], ids=["whole", "long", "many frames"])
-def test_long_messages_reach_the_peer_whole_and_in_order(peer: Peer, connect: Connect, size: int, count: int) -> None:
+def test_large_messages_arrive_intact_and_in_order(peer: Peer, connect: Connect, size: int, count: int) -> None:
     """More of them than go to the socket at once, and of some more than a frame has room for."""
     peer.credit = 1000
     got: list[bytes] = []
@@ -125,7 +125,7 @@ def test_long_messages_reach_the_peer_whole_and_in_order(peer: Peer, connect: Co
         assert whole.endswith(b"\x53\x75\xb0" + len(body).to_bytes(4, "big") + body)
 
 
-def test_a_peer_that_does_not_read_gets_nothing_that_is_called_unsent(peer: Peer, connect: Connect) -> None:
+def test_messages_reported_unsent_never_reach_stalled_peer(peer: Peer, connect: Connect) -> None:
     """There is credit for all, and no room in the socket: past the deadline the rest stays here."""
     peer.credit = 1000
     client = connect(peer.url)
@@ -162,9 +162,7 @@ def test_a_peer_that_does_not_read_gets_nothing_that_is_called_unsent(peer: Peer
     assert send(client, sender, "after") == ["ID:after"]
 
 
-def test_if_30_a_large_batch_is_handed_to_the_engine_in_portions(
-    peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_if_30_large_batch_is_written_in_chunks(peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     """Outcomes of the first are read before the last are written, and all come out well and in order."""
     monkeypatch.setattr(sending, "MAX_WRITE_BYTES", 3000)
     peer.credit = 1000

@@ -60,7 +60,7 @@ def sent_in_doubt(producer: Any, *bodies: str) -> SendError:
     return caught.value
 
 
-def test_a_send_whose_confirmation_is_swallowed_and_whose_link_is_then_lost(
+def test_send_with_lost_confirmation_is_in_doubt_and_not_repeated(
     url: str, queue: str, behind: Behind, link_back: threading.Event
 ) -> None:
     """The broker has it, and nobody has heard so: it is in doubt, and it is not sent again over the next link."""
@@ -79,7 +79,7 @@ def test_a_send_whose_confirmation_is_swallowed_and_whose_link_is_then_lost(
     assert left(url, queue) == ["known", "a", "b", "later"], "never repeated"
 
 
-def test_a_send_that_never_arrives_is_as_much_in_doubt(url: str, queue: str, behind: Behind, link_back: threading.Event) -> None:
+def test_send_lost_in_transit_is_in_doubt(url: str, queue: str, behind: Behind, link_back: threading.Event) -> None:
     proxy = behind(url)
     with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         producer = connection.create_session().create_producer(queue)
@@ -93,7 +93,7 @@ def test_a_send_that_never_arrives_is_as_much_in_doubt(url: str, queue: str, beh
     assert left(url, queue) == ["known"]
 
 
-def test_a_send_that_is_not_confirmed_in_time(url: str, queue: str, behind: Behind) -> None:
+def test_send_confirmation_timeout_is_in_doubt(url: str, queue: str, behind: Behind) -> None:
     proxy = behind(url)
     with jmsclient.connect(proxy.url, request_timeout=TIME_OUT) as connection:
         producer = connection.create_session().create_producer(queue)
@@ -131,7 +131,7 @@ def transactional(connection: Connection) -> bool:
 
 
 @pytest.mark.parametrize("direction", ["from the broker", "from the client"])
-def test_a_commit_whose_answer_is_swallowed_is_in_doubt(
+def test_commit_without_response_is_in_doubt(
     url: str, queue: str, behind: Behind, link_back: threading.Event, direction: Any
 ) -> None:
     """(a): an error of its own within about the time-out; r1 is there exactly if m1 is gone; commit again sends nothing again."""
@@ -160,7 +160,7 @@ def test_a_commit_whose_answer_is_swallowed_is_in_doubt(
     assert left(url, f"{queue}.m", f"{queue}.r") == (["r1"] if committed else ["r2"])
 
 
-def test_a_commit_that_its_link_does_not_survive_is_in_doubt(url: str, queue: str, behind: Behind) -> None:
+def test_connection_loss_during_commit_is_in_doubt(url: str, queue: str, behind: Behind) -> None:
     proxy = behind(url)
     with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         if not transactional(connection):
@@ -178,7 +178,7 @@ def test_a_commit_that_its_link_does_not_survive_is_in_doubt(url: str, queue: st
     assert left(url, f"{queue}.m", f"{queue}.r") == ["r1"]
 
 
-def test_a_connection_that_died_silently(url: str, queue: str, behind: Behind) -> None:
+def test_receive_resumes_after_silent_connection_loss(url: str, queue: str, behind: Behind) -> None:
     """(a): noticed by the idle time-out; a receive that waits goes on over the next link, and what was not acknowledged comes
     back."""
     proxy = behind(url)
@@ -205,7 +205,7 @@ def test_a_connection_that_died_silently(url: str, queue: str, behind: Behind) -
     assert left(url, queue) == []
 
 
-def test_a_handler_that_takes_longer_than_the_idle_time_out(url: str, queue: str) -> None:
+def test_slow_listener_does_not_cause_idle_timeout(url: str, queue: str) -> None:
     """(b): heartbeats go on both ways while it runs; the message is acknowledged once, over the same link."""
     lost: list[str] = []
     end = events.subscribe(lambda event: lost.append(event.name) if event.name == "link_lost" else None)
@@ -225,7 +225,7 @@ def test_a_handler_that_takes_longer_than_the_idle_time_out(url: str, queue: str
     assert left(url, queue) == []
 
 
-def test_a_large_message_over_a_slow_link(url: str, queue: str, behind: Behind) -> None:
+def test_large_message_survives_receive_timeout_on_slow_network(url: str, queue: str, behind: Behind) -> None:
     """A receive that ends while it is still arriving gives None, and the next gives all of it."""
     proxy = behind(url)
     large = secrets.token_bytes(2 << 20)
@@ -247,7 +247,7 @@ def test_a_large_message_over_a_slow_link(url: str, queue: str, behind: Behind) 
     assert digests == [hashlib.sha256(body).hexdigest() for body in (large, b"small", b"small")]
 
 
-def test_if_18_a_drain_that_never_reaches_the_broker(url: str, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_if_18_lost_drain_redelivers_buffer_in_order_uncounted(url: str, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The link is given up, what waits in the buffer goes back uncounted and in order, and comes over another link."""
     texts = [str(number) for number in range(5)]
     with jmsclient.connect(f"{url}{'&' if '?' in url else '?'}drain_timeout=1") as connection:
@@ -269,7 +269,7 @@ def test_if_18_a_drain_that_never_reaches_the_broker(url: str, queue: str, monke
 
 
 @pytest.mark.parametrize("reconnect", ["yes", "no"])
-def test_ra_7_a_browser_loop_whose_link_is_lost_ends_with_an_error(url: str, queue: str, behind: Behind, reconnect: str) -> None:
+def test_ra_7_browser_raises_on_connection_loss(url: str, queue: str, behind: Behind, reconnect: str) -> None:
     proxy = behind(url)
     count = 250
     through = f"{proxy.url}{'&' if '?' in proxy.url else '?'}reconnect={reconnect}"

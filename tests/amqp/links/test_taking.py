@@ -50,7 +50,7 @@ def consumer_of(connection: Connection, queue: Queue, **options: Any) -> Message
 
 
 @pytest.mark.parametrize("policy", ["deliver_all", "deliver_current"])
-def test_ra_16_a_synchronous_consumer_loses_what_it_took_and_says_how_many(connection: Connection, policy: str) -> None:
+def test_ra_16_synchronous_close_reports_discarded_taken_messages(connection: Connection, policy: str) -> None:
     queue = declared(policy)
     fill(connection, queue)
     consumer = consumer_of(connection, queue)
@@ -62,7 +62,7 @@ def test_ra_16_a_synchronous_consumer_loses_what_it_took_and_says_how_many(conne
     assert report.discarded <= OPTIONS.read_ahead_messages, "at most a window (IF-25)"
 
 
-def test_ra_17_quiesced_and_emptied_it_loses_nothing(connection: Connection) -> None:
+def test_ra_17_quiesced_and_emptied_consumer_loses_nothing(connection: Connection) -> None:
     queue = declared("deliver_all")
     fill(connection, queue)
     consumer = consumer_of(connection, queue)
@@ -75,7 +75,7 @@ def test_ra_17_quiesced_and_emptied_it_loses_nothing(connection: Connection) -> 
     assert sorted([*range(waiting + 1), *left(connection, queue)]) == list(range(COUNT))
 
 
-def test_ra_18_deliver_all_hands_every_taken_message_to_the_listener(connection: Connection) -> None:
+def test_ra_18_deliver_all_delivers_every_taken_message_to_listener(connection: Connection) -> None:
     queue = declared("deliver_all")
     fill(connection, queue)
     heard, some, go_on = [], threading.Event(), threading.Event()
@@ -97,7 +97,7 @@ def test_ra_18_deliver_all_hands_every_taken_message_to_the_listener(connection:
     assert Counter([*heard, *left(connection, queue)]) == Counter(range(COUNT)), "nothing lost, nothing twice"
 
 
-def test_ra_18_deliver_current_ends_with_the_running_call_and_counts_the_rest(connection: Connection) -> None:
+def test_ra_18_deliver_current_reports_remaining_messages_as_discarded(connection: Connection) -> None:
     queue = declared("deliver_current")
     fill(connection, queue)
     heard, some, go_on = [], threading.Event(), threading.Event()
@@ -119,7 +119,7 @@ def test_ra_18_deliver_current_ends_with_the_running_call_and_counts_the_rest(co
     assert len(heard) + reports[0].discarded + len(left(connection, queue)) == COUNT
 
 
-def test_ra_20_stopped_it_delivers_nothing_more_and_says_what_it_dropped(connection: Connection) -> None:
+def test_ra_20_close_on_stopped_connection_discards_without_delivering(connection: Connection) -> None:
     queue = declared("deliver_all")
     fill(connection, queue)
     heard: list[int] = []
@@ -139,7 +139,7 @@ def test_ra_20_stopped_it_delivers_nothing_more_and_says_what_it_dropped(connect
     assert before + report.discarded + len(left(connection, queue)) == COUNT
 
 
-def test_if_9_the_end_of_a_session_leaves_the_rest_to_others(connection: Connection) -> None:
+def test_if_9_session_close_accounts_for_every_message(connection: Connection) -> None:
     queue = declared("deliver_all")
     fill(connection, queue)
     session = connection.create_session(AcknowledgeMode.DUPS_OK)
@@ -151,7 +151,7 @@ def test_if_9_the_end_of_a_session_leaves_the_rest_to_others(connection: Connect
     assert counted.delivered + counted.discarded_on_close + len(left(connection, queue)) == COUNT
 
 
-def test_at_most_once_loses_a_window_at_most_and_says_how_many(connection: Connection) -> None:
+def test_at_most_once_close_loses_bounded_number_of_messages(connection: Connection) -> None:
     """More than the credit arrive without any settlement; what waits at close is gone, and the report has its number."""
     queue = Queue(f"live.{secrets.token_hex(6)}")
     with connection.create_session() as session:

@@ -28,7 +28,7 @@ def decision(heard):
 
 @pytest.mark.parametrize("kind", ["durable", "shared_durable"])
 @pytest.mark.parametrize("failure", ["protocol error", "attach timeout", "selector not applied"])
-def test_a_link_error_does_not_close_a_durable_subscription(peer, connect, kind, failure):
+def test_link_error_does_not_close_durable_subscription(peer, connect, kind, failure):
     client = connect(peer.url, client_id="me")
     spec = {"destination": Topic("t"), "kind": kind, "name": "s"}
     if failure == "protocol error":
@@ -47,7 +47,7 @@ def test_a_link_error_does_not_close_a_durable_subscription(peer, connect, kind,
     assert not closed
 
 
-def test_an_oversized_message_is_not_buffered_and_is_released_on_close(peer, connect, heard):
+def test_oversized_message_is_not_buffered_and_is_released_on_close(peer, connect, heard):
     peer.product = "without a dead letter queue"
     client = connect(limited(peer.url))
     receiver, sink = client.receive()
@@ -70,18 +70,18 @@ def test_an_oversized_message_is_not_buffered_and_is_released_on_close(peer, con
 
 
 @pytest.mark.parametrize("charset", ["undefined", "\0", "hex", "punycode", "unicode_escape", "utf-7"])
-def test_a_bad_charset_is_a_format_error(charset):
+def test_bad_charset_raises_message_format_error(charset):
     raw = properties(*[NULL] * 6, text(f"text/plain; format=flowed; charset={charset}")) + described(0x75, binary(b"+2AA-"))
     with pytest.raises(MessageFormatError):
         content(raw).body()
 
 
 @pytest.mark.parametrize("address", [" ", "a\0", "a\nb"])
-def test_an_invalid_reply_address_reads_as_none(address):
+def test_invalid_reply_address_reads_as_none(address):
     assert content(properties(*[NULL] * 4, text(address))).header("reply_to") is None
 
 
-def test_a_message_that_ends_with_empty_properties_does_not_break_the_io_thread():
+def test_trailing_empty_properties_section_does_not_crash_decoder():
     assert content(described(0x73, b"\xc0\x01\x00")).message_id is None
     with pytest.raises(MessageFormatError):
         content(described(0x73, b"\xc0\x00"))
@@ -101,7 +101,7 @@ def test_a_message_that_ends_with_empty_properties_does_not_break_the_io_thread(
         ("broker_j", "default", None),
     ],
 )
-def test_a_worker_passes_an_oversized_message(request, heard, broker, setup, dead_letters):
+def test_worker_continues_past_oversized_message(request, heard, broker, setup, dead_letters):
     url, queue = request.getfixturevalue(f"{broker}_url"), f"q.{uuid.uuid4().hex}"
     large, handled = LARGE + queue.encode(), []
     with jmsclient.connect(url) as connection:
@@ -132,7 +132,7 @@ def test_a_worker_passes_an_oversized_message(request, heard, broker, setup, dea
 
 @pytest.mark.real
 @pytest.mark.parametrize("broker", ["artemis", "classic", "rabbitmq4", "broker_j"])
-def test_a_durable_subscription_survives_an_oversized_message(request, heard, broker):
+def test_durable_subscription_survives_oversized_message(request, heard, broker):
     url, name = request.getfixturevalue(f"{broker}_url"), f"t{uuid.uuid4().hex}"
     topic = Topic("amq.fanout" if broker == "broker_j" else name)
     with jmsclient.connect(limited(url), client_id=name) as connection:

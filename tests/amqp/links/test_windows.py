@@ -41,7 +41,7 @@ def numbers(consumer: MessageConsumer, count: int) -> list[int]:
 
 @pytest.mark.real
 @pytest.mark.parametrize("window", [1, 7, 100])
-def test_if_17_what_is_granted_and_buffered_fits_into_the_window(connection: Connection, queue: str, window: int) -> None:
+def test_if_17_credit_plus_buffer_stays_within_prefetch(connection: Connection, queue: str, window: int) -> None:
     fill(connection, queue, 300)
     consumer = connection.create_session().create_consumer(queue, prefetch=window)
     most, over = [0], threading.Event()
@@ -61,7 +61,7 @@ def test_if_17_what_is_granted_and_buffered_fits_into_the_window(connection: Con
 
 
 @pytest.mark.real
-def test_if_17_without_a_window_one_is_asked_for_while_a_receive_waits(connection: Connection, queue: str) -> None:
+def test_if_17_zero_prefetch_grants_credit_only_during_receive(connection: Connection, queue: str) -> None:
     """And taken back when it ends: two consumers, each gets what it asked for, none holds what the other could have."""
     session = connection.create_session()
     one, other = (session.create_consumer(queue, prefetch=0) for _ in range(2))
@@ -76,7 +76,7 @@ def test_if_17_without_a_window_one_is_asked_for_while_a_receive_waits(connectio
 
 
 @pytest.mark.real
-def test_if_20_an_unread_window_goes_back_to_its_place(connection: Connection, queue: str) -> None:
+def test_if_20_unread_prefetch_is_requeued_in_order(connection: Connection, queue: str) -> None:
     """Classic now and then gives some that were behind it first, whatever we wait for."""
     fill(connection, queue, 30)
     session = connection.create_session()
@@ -99,7 +99,7 @@ def test_if_20_an_unread_window_goes_back_to_its_place(connection: Connection, q
 
 
 @pytest.mark.real
-def test_if_20_a_stopped_connection_keeps_its_buffer(connection: Connection, queue: str) -> None:
+def test_if_20_stopped_connection_keeps_buffered_messages(connection: Connection, queue: str) -> None:
     fill(connection, queue, 10)
     consumer = connection.create_session().create_consumer(queue, prefetch=5)
     consumer._core.intake.request_window()  # as whoever receives does
@@ -112,7 +112,7 @@ def test_if_20_a_stopped_connection_keeps_its_buffer(connection: Connection, que
 
 
 @pytest.mark.real
-def test_if_21_an_idle_window_ages_out(connection: Connection, queue: str) -> None:
+def test_if_21_idle_consumer_releases_buffered_messages(connection: Connection, queue: str) -> None:
     """RA-13: others get what a consumer keeps and does not take, also where that raises its count; the event names it."""
     fill(connection, queue, 5)
     heard: list[events.Event] = []
@@ -147,7 +147,7 @@ def left(url: str, queue: str) -> list[int]:
 
 @pytest.mark.real
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
-def test_if_39_what_a_receive_returned_is_accepted(url: str, queue: str, mode: AcknowledgeMode) -> None:
+def test_if_39_received_messages_are_acknowledged_automatically(url: str, queue: str, mode: AcknowledgeMode) -> None:
     with jmsclient.connect(url) as connection:
         fill(connection, queue, 6)
         consumer = connection.create_session(mode).create_consumer(queue)
@@ -156,7 +156,7 @@ def test_if_39_what_a_receive_returned_is_accepted(url: str, queue: str, mode: A
 
 
 @pytest.mark.real
-def test_if_39_an_exception_in_a_loop_gives_back_what_was_in_hand(url: str, queue: str) -> None:
+def test_if_39_exception_in_consumer_loop_redelivers_current_message(url: str, queue: str) -> None:
     with jmsclient.connect(url) as connection:
         fill(connection, queue, 4)
 
@@ -177,7 +177,7 @@ def test_if_39_an_exception_in_a_loop_gives_back_what_was_in_hand(url: str, queu
 
 
 @pytest.mark.real
-def test_if_39_individual_covers_one_message_and_close_retries_the_rest(url: str, queue: str) -> None:
+def test_if_39_individual_acknowledge_covers_only_one_message(url: str, queue: str) -> None:
     with jmsclient.connect(url) as connection:
         fill(connection, queue, 4)
         session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
@@ -214,7 +214,7 @@ def settled(conversation: Conversation) -> int:
     return sum((one[2] if one[2] is not None else one[1]) - one[1] + 1 for one in conversation.heard(DISPOSITION) if one[0])
 
 
-def test_if_39_auto_accepts_before_receive_returns(peer: Peer) -> None:
+def test_if_39_auto_mode_accepts_before_receive_returns(peer: Peer) -> None:
     with jmsclient.connect(peer.url) as connection:
         consumer = connection.create_session().create_consumer("q")
         conversation = served(peer, consumer, 3)
@@ -223,7 +223,7 @@ def test_if_39_auto_accepts_before_receive_returns(peer: Peer) -> None:
             wait_until(lambda count=count: settled(conversation) == count)  # type: ignore[misc]  # without a further call
 
 
-def test_if_39_a_loop_accepts_when_the_next_is_asked_for(peer: Peer) -> None:
+def test_if_39_consumer_loop_accepts_on_next_iteration(peer: Peer) -> None:
     with jmsclient.connect(peer.url) as connection:
         session = connection.create_session()
         consumer = session.create_consumer("q")
@@ -238,7 +238,7 @@ def test_if_39_a_loop_accepts_when_the_next_is_asked_for(peer: Peer) -> None:
         assert settled(conversation) == 3, "at close it is"
 
 
-def test_if_39_a_listener_accepts_when_it_returns(peer: Peer) -> None:
+def test_if_39_message_is_accepted_when_listener_returns(peer: Peer) -> None:
     inside, go_on = threading.Event(), threading.Event()
 
     def listener(message: Message) -> None:
@@ -257,7 +257,7 @@ def test_if_39_a_listener_accepts_when_it_returns(peer: Peer) -> None:
         wait_until(lambda: settled(conversation) == 1)
 
 
-def test_if_39_dups_ok_gathers_and_flushes_before_it_waits(peer: Peer) -> None:
+def test_if_39_dups_ok_batches_accepts_and_flushes_before_waiting(peer: Peer) -> None:
     with jmsclient.connect(peer.url) as connection:
         consumer = connection.create_session(AcknowledgeMode.DUPS_OK).create_consumer("q", prefetch=100)
         conversation = served(peer, consumer, 10)
@@ -268,7 +268,7 @@ def test_if_39_dups_ok_gathers_and_flushes_before_it_waits(peer: Peer) -> None:
         assert len(conversation.heard(DISPOSITION)) <= 2, "neighbours by one frame"
 
 
-def test_if_17_a_broker_that_forgets_what_it_sent_is_asked_when_all_has_come(peer: Peer, connect: Callable[..., Client]) -> None:
+def test_if_17_rabbitmq_gets_new_credit_only_after_outstanding_credit_is_used(peer: Peer, connect: Callable[..., Client]) -> None:
     """RabbitMQ 3 gives new credit in full, whatever is on its way: it sent four where one and then two were asked for."""
     client = connect(f"{peer.url}?provider=rabbitmq")
     receiver, sink = client.receive()

@@ -39,7 +39,9 @@ def marked(connection: jmsclient.Connection) -> int:
         ("rabbitmq4", "rabbitmq-4", {}),
     ],
 )
-def test_a_broker_does_what_its_file_says(broker: str, file: str, request_: dict[str, str], request: pytest.FixtureRequest) -> None:
+def test_probe_results_match_documented_measurements(
+    broker: str, file: str, request_: dict[str, str], request: pytest.FixtureRequest
+) -> None:
     report = probe(request.getfixturevalue(f"{broker}_url"), **request_)
     expected = json.loads((MEASURED / f"{file}.json").read_text(encoding="utf-8"))["found"]
     assert [one.name for one in report.findings] == [*expected]
@@ -52,7 +54,7 @@ def test_a_broker_does_what_its_file_says(broker: str, file: str, request_: dict
 
 
 @pytest.mark.slow
-def test_a_broker_in_no_row_is_served_by_what_it_does(artemis_url: str, tmp_path: Path) -> None:
+def test_probe_enables_features_of_unknown_broker(artemis_url: str, tmp_path: Path) -> None:
     """Taken for one that nobody knows, it offers no selectors and no transactions until it is measured."""
     unknown = f"{artemis_url}?provider=generic"
     with jmsclient.connect(unknown) as connection, pytest.raises(UnsupportedFeatureError):
@@ -82,7 +84,7 @@ def test_a_broker_in_no_row_is_served_by_what_it_does(artemis_url: str, tmp_path
         session.commit()
 
 
-def test_a_queue_with_messages_of_others_is_refused_and_keeps_them(artemis_url: str) -> None:
+def test_probe_refuses_non_empty_queue_and_keeps_its_messages(artemis_url: str) -> None:
     queue = f"live.{secrets.token_hex(6)}"
     with jmsclient.connect(artemis_url) as connection:
         sent = connection.create_session().create_producer(queue).send("somebody's")
@@ -93,6 +95,6 @@ def test_a_queue_with_messages_of_others_is_refused_and_keeps_them(artemis_url: 
         assert (message.message_id, message.delivery_count) == (sent, 1)
 
 
-def test_the_embedded_broker_has_nothing_to_measure() -> None:
+def test_probe_refuses_embedded_broker() -> None:
     with pytest.raises(UnsupportedFeatureError, match="fixed and documented"):
         probe("embedded:?private=yes")

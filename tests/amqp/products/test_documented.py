@@ -21,9 +21,7 @@ ROWS: list[tuple[str, str, int]] = [
 
 
 @pytest.mark.parametrize(("provider", "address", "count"), ROWS, ids=[row[0] for row in ROWS])
-def test_a_queue_is_named_as_the_broker_wants_it_and_its_count_believed_where_it_is_one(
-    peer: Peer, provider: str, address: str, count: int
-) -> None:
+def test_queue_address_and_delivery_count_follow_product_profile(peer: Peer, provider: str, address: str, count: int) -> None:
     """Without the capability `queue`, IBM MQ takes the name for that of a topic."""
     sources: list[Any] = []
 

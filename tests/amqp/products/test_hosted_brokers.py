@@ -27,7 +27,7 @@ def first_outcome(peer):
     return peer.last.wait_for(lambda: peer.last.heard(DISPOSITION), "no outcome")[0][4]
 
 
-def test_service_bus_gets_the_dead_letter_reason(peer):
+def test_service_bus_receives_dead_letter_reason(peer):
     worker = Worker(peer.url + SERVICE_BUS)
 
     @worker.trigger("q")
@@ -42,7 +42,7 @@ def test_service_bus_gets_the_dead_letter_reason(peer):
 
 
 @pytest.mark.parametrize(("lock", "expected"), [(30, 30), (240, 240), (-100, 5), (9000, 300)])
-def test_a_service_bus_message_is_persistent_and_has_its_real_lock(peer, lock, expected):
+def test_service_bus_message_is_persistent_and_reports_lock_expiry(peer, lock, expected):
     with connect(peer.url + SERVICE_BUS) as connection:
         session = connection.create_session(AcknowledgeMode.CLIENT)
         consumer = session.create_consumer("q?readAheadAllowed=YES")
@@ -56,7 +56,7 @@ def test_a_service_bus_message_is_persistent_and_has_its_real_lock(peer, lock, e
 
 
 @pytest.mark.slow
-def test_a_trigger_releases_a_buffered_message_by_its_real_lock(peer, heard):
+def test_trigger_releases_buffered_message_before_lock_expires(peer, heard):
     worker, done = Worker(peer.url + SERVICE_BUS), threading.Event()
 
     @worker.trigger("q", prefetch=10)
@@ -73,7 +73,7 @@ def test_a_trigger_releases_a_buffered_message_by_its_real_lock(peer, heard):
 
 
 @pytest.mark.parametrize("scope", ["connection", "link"])
-def test_a_redirect_names_its_target(peer, scope):
+def test_redirect_error_names_target(peer, scope):
     info = encode_map([symbol("network-host"), text("other.invalid"), symbol("port"), uint(5673)])
     error = described(0x1D, encode_list([symbol(f"amqp:{scope}:redirect"), NULL, info]))
     if scope == "connection":
@@ -85,11 +85,11 @@ def test_a_redirect_names_its_target(peer, scope):
 
 
 @pytest.mark.parametrize(("version", "limit"), [("4.2.5", None), ("4.3.0", 1800), ("4.10.1", 1800), ("", None)])
-def test_rabbitmq_has_a_hold_limit_since_4_3(version, limit):
+def test_rabbitmq_has_hold_limit_since_4_3(version, limit):
     assert select_profile(Peer(product="RabbitMQ", version=version), "rabbitmq-4").capabilities.hold_limit == limit
 
 
-def test_a_delivery_that_the_broker_takes_back_is_settled_and_reported(peer, heard):
+def test_delivery_released_by_broker_is_settled_and_reported(peer, heard):
     peer.product = "RabbitMQ"
     with connect(peer.url) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q")

@@ -25,7 +25,7 @@ def written(folder: Path, **parts: Any) -> str:
     return str(path)
 
 
-def test_what_was_measured_goes_before_the_row(tmp_path: Path) -> None:
+def test_measurements_override_product_profile(tmp_path: Path) -> None:
     found = {"selectors": True, "drain": "no", "modified": False, "order": True, "reject": None}
     relied_on = {name: value for name, value in found.items() if value is not None}
     measured = read_measurements(written(tmp_path, **build_document(OURS, found, relied_on)))
@@ -36,7 +36,7 @@ def test_what_was_measured_goes_before_the_row(tmp_path: Path) -> None:
     assert "ours 1" in str(measured.mismatch_warning(Peer(product="ours", version="2")))
 
 
-def test_no_file_changes_nothing() -> None:
+def test_profile_is_unchanged_without_capabilities_file() -> None:
     measured = read_measurements(None)
     assert measured.apply_to_capabilities(GENERIC.capabilities) is GENERIC.capabilities
     assert measured.apply_to_product(GENERIC) is GENERIC
@@ -54,19 +54,19 @@ def test_no_file_changes_nothing() -> None:
         ({"habits": {"naming": True}}, "'naming' is unknown"),
     ],
 )
-def test_a_wrong_file_is_refused_by_what_is_wrong(tmp_path: Path, parts: dict[str, Any], said: str) -> None:
+def test_invalid_capabilities_file_raises_with_reason(tmp_path: Path, parts: dict[str, Any], said: str) -> None:
     with pytest.raises(ConfigurationError, match=said):
         read_measurements(written(tmp_path, **parts))
 
 
-def test_a_file_that_is_none_is_refused_before_anything_is_reached(tmp_path: Path) -> None:
+def test_unreadable_capabilities_file_is_refused_before_connecting(tmp_path: Path) -> None:
     (tmp_path / "text").write_text("selectors: yes", encoding="utf-8")
     for name in ("text", "missing"):
         with pytest.raises(ConfigurationError, match="jmsclient probe"):
             jmsclient.connect(f"amqp://127.0.0.1:1?capabilities={tmp_path / name}")
 
 
-def test_a_connection_goes_by_the_file_and_says_when_it_was_measured_elsewhere(
+def test_connection_applies_capabilities_file_and_warns_of_other_product(
     peer: ScriptedPeer, tmp_path: Path, heard: list[Event]
 ) -> None:
     peer.product, peer.offers = "somebody's", ()

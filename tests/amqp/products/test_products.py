@@ -26,31 +26,31 @@ NAMES = [
 
 
 @pytest.mark.parametrize(("name", "provider"), NAMES)
-def test_if_29_the_open_frame_names_the_row(name: str, provider: str) -> None:
+def test_if_29_product_name_in_open_frame_selects_profile(name: str, provider: str) -> None:
     assert select_profile(Peer(product=name, version="1"), None).provider == provider
 
 
-def test_rabbitmq_4_is_told_by_what_it_offers() -> None:
+def test_rabbitmq_4_is_detected_by_offered_capabilities() -> None:
     peer = Peer(product="RabbitMQ", version="4.0.5")
     assert select_profile(peer, None, frozenset({"ANONYMOUS-RELAY", "LINK_PAIR_V1_0"})) is profiles.RABBITMQ_4
     assert select_profile(peer, None, frozenset({"ANONYMOUS-RELAY"})) is profiles.RABBITMQ_3
 
 
-def test_an_override_names_the_row() -> None:
+def test_provider_parameter_overrides_profile() -> None:
     peer = Peer(product="fork of something", version="1")
     assert select_profile(peer, "Artemis") is profiles.ARTEMIS
     with pytest.raises(ConfigurationError, match="broker-j"):
         select_profile(peer, "nonsense")
 
 
-def test_what_is_offered_narrows_the_row() -> None:
+def test_offered_capabilities_restrict_profile() -> None:
     assert effective_capabilities(profiles.ARTEMIS, frozenset({"DELAYED_DELIVERY", "SHARED-SUBS"})).delayed_delivery
     assert not effective_capabilities(profiles.ARTEMIS, frozenset()).delayed_delivery
     assert not effective_capabilities(profiles.ARTEMIS, frozenset()).shared_subscriptions
     assert not effective_capabilities(profiles.BROKER_J, frozenset({"DELAYED_DELIVERY"})).delayed_delivery
 
 
-def test_an_unknown_broker_is_relied_on_for_nothing() -> None:
+def test_generic_profile_assumes_no_optional_features() -> None:
     capabilities = effective_capabilities(profiles.GENERIC, frozenset({"SHARED-SUBS", "DELAYED_DELIVERY"}))
     refused_there = (
         "transactions",
@@ -66,13 +66,13 @@ def test_an_unknown_broker_is_relied_on_for_nothing() -> None:
 
 
 @pytest.mark.parametrize("verb", Verb)
-def test_a_broker_without_modified_never_gets_it(verb: Verb) -> None:
+def test_modified_outcome_is_not_sent_if_unsupported(verb: Verb) -> None:
     assert state_of(Outcome(verb=verb), profiles.RABBITMQ_3).code != MODIFIED
 
 
 @pytest.mark.parametrize("verb", [Verb.EXPIRE, Verb.RETRY_ELSEWHERE])
 @pytest.mark.parametrize("product", PROFILES, ids=lambda product: product.provider)
-def test_if_19_what_must_not_come_back_here_is_never_put_aside(verb: Verb, product: profiles.ProductProfile) -> None:
+def test_if_19_undeliverable_here_is_sent_only_if_supported(verb: Verb, product: profiles.ProductProfile) -> None:
     """The settlement table, "expired locally": modified(failed, undeliverable-here), which some defer or do not know. Released, it
     would come again at once; accepted, its time is over."""
     state = state_of(Outcome(verb=verb), product)
@@ -83,7 +83,7 @@ def test_if_19_what_must_not_come_back_here_is_never_put_aside(verb: Verb, produ
         assert verb is not Verb.EXPIRE or state.code == ACCEPTED
 
 
-def test_service_bus_is_known_by_its_host() -> None:
+def test_service_bus_is_detected_by_host_name() -> None:
     """It does not say its name."""
     url = "amqps://shop.servicebus.windows.net"
     assert parse_endpoint(parse_url(url)).provider == "service-bus"
@@ -98,7 +98,7 @@ def spec(kind: str, name: str = "news") -> ReceiverSpec:
     return ReceiverSpec(destination=Topic("t"), kind=kind, name=name)  # type: ignore[arg-type]
 
 
-def test_links_of_one_subscription_are_told_apart_as_other_clients_do() -> None:
+def test_shared_subscription_link_names_follow_jms_mapping() -> None:
     ours = LinkNames(has_client_id=True)
     assert [ours.acquire(spec("shared_durable")) for _ in range(3)] == ["news", "news|2", "news|3"]
     assert [ours.acquire(spec("shared", "live")) for _ in range(2)] == ["live|volatile1", "live|volatile2"]
@@ -109,13 +109,13 @@ def test_links_of_one_subscription_are_told_apart_as_other_clients_do() -> None:
     assert ours.acquire(spec("shared_durable")) == "news|2"
 
 
-def test_a_queue_and_a_topic_of_one_name_have_two_addresses_where_the_broker_wants_it() -> None:
+def test_queue_and_topic_addresses_use_product_prefixes() -> None:
     naming = profiles.RABBITMQ_3.address_format
     assert (naming.address(Queue("a")), naming.address(Topic("a"))) == ("/queue/a", "/topic/a")
     assert (naming.uri("/queue/a", 1), naming.uri("/topic/a", 0)) == ("queue:///a", "topic:///a")
 
 
-def test_a_queue_that_is_there_already_has_another_address_where_the_broker_wants_it() -> None:
+def test_existing_queue_address_is_product_specific() -> None:
     naming = select_profile(Peer(product="RabbitMQ", version="3.10.8"), None).address_format
     assert naming.existing_queue_address(Queue("q")) == "/amq/queue/q"
     assert naming.existing_queue_address(Queue("/queue/q")) == "/amq/queue/q"
