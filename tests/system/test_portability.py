@@ -131,7 +131,7 @@ def test_amqp_with_threads_and_asyncio(request, fixture):
 @pytest.mark.parametrize("replaceable", [True, False])
 def test_the_delivery_journal_rotates_without_replacing_an_open_file(tmp_path, monkeypatch, replaceable):
     monkeypatch.setattr(delivery_journal, "CAN_REMOVE_OPEN_FILES", False)
-    journal = delivery_journal.HandOverJournal(tmp_path / "shop.db", bytes(16), rotate_at=1)
+    journal = delivery_journal.DeliveryJournal(tmp_path / "shop.db", bytes(16), rotate_at=1)
     journal.start()
     journal.mark([(10, 1), (11, 1)])
     journal.forget({}, [11])
