@@ -110,8 +110,8 @@ DELIVERY_COUNT = "JMSXDeliveryCount"
 """The property that holds the delivery count. The delivering side sets it, and a sender's value is ignored (IF-11)."""
 
 
-def checked_scalar(value: object, label: str) -> PropertyValue:
-    """Return a value converted to exactly one of the JMS value types. `label` names the value in errors.
+def checked_scalar(value: object, where: str) -> PropertyValue:
+    """Return a value converted to exactly one of the JMS value types. `where` names the value in errors.
 
     Raises MessageFormatError for an unsupported type or an integer of more than 64 bits.
     """
@@ -126,9 +126,9 @@ def checked_scalar(value: object, label: str) -> PropertyValue:
         elif isinstance(value, UUID):
             value = str(value)
         else:
-            raise MessageFormatError(f"{label} is a {kind.__name__}: expected bool, int, float, str or None, or a UUID")
+            raise MessageFormatError(f"{where} is a {kind.__name__}: expected bool, int, float, str or None, or a UUID")
     if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
-        raise MessageFormatError(f"{label} is an integer that does not fit in 64 bits; send it as a string")
+        raise MessageFormatError(f"{where} is an integer that does not fit in 64 bits; send it as a string")
     return value  # type: ignore[return-value]  # narrowed by _AS_THEY_ARE
 
 
@@ -170,33 +170,33 @@ _INTEGER = re.compile(r"[+-]?[0-9]+")
 _APPROXIMATE = re.compile(r"\s*([+-]?(?:NaN|Infinity|(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?))[fFdD]?\s*")
 
 
-def convert(value: PropertyValue, wanted: type[V], label: str = "the value") -> V | None:
+def convert(value: PropertyValue, wanted: type[V], where: str = "the value") -> V | None:
     """Convert a value to the type `wanted` by the JMS rules (Jakarta Messaging 3.1 section 3.5.4). None stays None.
 
     Args:
         value: The value to convert.
         wanted: bool, Byte, Short, Int, int (Java long), Float, float (Java double) or str.
-        label: The value's name in error messages.
+        where: The value's name in error messages.
 
     Raises:
         MessageFormatError: JMS does not allow the conversion, or a string is not a valid number of that type.
         TypeError: `wanted` is not one of these types.
     """
     if wanted not in _READABLE_AS:
-        raise TypeError(f"{label} as {wanted!r}: expected bool, Byte, Short, Int, int, Float, float or str")
+        raise TypeError(f"{where} as {wanted!r}: expected bool, Byte, Short, Int, int, Float, float or str")
     if value is None:
         return None
     actual = type(value)
     if wanted not in _READABLE_AS.get(actual, ()):
-        raise MessageFormatError(f"{label} was set as {_java_name(actual)} and cannot be read as {_java_name(wanted)}")
+        raise MessageFormatError(f"{where} was set as {_java_name(actual)} and cannot be read as {_java_name(wanted)}")
     if actual is wanted:
         return value  # type: ignore[return-value]  # the value already has the requested type
     if actual is str:
-        return _from_text(str(value), wanted, label)
+        return _from_text(str(value), wanted, where)
     return to_text(value) if wanted is str else wanted(value)
 
 
-def _from_text(text: str, wanted: type[V], label: str) -> V:
+def _from_text(text: str, wanted: type[V], where: str) -> V:
     """Read a value from text as Java's `valueOf` does."""
     if wanted is bool:
         return text.lower() == "true"
@@ -208,8 +208,8 @@ def _from_text(text: str, wanted: type[V], label: str) -> V:
             integer = _checked_integer(int(text), getattr(wanted, "bits", 64), _java_name(wanted))
             return wanted(integer)
     except MessageFormatError as error:
-        raise MessageFormatError(f"{label} cannot be read as {_java_name(wanted)}: {error}") from error
-    raise MessageFormatError(f"{label} is a string that is not a valid {_java_name(wanted)}")
+        raise MessageFormatError(f"{where} cannot be read as {_java_name(wanted)}: {error}") from error
+    raise MessageFormatError(f"{where} is a string that is not a valid {_java_name(wanted)}")
 
 
 def to_text(value: bool | int | float | str) -> str:

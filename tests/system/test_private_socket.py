@@ -103,7 +103,7 @@ def test_without_descriptors_it_waits_between_two_tries_and_says_so_once(
         return readable(timeout, *sockets)
 
     monkeypatch.setattr(private_socket, "_readable", recorded)
-    monkeypatch.setattr(private_socket, "PAUSE", 0.01)
+    monkeypatch.setattr(private_socket, "ACCEPT_RETRY_DELAY", 0.01)
     troubles = listen(lambda ears: NoDescriptors(ears, 3))
     assert ask(path) == b"here"
     assert len(troubles) == 1
