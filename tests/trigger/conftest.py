@@ -71,7 +71,7 @@ class Leased(MemoryHistory):
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         replies = super().exchange(commands)
-        self._renewals += sum(isinstance(one, Renew) for one in commands)
+        self._renewals += sum(isinstance(command, Renew) for command in commands)
         return replies
 
     def outlast(self, lease: float) -> None:
@@ -100,7 +100,7 @@ class Switchable(DocumentHistory):
         self.off: type[Command] | None = None
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
-        if self.off is not None and any(isinstance(one, self.off) for one in commands):
+        if self.off is not None and any(isinstance(command, self.off) for command in commands):
             raise HistoryUnavailableError("switched off")
         return self.inner.exchange(commands)
 

@@ -208,9 +208,9 @@ class Run:
 
     def faults(self, backend: ScriptedBackend) -> list[str]:
         """Return a description of each violated guarantee. All messages must be settled first."""
-        done = Counter(str(one.properties()["uuid"]) for one in backend.waiting(OUT)) if self.transacted else self.done
-        dead = {one.properties()["uuid"] for one in backend.waiting(ERRORS)}
-        parked = {one.id for one in self.history.in_doubt(T)}
+        done = Counter(str(content.properties()["uuid"]) for content in backend.waiting(OUT)) if self.transacted else self.done
+        dead = {letter.properties()["uuid"] for letter in backend.waiting(ERRORS)}
+        parked = {parked_message.id for parked_message in self.history.in_doubt(T)}
         found = []
         for id_ in self.ids:
             entry = self.history.lookup(T, id_, source="uuid")

@@ -124,7 +124,7 @@ def test_invalid_resolver_result_raises() -> None:
 
 @pytest.mark.rule("TR-30")
 def test_each_decision_has_matching_status() -> None:
-    assert [one.status for one in (New(), Duplicate(), InDoubt("x"), InProgress(1), AskResolver("x"))] == [
+    assert [decision.status for decision in (New(), Duplicate(), InDoubt("x"), InProgress(1), AskResolver("x"))] == [
         Status.NEW,
         Status.DUPLICATE,
         Status.IN_DOUBT,

@@ -54,7 +54,7 @@ def test_message_rolled_back_by_disable_is_new_and_not_failed(events: list[Event
         assert attempts == [1, 2]
         assert [message.body for message in broker.messages(OUT)] == (["a"] if sends.startswith("by") else [])
         assert not broker.messages("queue:///DLQ")
-    names = [one.name for one in events]
+    names = [event.name for event in events]
     assert "commit_rolled_back" in names
     assert not {"handler_failed", "rollback_failed"} & set(names)
 

@@ -63,7 +63,10 @@ def test_claim_of_killed_worker_expires_with_lease_not_history_ttl(redis_url: st
             assert history.lookup(trigger, uuid, source="uuid").state is State.COMPLETED  # type: ignore[union-attr]
         else:
             wait_until(lambda: counters.parked == 1)
-            assert [(one.id, one.reason, one.delivery_count) for one in history.in_doubt(trigger)] == [(uuid, "abandoned", 2)]
+            assert [
+                (parked_message.id, parked_message.reason, parked_message.delivery_count)
+                for parked_message in history.in_doubt(trigger)
+            ] == [(uuid, "abandoned", 2)]
     assert ran == ([(2, 2)] if resolves else [])
     with connect(f"embedded:kill?store={store}") as connection:
         assert connection.create_session().create_consumer(Q).receive_no_wait() is None

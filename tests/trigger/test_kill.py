@@ -108,7 +108,7 @@ def test_kill_during_decided_run_leaves_message_parked_or_completed(step: str, h
     # The message can be decided once the dead worker's lease expires, even with no worker running.
     with open_history(history_url) as history:
         if counter == "parked":
-            wait_until(lambda: [one.id for one in history.in_doubt(trigger)] == ["ID:1"])
+            wait_until(lambda: [parked_message.id for parked_message in history.in_doubt(trigger)] == ["ID:1"])
     second = run(store, history_url, effects, trigger, "never", *([] if counter else ["0.5"]))
     assert second.returncode == 0, second.stderr
     counters = json.loads(second.stdout)
@@ -117,7 +117,9 @@ def test_kill_during_decided_run_leaves_message_parked_or_completed(step: str, h
     done = effects.read_text().split() if effects.exists() else []
     assert done == ["ID:1"] * times
     with open_history(history_url) as history:
-        assert [one.reason for one in history.in_doubt(trigger)] == (["abandoned"] if counter == "parked" else [])
+        assert [parked_message.reason for parked_message in history.in_doubt(trigger)] == (
+            ["abandoned"] if counter == "parked" else []
+        )
 
 
 class Shop:
@@ -170,12 +172,15 @@ class Shop:
 
     def in_doubt(self) -> list[tuple[str, str, int]]:
         with open_history(self._history_url) as history:
-            return [(one.id, one.reason, one.copies) for one in history.in_doubt(self.trigger)]
+            return [
+                (parked_message.id, parked_message.reason, parked_message.copies)
+                for parked_message in history.in_doubt(self.trigger)
+            ]
 
     def findings(self) -> list[str]:
         check = JournalCheck()
         check.read(self._store.with_name("journal.jsonl").read_text(encoding="utf-8").splitlines())
-        return [one.text for one in check.report().findings]
+        return [finding.text for finding in check.report().findings]
 
 
 @pytest.fixture

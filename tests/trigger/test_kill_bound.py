@@ -50,7 +50,7 @@ def test_kill_leaves_at_most_one_message_per_handler_in_doubt(tmp_path: Path, co
         while sum(history.statistics().get(state, 0) for state in ("completed", "in_doubt")) < MESSAGES:
             assert time.monotonic() < end, counters
             time.sleep(0.02)
-        parked = {one.id for one in history.in_doubt("orders")}
+        parked = {parked_message.id for parked_message in history.in_doubt("orders")}
     assert len(parked) <= concurrency * 3, f"seed {seed}"
     assert len(ran) == len(set(ran)), f"seed {seed}: an effect happened twice"
     assert set(ran) <= set(sent)

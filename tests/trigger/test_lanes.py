@@ -24,7 +24,7 @@ ByHand = Callable[[Worker], Worker]
 
 
 def told(events: list[Event], *names: str) -> list[tuple[str, Any]]:
-    return [(one.name, one.fields["reason"]) for one in events if one.name in names]
+    return [(event.name, event.fields["reason"]) for event in events if event.name in names]
 
 
 @pytest.mark.rule("TR-59")
@@ -115,7 +115,7 @@ def test_history_outage_is_reported_once_for_all_lanes(
         wait_until(lambda: trigger.counters["completed"] == LANES)
         wait_until(lambda: not any(lane.pipeline._parts.outage.deadlines() for lane in trigger._lanes))
         assert trigger.state == "enabled"
-    assert [one.name for one in events if one.name in names] == list(names)
+    assert [event.name for event in events if event.name in names] == list(names)
 
 
 @pytest.mark.rule("TR-59")
@@ -131,7 +131,7 @@ def test_trigger_is_suspended_if_any_lane_is_suspended(backend: ScriptedBackend,
         trigger.disable()
         trigger.enable()
         assert (trigger.state, trigger.running) == ("enabled", True)
-    assert [one.name for one in events].count("suspended") == 1
+    assert [event.name for event in events].count("suspended") == 1
 
 
 @pytest.mark.rule("TR-67")

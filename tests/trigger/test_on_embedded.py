@@ -133,7 +133,7 @@ def test_failed_taken_message_is_reported_as_lost(events: list[Event]) -> None:
     with TestBroker(worker) as broker:
         with connect(broker.url) as connection:
             connection.create_session().create_producer(Q, persistent=False).send("1")
-        wait_until(lambda: any(one.name == "taken_message_gone" for one in events))
+        wait_until(lambda: any(event.name == "taken_message_gone" for event in events))
         assert broker.messages(Q) == []
 
 

@@ -80,7 +80,7 @@ def test_each_message_runs_once_despite_many_reconnects(concurrency: int, backen
     sent: list[str] = []
     with worker:
         for number in range(60):
-            fresh = [f"m{number}-{one}" for one in range(chance.randrange(1, 8))]
+            fresh = [f"m{number}-{index}" for index in range(chance.randrange(1, 8))]
             sent += fresh
             # Compute the target before delivering, or it could count messages twice and never be reached.
             enough = len(ran) + chance.randrange(len(fresh))
@@ -111,7 +111,7 @@ def test_transacted_trigger_sends_once_despite_many_reconnects(backend: Scripted
     sent: list[str] = []
     with worker:
         for number in range(40):
-            fresh = [f"m{number}-{one}" for one in range(chance.randrange(1, 6))]
+            fresh = [f"m{number}-{index}" for index in range(chance.randrange(1, 6))]
             sent += fresh
             # Compute the target before delivering, or it could count messages twice and never be reached.
             enough = len(ran) + chance.randrange(len(fresh))
@@ -120,7 +120,7 @@ def test_transacted_trigger_sends_once_despite_many_reconnects(backend: Scripted
             lose(backend, worker)
         wait_until(lambda: len(backend.waiting("R")) >= len(sent))
         wait_until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
-    assert Counter(one.body() for one in backend.waiting("R")) == Counter(sent), seed
+    assert Counter(content.body() for content in backend.waiting("R")) == Counter(sent), seed
 
 
 @pytest.mark.rule("TR-62")
@@ -176,7 +176,7 @@ def test_worker_stops_during_broker_outage(backend: ScriptedBackend) -> None:
         wait_until(lambda: link_of(worker).present is None)
         report = worker.stop(20.0)
     assert report.clean
-    wait_until(lambda: not [one for one in set(threading.enumerate()) - before if "reconnect" in one.name])
+    wait_until(lambda: not [thread for thread in set(threading.enumerate()) - before if "reconnect" in thread.name])
 
 
 def test_worker_fails_when_reconnect_attempts_are_exhausted(backend: ScriptedBackend) -> None:
@@ -275,7 +275,7 @@ def test_initial_connection_error_is_raised_when_retrying_is_not_possible(
         worker.start()
     assert ran == []
     left = set(threading.enumerate()) - before
-    assert [one for one in left if "reconnect" in one.name or "pipeline" in one.name] == []
+    assert [thread for thread in left if "reconnect" in thread.name or "pipeline" in thread.name] == []
 
 
 # -- failover to another broker product ------------------------------------------------------------------------------
@@ -296,7 +296,7 @@ def test_delayed_release_is_not_used_after_failover_to_provider_without_it() -> 
 
         with worker:
             one.deliver("Q", "a", 2)
-            wait_until(lambda: [one for one in one.settlements if one.outcome.back_off])
+            wait_until(lambda: [settlement for settlement in one.settlements if settlement.outcome.back_off])
             one.refuse_connect(ConnectionLostError("gone"))
             one.lose_link()
             wait_until(lambda: link_of(worker).present is not None and not link_of(worker).capabilities.delayed_release)

@@ -48,7 +48,7 @@ def test_transacted_trigger_commits_without_redeliveries(backend, settings):
     with worker:
         wait_until(lambda: worker.triggers[Q].counters["duplicate"] >= 20)
     assert len(calls) == 20
-    assert [one.delivery_count for one in backend.settlements] == [1] * 40
+    assert [settlement.delivery_count for settlement in backend.settlements] == [1] * 40
 
 
 def test_trigger_fetches_no_more_than_handlers_can_run(backend):

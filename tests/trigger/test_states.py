@@ -23,7 +23,7 @@ When = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 def changes(events: list[Event]) -> list[tuple[str, str, str]]:
     names = ("suspended", "resumed", "disabled", "enabled")
-    return [(one.name, one.fields["reason"], one.fields["actor"]) for one in events if one.name in names]
+    return [(event.name, event.fields["reason"], event.fields["actor"]) for event in events if event.name in names]
 
 
 @pytest.mark.rule("TR-59")
@@ -54,7 +54,7 @@ def test_suspended_trigger_stops_fetching_and_runs_buffered_messages(
         go_on.set()
         wait_until(lambda: ran == ["1", "2", "3"])
         wait_until(lambda: len(backend.settlements) == 3)
-        assert [one.body() for one in backend.waiting(Q)] == ["4"]
+        assert [content.body() for content in backend.waiting(Q)] == ["4"]
         trigger.suspend("again")  # a second suspend has no effect
         trigger.resume("bob")
         wait_until(lambda: ran == ["1", "2", "3", "4"])
@@ -78,12 +78,12 @@ def test_disable_waits_for_handler_and_closes_receiver(backend: ScriptedBackend,
         trigger = worker.triggers[Q]
         backend.deliver(Q, ["1", "2"])
         assert started.wait(30)
-        when(lambda: [one.body() for one in backend.waiting(Q)] == ["2"], go_on.set)
+        when(lambda: [content.body() for content in backend.waiting(Q)] == ["2"], go_on.set)
         assert trigger.disable() == 0
         assert trigger.disable() == 0
         assert (ran, trigger.state, trigger.running, trigger.reason) == (["1"], "disabled", False, "disabled")
-        assert [one.outcome.verb for one in backend.settlements] == [Verb.RELEASE, Verb.ACCEPT]
-        assert [one.body() for one in backend.waiting(Q)] == ["2"]
+        assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.RELEASE, Verb.ACCEPT]
+        assert [content.body() for content in backend.waiting(Q)] == ["2"]
         trigger.enable()
         wait_until(lambda: ran == ["1", "2"])
         wait_until(lambda: trigger.counters["completed"] == 2)  # the counters are kept across a disable
@@ -131,7 +131,7 @@ def test_handler_outlasting_disable_completes_and_redelivery_is_duplicate(
         wait_until(lambda: backend.waiting(Q) == backend.unsettled(Q) == [])
         assert trigger.counters["completed"] == 1
     assert ran == [1]
-    assert [one.name for one in events].count("stale_acknowledge") == 1
+    assert [event.name for event in events].count("stale_acknowledge") == 1
     entry = history.lookup(Q, "1", source="uuid")
     assert entry is not None
     assert entry.state is State.COMPLETED
@@ -169,7 +169,7 @@ def test_handler_can_disable_its_own_trigger(backend: ScriptedBackend) -> None:
     with worker:
         backend.deliver(Q, ["1", "2"])
         wait_until(lambda: said == [1])
-        wait_until(lambda: [one.body() for one in backend.waiting(Q)] == ["1", "2"])
+        wait_until(lambda: [content.body() for content in backend.waiting(Q)] == ["1", "2"])
 
 
 @pytest.mark.rule("TR-65")

@@ -121,7 +121,7 @@ def test_unreadable_join_member_is_dead_lettered(backend: ScriptedBackend, part:
         backend.deliver(Q, Garbled(part))
         wait_until(lambda: backend.settlements)
     assert verbs(backend) == [Verb.ACCEPT]
-    assert [one.body() for one in backend.waiting(ERRORS)] == [RAW]
+    assert [letter.body() for letter in backend.waiting(ERRORS)] == [RAW]
 
 
 @pytest.mark.rule("TR-47")
@@ -131,7 +131,7 @@ def test_unreadable_body_with_body_check_is_dead_lettered(backend: ScriptedBacke
     with worker:
         backend.deliver(Q, Garbled("body"))
         wait_until(lambda: backend.settlements)
-    assert [one.body() for one in backend.waiting(ERRORS)] == [RAW]
+    assert [letter.body() for letter in backend.waiting(ERRORS)] == [RAW]
 
 
 @pytest.mark.rule("TR-45")

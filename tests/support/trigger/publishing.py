@@ -49,13 +49,16 @@ class Shop:
         self.backend.deliver(Q, [Message(body, properties={"uuid": f"m{n}", "key": n % 3}) for n, body in enumerate(bodies)])
 
     def bodies(self, queue):
-        return [one.body() for one in self.backend.waiting(queue)]
+        return [content.body() for content in self.backend.waiting(queue)]
 
     def completed(self):
         return self.history.statistics().get("completed", 0)
 
     def stored(self):
-        return {one.id: [(to.name, content.body()) for to, content in outgoing_of(one)] for one in self.history.in_doubt()}
+        return {
+            parked_message.id: [(to.name, content.body()) for to, content in outgoing_of(parked_message)]
+            for parked_message in self.history.in_doubt()
+        }
 
     def cli(self, *arguments):
         return CliRunner().invoke(in_doubt, [*arguments, "--history", self.url])
@@ -67,7 +70,7 @@ def shop(backend, tmp_path, monkeypatch):
 
     def send(line, destination, contents, deadline=None):
         fault = shop.fault
-        shop.attempts.append([one.message_id for one in contents])
+        shop.attempts.append([content.message_id for content in contents])
         shop.lines.add(line)
         if fault and destination.name.startswith("bad"):
             fault(contents, lambda some: real(line, destination, some))
@@ -88,7 +91,7 @@ def raising(error):
 
 
 def unconfirmed(contents, send):
-    raise SendError("the connection broke", in_doubt=[one.message_id for one in contents])
+    raise SendError("the connection broke", in_doubt=[content.message_id for content in contents])
 
 
 FULL = raising(errors.ResourceAllocationError("full"))

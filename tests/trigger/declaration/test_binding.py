@@ -281,8 +281,8 @@ def test_invalid_body_is_dead_lettered_and_trigger_continues(kind: Any, is_async
         dead = broker.messages("queue:///DLQ")
         assert (worker.triggers[Q].counters["failed"], worker.triggers[Q].counters["retrying"]) == (2, 0)
     assert booked == [2, 3]
-    assert [one.body for one in dead] == ['{"id": "x"}', b"\xff\xfe"]
-    assert [one.properties["JMS_jmsclient_error_type"] for one in dead] == ["MessageFormatError"] * 2
+    assert [letter.body for letter in dead] == ['{"id": "x"}', b"\xff\xfe"]
+    assert [letter.properties["JMS_jmsclient_error_type"] for letter in dead] == ["MessageFormatError"] * 2
     assert "id" in str(dead[0].properties["JMS_jmsclient_error_text"])
 
 

@@ -243,7 +243,7 @@ def test_handler_exceeding_grace_period_is_cancelled_and_not_acknowledged(
     assert sorted(verbs(backend), key=str) == [Verb.ACCEPT, Verb.RETRY]
     assert state(history, "1") is State.PROCESSING
     assert state(history, "2") is State.COMPLETED
-    assert [one.fields["id"] for one in events if one.name == "cancelled"] == ["1"]
+    assert [event.fields["id"] for event in events if event.name == "cancelled"] == ["1"]
 
 
 def test_handler_ignoring_cancellation_does_not_block_stop(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:

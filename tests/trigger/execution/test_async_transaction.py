@@ -29,11 +29,11 @@ def handle(jms: Jms, handler: Any, bodies: list[str], **settings: Any) -> tuple[
         async with worker:
             for body in bodies:
                 jms.send("orders", body)
-            return await asyncio.to_thread(lambda: [one.body for one in jms.dead_letters])
+            return await asyncio.to_thread(lambda: [letter.body for letter in jms.dead_letters])
 
     jms.isolate(worker)
     dead = asyncio.run(application())
-    return sorted(one.body for one in jms.messages("invoices")), dead
+    return sorted(message.body for message in jms.messages("invoices")), dead
 
 
 @pytest.mark.rule("TR-72")

@@ -45,11 +45,11 @@ def test_available_messages_are_batched_in_order(backend: ScriptedBackend, async
     worker = Worker(backend.url, history=history)
 
     def book(orders: list[Order], messages: list[Message], deliveries: list[Delivery]) -> None:
-        calls.append([one.id for one in orders])
-        assert [message.properties["uuid"] for message in messages] == [str(one.id) for one in orders]
-        for delivery, one in zip(deliveries, orders, strict=True):
+        calls.append([order.id for order in orders])
+        assert [message.properties["uuid"] for message in messages] == [str(order.id) for order in orders]
+        for delivery, order in zip(deliveries, orders, strict=True):
             assert delivery.status is Status.NEW
-            delivery.send("queue:///invoices", str(one.id))
+            delivery.send("queue:///invoices", str(order.id))
 
     async def book_async(orders: list[Order], messages: list[Message], deliveries: list[Delivery]) -> None:
         await asyncio.sleep(0)
@@ -63,7 +63,7 @@ def test_available_messages_are_batched_in_order(backend: ScriptedBackend, async
     assert max(map(len, calls)) == 4
     assert len(calls) < 10
     assert verbs(backend) == [Verb.ACCEPT] * 10
-    assert [one.body() for one in backend.waiting("queue:///invoices")] == [str(number) for number in range(10)]
+    assert [content.body() for content in backend.waiting("queue:///invoices")] == [str(number) for number in range(10)]
     assert {state(history, number) for number in range(10)} == {State.COMPLETED}
 
 
@@ -78,7 +78,7 @@ def test_duplicates_and_in_doubt_messages_are_excluded_from_batch(backend: Scrip
 
     @worker.trigger(Q, batch=10, concurrency=2)
     def book(orders: list[Order]) -> None:
-        calls.append([one.id for one in orders])
+        calls.append([order.id for order in orders])
 
     backend.deliver(Q, [order(number) for number in range(6)])
     with worker:
@@ -86,7 +86,7 @@ def test_duplicates_and_in_doubt_messages_are_excluded_from_batch(backend: Scrip
         wait_until(lambda: len(backend.settlements) == 5)
         assert (counters.new, counters.duplicate, counters.in_doubt, counters.in_progress) == (3, 1, 1, 1)
     assert sorted(number for call in calls for number in call) == [0, 4, 5]
-    assert [one.id for one in history.in_doubt(Q)] == ["2"]
+    assert [parked_message.id for parked_message in history.in_doubt(Q)] == ["2"]
     history.close()
 
 
@@ -97,7 +97,7 @@ def test_batch_messages_are_claimed_together(backend: ScriptedBackend, switchabl
     calls: list[int] = []
 
     def exchange(commands: Any) -> Any:
-        claims = sum(isinstance(one, Claim) for one in commands)
+        claims = sum(isinstance(command, Claim) for command in commands)
         if claims:
             groups.append(claims)
         return type(history).exchange(history, commands)
@@ -116,7 +116,7 @@ def test_batch_messages_are_claimed_together(backend: ScriptedBackend, switchabl
         wait_until(lambda: backend.waiting(Q))
         assert calls == []
         history.off = None
-        wait_until(lambda: len([one for one in backend.settlements if one.outcome.verb is Verb.ACCEPT]) == 5)
+        wait_until(lambda: len([settlement for settlement in backend.settlements if settlement.outcome.verb is Verb.ACCEPT]) == 5)
     assert calls
     assert groups[-len(calls) :] == calls  # the messages of each call were claimed together
 
@@ -129,7 +129,7 @@ def test_handler_error_fails_whole_batch_but_invalid_body_fails_alone(backend: S
 
     @worker.trigger(Q, batch=3, error_destination="queue:///errors")
     def book(orders: list[Order]) -> None:
-        calls.append([one.id for one in orders])
+        calls.append([order.id for order in orders])
         if 7 in calls[-1]:
             raise ValueError("no seven")
         assert release.wait(60)
@@ -142,7 +142,7 @@ def test_handler_error_fails_whole_batch_but_invalid_body_fails_alone(backend: S
         wait_until(lambda: len(backend.settlements) == 7)
     assert calls == [[1], [3], [7, 8, 9]]
     failed = backend.waiting("queue:///errors")
-    assert [one.properties()["JMS_jmsclient_error_type"] for one in failed] == ["MessageFormatError"] * 2 + ["ValueError"] * 3
+    assert [letter.properties()["JMS_jmsclient_error_type"] for letter in failed] == ["MessageFormatError"] * 2 + ["ValueError"] * 3
     assert "'id' of Order" in str(failed[0].properties()["JMS_jmsclient_error_text"])
 
 
@@ -154,7 +154,7 @@ def test_batch_with_transient_error_is_retried_together(backend: ScriptedBackend
 
     @worker.trigger(Q, batch=3, retry=Retry(2, first=0.02, factor=1))
     def book(orders: list[Order], deliveries: list[Delivery]) -> None:
-        calls.append([one.attempt for one in deliveries])
+        calls.append([delivery.attempt for delivery in deliveries])
         if len(calls) == 1:
             raise TransientError("busy")
 

@@ -55,8 +55,10 @@ def test_new_messages_wait_for_parked_sends_of_batch(shop):
 
 def too_large(*names):
     def fault(contents, send):
-        if any(one.body() in names for one in contents):
-            raise SendError("refused", unsent=[one.message_id for one in contents]) from errors.MessageTooLargeError("too large")
+        if any(content.body() in names for content in contents):
+            raise SendError("refused", unsent=[content.message_id for content in contents]) from errors.MessageTooLargeError(
+                "too large"
+            )
 
     return fault
 
@@ -69,7 +71,7 @@ def test_refused_send_fails_only_its_own_message(shop, monkeypatch, mode, refuse
     shop.order(*["bad last"] * 4)
     with batch_worker(shop, 4):
         wait_until(lambda: shop.completed() == 4)
-    assert sorted(one.properties()["uuid"] for one in shop.backend.waiting("DLQ")) == refused
+    assert sorted(letter.properties()["uuid"] for letter in shop.backend.waiting("DLQ")) == refused
     assert shop.ran == ["m0", "m1", "m2", "m3"]
     assert shop.bodies("bad") == shop.bodies("last") == [name for name in shop.ran if name not in refused]
 
@@ -96,7 +98,7 @@ def test_refused_send_in_transacted_batch_redelivers_other_messages(shop, interr
     shop.order(*["first bad"] * 3)
     with shop.worker("batch", batch=3, batch_wait=0.05, transacted=True):
         wait_until(lambda: shop.completed() == 3)
-    assert [one.properties()["uuid"] for one in shop.backend.waiting("DLQ")] == ["m1"]
+    assert [letter.properties()["uuid"] for letter in shop.backend.waiting("DLQ")] == ["m1"]
     assert shop.bodies("first") == shop.bodies("bad") == ["m0", "m2"]
 
 

@@ -55,7 +55,10 @@ def test_log_record_includes_trigger_message_id_and_attempt(
     ids = [jms.send("orders") for _ in range(3)]
     jms.settled()
     log.warning("elsewhere")
-    assert sorted(lines) == [*(f"{one} book {one} {attempt}" for one in ids for attempt in (1, 2)), "elsewhere - - -"]
+    assert sorted(lines) == [
+        *(f"{message_id} book {message_id} {attempt}" for message_id in ids for attempt in (1, 2)),
+        "elsewhere - - -",
+    ]
 
 
 @pytest.mark.rule("TR-74")

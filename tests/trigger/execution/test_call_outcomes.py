@@ -54,7 +54,7 @@ def test_parked_sends_keep_changes_made_by_middleware(shop, kind):
         shop.fault = None
         shop.cli("decide", "m0", "m1", "--send-again")
         wait_until(lambda: shop.completed() == 2)
-    assert [one.properties()["stamp"] for one in shop.backend.waiting("bad")] == ["bad", "bad"]
+    assert [content.properties()["stamp"] for content in shop.backend.waiting("bad")] == ["bad", "bad"]
 
 
 class FailsAfterSend(Middleware):
@@ -175,7 +175,7 @@ def test_stop_during_history_outage_reports_dropped_sends(outage, events):
     with worker:
         wait_until(lambda: worker.triggers["t"].counters["store_errors"])
         worker.stop(0)
-    (text,) = [one.text for one in events if one.name == "completed_not_recorded"]
+    (text,) = [event.text for event in events if event.name == "completed_not_recorded"]
     assert "run it again" in text
 
 
@@ -198,8 +198,8 @@ def test_changes_after_send_do_not_affect_sent_message(jms, settings):
 
     run(jms, worker_of("plain", handle, **settings), {"ids": [0]})
     found = jms.sent("out")
-    assert bodies(found) == [one for n in (0, 1) for one in ({"ids": [n]}, b"%d" % n, *[{"ids": [n]}] * 3)]
-    assert [one.properties["n"] for one in found[::5]] == [0, 1]
+    assert bodies(found) == [body for n in (0, 1) for body in ({"ids": [n]}, b"%d" % n, *[{"ids": [n]}] * 3)]
+    assert [message.properties["n"] for message in found[::5]] == [0, 1]
 
 
 # -- order and cost -----------------------------------------------------------------------------------------------------
@@ -222,13 +222,13 @@ def test_refused_message_is_not_overtaken_by_later_sends(monkeypatch, mode):
 
     def send(cache, destination, contents, deadline=None):
         """Refuse every tenth message once, and accept the messages after it."""
-        unsent = [one for one in contents if one.body().endswith("5") and one.body() not in refused]
-        refused.update(one.body() for one in unsent)
-        accepted = [one for one in contents if one not in unsent]
+        unsent = [content for content in contents if content.body().endswith("5") and content.body() not in refused]
+        refused.update(content.body() for content in unsent)
+        accepted = [content for content in contents if content not in unsent]
         if accepted:
             real(cache, destination, accepted, deadline)
         if unsent:
-            raise SendError("full", [one.message_id for one in accepted], unsent=[one.message_id for one in unsent])
+            raise SendError("full", [content.message_id for content in accepted], unsent=[content.message_id for content in unsent])
 
     monkeypatch.setattr(SenderCache, "send", send)
     monkeypatch.setattr(Publisher, "_mode", lambda _: mode)
@@ -244,8 +244,8 @@ def test_nearly_full_destination_causes_few_repeated_sends(backend, monkeypatch)
     def send(cache, destination, contents, deadline=None):
         offered.append(len(contents))
         real(cache, destination, contents[:10], deadline)
-        if ids := [one.message_id for one in contents[10:]]:
-            raise SendError("full", [one.message_id for one in contents[:10]], unsent=ids)
+        if ids := [content.message_id for content in contents[10:]]:
+            raise SendError("full", [content.message_id for content in contents[:10]], unsent=ids)
 
     monkeypatch.setattr(SenderCache, "send", send)
     backend.deliver("in", "file")
@@ -317,7 +317,7 @@ def test_timed_out_async_handler_with_running_thread_is_not_retried(jms, release
     run(jms, worker, "a")
     wait_until(lambda: ran)
     jms.clock.advance(101)
-    assert [one.reason for one in jms.in_doubt] == ["timeout"]
+    assert [parked_message.reason for parked_message in jms.in_doubt] == ["timeout"]
     assert (ran, jms.messages("out")) == ([1], [])
 
 

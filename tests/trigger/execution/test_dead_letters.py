@@ -44,7 +44,7 @@ class Noting(MemoryHistory):
         return super().exchange(commands)
 
     def asked_for(self, kind: type[Command], id_: str) -> int:
-        return sum(isinstance(one, kind) and one.id == id_ for one in self.asked)
+        return sum(isinstance(command, kind) and command.id == id_ for command in self.asked)
 
 
 def message(uuid: str, body: str = "bad") -> Message:
@@ -200,7 +200,7 @@ def test_paused_error_destination_delays_only_failed_messages() -> None:
         assert (trigger.counters["dead_lettered"], broker.messages(ERRORS)) == (0, [])
         connection.administration.resume_production(ERRORS)
         wait_until(lambda: trigger.counters["dead_lettered"] == 1)
-        assert [one.body for one in broker.messages(ERRORS)] == ["bad"]
+        assert [letter.body for letter in broker.messages(ERRORS)] == ["bad"]
         wait_until(lambda: broker.messages(Q) == [])
         assert trigger.counters["failed"] == 1
 
@@ -317,13 +317,13 @@ def test_dead_letter_unsent_at_stop_is_sent_by_next_worker(full: TestBroker, con
         begun = time.monotonic()
         report = first.stop(0.2)
         assert time.monotonic() - begun < CAPACITY_TIMEOUT / 2
-    assert [(one.finished, one.unfinished) for one in report.triggers] == [(0, 1)]
+    assert [(trigger_report.finished, trigger_report.unfinished) for trigger_report in report.triggers] == [(0, 1)]
     assert not report.clean
-    assert [one.body for one in full.messages(Q)] == ["bad"]
+    assert [message.body for message in full.messages(Q)] == ["bad"]
     full.receive(ERRORS, 10.0)
     with second:
         wait_until(lambda: second.triggers[Q].counters["completed"] == 1)
-        assert [one.body for one in full.messages(ERRORS)] == ["bad"]
+        assert [letter.body for letter in full.messages(ERRORS)] == ["bad"]
         assert full.messages(Q) == []
     assert ran == [1]
 

@@ -261,7 +261,7 @@ def test_failed_and_unparsable_messages_fail_alone(jms, kind, transacted):
 
     jms.send("in", "{broken", content_type="application/json")
     run(jms, worker_of(kind, handle, transacted=transacted), "bad", "a", "b")
-    assert [one.properties[ERROR_TYPE] for one in jms.dead_letters] == ["MessageFormatError", "ValueError"]
+    assert [letter.properties[ERROR_TYPE] for letter in jms.dead_letters] == ["MessageFormatError", "ValueError"]
     assert bodies(jms.messages("out")) == ["a", "b"]
 
 
@@ -297,7 +297,7 @@ def test_timed_out_async_handler_is_cancelled_and_retried(jms, kind, transacted)
             cancelled.append(delivery.attempt)
 
     run(jms, worker_of(kind, handle, timeout=0.01, retry=1, transacted=transacted), "a")
-    assert [one.properties[ERROR_TYPE] for one in jms.dead_letters] == ["HandlerTimeoutError"]
+    assert [letter.properties[ERROR_TYPE] for letter in jms.dead_letters] == ["HandlerTimeoutError"]
     assert (cancelled, jms.messages("out")) == ([1, 2], [])
 
 
@@ -330,7 +330,7 @@ def test_hung_handler_thread_is_abandoned_and_never_rerun(jms, events, release, 
     expire(jms, worker, ran)
     jms.send("in", "hangs")
     jms.send("in", "next")
-    assert [(one.body, one.reason) for one in jms.in_doubt] == [("hangs", "timeout")]
+    assert [(parked_message.body, parked_message.reason) for parked_message in jms.in_doubt] == [("hangs", "timeout")]
     assert Health(worker).stuck_triggers() == ["t"]
     release.set()
     wait_until(lambda: any(event.name == "handler_ended_late" for event in events))
@@ -353,7 +353,7 @@ def test_handler_hanging_in_session_is_rolled_back(jms):
     wait_until(lambda: ran)
     jms.clock.advance(101)
     jms.send("in", "next")
-    assert [one.properties[REASON] for one in jms.dead_letters] == ["in_doubt: timeout"]
+    assert [letter.properties[REASON] for letter in jms.dead_letters] == ["in_doubt: timeout"]
     assert bodies(jms.messages("out")) == ["next"]
 
 
@@ -394,7 +394,7 @@ def test_business_key_detects_duplicates(jms, id_from):
         jms.send("in", {"id": number}, properties={"No": number, "uuid": "ignored"}, correlation_id=str(number))
     run(jms, worker_of("batch", echo, id_from=id_from), {}, {})
     assert bodies(jms.sent("out")) == [{"id": 0}, {"id": 1}]
-    assert [one.properties[REASON] for one in jms.dead_letters] == ["no_key"] * 2
+    assert [letter.properties[REASON] for letter in jms.dead_letters] == ["no_key"] * 2
 
 
 def test_equal_numeric_keys_match_and_unusable_keys_are_dead_lettered(jms):
@@ -501,7 +501,7 @@ def test_abandoned_thread_cannot_commit_history_transaction(backend, events, rel
             wait_until(lambda: any(event.name == "in_doubt" for event in events))
             release.set()
             wait_until(lambda: any(event.name == "handler_ended_late" for event in events) and is_drained(backend))
-        assert [one.reason for one in history.in_doubt()] == ["timeout"]
+        assert [parked_message.reason for parked_message in history.in_doubt()] == ["timeout"]
         assert database.execute("SELECT * FROM orders").fetchall() == []
 
 
@@ -523,5 +523,5 @@ def test_all_settings_together_on_artemis_with_redis(artemis_url, redis_url, rel
         assert bodies(jms.in_doubt) == ["hangs"]
         for body in ("a", "bad", "b", "a", "hangs"):
             jms.send("in", body)
-        assert [one.properties[KEY] for one in jms.dead_letters] == ["bad"]
-        assert [(one.body, one.properties["seen"]) for one in jms.messages("out")] == [("a", "out"), ("b", "out")]
+        assert [letter.properties[KEY] for letter in jms.dead_letters] == ["bad"]
+        assert [(message.body, message.properties["seen"]) for message in jms.messages("out")] == [("a", "out"), ("b", "out")]

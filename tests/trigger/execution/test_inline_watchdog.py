@@ -41,7 +41,7 @@ def test_serial_handler_runs_inline_unless_trigger_has_resolver(backend: Scripte
         backend.deliver("queue:///other", "b")
         wait_until(lambda: len(names) == 2)
     assert names == [f"jmsclient-{Q}-pipeline", "jmsclient-queue:///other-handler-1"]
-    assert not [one for one in set(threading.enumerate()) - before if one.name.endswith("watchdog")]
+    assert not [thread for thread in set(threading.enumerate()) - before if thread.name.endswith("watchdog")]
 
 
 def test_stop_abandons_hung_inline_handler_after_grace_period(
@@ -91,7 +91,7 @@ def test_stop_request_releases_buffered_messages_while_handler_runs(backend: Scr
         worker.request_stop(20.0)
         wait_until(lambda: [content.body() for content in backend.waiting(Q)] == ["2", "3"])  # while the handler runs
         go_on.set()
-    assert [one.outcome.verb for one in backend.settlements] == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
+    assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
 
 
 @pytest.mark.rule("TR-40")
@@ -131,4 +131,4 @@ def test_watchdog_polls_on_wakeup_and_at_deadline() -> None:
     assert enough.wait(30)
     watchdog.remove(turn)
     watchdog.stop()
-    assert not [one for one in threading.enumerate() if one.name == "jmsclient-test-watchdog"]
+    assert not [thread for thread in threading.enumerate() if thread.name == "jmsclient-test-watchdog"]

@@ -82,9 +82,9 @@ def test_any_handler_exception_dead_letters_message_and_trigger_continues(
             backend.deliver(Q, text)
             wait_until(lambda: len(backend.dead_letters) > sent)  # noqa: B023  # the lambda is called within this iteration
         assert worker.triggers[Q].error is None
-    said = [one.text for one in events if one.name == "handler_failed"]
+    said = [event.text for event in events if event.name == "handler_failed"]
     assert len(said) == 2
-    assert all(one.isprintable() and type(error).__name__ in one and len(one) < 3000 for one in said)
+    assert all(text.isprintable() and type(error).__name__ in text and len(text) < 3000 for text in said)
 
 
 @pytest.mark.rule("TR-57")
@@ -129,7 +129,7 @@ def test_monitor_is_called_again_after_any_exception(backend: ScriptedBackend, e
     with worker:
         backend.deliver(Q, "a")
         wait_until(lambda: Verb.ACCEPT in verbs(backend))
-    assert [one.name for one in events].count("monitor_failed") == 2
+    assert [event.name for event in events].count("monitor_failed") == 2
 
 
 @pytest.mark.rule("TR-48")
@@ -171,7 +171,7 @@ def test_system_exit_in_activation_function_fails_only_its_message(backend: Scri
     with worker:
         backend.deliver(Q, "a")
         wait_until(lambda: backend.dead_letters)
-        assert all(one.error is None for one in worker.triggers.values())
+        assert all(trigger.error is None for trigger in worker.triggers.values())
 
 
 async def coroutine() -> None:
@@ -214,9 +214,13 @@ def test_sync_handler_returning_coroutine_or_generator_fails(
         for queue in (Q, "queue:///whole", "queue:///batch", "queue:///result"):
             backend.deliver(queue, "a")
         wait_until(lambda: len(backend.settlements) == 4)
-    texts = [one.outcome.properties["JMS_jmsclient_error_text"] for one in backend.settlements if one.outcome.properties]
+    texts = [
+        settlement.outcome.properties["JMS_jmsclient_error_text"]
+        for settlement in backend.settlements
+        if settlement.outcome.properties
+    ]
     assert len(texts) == 3
-    assert all("declare it and any decorator's wrapper `async def`" in str(one) for one in texts)
+    assert all("declare it and any decorator's wrapper `async def`" in str(text) for text in texts)
 
 
 @pytest.mark.rule("TR-55")
@@ -237,7 +241,7 @@ def test_invalid_resolver_result_leaves_message_in_doubt(backend: ScriptedBacken
             backend.deliver(Q, str(number), delivery_count=2)
         wait_until(lambda: len(backend.settlements) == 5)
     assert verbs(backend) == [Verb.ACCEPT] * 5
-    assert [one.name for one in events].count("resolver_failed") == 4
+    assert [event.name for event in events].count("resolver_failed") == 4
 
 
 class Handler:
@@ -354,4 +358,4 @@ def test_invalid_send_option_raises_inside_handler(backend: ScriptedBackend, wro
         wait_until(lambda: backend.settlements)
     assert verbs(backend) == [Verb.ACCEPT]
     assert len(told) == 1
-    assert [one.body() for one in backend.waiting("queue:///invoices")] == ["y"]
+    assert [content.body() for content in backend.waiting("queue:///invoices")] == ["y"]

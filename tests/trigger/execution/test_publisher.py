@@ -56,13 +56,13 @@ def test_unsent_messages_are_resent_without_rerunning_handler(shop, events, erro
         shop.fault = None
         wait_until(shop.completed)
     assert shop.ran == shop.bodies("first") == shop.bodies("bad") == shop.bodies("last") == ["m0"]
-    assert [one.name for one in events].count("send_delayed") == 1
+    assert [event.name for event in events].count("send_delayed") == 1
 
 
 def test_partial_sends_keep_the_order_of_each_key(shop):
     def one_at_a_time(contents, send):
         send(contents[:1])
-        raise SendError("full", confirmed=[contents[0].message_id], unsent=[one.message_id for one in contents[1:]])
+        raise SendError("full", confirmed=[contents[0].message_id], unsent=[content.message_id for content in contents[1:]])
 
     shop.fault = one_at_a_time
     shop.order(*["bad bad"] * 12)
@@ -86,7 +86,7 @@ def test_blocked_destinations_do_not_block_other_destinations(shop):
 @pytest.mark.parametrize("error", [errors.MessageTooLargeError, errors.MessageFormatError, errors.InvalidDestinationError])
 def test_permanently_refused_send_fails_only_its_own_call(shop, error):
     def refuse_one(contents, send):
-        if any(one.body() == "m2" for one in contents):
+        if any(content.body() == "m2" for content in contents):
             raise error("never")
 
     shop.fault = FULL
@@ -96,7 +96,7 @@ def test_permanently_refused_send_fails_only_its_own_call(shop, error):
         shop.fault = refuse_one
         wait_until(lambda: shop.completed() == 4)
     assert sorted(shop.bodies("bad")) == ["m0", "m1", "m3"]
-    assert [one.properties()["uuid"] for one in shop.backend.waiting("DLQ")] == ["m2"]
+    assert [letter.properties()["uuid"] for letter in shop.backend.waiting("DLQ")] == ["m2"]
 
 
 @pytest.mark.parametrize(
@@ -232,6 +232,6 @@ def test_many_handlers_send_to_overflowing_rabbitmq_queue(rabbitmq42_url, events
     with connect(rabbitmq42_url) as connection, worker:
         session = connection.create_session()
         session.create_producer(source).send_many(bodies)
-        wait_until(lambda: any(one.name == "send_delayed" for one in events))
+        wait_until(lambda: any(event.name == "send_delayed" for event in events))
         consumer = session.create_consumer(target)
         assert sorted(consumer.receive(30).body for _ in bodies) == sorted(ran) == bodies

@@ -101,14 +101,14 @@ def threads_before() -> Iterator[None]:
     before = set(threading.enumerate())
     yield
     deadline = time.monotonic() + 30
-    while (left := [one for one in threading.enumerate() if one not in before]) and time.monotonic() < deadline:
+    while (left := [thread for thread in threading.enumerate() if thread not in before]) and time.monotonic() < deadline:
         time.sleep(0.01)
     assert left == []
 
 
 def calls(number: int) -> list[Callable[[], None]]:
     """Return `number` distinct functions that do nothing."""
-    return [lambda one=one: None for one in range(number)]  # type: ignore[misc]
+    return [lambda index=index: None for index in range(number)]  # type: ignore[misc]
 
 
 @pytest.mark.rule("TR-62")
@@ -397,7 +397,7 @@ class Book:
         """Deliver messages until a call blocks, and return the number of messages delivered."""
         number = 0
         while not self.hangs.is_set():
-            backend.deliver(Q, [str(one) for one in range(number, number + 100)])
+            backend.deliver(Q, [str(index) for index in range(number, number + 100)])
             number += 100
             deadline = time.monotonic() + LONG
             while len(self.bodies) < number and not self.hangs.is_set():
@@ -478,7 +478,7 @@ def test_inline_handler_can_wait_for_its_trigger_to_suspend(backend: ScriptedBac
         deadline = time.monotonic() + LONG
         while not disabled.is_set():
             assert time.monotonic() < deadline
-            backend.deliver(Q, [str(one) for one in range(100)])
+            backend.deliver(Q, [str(index) for index in range(100)])
             wait_until(lambda: disabled.is_set() or not backend.unsettled(Q))
         wait_until(lambda: worker.triggers[Q].state == "suspended" and not backend.unsettled(Q))
 
@@ -493,9 +493,9 @@ def test_messages_arriving_singly_run_on_handler_threads(backend: ScriptedBacken
         names.append(threading.current_thread().name)
 
     with worker:
-        for one in range(3 * MIN_FAST_GROUPS):
-            backend.deliver(Q, [str(one)])
-            wait_until(lambda one=one: worker.triggers[Q].pipeline.counters.completed == one + 1)
+        for index in range(3 * MIN_FAST_GROUPS):
+            backend.deliver(Q, [str(index)])
+            wait_until(lambda index=index: worker.triggers[Q].pipeline.counters.completed == index + 1)
             wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor.prefers_inline)
             wait_until(lambda: not worker.triggers[Q].pipeline._parts.executor._threads.inline_mode._fast_groups)
     assert all("-handler-" in name for name in names)

@@ -77,7 +77,7 @@ def test_handler_awaiting_thread_is_in_doubt_after_timeout(jms, release, start):
     run(jms, worker_of("async", handle, timeout=100, retry=3), "a")
     wait_until(lambda: ran)
     jms.clock.advance(101)
-    assert ([one.reason for one in jms.in_doubt], ran) == (["timeout"], [1])
+    assert ([parked_message.reason for parked_message in jms.in_doubt], ran) == (["timeout"], [1])
 
 
 async def after_finished_jobs(job):

@@ -284,10 +284,10 @@ def test_copy_after_unconfirmed_commit_is_in_doubt(backend: ScriptedBackend, tmp
     with worker:
         backend.refuse_commits(TransactionInDoubtError("no answer"), applied=True)
         backend.deliver(Q, Message("a", properties={"uuid": "1"}))
-        wait_until(lambda: [one.body() for one in backend.waiting(OUT)] == ["a"])
+        wait_until(lambda: [content.body() for content in backend.waiting(OUT)] == ["a"])
         backend.refuse_commits(None)
         backend.deliver(Q, Message("a", properties={"uuid": "1"}))
-        wait_until(lambda: [one.reason for one in history.in_doubt(Q)] == ["abandoned"])
+        wait_until(lambda: [parked_message.reason for parked_message in history.in_doubt(Q)] == ["abandoned"])
     assert ran == ["a"]
     history.close()
 

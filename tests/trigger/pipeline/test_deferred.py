@@ -295,7 +295,7 @@ def test_stop_and_disable_release_deferred_messages(
         else:
             report = worker.stop(5.0)
             assert (report.clean, report.triggers[0].released) == (True, 1)
-        assert [one.body() for one in backend.waiting(Q)] == ["copy"]
+        assert [content.body() for content in backend.waiting(Q)] == ["copy"]
     counts: list[int] = []
     second = Worker(backend.url)
 

@@ -39,16 +39,16 @@ class Gated(MemoryHistory):
         self._kind = kind
 
     def begin(self, asked: Sequence[CommandBatch]) -> Sent:
-        self.groups += [Counter({type(one.like): len(one)}) for one in asked]
+        self.groups += [Counter({type(batch.like): len(batch)}) for batch in asked]
         return super().begin(asked)
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
-        if not self.waits.is_set() and any(isinstance(one, self._kind) for one in commands):
+        if not self.waits.is_set() and any(isinstance(command, self._kind) for command in commands):
             self.waits.set()
             assert self.opened.wait(60)
-        replies = super().exchange([one for one in commands if not self._is_lost(one)])
+        replies = super().exchange([command for command in commands if not self._is_lost(command)])
         answers = iter(replies)
-        return [Reply(done=False, lease_lost=True) if self._is_lost(one) else next(answers) for one in commands]
+        return [Reply(done=False, lease_lost=True) if self._is_lost(command) else next(answers) for command in commands]
 
     def _is_lost(self, command: Command) -> bool:
         return isinstance(command, Complete) and command.id == self.lost
@@ -66,8 +66,8 @@ def gated() -> Iterator[Callable[[type[Command]], Gated]]:
         return made[-1]
 
     yield make
-    for one in made:
-        one.opened.set()
+    for history in made:
+        history.opened.set()
 
 
 def messages(*uuids: str) -> list[Message]:
@@ -89,7 +89,7 @@ def test_refused_claims_do_not_affect_rest_of_group(backend: ScriptedBackend, ga
     def book(body: str) -> None:
         ran.append(body)
 
-    new = [str(one) for one in range(NUMBER)]
+    new = [str(index) for index in range(NUMBER)]
     with worker:
         backend.deliver(Q, messages("first"))
         assert history.waits.wait(60)
@@ -130,8 +130,8 @@ def test_lost_lease_in_group_redelivers_only_that_message(
         wait_until(lambda: counters.completed == NUMBER and counters.lease_lost == 1)
         wait_until(lambda: len(backend.settlements) > NUMBER)
     first: dict[str | None, Verb] = {}
-    for one in backend.settlements:
-        first.setdefault(one.message_id, one.verb)
+    for settlement in backend.settlements:
+        first.setdefault(settlement.message_id, settlement.verb)
     assert Counter(first.values()) == {Verb.ACCEPT: NUMBER, Verb.RETRY: 1}
     assert Counter(ran) == Counter(["first", *map(str, range(NUMBER))])
     assert [event.fields["id"] for event in named(events, "lease_lost")] == ["5"]
@@ -148,7 +148,7 @@ def test_group_finishing_after_disable_is_recorded_but_not_acknowledged(backend:
         ran.append(body)
         assert go_on.wait(60)
 
-    uuids = [str(one) for one in range(4)]
+    uuids = [str(index) for index in range(4)]
     with worker:
         backend.deliver(Q, messages(*uuids))
         wait_until(lambda: len(ran) == 4)
@@ -156,9 +156,9 @@ def test_group_finishing_after_disable_is_recorded_but_not_acknowledged(backend:
             assert worker.triggers[Q].disable(grace=0.0) == 4
         finally:
             go_on.set()
-        wait_until(lambda: all(history.lookup(Q, one, source="uuid").state is State.COMPLETED for one in uuids))  # type: ignore[union-attr]
+        wait_until(lambda: all(history.lookup(Q, uuid, source="uuid").state is State.COMPLETED for uuid in uuids))  # type: ignore[union-attr]
         worker.triggers[Q].enable()
-        wait_until(lambda: len([one for one in backend.settlements if one.verb is Verb.ACCEPT]) == 4)
+        wait_until(lambda: len([settlement for settlement in backend.settlements if settlement.verb is Verb.ACCEPT]) == 4)
         assert worker.triggers[Q].counters["duplicate"] == 4
     assert sorted(ran) == uuids, "what came again is a Duplicate"
     assert len(named(events, "stale_acknowledge")) == 4

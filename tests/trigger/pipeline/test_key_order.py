@@ -141,7 +141,7 @@ def test_key_order_is_kept_despite_random_failures(
     worker = by_hand(Worker(url, history=MemoryHistory(clock=clock)))
 
     def several(bodies: list[str], deliveries: list[Delivery]) -> None:
-        assert len({one.message.properties["customer"] for one in deliveries}) == len(deliveries)
+        assert len({delivery.message.properties["customer"] for delivery in deliveries}) == len(deliveries)
         ran.done += bodies
 
     handler: Any = several if "batch" in settings else ran
@@ -218,11 +218,11 @@ def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
         history.complete(Q, "a0", source="uuid", token=claim.token)
         clock.advance(5.0)
         wait_until(lambda: len(backend.settlements) == 3)
-    told = [one for one in events if one.name == "order_waits"]
+    told = [event for event in events if event.name == "order_waits"]
     assert len(told) == (0 if "ordered" in settings else 1)  # emitted once per message, however often the message is checked
-    for one in told:
-        assert (one.fields["seconds"], one.fields["lease_left"]) == (5.0, 20.0)
-    assert Verb.RELEASE not in [one.outcome.verb for one in backend.settlements]
+    for event in told:
+        assert (event.fields["seconds"], event.fields["lease_left"]) == (5.0, 20.0)
+    assert Verb.RELEASE not in [settlement.outcome.verb for settlement in backend.settlements]
 
 
 @pytest.mark.rule("TR-71")
@@ -321,7 +321,9 @@ def test_messages_released_at_hold_limit_keep_their_order(
             wait_until(lambda: intake.buffered + len(backend.waiting(Q)) == 2)
             clock.advance(6.0)
             worker.triggers[Q].pipeline._parts.waker.wake()  # a wait that began just after the advance would never time out
-            wait_until(lambda: any(one.outcome.verb is Verb.RELEASE for one in backend.settlements) or backend.waiting(Q))
+            wait_until(
+                lambda: any(settlement.outcome.verb is Verb.RELEASE for settlement in backend.settlements) or backend.waiting(Q)
+            )
             ran.gates["a0"].set()
             wait_until(lambda: len(ran.done) == 3)
         assert ran.done == ["a0", "a1", "a2"]
@@ -336,7 +338,7 @@ def test_messages_without_key_run_unordered_and_warn_once(backend: ScriptedBacke
         backend.deliver(Q, [order("-0"), order("-1"), order("-2")])
         wait_until(lambda: ran.done == ["-1", "-2"])
         ran.gates["-0"].set()
-    told = [one.name for one in events if one.fields.get("order_by") == "customer"]
+    told = [event.name for event in events if event.fields.get("order_by") == "customer"]
     assert told == ["order_within_worker", "no_order_key"]
 
 

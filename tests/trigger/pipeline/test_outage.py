@@ -41,7 +41,7 @@ def message(text: str, uuid: str) -> Message:
 
 
 def marked(events: list[Event]) -> list[Any]:
-    return [one.fields["id"] for one in events if one.name == "history_unavailable"]
+    return [event.fields["id"] for event in events if event.name == "history_unavailable"]
 
 
 def test_handler_runs_only_after_history_recovers(
@@ -93,7 +93,7 @@ def test_run_policy_handles_and_reports_each_message_during_outage(
     assert ran == ["a", "b", "c"]
     assert marked(events) == ["1", "2"]
     assert verbs(backend) == [Verb.ACCEPT] * 4
-    names = [one.name for one in events if one.name in ("history_outage", "history_back")]
+    names = [event.name for event in events if event.name in ("history_outage", "history_back")]
     assert names == ["history_outage", "history_back"]
 
 
@@ -116,7 +116,7 @@ def test_run_policy_acknowledges_message_and_records_it_later(
         away.off = None
         wait_until(lambda: history.statistics().get("completed"))
     assert ran == ["m1"]
-    assert [one.name for one in events].count("completed_not_recorded") == 1
+    assert [event.name for event in events].count("completed_not_recorded") == 1
 
 
 @pytest.mark.rule("TR-50")
@@ -143,9 +143,9 @@ def test_committed_message_is_recorded_when_history_recovers(
             wait_until(lambda: worker.triggers[Q].state == "enabled")
             broker.send(Q, "m1", properties={"uuid": "1"})
             wait_until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
-        assert [one.body for one in broker.messages("queue:///invoices")] == ["m1"]
+        assert [message.body for message in broker.messages("queue:///invoices")] == ["m1"]
     assert ran == ["m1"]
-    assert not {"completed_not_recorded", "taken_message_gone", "given_back"} & {one.name for one in events}
+    assert not {"completed_not_recorded", "taken_message_gone", "given_back"} & {event.name for event in events}
 
 
 @pytest.mark.rule("TR-49")
@@ -218,7 +218,7 @@ def test_resolver_policy_calls_resolver_for_each_message(
         backend.deliver(Q, [message("a", "1"), message("b", "2")])
         wait_until(lambda: len(backend.settlements) == 2)
     assert verbs(backend) == [Verb.ACCEPT] * 2
-    assert [(one.id, one.delivery_count, one.entry) for one in asked] == [("1", 1, None), ("2", 1, None)]
+    assert [(request.id, request.delivery_count, request.entry) for request in asked] == [("1", 1, None), ("2", 1, None)]
     assert ran == (["a", "b"] if answer is Status.NEW else [])
 
 
@@ -289,8 +289,8 @@ def test_messages_without_id_run_unrecorded_with_one_warning(
         backend.deliver("queue:///other", message("6", "X"))
         wait_until(lambda: len(backend.settlements) == 6)
     assert sorted(ran) == ["1", "2", "3", "4", "5", "6"]
-    assert [one.name for one in events].count("no_id") == 1
-    assert "duplicate" not in [one.name for one in events]
+    assert [event.name for event in events].count("no_id") == 1
+    assert "duplicate" not in [event.name for event in events]
     assert history.statistics()["completed"] == 2
     for id_ in ("", "None"):
         for source in ("uuid", "JMSMessageID"):
@@ -319,9 +319,12 @@ def test_strict_mode_dead_letters_messages_without_id(
         wait_until(lambda: len(backend.settlements) == 3)
     assert ran == ["3"]
     refused = backend.waiting("queue:///errors")
-    assert [one.body() for one in refused] == ["1", "2"]
-    assert [value for one in refused for name, value in one.properties().items() if name.endswith("reason")] == ["no_id", "no_id"]
-    (warning,) = [one for one in events if one.name == "no_id"]
+    assert [letter.body() for letter in refused] == ["1", "2"]
+    assert [value for letter in refused for name, value in letter.properties().items() if name.endswith("reason")] == [
+        "no_id",
+        "no_id",
+    ]
+    (warning,) = [event for event in events if event.name == "no_id"]
     assert "refused" in warning.text
     assert history.statistics() == {"completed": 1}
 

@@ -78,9 +78,9 @@ def test_decision_new_runs_parked_message_with_original_id(
         backend.deliver(Q, [Message("another copy", properties={"uuid": "1"})])
         wait_until(lambda: counters.duplicate == 1)
     assert ran == [("ID:1", "tea", "1", 2, 2)]
-    assert [one.body() for one in backend.waiting("queue:///invoices")] == ["bill"]
+    assert [content.body() for content in backend.waiting("queue:///invoices")] == ["bill"]
     assert (history.in_doubt(Q), history.decided(Q)) == ([], [])
-    (said,) = [one for one in events if one.name == "decision"]
+    (said,) = [event for event in events if event.name == "decision"]
     assert (said.fields["by"], said.fields["answer"], said.fields["id"]) == ("ada", "new", "1")
     assert worker.triggers == {}
 
@@ -270,7 +270,7 @@ def test_decided_message_waits_for_free_handler(backend: ScriptedBackend, histor
         go_on.set()
         wait_until(lambda: state(history) is State.COMPLETED)
     assert ran == ["first", "tea"]
-    assert [one.outcome.verb for one in backend.settlements] == [Verb.ACCEPT]
+    assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.ACCEPT]
 
 
 @pytest.mark.rule("TR-49")
@@ -307,8 +307,8 @@ def test_unreadable_parked_message_is_reported_once_and_left_parked(
     with worker:
         wait_until(lambda: state(history, "2") is State.COMPLETED)
         history.exchange([])
-    assert [one.name for one in events].count("parked_unreadable") == 1
-    assert [one.id for one in history.decided(Q)] == ["broken"]
+    assert [event.name for event in events].count("parked_unreadable") == 1
+    assert [parked_message.id for parked_message in history.decided(Q)] == ["broken"]
 
 
 @pytest.mark.rule("TR-32")
@@ -333,4 +333,4 @@ def test_parked_messages_without_id_are_decided_separately(backend: ScriptedBack
     with worker:
         wait_until(lambda: history.lookup(Q, "none:b", source="made-up").state is State.COMPLETED)  # type: ignore[union-attr]
     assert ran == ["b"]
-    assert [one.id for one in history.in_doubt(Q)] == ["none:a"]
+    assert [parked_message.id for parked_message in history.in_doubt(Q)] == ["none:a"]

@@ -66,7 +66,7 @@ def test_completion_is_recorded_before_acknowledgement(backend: ScriptedBackend)
 
     class Spy(DocumentHistory):
         def exchange(self, commands: Sequence[Command]) -> list[Reply]:
-            log.extend(f"{type(one).__name__}:{len(backend.settlements)}" for one in commands)
+            log.extend(f"{type(command).__name__}:{len(backend.settlements)}" for command in commands)
             return inner.exchange(commands)
 
         lookup_many = inner.lookup_many
@@ -282,7 +282,7 @@ def test_message_with_lost_lease_is_neither_completed_nor_accepted(
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})])
         wait_until(lambda: len(backend.settlements) == 2)
     assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]  # released (TR-66), then accepted as a Duplicate
-    assert [one.name for one in events if one.name == "lease_lost"] == ["lease_lost"]
+    assert [event.name for event in events if event.name == "lease_lost"] == ["lease_lost"]
 
 
 @pytest.mark.rule("TR-40")
@@ -327,7 +327,7 @@ def test_trigger_suspends_during_history_outage_and_resumes(
         wait_until(lambda: len(ran) == 2)
     assert ran == [1, 1]
     assert Verb.RETRY not in verbs(backend)
-    assert [one.name for one in events if one.name in ("suspended", "resumed")] == ["suspended", "resumed"]
+    assert [event.name for event in events if event.name in ("suspended", "resumed")] == ["suspended", "resumed"]
 
 
 @pytest.mark.rule("TR-50")
@@ -354,7 +354,7 @@ def test_acknowledgement_waits_until_completion_is_recorded(
         assert verbs(backend) == []
         failing.off = None
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
-    assert "completed_not_recorded" not in [one.name for one in events]
+    assert "completed_not_recorded" not in [event.name for event in events]
 
 
 @pytest.mark.rule("TR-32")

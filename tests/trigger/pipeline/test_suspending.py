@@ -67,7 +67,7 @@ def test_suspension_releases_messages_in_order_until_monitor_resumes_trigger(
         available.set()
         wait_until(lambda: len(ran) == 2)
     assert ran == [("first", max_retries + 2), ("second", 1)]
-    told = [(one.name, one.fields["reason"]) for one in events if one.name in ("suspended", "resumed")]
+    told = [(event.name, event.fields["reason"]) for event in events if event.name in ("suspended", "resumed")]
     assert told == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
 
 
@@ -120,7 +120,7 @@ def test_failing_monitor_is_called_at_most_monitor_tries_times(backend: Scripted
         threading.Event().wait(0.1)
         assert len(asked) == 2
         assert suspended(worker) == "retry_failure"
-    assert [one.name for one in events].count("monitor_failed") == 2
+    assert [event.name for event in events].count("monitor_failed") == 2
 
 
 @pytest.mark.rule("TR-59")
@@ -139,9 +139,9 @@ def test_resume_and_restart_both_end_suspension(backend: ScriptedBackend, histor
         wait_until(lambda: suspended(worker) == "retry_failure")
         worker.triggers[Q].resume()
         wait_until(lambda: len(attempts) == 2 and suspended(worker) == "retry_failure")
-    assert [one.fields["actor"] for one in events if one.name == "resumed"] == ["application"]
+    assert [event.fields["actor"] for event in events if event.name == "resumed"] == ["application"]
     with worker:
-        wait_until(lambda: [one.outcome.verb for one in backend.settlements][-1:] == [Verb.ACCEPT])
+        wait_until(lambda: [settlement.outcome.verb for settlement in backend.settlements][-1:] == [Verb.ACCEPT])
     assert attempts == [1, 2, 3]
 
 
@@ -165,7 +165,7 @@ def test_transient_resolver_error_suspends_trigger_if_configured(backend: Script
         backend.deliver(Q, message("a", "1"))
         wait_until(lambda: suspended(worker) == "retry_failure")
         ready.set()
-        wait_until(lambda: [one.outcome.verb for one in backend.settlements][-1:] == [Verb.ACCEPT])
+        wait_until(lambda: [settlement.outcome.verb for settlement in backend.settlements][-1:] == [Verb.ACCEPT])
     assert counts == [1]  # no handler saw the message, so its delivery count did not rise
 
 

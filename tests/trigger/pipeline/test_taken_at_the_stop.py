@@ -66,7 +66,7 @@ def named(events: list[Event], name: str) -> list[Event]:
 
 
 def ids_of(events: list[Event]) -> list[str]:
-    return [one for event in named(events, "discarded") for one in event.fields["message_ids"]]
+    return [message_id for event in named(events, "discarded") for message_id in event.fields["message_ids"]]
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])

@@ -51,7 +51,7 @@ def test_idle_buffered_messages_are_released_and_fetching_resumes(
             broker.send(Q, "again")
             wait_until(lambda: slow.triggers[Q].counters["completed"] == concurrency + 1)
             assert broker.messages(Q) == []
-    assert [one.name for one in events].count("idle") >= 1
+    assert [event.name for event in events].count("idle") >= 1
 
 
 @pytest.mark.rule("RA-15")
@@ -68,7 +68,7 @@ def test_buffered_messages_are_released_at_half_the_hold_limit(events: list[Even
         config_of(worker).url = backend.url
         backend.deliver(Q, [str(number) for number in range(4)])
         with worker:
-            wait_until(lambda: any(one.name == "hold_limit" for one in events))
+            wait_until(lambda: any(event.name == "hold_limit" for event in events))
             wait_until(lambda: len(backend.settlements) >= 2)
             go_on.set()
             wait_until(lambda: worker.triggers[Q].counters["completed"] == 4)

@@ -26,7 +26,7 @@ def backend():
 
 
 def verbs(backend):
-    return {one.outcome.verb for one in backend.settlements}
+    return {settlement.outcome.verb for settlement in backend.settlements}
 
 
 @pytest.mark.parametrize("history", [None, "memory:"])
@@ -79,7 +79,7 @@ def test_stop_decides_deferred_copies(backend):
         wait_until(lambda: worker.triggers[Q].counters["in_progress"])
         worker.request_stop()
         go.set()
-    assert [one.outcome.verb for one in backend.settlements] == [Verb.ACCEPT] * 2
+    assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.ACCEPT] * 2
 
 
 @pytest.mark.slow
@@ -135,5 +135,5 @@ def test_restarts_release_nothing_on_rabbitmq(request, broker, query):
 
         with worker:
             wait_until(lambda enough=enough: len(ran) >= enough)
-            assert [one.released for one in worker.stop().triggers] == [0]
+            assert [trigger_report.released for trigger_report in worker.stop().triggers] == [0]
     assert ran == list(range(100))

@@ -203,5 +203,7 @@ def test_repeated_failure_of_message_is_logged_once(
         ran.several(2)
         for wait in (0.1, 0.2, 0.4):
             until_next(ran, clock, wait)
-    told = [one for one in caplog.records if getattr(one, "event", "") == "handler_failed" and one.levelno >= logging.INFO]
-    assert [one.exc_info is not None for one in told] == [True]
+    told = [
+        record for record in caplog.records if getattr(record, "event", "") == "handler_failed" and record.levelno >= logging.INFO
+    ]
+    assert [record.exc_info is not None for record in told] == [True]

@@ -53,7 +53,7 @@ def test_and_join_runs_complete_set_once_in_declared_order(backend: ScriptedBack
 
     @worker.join([A, B], "and", "activation", name=J)
     def book(messages: list[Message], bodies: list[dict[str, Any]], delivery: Delivery) -> None:
-        ran.append([(one.properties["uuid"], body) for one, body in zip(messages, bodies, strict=True)])
+        ran.append([(message.properties["uuid"], body) for message, body in zip(messages, bodies, strict=True)])
         delivery.send("queue:///done", str(delivery.attempt))
 
     with worker:
@@ -112,9 +112,11 @@ def test_expired_set_is_parked_and_can_run_incomplete(backend: ScriptedBackend, 
 
     with worker:
         backend.deliver(A, part("alone", "a1"))
-        wait_until(lambda: [one.reason for one in history.in_doubt(J)] == ["join_expired"])
+        wait_until(lambda: [parked_message.reason for parked_message in history.in_doubt(J)] == ["join_expired"])
         backend.deliver(B, part("late", "b1"))
-        wait_until(lambda: sorted(one.reason for one in history.in_doubt(J)) == ["join_expired", "join_taken"])
+        wait_until(
+            lambda: sorted(parked_message.reason for parked_message in history.in_doubt(J)) == ["join_expired", "join_taken"]
+        )
         history.decide(J, "x", Status.NEW, "ada")
         wait_until(lambda: ran == [["alone"]])
         history.decide(J, "b1", Status.DUPLICATE, "ada")
@@ -133,7 +135,9 @@ def test_second_message_for_filled_slot_is_parked(backend: ScriptedBackend, hist
 
     with worker:
         backend.deliver(A, [part("first", "a1"), part("second", "a2")])
-        wait_until(lambda: [(one.id, one.reason) for one in history.in_doubt(J)] == [("a2", "join_taken")])
+        wait_until(
+            lambda: [(parked_message.id, parked_message.reason) for parked_message in history.in_doubt(J)] == [("a2", "join_taken")]
+        )
         backend.deliver(B, part("b", "b1"))
         wait_until(lambda: ran == [["first", "b"]])
 
@@ -192,7 +196,7 @@ def test_message_without_activation_id_is_dead_lettered(
         backend.deliver(A, part("a", "a1", None))
         wait_until(lambda: len(backend.waiting("queue:///errors")) == 1)
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
-    assert [one.name for one in events].count("no_activation") == 1
+    assert [event.name for event in events].count("no_activation") == 1
 
 
 @pytest.mark.rule("TR-36")
@@ -258,7 +262,7 @@ def test_dead_lettered_set_runs_once_when_members_are_requeued(
     worker = Worker(backend.url, history=history)
 
     def work(messages: list[Message]) -> None:
-        ran.append([str(one.properties["uuid"]) for one in messages])
+        ran.append([str(message.properties["uuid"]) for message in messages])
         if broken:
             raise KeyError("a bug")
 
@@ -283,9 +287,9 @@ def test_dead_lettered_set_runs_once_when_members_are_requeued(
         wait_until(lambda: worker.triggers[J].counters["completed"] >= size + 1)
         # The members may have joined in any order.
         dead = sorted(backend.waiting(errors), key=lambda one: str(one.properties()["uuid"]))
-        assert [one.properties()[ORIGINAL_DESTINATION] for one in dead] == [A, B][:size]
+        assert [letter.properties()[ORIGINAL_DESTINATION] for letter in dead] == [A, B][:size]
         broken = False
-        copies = [Message(str(one.body()), properties=dict(one.properties())) for one in dead]
+        copies = [Message(str(letter.body()), properties=dict(letter.properties())) for letter in dead]
         for message, where in zip(copies, (A, B), strict=False):
             backend.deliver(where, [message])
         wait_until(lambda: len(ran) == 2)
@@ -328,4 +332,4 @@ def test_member_for_filled_slot_is_parked_despite_run_policy(backend, history):
     with worker:
         backend.deliver(A, [part("a", "a1"), part("a", "a2")])
         wait_until(lambda: len(backend.settlements) == 2)
-    assert [one.reason for one in history.in_doubt(J) if one.source == "uuid"] == ["join_taken"]
+    assert [parked_message.reason for parked_message in history.in_doubt(J) if parked_message.source == "uuid"] == ["join_taken"]

@@ -78,8 +78,8 @@ def test_abandoned_message_follows_in_doubt_policy(
     assert entry is not None
     assert entry.state is state
     left = backend.waiting(ERRORS)
-    assert [one.body() for one in left] == ["a"] * copies
-    assert all("in_doubt: abandoned" in one.properties().values() for one in left)
+    assert [letter.body() for letter in left] == ["a"] * copies
+    assert all("in_doubt: abandoned" in letter.properties().values() for letter in left)
 
 
 @pytest.mark.rule("TR-34")
@@ -108,7 +108,7 @@ def test_in_progress_message_can_be_treated_as_in_doubt(
         assert (counters["in_progress"], counters["in_doubt"], counters["parked"]) == (1, 1, durable)
     (told,) = named(events, "in_doubt")
     assert "(in_progress)" in told.text
-    assert [one.reason for one in history.in_doubt(Q)] == ["in_progress"] * durable
+    assert [parked_message.reason for parked_message in history.in_doubt(Q)] == ["in_progress"] * durable
     assert len(backend.waiting(ERRORS)) == (not durable)
     history.complete(Q, "1", source="uuid", token=claim.token)
     assert history.in_doubt(Q) == []
@@ -132,7 +132,7 @@ def test_abandoned_retry_option_reruns_message_and_reports_it(
         wait_until(lambda: len(backend.settlements) == 2)
         assert worker.triggers[Q].counters["abandoned"] == 1
     assert attempts == [2, 1]
-    assert [(one.fields["id"], one.fields["over"]) for one in named(events, "new")] == [("1", "processing"), ("2", None)]
+    assert [(event.fields["id"], event.fields["over"]) for event in named(events, "new")] == [("1", "processing"), ("2", None)]
 
 
 @pytest.mark.rule("TR-40")
@@ -190,7 +190,7 @@ def test_late_completion_removes_copy_parked_by_other_worker(backend: ScriptedBa
         backend.deliver(Q, message("1"))
         assert started.wait(30)
         backend.deliver("queue:///copies", message("1"), delivery_count=2)
-        wait_until(lambda: [one.reason for one in history.in_doubt("book")] == ["abandoned"])
+        wait_until(lambda: [parked_message.reason for parked_message in history.in_doubt("book")] == ["abandoned"])
         go_on.set()
         wait_until(lambda: first.triggers["book"].counters["completed"] == 1)
         assert history.in_doubt("book") == []
@@ -246,7 +246,9 @@ def test_message_without_id_reaches_resolver_and_is_not_recorded(
         nameless.content.message_id = ""
         backend.deliver(Q, nameless, delivery_count=2)
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
-    assert [(one.id, one.source, one.trigger, one.delivery_count, one.entry) for one in asked] == [(None, None, Q, 2, None)]
+    assert [(request.id, request.source, request.trigger, request.delivery_count, request.entry) for request in asked] == [
+        (None, None, Q, 2, None)
+    ]
     assert asked[0].message.text == "a"
     assert ran == ["a"]
     assert history.statistics() == {}
@@ -276,7 +278,7 @@ def test_triggers_on_same_topic_have_separate_histories() -> None:
         with worker:
             broker.send("topic:///prices", "7", properties={"uuid": "x"})
             wait_until(lambda: sorted(ran) == ["draw", "ring"])
-            wait_until(lambda: all(one.counters["completed"] == 1 for one in worker.triggers.values()))
+            wait_until(lambda: all(trigger.counters["completed"] == 1 for trigger in worker.triggers.values()))
         with renamed:
             broker.send("topic:///prices", "7", properties={"uuid": "x"})
             wait_until(lambda: renamed.triggers["chart"].counters["duplicate"] == 1)
@@ -291,7 +293,7 @@ class LosesReplies(MemoryHistory):
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         replies = super().exchange(commands)
-        if self.losing and any(isinstance(one, Claim) for one in commands):
+        if self.losing and any(isinstance(command, Claim) for command in commands):
             self.losing -= 1
             raise HistoryUnavailableError("the reply was lost")
         return replies
@@ -412,7 +414,7 @@ def test_resolver_explanation_is_included_in_event(backend: ScriptedBackend, his
         backend.deliver(Q, [message(id_) for id_ in "123"], delivery_count=2)
         wait_until(lambda: len(backend.settlements) == 3)
     told = named(events, "resolved")
-    assert [(one.fields["answer"], one.fields["said"]) for one in told] == [
+    assert [(event.fields["answer"], event.fields["said"]) for event in told] == [
         ("duplicate", "booked on Monday"),
         ("new", None),
         ("new", None),
@@ -446,7 +448,7 @@ def test_message_over_delivery_limit_is_not_run(
     assert ran == [3, -1]
     assert verbs(backend) == [Verb.ACCEPT] * 3
     assert len(backend.waiting(ERRORS)) == (action == "dead_letter")
-    assert [one.fields["id"] for one in named(events, "delivery_limit")] == ["1"]
+    assert [event.fields["id"] for event in named(events, "delivery_limit")] == ["1"]
     entry = history.lookup(Q, "1", source="uuid")
     assert (entry.state if entry else None) is (State.COMPLETED if with_history else None)
 

@@ -186,7 +186,7 @@ def test_message_dead_lettered_by_provider_is_new_when_requeued(backend: Scripte
 
     with worker:
         backend.deliver(Q, [Message("bad", properties={"uuid": "1"})])
-        wait_until(lambda: [one.outcome.verb for one in backend.settlements] == [Verb.DEAD_LETTER])
+        wait_until(lambda: [settlement.outcome.verb for settlement in backend.settlements] == [Verb.DEAD_LETTER])
         wait_until(lambda: history.lookup(Q, "1", source="uuid").state is State.RETRYING)  # type: ignore[union-attr]
         backend.deliver(Q, [Message("mended", properties={"uuid": "1"})])
         wait_until(lambda: len(backend.settlements) == 2)
@@ -200,7 +200,7 @@ def test_rejection_reaches_provider_before_history(backend: ScriptedBackend) -> 
 
     class Noting(type(open_history("memory:"))):  # type: ignore[misc]
         def exchange(self, commands: Any) -> Any:
-            if any(isinstance(one, Release) and one.to is State.RETRYING for one in commands):
+            if any(isinstance(command, Release) and command.to is State.RETRYING for command in commands):
                 settled_before.append(len(backend.settlements))
             return super().exchange(commands)
 
@@ -291,7 +291,7 @@ def test_stop_does_not_wait_to_record_rejection_during_outage(backend: ScriptedB
 
     class Leaving(type(open_history("memory:"))):  # type: ignore[misc]
         def exchange(self, commands: Any) -> Any:
-            if asked or any(isinstance(one, Release) and one.to is State.RETRYING for one in commands):
+            if asked or any(isinstance(command, Release) and command.to is State.RETRYING for command in commands):
                 asked.append(len(commands))
                 raise HistoryUnavailableError("gone")
             return super().exchange(commands)
@@ -305,4 +305,4 @@ def test_stop_does_not_wait_to_record_rejection_during_outage(backend: ScriptedB
     with worker:
         backend.deliver(Q, "a")
         wait_until(lambda: asked)
-    assert [one.outcome.verb for one in backend.settlements] == [Verb.DEAD_LETTER]
+    assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.DEAD_LETTER]

@@ -53,7 +53,7 @@ def test_transient_error_is_retried_before_settlement(backend: ScriptedBackend, 
         assert worker.triggers[Q].pipeline.counters.retrying == 2
     assert attempts == [1, 2, 3]
     assert verbs(backend) == [Verb.ACCEPT]
-    assert [one.name for one in events].count("retrying") == 2
+    assert [event.name for event in events].count("retrying") == 2
     if history is not None:
         assert fences == sorted(set(fences))  # the fencing token rises with every claim (TR-39)
         entry = history.lookup(Q, "1", source="uuid")
@@ -261,7 +261,7 @@ def test_retry_taken_over_by_other_worker_is_released(
         wait_until(lambda: len(backend.settlements) == 2)
     assert ran == ["a"]
     assert verbs(backend) == [Verb.RETRY, Verb.ACCEPT]  # the redelivery is accepted as a Duplicate
-    assert "lease_lost" in [one.name for one in events]
+    assert "lease_lost" in [event.name for event in events]
 
 
 @pytest.mark.rule("TR-62")

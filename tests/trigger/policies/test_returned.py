@@ -50,8 +50,11 @@ def test_message_is_copied_when_send_is_called(jms, settings):
 
     jms.run(worker)
     jms.send(Q, "order")
-    assert [(one.body, one.properties["uuid"]) for one in jms.sent(OUT)] == [({"line": 1}, "line-1"), ({"line": 2}, "line-2")]
-    assert [one.correlation_id for one in jms.sent("audit")] == [None, "1"]
+    assert [(message.body, message.properties["uuid"]) for message in jms.sent(OUT)] == [
+        ({"line": 1}, "line-1"),
+        ({"line": 2}, "line-2"),
+    ]
+    assert [message.correlation_id for message in jms.sent("audit")] == [None, "1"]
 
 
 def made(name: str = "t") -> Delivery:
@@ -134,7 +137,7 @@ def test_send_after_batch_handler_returned_raises() -> None:
         for body in "abc":
             broker.send(Q, body)
             broker.send("queue:///async", body)
-        wait_until(lambda: sum(one.counters["completed"] for one in worker.triggers.values()) == 6)
+        wait_until(lambda: sum(trigger.counters["completed"] for trigger in worker.triggers.values()) == 6)
         assert len(kept) == 6
         refused(kept)
         assert sent(broker) == ["a", "b", "c"]
@@ -212,7 +215,7 @@ def test_send_winning_race_with_return_is_sent() -> None:
             super().append(one)
 
     delivery._pending = Overtaken()
-    assert [one.message.body for one in delivery.mark_returned()] == ["in time"]
+    assert [pending.message.body for pending in delivery.mark_returned()] == ["in time"]
 
 
 @pytest.mark.rule("TR-37")
@@ -236,10 +239,10 @@ def test_sends_concurrent_with_return_are_sent_or_raise() -> None:
         for thread in threads:
             thread.start()
         begin.wait(30)
-        out = [one.message for one in delivery.mark_returned()]
+        out = [pending.message for pending in delivery.mark_returned()]
         for thread in threads:
             thread.join(30)
-        assert {one.text for one in out} == {one.text for one in accepted}  # `send` copies the message
+        assert {message.text for message in out} == {message.text for message in accepted}  # `send` copies the message
 
 
 # -- the session of a transacted trigger --------------------------------------------------------------------------

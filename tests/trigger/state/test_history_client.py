@@ -34,14 +34,14 @@ class Store(DocumentHistory):
 
     def begin(self, asked: Sequence[CommandBatch]) -> Sent:
         number = len(self.sent)
-        self.sent.append([command for one in asked for command in one.commands()])
-        self.sizes += [len(one) for one in asked]
+        self.sent.append([command for batch in asked for command in batch.commands()])
+        self.sizes += [len(batch) for batch in asked]
 
         def replies() -> list[list[Reply]]:
             self.asked.append(number)
             if number in self.silent:
                 raise HistoryUnavailableError("does not answer")
-            return [[Reply(done=True, token=token) for token in one.tokens] for one in asked]
+            return [[Reply(done=True, token=token) for token in batch.tokens] for batch in asked]
 
         return Sent(replies, lambda: self.abandoned.append(number))
 
@@ -58,7 +58,7 @@ class Asker:
         self.untold: list[str] = []
 
     def add(self, number: int, *, first: int = 0) -> list[str]:
-        tokens = [str(one) for one in range(first, first + number)]
+        tokens = [str(index) for index in range(first, first + number)]
         for token in tokens:
             work = WorkItem(cast(Any, None), cast(Any, None), token, "uuid", token)
             self.client.add(Claim(trigger="t", id=token, token=token), work, self._answered, self._unanswered)
@@ -153,9 +153,9 @@ def test_commands_are_not_pipelined_during_outage(store: Store, asker: Asker) ->
 def test_backlog_of_deferred_writes_produces_no_empty_group(store: Store, number: int) -> None:
     """This happens after an outage, when many handlers that ran without the history finish together."""
     client = HistoryClient(store, ManualClock())
-    for one in range(MIN_GROUP_SIZE + 36):
-        client.write_later(Complete(trigger="t", id=f"n{one}", token=f"n{one}"), work_of(f"n{one}"))
-    works = [work_of(str(one)) for one in range(number)]
+    for index in range(MIN_GROUP_SIZE + 36):
+        client.write_later(Complete(trigger="t", id=f"n{index}", token=f"n{index}"), work_of(f"n{index}"))
+    works = [work_of(str(index)) for index in range(number)]
     told: list[str] = []
 
     def answered(some: Sequence[WorkItem], replies: Sequence[Reply]) -> None:
@@ -167,7 +167,7 @@ def test_backlog_of_deferred_writes_produces_no_empty_group(store: Store, number
     client.exchange()
     assert told == tokens
     assert [command.token for group in store.sent for command in group] == [
-        f"n{one}" for one in range(MIN_GROUP_SIZE + 36)
+        f"n{index}" for index in range(MIN_GROUP_SIZE + 36)
     ] + tokens
     assert all(store.sizes), "an empty group is no group"
 
@@ -177,7 +177,7 @@ def test_backlog_of_deferred_writes_produces_no_empty_group(store: Store, number
 def test_split_claim_batch_reports_replies_and_releases_the_rest(store: Store, silent: int) -> None:
     store.silent = {silent}
     client = HistoryClient(store, ManualClock())
-    works = [work_of(str(one)) for one in range(MIN_GROUP_SIZE + 20)]
+    works = [work_of(str(index)) for index in range(MIN_GROUP_SIZE + 20)]
     tokens = [work.token for work in works]
     told: list[str] = []
     untold: list[str] = []
@@ -201,7 +201,7 @@ def test_split_claim_batch_reports_replies_and_releases_the_rest(store: Store, s
 def test_split_completions_are_each_reported_once_or_forgotten(store: Store) -> None:
     store.silent = {1}
     client = HistoryClient(store, ManualClock())
-    works = [work_of(str(one)) for one in range(MIN_GROUP_SIZE + 20)]
+    works = [work_of(str(index)) for index in range(MIN_GROUP_SIZE + 20)]
     tokens = [work.token for work in works]
     told: list[str] = []
     asked = CommandBatch(Complete(trigger="t", id="0", token="0"), list(tokens), list(tokens), lasting=True)

@@ -65,7 +65,7 @@ def test_batch_template_is_reused_only_for_equal_settings() -> None:
         ASKING.completions([work()], "joined").like,
         ASKING.completions([work(source="JMSMessageID")], "done").like,
     ]
-    assert len({id(one) for one in [usual, *others]}) == len(others) + 1
+    assert len({id(command) for command in [usual, *others]}) == len(others) + 1
 
 
 @pytest.mark.rule("TR-39")
@@ -74,8 +74,8 @@ def test_batched_commands_equal_individual_commands(count: int) -> None:
     works = [work(count), work(count)]
     works[1].id, works[1].token = "2", "b"
     claims = ASKING.claims(works, take_over=True, despite_loss=False)
-    assert list(claims.commands()) == [ASKING.claim(one, take_over=True, despite_loss=False) for one in works]
+    assert list(claims.commands()) == [ASKING.claim(item, take_over=True, despite_loss=False) for item in works]
     assert list(claims.part(1, 2).commands()) == list(claims.commands())[1:]
     completions = ASKING.completions(works, "done")
-    assert list(completions.commands()) == [ASKING.complete(one, "done") for one in works]
+    assert list(completions.commands()) == [ASKING.complete(item, "done") for item in works]
     assert len(claims) == len(completions) == 2
