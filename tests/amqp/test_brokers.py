@@ -31,7 +31,7 @@ from jmsclient.message import Message, MessageKind
 from jmsclient.transport.contract import ACCEPT
 from tests.support.amqp.faults import cut
 from tests.support.amqp.transport import Client, wait_for
-from tests.support.signals import lightning
+from tests.support.signals import inject_signals
 from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
@@ -601,7 +601,7 @@ def test_connection_loss_before_commit_rolls_back(artemis: Any, connect_to: Call
     assert sink.arrivals == []
 
 
-@pytest.mark.timeout(300, method="thread")  # see `lightning`
+@pytest.mark.timeout(300, method="thread")  # see `inject_signals`
 def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis_url: str, queue: str) -> None:
     count = 4000
     found: list[int] = []
@@ -623,21 +623,21 @@ def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis
             note()
         ended = True
 
-    with jmsclient.connect(artemis_url) as connection, lightning(0.0005, 0.0025) as storm:
+    with jmsclient.connect(artemis_url) as connection, inject_signals(0.0005, 0.0025) as injector:
         session = connection.create_session()
         session.create_producer(queue).send_many(str(number) for number in range(count))
         consumer = session.create_consumer(queue)
         end = time.monotonic() + 60
-        strikes = 0
+        interrupts = 0
         while not ended and time.monotonic() < end:
             if len(found) < count - 2:  # under fire until the last wait
-                strikes += storm.hits(take)
+                interrupts += injector.interrupts_call(take)
             else:
                 take()
             note()
         assert found == sorted(set(found)), "in order, none twice"
         assert len(found) >= count - 2, "one may be struck after it was returned and before it was stored"
-        assert strikes > 20
+        assert interrupts > 20
         start = time.monotonic()
         session.close()
         assert time.monotonic() - start < 10.0

@@ -9,9 +9,9 @@ import pytest
 
 import jmsclient
 from tests.support.amqp.peer import TRANSFER, Link, Peer, grant
-from tests.support.signals import GUARDED, lightning
+from tests.support.signals import THREAD_TIMEOUT, inject_signals
 
-pytestmark = GUARDED
+pytestmark = THREAD_TIMEOUT
 
 
 def sending_link(peer: Peer) -> Link:
@@ -26,9 +26,9 @@ def test_signal_interrupts_send_waiting_for_credit(peer: Peer, many: bool) -> No
     peer.credit = 0
     with jmsclient.connect(peer.url, request_timeout=60.0) as connection:
         producer = connection.create_session().create_producer("q", send_timeout=math.inf)
-        with lightning(0.2, 0.4) as storm:
+        with inject_signals(0.2, 0.4) as injector:
             start = time.monotonic()
-            assert storm.hits(lambda: producer.send_many(["a", "b"]) if many else producer.send("a"))
+            assert injector.interrupts_call(lambda: producer.send_many(["a", "b"]) if many else producer.send("a"))
             assert time.monotonic() - start < 20.0, "it was left when the signal came"
         connection.create_session()  # so the I/O thread has come to what it was told before
         grant(peer.last, sending_link(peer), 5)

@@ -15,7 +15,7 @@ from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.transport import simulate_connection_loss
 from tests.support.embedded.client import Client, Connect, RecordingSink, content, hand
 from tests.support.embedded.invariants import check
-from tests.support.signals import GUARDED, SWALLOWED, lightning
+from tests.support.signals import IGNORE_UNRAISABLE, THREAD_TIMEOUT, inject_signals
 from tests.support.waiting import TIMEOUT
 
 SENDERS, RECEIVERS, MESSAGES = 3, 4, 600
@@ -151,8 +151,8 @@ def test_drain_racing_senders_loses_no_messages(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-40")
-@GUARDED
-@SWALLOWED
+@THREAD_TIMEOUT
+@IGNORE_UNRAISABLE
 def test_signal_handler_exceptions_strand_no_messages(client: Client) -> None:
     dice = random.Random(random.randrange(1 << 30))
     client.admin.create_queue("q", redelivery_limit=-1)  # else some end as dead letters
@@ -167,9 +167,9 @@ def test_signal_handler_exceptions_strand_no_messages(client: Client) -> None:
             receiver.settle(sink.arrivals[-4:], dice.choice([ACCEPT, RELEASE, RETRY]))
             receiver.drain(None)
 
-    with lightning(0.0001, 0.003) as storm:
+    with inject_signals(0.0001, 0.003) as injector:
         for _ in range(300):
-            assert storm.hits(rounds)
+            assert injector.interrupts_call(rounds)
     receiver.drain(None)
     check(client.broker)
     receiver.settle(list(sink.arrivals), ACCEPT)

@@ -14,22 +14,22 @@ from jmsclient import connect as connect_public
 from jmsclient.errors import JmsClientError
 from tests.support.embedded.client import Background, Client, Connect
 from tests.support.embedded.invariants import check
-from tests.support.signals import GUARDED, SWALLOWED, Season, lightning
+from tests.support.signals import IGNORE_UNRAISABLE, THREAD_TIMEOUT, InjectionPeriod, inject_signals
 from tests.support.waiting import wait_until
 
 SECONDS = 1.5
-ENOUGH = 5
-pytestmark = [GUARDED, SWALLOWED]
+MIN_INTERRUPTS = 5
+pytestmark = [THREAD_TIMEOUT, IGNORE_UNRAISABLE]
 
 
 def struck_for_a_while(calls: list[Callable[[], object]]) -> int:
     """Have them called in turn, each struck at some point; how many strikes hit."""
-    hits, season = 0, Season(SECONDS)
-    with lightning(0.0005, 0.01) as storm:
-        while season.lasts(hits, ENOUGH):
+    hits, period = 0, InjectionPeriod(SECONDS)
+    with inject_signals(0.0005, 0.01) as injector:
+        while period.is_running(hits, MIN_INTERRUPTS):
             for call in calls:
                 with contextlib.suppress(JmsClientError):
-                    hits += storm.hits(call)
+                    hits += injector.interrupts_call(call)
     return hits
 
 
@@ -50,7 +50,7 @@ def test_interrupted_send_is_atomic_and_leaves_no_blocked_sender(client: Client,
     with connection.create_session() as session:
         producer = session.create_producer("q", send_timeout=0.01)
         hits = struck_for_a_while([lambda: producer.send("a"), lambda: producer.send_many(["b", "c", "d"])])
-        assert hits > ENOUGH
+        assert hits > MIN_INTERRUPTS
         wait_until(lambda: client.stats().blocked_senders == 0)
         producer.send_timeout = 5.0
         producer.send("last")
@@ -81,7 +81,7 @@ def test_interrupted_transactions_are_atomic(tmp_path_factory: pytest.TempPathFa
             session.commit()
 
         hits = struck_for_a_while([work, session.rollback])
-        assert hits > ENOUGH
+        assert hits > MIN_INTERRUPTS
         session.rollback()
         while (message := consumer.receive_no_wait()) is not None:
             producer.send(message.text)
@@ -107,6 +107,6 @@ def test_interrupted_administration_leaves_broker_consistent(client: Client, con
     hits = struck_for_a_while(
         [moved, lambda: admin.create_queue("q", messages_maximum=100), lambda: admin.statistics("q"), lambda: admin.messages("q")]
     )
-    assert hits > ENOUGH
+    assert hits > MIN_INTERRUPTS
     wait_until(lambda: client.numbers("q")[0] + client.numbers("other")[0] == 50)
     check(client.broker)

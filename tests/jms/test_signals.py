@@ -15,10 +15,18 @@ import pytest
 from jmsclient import AcknowledgeMode, Connection, IllegalStateError, Session, connect
 from jmsclient.events import subscribe
 from jmsclient.testing.scripted.backend import ScriptedBackend
-from tests.support.signals import ENOUGH, GUARDED, SWALLOWED, Lightning, Season, Struck, lightning
+from tests.support.signals import (
+    IGNORE_UNRAISABLE,
+    MIN_INTERRUPTS,
+    THREAD_TIMEOUT,
+    InjectionPeriod,
+    SignalInjector,
+    SignalInterrupt,
+    inject_signals,
+)
 from tests.support.waiting import wait_until
 
-pytestmark = GUARDED
+pytestmark = THREAD_TIMEOUT
 SECONDS = 2.0
 BATCH = 2000
 
@@ -69,14 +77,14 @@ CASES = [
 ]
 
 
-def one_strike(storm: Lightning, work: Any, session: Session, consumer: Any, box: Box) -> None:
+def one_strike(injector: SignalInjector, work: Any, session: Session, consumer: Any, box: Box) -> None:
     """Work until struck."""
 
     def go_on() -> None:
         while True:
             work(session, consumer, box)
 
-    assert storm.hits(go_on)
+    assert injector.interrupts_call(go_on)
     box.post()
 
 
@@ -94,7 +102,7 @@ class Supply:
 
 
 @pytest.mark.rule("IF-40")
-@SWALLOWED
+@IGNORE_UNRAISABLE
 @pytest.mark.parametrize(("mode", "work", "prefetch"), [case[1:] for case in CASES], ids=[case[0] for case in CASES])
 def test_nothing_is_stranded(url: str, mode: AcknowledgeMode, work: Any, prefetch: int) -> None:
     """Every message was seen, is still on the queue, or (acknowledged in AUTO, struck before the return, then its consumer
@@ -107,21 +115,21 @@ def test_nothing_is_stranded(url: str, mode: AcknowledgeMode, work: Any, prefetc
         own = connect(url)
         session = own.create_session(mode)
         consumer = session.create_consumer("Q", prefetch=prefetch)
-        strikes = 0
-        season = Season(SECONDS)
-        with lightning() as storm:
-            while season.lasts(strikes):
+        interrupts = 0
+        period = InjectionPeriod(SECONDS)
+        with inject_signals() as injector:
+            while period.is_running(interrupts):
                 supply.fill(len(box.seen))
-                one_strike(storm, work, session, consumer, box)
-                strikes += 1
-                if strikes % 25 == 0:
-                    close_struck(storm, consumer)
+                one_strike(injector, work, session, consumer, box)
+                interrupts += 1
+                if interrupts % 25 == 0:
+                    close_struck(injector, consumer)
                     wait_until(lambda: emptied(consumer))  # noqa: B023  the background executor may be at it still
                     consumer = session.create_consumer("Q", prefetch=prefetch)
             if mode is AcknowledgeMode.CLIENT:
                 session.acknowledge()
-            close_struck(storm, own)
-        assert strikes > ENOUGH
+            close_struck(injector, own)
+        assert interrupts > MIN_INTERRUPTS
         rest: set[str | None] = set()
         with filler.create_session() as reading, reading.create_consumer("Q") as last:
             while (message := last.receive(0.5)) is not None:
@@ -136,19 +144,19 @@ def emptied(consumer: Any) -> bool:
     return bool(counters.buffered == counters.held == 0)
 
 
-def close_struck(storm: Lightning, target: Any) -> None:
+def close_struck(injector: SignalInjector, target: Any) -> None:
     """Close under fire until it is closed; the fire ends before a machine that is too busy for so short a time makes it endless."""
     tries = 0
     while not target.closed:
         tries += 1
         if tries < 200:
-            storm.hits(target.close)
+            injector.interrupts_call(target.close)
         else:
             target.close()
 
 
 @pytest.mark.rule("IF-40")
-@SWALLOWED
+@IGNORE_UNRAISABLE
 def test_a_transacted_move_is_all_or_nothing(url: str) -> None:
     """Messages are moved from one queue to another, each with its mark; whatever strikes, each is in exactly one of them."""
     with connect(url) as filler:
@@ -156,52 +164,52 @@ def test_a_transacted_move_is_all_or_nothing(url: str) -> None:
         filler.create_session().create_producer("Q").send_many(given)
         own = connect(url)
         session = own.create_session(AcknowledgeMode.TRANSACTED)
-        strikes = turns = 0
-        season = Season(SECONDS)
-        with lightning() as storm:
-            while season.lasts(strikes):
+        interrupts = turns = 0
+        period = InjectionPeriod(SECONDS)
+        with inject_signals() as injector:
+            while period.is_running(interrupts):
                 consumer = session.create_consumer("Q" if turns % 2 == 0 else "R", prefetch=10)
                 producer = session.create_producer("R" if turns % 2 == 0 else "Q")
-                while move(storm, session, consumer, producer):
-                    strikes += 1
-                    if strikes % 25 == 0:
+                while move(injector, session, consumer, producer):
+                    interrupts += 1
+                    if interrupts % 25 == 0:
                         break
-                close_struck(storm, consumer)
+                close_struck(injector, consumer)
                 turns += consumer.read_ahead.fetched == 0  # there is nothing left to move: back again
-            close_struck(storm, own)
-        assert strikes > ENOUGH
+            close_struck(injector, own)
+        assert interrupts > MIN_INTERRUPTS
         left, moved, failed = [texts_of(filler, queue) for queue in ("Q", "R", "DLQ")]  # struck too often
         assert Counter(left + moved + failed) == Counter(given)
         assert moved or turns
 
 
 @pytest.mark.rule("IF-40")
-@SWALLOWED
+@IGNORE_UNRAISABLE
 def test_a_struck_browser_holds_nothing(url: str) -> None:
     with connect(url) as filler:
         given = [str(number) for number in range(300)]
         filler.create_session().create_producer("Q").send_many(given)
         own = connect(url)
         session = own.create_session()
-        strikes = 0
-        season = Season(SECONDS / 2)
+        interrupts = 0
+        period = InjectionPeriod(SECONDS / 2)
 
         def browse() -> None:
             assert len(list(browser)) == len(given)
 
-        with lightning() as storm:
-            while season.lasts(strikes):
+        with inject_signals() as injector:
+            while period.is_running(interrupts):
                 browser = session.create_browser("Q")
-                while season.lasts(strikes) and not storm.hits(browse):
+                while period.is_running(interrupts) and not injector.interrupts_call(browse):
                     pass
-                strikes += 1
+                interrupts += 1
             assert [message.text for message in session.create_browser("Q")] == given
-            close_struck(storm, own)
-        assert strikes > ENOUGH
+            close_struck(injector, own)
+        assert interrupts > MIN_INTERRUPTS
         assert texts_of(filler, "Q") == given
 
 
-def move(storm: Lightning, session: Session, consumer: Any, producer: Any) -> bool:
+def move(injector: SignalInjector, session: Session, consumer: Any, producer: Any) -> bool:
     """Move messages until struck, and roll back what was struck: True. False where nothing is left."""
 
     def all_of_them() -> None:
@@ -209,7 +217,7 @@ def move(storm: Lightning, session: Session, consumer: Any, producer: Any) -> bo
             producer.send(message.text)
             session.commit()
 
-    if not storm.hits(all_of_them):
+    if not injector.interrupts_call(all_of_them):
         return False
     session.rollback()
     return True
@@ -234,11 +242,11 @@ def test_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
     assert consumer.receive(10) is not None
 
     def struck(*_: object) -> None:
-        raise Struck
+        raise SignalInterrupt
 
     with monkeypatch.context() as patch:
         patch.setattr(session._core.resources, "close_in_background", struck)
-        with pytest.raises(Struck):
+        with pytest.raises(SignalInterrupt):
             consumer.close()
     connection._core.background.call(lambda: None)
     assert consumer.closed
@@ -249,7 +257,7 @@ def test_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
 
 
 @pytest.mark.rule("IF-40")
-@SWALLOWED
+@IGNORE_UNRAISABLE
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
 def test_close_from_a_signal_handler(url: str, what: str) -> None:
     """The receive that the handler interrupted returns None, and everything closes."""
@@ -278,12 +286,12 @@ def test_close_from_a_signal_handler(url: str, what: str) -> None:
     own.close()
 
 
-@SWALLOWED
+@IGNORE_UNRAISABLE
 def test_ctrl_c_ends_a_receive_without_timeout(connection: Connection) -> None:
     consumer = connection.create_session().create_consumer("Q")
-    with lightning(0.1, 0.1, raises=KeyboardInterrupt) as storm:
+    with inject_signals(0.1, 0.1, raises=KeyboardInterrupt) as injector:
         began = time.monotonic()
-        assert storm.hits(consumer.receive)
+        assert injector.interrupts_call(consumer.receive)
         assert time.monotonic() - began < 10
 
 

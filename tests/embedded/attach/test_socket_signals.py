@@ -13,10 +13,10 @@ from jmsclient.transport.registry import register, unregister
 from jmsclient_embedded.attach.connector import attach
 from tests.support.embedded.attach import holding
 from tests.support.embedded.client import Client
-from tests.support.signals import ENOUGH, GUARDED, SWALLOWED, Season, lightning
+from tests.support.signals import IGNORE_UNRAISABLE, MIN_INTERRUPTS, THREAD_TIMEOUT, InjectionPeriod, inject_signals
 from tests.support.waiting import wait_until
 
-pytestmark = [GUARDED, SWALLOWED]
+pytestmark = [THREAD_TIMEOUT, IGNORE_UNRAISABLE]
 SECONDS = 1.5
 MESSAGES = 5000
 
@@ -61,20 +61,20 @@ def test_interrupted_attached_consumer_strands_no_messages(
     attached.create_session().create_producer("q", persistent=persistent).send_many(map(str, range(MESSAGES)))
     session = attached.create_session(mode)
     consumer = session.create_consumer("q", prefetch=20)
-    season = Season(SECONDS)
-    strikes = 0
+    period = InjectionPeriod(SECONDS)
+    interrupts = 0
 
     def take() -> None:
-        while season.lasts(strikes):
+        while period.is_running(interrupts):
             message = consumer.receive(0.01)
             if message is not None:
                 message.acknowledge()
 
-    with lightning(0.00005, 0.003) as storm:
-        while season.lasts(strikes):
-            strikes += storm.hits(take)
+    with inject_signals(0.00005, 0.003) as injector:
+        while period.is_running(interrupts):
+            interrupts += injector.interrupts_call(take)
     attached.close()
-    assert strikes > ENOUGH
+    assert interrupts > MIN_INTERRUPTS
     numbers = holder.admin.statistics("q")
     assert numbers.messages_acknowledged > 0
     assert numbers.messages_acknowledged + numbers.messages_current == MESSAGES

@@ -18,7 +18,7 @@ from jmsclient.message import PlainContent
 from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT
 from tests.support.embedded.client import Background, Client, Connect, content
-from tests.support.signals import GUARDED, SWALLOWED, lightning
+from tests.support.signals import IGNORE_UNRAISABLE, THREAD_TIMEOUT, inject_signals
 from tests.support.waiting import wait_until
 
 
@@ -189,16 +189,16 @@ def test_send_many_reports_confirmed_and_unsent_messages(client: Client, connect
 
 
 @pytest.mark.rule("IF-40")
-@GUARDED
-@SWALLOWED
+@THREAD_TIMEOUT
+@IGNORE_UNRAISABLE
 def test_interrupt_cancels_blocked_send_on_main_thread(client: Client, connection: Connection) -> None:
     """IF-31 with IF-40: the exception leaves at once, the message is never stored, the next sender is served."""
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
     with connection.create_session() as session:
         producer = session.create_producer("q", send_timeout=30)
-        with lightning(0.1, 0.1) as storm:
-            assert storm.hits(lambda: producer.send("never"))
+        with inject_signals(0.1, 0.1) as injector:
+            assert injector.interrupts_call(lambda: producer.send("never"))
         wait_until(lambda: client.stats().blocked_senders == 0)
         consume(client)
         assert client.numbers() == (0, 0)
