@@ -61,7 +61,7 @@ if "PGDATABASE" in os.environ:
 
 
 @pytest.mark.parametrize("settings", [{}, {"outbox": True}, {"outbox": True, "non_persistent": "bypass"}], ids=str)
-def test_an_on_commit_callback_sends_unless_the_transaction_is_rolled_back(jms, worker, settings):
+def test_on_commit_callback_sends_unless_transaction_rolls_back(jms, worker, settings):
     @worker.trigger("in", **settings)
     def handle(cents: str, delivery: Delivery, atomic: HistoryTransaction):
         transaction.on_commit(lambda: delivery.send("out", f"committed {cents}"))
@@ -94,7 +94,7 @@ def test_writes_and_sends_commit_with_the_history(jms, worker, action, call_coun
     assert (len(calls), jms.in_doubt) == (call_count, [])
 
 
-def test_concurrent_handlers_skip_duplicates_and_leave_no_connection(jms, worker):
+def test_concurrent_handlers_skip_duplicates_and_close_their_connections(jms, worker):
     used = set()
 
     @worker.trigger("in", concurrency=3)
@@ -112,7 +112,7 @@ def test_concurrent_handlers_skip_duplicates_and_leave_no_connection(jms, worker
         assert {one.connection for one in used} == {None}
 
 
-def test_a_stale_connection_is_replaced(jms, worker):
+def test_stale_connection_is_replaced(jms, worker):
     @worker.trigger("in")
     def handle(cents: str):
         Order.objects.create(cents=cents)
@@ -137,7 +137,7 @@ def test_async_handlers_use_the_orm(jms, worker):
     assert Order.objects.count() == 3
 
 
-def test_a_crash_of_the_relay_repeats_nothing(jms):
+def test_relay_crash_creates_no_duplicate_invoice(jms):
     worker = DjangoWorker()
 
     @worker.trigger("in")
@@ -163,7 +163,7 @@ def test_send_follows_savepoints_and_flush_empties_the_outbox():
     assert waiting() == 0
 
 
-def test_missing_tables_name_the_migration(capsys):
+def test_missing_tables_error_suggests_migrate(capsys):
     call_command("makemigrations", check=True)
     execute("DROP TABLE jmsclient_outbox")
     execute("DROP TABLE jmsclient_entries")
@@ -185,7 +185,7 @@ def test_missing_tables_name_the_migration(capsys):
         ({"HISTORY": "postgresql://host/shop"}, "does not include ORM writes"),
     ],
 )
-def test_the_system_check_explains_a_wrong_setting(settings, setting, text):
+def test_system_check_explains_a_wrong_setting(settings, setting, text):
     settings.JMSCLIENT = setting
     (problem,) = checks.run_checks()
     assert text in problem.msg
@@ -199,7 +199,7 @@ def test_middleware_is_loaded_by_path(settings):
         DjangoWorker()
 
 
-def test_another_engine_needs_another_history(jms, settings, monkeypatch):
+def test_unsupported_database_engine_requires_separate_history(jms, settings, monkeypatch):
     monkeypatch.setattr(type(connections["default"]), "vendor", "mysql")
     for call in (DjangoHistory, lambda: outbox.send("out", "x")):
         with pytest.raises(ConfigurationError, match="redis://"):
@@ -217,7 +217,7 @@ def test_another_engine_needs_another_history(jms, settings, monkeypatch):
     assert (jms.dead_letters, Order.objects.count()) == ([], 1)
 
 
-def test_the_fixture_refuses_a_real_database_and_an_open_transaction(jms, monkeypatch):
+def test_fixture_refuses_a_real_database_and_an_open_transaction(jms, monkeypatch):
     with transaction.atomic(), pytest.raises(ConfigurationError, match="transaction=True"):
         jms.run(DjangoWorker())
     monkeypatch.setitem(connection.settings_dict, "NAME", "shop")
@@ -235,19 +235,19 @@ class ArchiveRouter:
         return "archive" if model is Invoice else None
 
 
-def test_the_system_check_finds_a_router_to_another_database(settings):
+def test_system_check_finds_a_router_to_another_database(settings):
     settings.DATABASE_ROUTERS = [ArchiveRouter()]
     (problem,) = checks.run_checks()
     assert problem.id == "jmsclient.W002"
     assert "shop.Invoice go to database 'archive'" in problem.msg
 
 
-def test_the_system_check_finds_deferred_sqlite_transactions(monkeypatch):
+def test_system_check_finds_deferred_sqlite_transactions(monkeypatch):
     monkeypatch.setitem(connection.settings_dict, "OPTIONS", {})
     assert [one.id for one in checks.run_checks()] == (["jmsclient.W003"] if connection.vendor == "sqlite" else [])
 
 
-def test_a_burst_of_async_handlers_waits_for_connections(jms, monkeypatch):
+def test_burst_of_async_handlers_waits_for_connections(jms, monkeypatch):
     monkeypatch.setattr("jmsclient.contrib.django.connection_limit.MAX_CONNECTED_CALLS", 2)
     worker, started, connected, counts = DjangoWorker(discover=False), asyncio.Barrier(6), set(), []
 

@@ -30,7 +30,7 @@ def history(firewall):
         yield history
 
 
-def test_the_ping_before_a_handler_ends(jms, firewall, monkeypatch):
+def test_health_check_before_handler_times_out(jms, firewall, monkeypatch):
     monkeypatch.setattr(connections, "PING_TIMEOUT", 1.0)
     monkeypatch.setitem(connection.settings_dict, "CONN_HEALTH_CHECKS", True)
     worker = DjangoWorker(discover=False)
@@ -46,7 +46,7 @@ def test_the_ping_before_a_handler_ends(jms, firewall, monkeypatch):
     assert (jms.dead_letters, Order.objects.count()) == ([], 2)
 
 
-def test_the_connection_of_an_ended_thread_is_closed(monkeypatch):
+def test_connection_of_finished_thread_is_closed(monkeypatch):
     monkeypatch.setattr(connections, "SWEEP_INTERVAL", 0.5)
     opened = []
     thread = threading.Thread(target=lambda: opened.append(connection.cursor().connection))
@@ -56,14 +56,14 @@ def test_the_connection_of_an_ended_thread_is_closed(monkeypatch):
         until(lambda: opened[0].closed)
 
 
-def test_a_transaction_honours_conn_max_age_without_a_django_worker(history, monkeypatch):
+def test_transaction_honours_conn_max_age_without_a_django_worker(history, monkeypatch):
     monkeypatch.setitem(connection.settings_dict, "CONN_MAX_AGE", 0)
     with history.transaction(None):
         Order.objects.create(cents=1)
     assert connection.connection is None
 
 
-def test_a_forgotten_connection_is_replaced_before_the_transaction(history, firewall):
+def test_dropped_connection_is_replaced_before_transaction(history, firewall):
     with history.transaction(None):
         Order.objects.create(cents=1)
     firewall.forget()
@@ -73,7 +73,7 @@ def test_a_forgotten_connection_is_replaced_before_the_transaction(history, fire
 
 
 @pytest.mark.parametrize("statement", [b"shop_order", b"COMMIT\0"])
-def test_a_silent_statement_is_an_outage(history, firewall, statement):
+def test_unanswered_statement_raises_history_unavailable(history, firewall, statement):
     def handle():
         with history.transaction(None):
             firewall.forget_at = statement

@@ -80,7 +80,7 @@ class Service:
 
 
 @pytest.mark.parametrize("database", ["sqlite", pytest.param("postgresql", marks=pytest.mark.real)])
-def test_with_pytest_django(request, database):
+def test_django_cases_and_example_tests_pass(request, database):
     request.getfixturevalue(database)
     options = ["-c", EXAMPLE / "pytest.ini", "-p", "no:cacheprovider", "--noconftest", "--tb=short"]
     output = run(sys.executable, "-m", "pytest", *options, EXAMPLE, Path(__file__).with_name("django_cases.py"))
@@ -88,7 +88,7 @@ def test_with_pytest_django(request, database):
 
 
 @pytest.mark.real
-def test_silent_connections(postgresql, monkeypatch):
+def test_dropped_connection_cases_pass(postgresql, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(EXAMPLE.parents[1]))
     options = ["-c", EXAMPLE / "pytest.ini", "-p", "no:cacheprovider", "--noconftest", "--tb=short"]
     run(sys.executable, "-m", "pytest", *options, Path(__file__).with_name("django_silence.py"))

@@ -27,7 +27,7 @@ def scrape(worker):
     return {name: float(value) for name, value in re.findall(r"(?m)^jmsclient_(\w+)\S* (\S+)$", text)}
 
 
-def test_in_doubt_gauges(tmp_path, monkeypatch):
+def test_in_doubt_gauges_report_count_and_oldest_age(tmp_path, monkeypatch):
     def unavailable(_):
         raise HistoryUnavailableError("down")
 
@@ -48,7 +48,7 @@ def test_in_doubt_gauges(tmp_path, monkeypatch):
 
 
 @pytest.mark.parametrize("history", ["memory:", None])
-def test_the_longest_handler(history):
+def test_longest_handler_gauge_reports_running_handler(history):
     started, release = threading.Event(), threading.Event()
     with TestBroker() as broker:
         worker = Worker(broker.url, history=history)
@@ -82,7 +82,7 @@ def run(*bodies):
         assert len(jms.dead_letters) == len(bodies) - bodies.count("good")
 
 
-def test_failures_share_a_template_and_carry_their_exception(caplog):
+def test_failure_log_records_share_template_and_include_exception(caplog):
     run("a", "b", "%s")
     records = [one for one in caplog.records if one.levelname == "ERROR"]
     assert len({one.msg for one in records}) == 1
@@ -90,7 +90,7 @@ def test_failures_share_a_template_and_carry_their_exception(caplog):
     assert ["\n" in LineFormatter().format(one) for one in records] == [True, False, False]
 
 
-def test_opentelemetry_conventions():
+def test_opentelemetry_metrics_have_conventional_attributes_and_buckets():
     reader = InMemoryMetricReader()
     exporter = OpenTelemetryExporter(meter_provider=MeterProvider(metric_readers=[reader]))
     exporter.start()

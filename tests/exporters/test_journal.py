@@ -48,7 +48,7 @@ def journal(path: Path) -> Iterator[Journal]:
     one.stop()
 
 
-def test_what_steers_a_terminal_is_escaped_and_what_has_no_end_is_cut(tmp_path: Path) -> None:
+def test_control_characters_are_escaped_and_long_values_truncated(tmp_path: Path) -> None:
     path = tmp_path / "journal.jsonl"
     journal = Journal(path)
     journal.start()
@@ -60,7 +60,7 @@ def test_what_steers_a_terminal_is_escaped_and_what_has_no_end_is_cut(tmp_path: 
     assert json.loads(line)["message_id"].startswith("\x9b2J\x7f\u202eü")
 
 
-def test_each_event_is_a_line_with_its_fields_and_what_was_emitted_before_stop_is_written(journal: Journal, path: Path) -> None:
+def test_each_event_is_written_as_one_json_line(journal: Journal, path: Path) -> None:
     emit("trigger", "new", "is New", level=logging.DEBUG, trigger=Q, id="1", attempt=1, answer=None, state=logging)
     emit("trigger", "lease_lost", "was lost", level=logging.ERROR, trigger=Q, id="\ud800é")
     journal.stop()
@@ -81,7 +81,7 @@ def test_each_event_is_a_line_with_its_fields_and_what_was_emitted_before_stop_i
     assert opened["time"] <= new["time"] <= lost["time"] <= closed["time"] <= time.time()
 
 
-def test_a_stopped_journal_hears_nothing_and_stops_twice(journal: Journal, path: Path) -> None:
+def test_stop_is_idempotent_and_later_events_are_ignored(journal: Journal, path: Path) -> None:
     journal.stop()
     journal.stop()
     emit("trigger", "new", "later")
@@ -89,12 +89,14 @@ def test_a_stopped_journal_hears_nothing_and_stops_twice(journal: Journal, path:
     assert not [thread for thread in threading.enumerate() if thread.name == "jmsclient-journal"]
 
 
-def test_lines_are_written_while_it_runs_and_a_kill_loses_only_a_moment(journal: Journal, path: Path) -> None:
+def test_events_are_written_before_journal_stops(journal: Journal, path: Path) -> None:
     emit("trigger", "new", "", trigger=Q)
     wait_until(lambda: "new" in names(path))
 
 
-def test_whoever_emits_waits_for_nobody(journal: Journal, path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_emit_drops_events_instead_of_blocking_on_slow_writes(
+    journal: Journal, path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     writing, go_on = threading.Event(), threading.Event()
     write = journal._write
 
@@ -117,7 +119,7 @@ def test_whoever_emits_waits_for_nobody(journal: Journal, path: Path, monkeypatc
     assert dropped["count"] == 150
 
 
-def test_a_file_that_was_rotated_is_opened_anew(journal: Journal, path: Path) -> None:
+def test_rotated_file_is_reopened(journal: Journal, path: Path) -> None:
     emit("trigger", "before", "")
     wait_until(lambda: "before" in names(path))
     path.rename(path.with_suffix(".1"))
@@ -143,7 +145,7 @@ def test_several_journals_may_share_a_file(path: Path) -> None:
         assert [line["number"] for line in lines(path) if line["event"] == "new" and line["run"] == one.run] == list(range(500))
 
 
-def test_a_file_that_two_of_one_process_share_has_each_event_once(path: Path) -> None:
+def test_shared_journal_writes_each_event_once(path: Path) -> None:
     """Each hears all events of the process: written twice, each message would seem to have run twice."""
     first, second = SharedJournal(path), SharedJournal(path.parent / "." / path.name)
     first.start()
@@ -161,7 +163,7 @@ def test_a_file_that_two_of_one_process_share_has_each_event_once(path: Path) ->
     assert names(path)[4:] == ["journal_opened", "again", "journal_closed"]
 
 
-def test_two_workers_of_one_process_may_write_one_journal(path: Path) -> None:
+def test_two_workers_in_one_process_can_share_journal(path: Path) -> None:
     with ScriptedBackend() as backend:
         workers = [Worker(backend.url, name=name, history="memory:", options=WorkerOptions(journal=path)) for name in ("a", "b")]
         for number, worker in enumerate(workers):
@@ -178,7 +180,7 @@ def test_two_workers_of_one_process_may_write_one_journal(path: Path) -> None:
     assert (report.findings, report.ids, report.runs) == ([], 10, 1)
 
 
-def test_a_disk_that_is_full_is_told_once_and_its_lines_are_counted(
+def test_full_disk_is_reported_once_and_dropped_lines_counted(
     journal: Journal, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     heard: list[Event] = []
@@ -210,7 +212,7 @@ def test_a_disk_that_is_full_is_told_once_and_its_lines_are_counted(
 
 
 @pytest.mark.parametrize("how", ["refused", "cut short"])
-def test_what_a_full_disk_dropped_is_said_in_the_journal_once_it_can_be(
+def test_dropped_line_count_is_written_when_disk_has_space(
     journal: Journal, path: Path, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
     """A journal that has lost lines must not be taken for a clean one: that is said again until it is written."""
@@ -243,7 +245,7 @@ def test_what_a_full_disk_dropped_is_said_in_the_journal_once_it_can_be(
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
-def test_a_forked_childs_events_are_not_the_journals(journal: Journal, path: Path) -> None:
+def test_events_of_forked_child_are_not_written(journal: Journal, path: Path) -> None:
     program = (
         "import os, sys\n"
         "from jmsclient.events import emit\n"
@@ -261,13 +263,13 @@ def test_a_forked_childs_events_are_not_the_journals(journal: Journal, path: Pat
     assert names(other) == ["journal_opened", "parent", "journal_closed"]
 
 
-def test_a_file_that_cannot_be_written_is_refused_at_the_start(tmp_path: Path) -> None:
+def test_unwritable_path_fails_at_start(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match="cannot be written: No such file or directory"):
         Journal(tmp_path / "no" / "journal.jsonl").start()
 
 
 @pytest.mark.parametrize("wrong", ["", 5, b"x"])
-def test_what_journal_may_be(wrong: Any) -> None:
+def test_journal_option_rejects_invalid_paths(wrong: Any) -> None:
     with pytest.raises(ConfigurationError, match=r"journal=.*: expected the path of a file, or None"):
         WorkerOptions(journal=wrong)
 
@@ -275,7 +277,7 @@ def test_what_journal_may_be(wrong: Any) -> None:
 # -- of a worker ------------------------------------------------------------------------------------------------------
 
 
-def test_a_worker_writes_what_happens_to_each_message(path: Path) -> None:
+def test_worker_journals_lifecycle_of_each_message(path: Path) -> None:
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:", options=WorkerOptions(journal=path))
 

@@ -82,7 +82,7 @@ CLEAN = {
 
 
 @pytest.mark.parametrize("name", CLEAN)
-def test_what_is_as_it_should_be(name: str) -> None:
+def test_valid_event_sequences_produce_no_findings(name: str) -> None:
     report = checked(*CLEAN[name])
     assert report.findings == []
     assert report.clean
@@ -127,7 +127,7 @@ FAULTS = {
 
 
 @pytest.mark.parametrize("name", FAULTS)
-def test_each_fault_is_found_and_named(name: str) -> None:
+def test_each_violation_is_reported_with_its_kind(name: str) -> None:
     stories, kind, says = FAULTS[name]
     report = checked(*stories)
     (found,) = report.findings
@@ -136,7 +136,7 @@ def test_each_fault_is_found_and_named(name: str) -> None:
     assert not report.clean
 
 
-def test_what_a_kill_may_have_lost_is_only_perhaps() -> None:
+def test_finding_just_before_kill_is_marked_uncertain() -> None:
     cut = checked(story("claimed", "new", "completed"), closed=False)
     assert [(one.kind, one.certain) for one in cut.findings] == [(UNACKNOWLEDGED, False)]
     assert cut.clean
@@ -145,7 +145,7 @@ def test_what_a_kill_may_have_lost_is_only_perhaps() -> None:
     assert [(one.kind, one.certain) for one in earlier.findings] == [(UNACKNOWLEDGED, True)]
 
 
-def test_dropped_lines_are_a_finding_and_broken_ones_are_counted() -> None:
+def test_dropped_lines_are_reported_and_malformed_lines_counted() -> None:
     dropped = {"time": 1.0, "run": "a", "event": "journal_dropped", "count": 7}
     check = JournalCheck()
     check.read([json.dumps(dropped), "{", "", "[]", '{"event": "new"}', "null"])
@@ -156,20 +156,20 @@ def test_dropped_lines_are_a_finding_and_broken_ones_are_counted() -> None:
     assert (report.lines, report.unreadable) == (5, 4)
 
 
-def test_lines_of_one_process_keep_their_order_when_its_clock_is_set_back() -> None:
+def test_line_order_is_kept_when_clock_moves_backwards() -> None:
     lines = story(*DONE)
     for number, line in enumerate(lines):
         line["time"] -= number * 60.0
     assert checked(lines).findings == []
 
 
-def test_journals_are_read_together_in_the_order_of_time() -> None:
+def test_multiple_journals_are_merged_by_time() -> None:
     killed, second = story("claimed", "new"), story("in_doubt", "parked", "acknowledged", run="b", start=2000.0)
     assert checked(second, killed).findings == []
 
 
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0), (1, 2, 0)])
-def test_rotated_files_of_one_process_may_be_given_in_any_order(order: tuple[int, ...]) -> None:
+def test_rotated_files_can_be_read_in_any_order(order: tuple[int, ...]) -> None:
     """A shell gives `journal.jsonl*` with the newest first."""
     whole = [{**line, "time": line["time"] + number, "id": str(number)} for number in range(30) for line in story(*DONE)]
     rotated = [whole[:41], whole[41:83], whole[83:]]
@@ -189,20 +189,20 @@ def test_rotated_files_of_one_process_may_be_given_in_any_order(order: tuple[int
     ],
     ids=lambda text: text[:25],
 )
-def test_what_is_no_line_of_a_journal_is_counted(text: str) -> None:
+def test_invalid_line_is_counted_as_unreadable(text: str) -> None:
     check = JournalCheck()
     assert check.read([text, *map(json.dumps, story(*DONE))]) == 4
     assert check.report().unreadable == 1
 
 
-def test_a_journal_that_is_named_twice_is_read_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_journal_passed_twice_is_read_once(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     path = tmp_path / "journal.jsonl"
     path.write_text("".join(json.dumps(line) + "\n" for line in story(*DONE)))
     assert main(["history", "check", str(path), f"{tmp_path}/./journal.jsonl"]) == 0
     assert "1 journals, 4 lines" in capsys.readouterr().out
 
 
-def test_the_command_says_what_it_found_and_exits_with_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_command_prints_findings_and_sets_exit_code(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     good, bad = tmp_path / "good.jsonl", tmp_path / "bad.jsonl"
     good.write_text("".join(json.dumps(line) + "\n" for line in story(*DONE)))
     bad.write_text("".join(json.dumps({**line, "id": "2\x1b[2J"}) + "\n" for line in story("claimed", "new", "acknowledged")))

@@ -56,7 +56,7 @@ def test_prometheus_counts_by_trigger(registry: CollectorRegistry) -> None:
     assert b'"1"' not in generate_latest(registry)
 
 
-def test_prometheus_hears_nothing_after_stop() -> None:
+def test_prometheus_ignores_events_after_stop() -> None:
     registry = CollectorRegistry()
     exporter = PrometheusExporter(registry)
     exporter.start()
@@ -67,7 +67,7 @@ def test_prometheus_hears_nothing_after_stop() -> None:
     exporter.stop()
 
 
-def test_opentelemetry_speaks_by_the_messaging_conventions() -> None:
+def test_opentelemetry_metrics_follow_messaging_conventions() -> None:
     reader = InMemoryMetricReader()
     provider = MeterProvider(metric_readers=[reader])
     exporter = OpenTelemetryExporter(system="activemq", meter_provider=provider)
@@ -107,7 +107,7 @@ def busy_worker(look: Callable[[Worker], None]) -> None:
 
 
 @pytest.mark.rule("TR-65", "RA-26")
-def test_prometheus_has_every_counter_of_a_trigger_whatever_is_reset() -> None:
+def test_prometheus_exports_all_trigger_counters_despite_reset() -> None:
     registry = CollectorRegistry()
 
     def look(worker: Worker) -> None:
@@ -138,7 +138,7 @@ def test_prometheus_has_every_counter_of_a_trigger_whatever_is_reset() -> None:
 
 
 @pytest.mark.rule("TR-65", "RA-26")
-def test_opentelemetry_has_every_counter_of_a_trigger_whatever_is_reset() -> None:
+def test_opentelemetry_exports_all_trigger_counters_despite_reset() -> None:
     def look(worker: Worker) -> None:
         reader = InMemoryMetricReader()
         provider = MeterProvider(metric_readers=[reader])

@@ -64,7 +64,7 @@ def linked(span: ReadableSpan) -> list[int]:
 @pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 3}, {"transacted": True}], ids=str)
 @pytest.mark.parametrize("is_async", [False, True])
-def test_one_trace_leads_from_the_sender_through_the_handler_to_what_that_sends(
+def test_trace_covers_sender_handler_and_outgoing_messages(
     jms: Jms, session: Session, spans: Spans, settings: dict[str, Any], is_async: bool
 ) -> None:
     def book(delivery: Delivery) -> None:
@@ -104,7 +104,7 @@ def test_one_trace_leads_from_the_sender_through_the_handler_to_what_that_sends(
 
 
 @pytest.mark.rule("TR-74")
-def test_send_many_is_one_span_and_a_batch_links_to_each_sender(jms: Jms, session: Session, spans: Spans) -> None:
+def test_send_many_creates_one_span_that_batch_spans_link_to(jms: Jms, session: Session, spans: Spans) -> None:
     worker = Worker()
 
     @worker.trigger("orders", batch=50)
@@ -121,7 +121,7 @@ def test_send_many_is_one_span_and_a_batch_links_to_each_sender(jms: Jms, sessio
 
 
 @pytest.mark.rule("TR-74")
-def test_each_attempt_is_a_span_and_the_dead_letter_stays_in_its_trace(jms: Jms, session: Session, spans: Spans) -> None:
+def test_each_attempt_has_span_and_dead_letter_keeps_trace(jms: Jms, session: Session, spans: Spans) -> None:
     worker = Worker()
 
     @worker.trigger("orders", retry=Retry(1, first=0.001))
@@ -138,7 +138,7 @@ def test_each_attempt_is_a_span_and_the_dead_letter_stays_in_its_trace(jms: Jms,
     assert (jms.receive("again").properties["traceparent"], linked(spans["send again"][0])) == (FOREIGN, [9])
 
 
-def test_a_message_without_a_sound_context_begins_a_trace_whatever_span_the_worker_started_in(jms: Jms, spans: Spans) -> None:
+def test_message_without_valid_context_starts_new_trace(jms: Jms, spans: Spans) -> None:
     worker = Worker()
 
     @worker.trigger("orders")
@@ -157,7 +157,7 @@ def test_a_message_without_a_sound_context_begins_a_trace_whatever_span_the_work
 
 
 @pytest.mark.rule("TR-74")
-def test_only_the_copy_that_is_sent_gets_a_context_and_only_while_tracing(jms: Jms, session: Session, spans: Spans) -> None:
+def test_context_is_injected_into_sent_copy_only_while_tracing(jms: Jms, session: Session, spans: Spans) -> None:
     producer, message = session.create_producer("orders"), Message("tea", properties={"baggage": "two suitcases"})
     token = context.attach(baggage.set_baggage("tenant", "acme"))
     producer.send(message)
@@ -168,7 +168,7 @@ def test_only_the_copy_that_is_sent_gets_a_context_and_only_while_tracing(jms: J
     assert jms.receive("orders").properties["baggage"] == "two suitcases"
 
 
-def test_a_send_that_fails_says_so_and_a_temporary_queue_names_no_span(session: Session, spans: Spans) -> None:
+def test_failed_send_span_has_error_and_omits_temporary_queue_name(session: Session, spans: Spans) -> None:
     producer = session.create_producer(session.create_temporary_queue())
     producer.close()
     with pytest.raises(IllegalStateError):
@@ -176,7 +176,7 @@ def test_a_send_that_fails_says_so_and_a_temporary_queue_names_no_span(session: 
     assert spans["send"][0].attributes["error.type"] == "jmsclient.errors.IllegalStateError"
 
 
-def test_a_propagator_may_have_hyphens_in_its_names(
+def test_hyphens_in_propagator_header_names_are_escaped(
     jms: Jms, session: Session, spans: Spans, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     class Hyphenated(TraceContextTextMapPropagator):
@@ -193,7 +193,7 @@ def test_a_propagator_may_have_hyphens_in_its_names(
 
 @pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("broken", ["sdk.trace.Tracer.start_span", "sdk.trace.Span.end", "propagate.get_global_textmap"])
-def test_a_fault_of_tracing_is_told_once_and_touches_no_message(
+def test_tracing_failure_is_logged_once_and_messages_still_flow(
     jms: Jms, session: Session, spans: Spans, broken: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(f"opentelemetry.{broken}", None)
@@ -210,7 +210,7 @@ def test_a_fault_of_tracing_is_told_once_and_touches_no_message(
 
 
 @pytest.mark.rule("TR-74")
-def test_sends_of_many_tasks_go_out_together_and_each_has_its_own_span_until_it_is_answered(spans: Spans) -> None:
+def test_concurrent_async_sends_each_get_their_own_span(spans: Spans) -> None:
     async def request(producer: aio.MessageProducer, body: str) -> None:
         with spans.own(body):
             await (producer.send_many([body]) if body == "many" else producer.send(body))
@@ -235,9 +235,7 @@ def test_sends_of_many_tasks_go_out_together_and_each_has_its_own_span_until_it_
 @pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
 @pytest.mark.parametrize("is_async", [False, True])
-def test_each_message_received_and_each_acknowledge_is_a_span(
-    jms: Jms, spans: Spans, mode: AcknowledgeMode, is_async: bool
-) -> None:
+def test_each_receive_and_acknowledge_creates_span(jms: Jms, spans: Spans, mode: AcknowledgeMode, is_async: bool) -> None:
     def receive() -> None:
         with connect(jms.url) as connection:
             consumer = connection.create_session(mode).create_consumer("orders")
@@ -262,7 +260,7 @@ def test_each_message_received_and_each_acknowledge_is_a_span(
 
 
 @pytest.mark.rule("RA-22")
-def test_an_interrupt_in_the_span_of_a_receive_loses_no_message(jms: Jms, session: Session, spans: Spans) -> None:
+def test_interrupt_in_receive_span_loses_no_message(jms: Jms, session: Session, spans: Spans) -> None:
     jms.send("orders", "tea")
     consumer = session.create_consumer("orders")
     with patch.object(spans, "on_end", side_effect=KeyboardInterrupt), pytest.raises(KeyboardInterrupt):
@@ -271,7 +269,7 @@ def test_an_interrupt_in_the_span_of_a_receive_loses_no_message(jms: Jms, sessio
 
 
 @pytest.mark.rule("TR-74")
-def test_a_listener_runs_in_its_senders_trace(jms: Jms, session: Session, spans: Spans) -> None:
+def test_listener_runs_in_its_senders_trace(jms: Jms, session: Session, spans: Spans) -> None:
     done = threading.Event()
 
     def listener(message: Message) -> None:
@@ -291,7 +289,7 @@ def test_a_listener_runs_in_its_senders_trace(jms: Jms, session: Session, spans:
 
 
 @pytest.mark.rule("TR-74")
-def test_what_a_trigger_settles_is_a_span(jms: Jms, spans: Spans) -> None:
+def test_trigger_settlements_create_spans(jms: Jms, spans: Spans) -> None:
     worker = Worker()
 
     @worker.trigger("orders", on_error="redeliver")
@@ -307,7 +305,7 @@ def test_what_a_trigger_settles_is_a_span(jms: Jms, spans: Spans) -> None:
 
 
 @pytest.mark.rule("TR-74")
-def test_a_system_that_is_given_wins_over_the_brokers_own_name(session: Session, request: pytest.FixtureRequest) -> None:
+def test_explicit_system_name_overrides_broker_name(session: Session, request: pytest.FixtureRequest) -> None:
     spans = Spans("servicebus")
     spans.tracing.start()
     request.addfinalizer(spans.tracing.stop)
@@ -317,13 +315,13 @@ def test_a_system_that_is_given_wins_over_the_brokers_own_name(session: Session,
 
 @pytest.mark.rule("TR-74")
 @pytest.mark.parametrize("verb", Verb)
-def test_every_outcome_has_a_name_of_the_conventions(verb: Verb) -> None:
+def test_every_settlement_maps_to_conventional_operation_name(verb: Verb) -> None:
     assert SETTLEMENTS[verb] in ("ack", "release", "reject")
 
 
 @pytest.mark.rule("TR-74")
 @pytest.mark.real
-def test_the_context_travels_through_artemis(artemis_url: str, spans: Spans) -> None:
+def test_trace_context_propagates_through_artemis(artemis_url: str, spans: Spans) -> None:
     worker, name = Worker(artemis_url), f"traced-{secrets.token_hex(4)}"
     handled: queue.SimpleQueue[None] = queue.SimpleQueue()
     worker.trigger(name, concurrency=4)(lambda: handled.put(None))

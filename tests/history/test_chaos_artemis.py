@@ -180,7 +180,7 @@ def test_on_artemis_each_id_runs_once_or_is_in_doubt(artemis_url: str, redis_url
 
 
 @pytest.mark.rule("TR-37")
-def test_on_artemis_with_transacted_handlers(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
+def test_on_artemis_transacted_handlers_run_each_id_at_most_once(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
     """The broker rolls back what a killed one had not committed: what it sent is gone, and its message is In Doubt. Killed after
     the commit and before it is completed, a message is gone from the queue, its work done once."""
     outcome = chaos(artemis_url, redis_url, tmp_path, messages=600, seconds=4.0, out=True, transacted=True)
@@ -189,7 +189,7 @@ def test_on_artemis_with_transacted_handlers(artemis_url: str, redis_url: str, t
 
 
 @pytest.mark.rule("TR-43")
-def test_clocks_twenty_minutes_apart_change_nothing(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
+def test_twenty_minute_clock_skew_causes_no_duplicates(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
     """With a lease of one second: every entry of one worker would be abandoned, or its own never, were the clocks asked."""
     ahead = (0.0, CLOCK_AHEAD, 0.0, -CLOCK_AHEAD)
     outcome = chaos(artemis_url, redis_url, tmp_path, messages=600, seconds=4.0, ahead=ahead)
@@ -198,7 +198,7 @@ def test_clocks_twenty_minutes_apart_change_nothing(artemis_url: str, redis_url:
     assert max(times) - min(times) > 2 * CLOCK_AHEAD, "the workers' clocks were that far apart"
 
 
-def test_artemis_itself_killed_meanwhile(artemis: Artemis, redis_url: str, tmp_path: Path) -> None:
+def test_artemis_kill_and_restart_causes_no_duplicates(artemis: Artemis, redis_url: str, tmp_path: Path) -> None:
     """What was acknowledged on its way comes again and is a Duplicate, what was sent on its way makes its message In Doubt; the
     workers go on by themselves."""
 

@@ -60,7 +60,7 @@ def test_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, tmp_path: Pat
 
 
 @pytest.mark.rule("TR-36")
-def test_on_postgresql_in_the_handlers_transaction_each_id_runs_once(postgresql_url: str, tmp_path: Path) -> None:
+def test_on_postgresql_transactional_handler_runs_each_id_once(postgresql_url: str, tmp_path: Path) -> None:
     trigger, store, journal = f"orders-{uuid4().hex}", tmp_path / "broker.db", tmp_path / "journal.jsonl"
     names = [str(number) for number in range(MESSAGES)]
     with closing(psycopg.connect(postgresql_url, autocommit=True)) as database:

@@ -35,7 +35,7 @@ def ids(parked: list[ParkedMessage]) -> list[str]:
 
 
 @pytest.mark.rule("TR-34")
-def test_a_decision_is_kept_with_who_and_when_until_it_is_carried_out(history: DocumentHistory) -> None:
+def test_decision_is_stored_with_author_and_time(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert history.in_doubt(T) == []
@@ -51,7 +51,7 @@ def test_a_decision_is_kept_with_who_and_when_until_it_is_carried_out(history: D
 
 
 @pytest.mark.rule("TR-34")
-def test_new_is_claimed_by_one_and_its_copy_stays_until_completed(history: DocumentHistory) -> None:
+def test_message_decided_new_is_claimed_once_and_then_completed(history: DocumentHistory) -> None:
     park(history)
     assert not carry_out(history, "w").done  # nobody has decided
     history.decide(T, "1", Status.NEW, "ada")
@@ -69,7 +69,7 @@ def test_new_is_claimed_by_one_and_its_copy_stays_until_completed(history: Docum
 
 
 @pytest.mark.rule("TR-34")
-def test_of_fifty_that_carry_it_out_one_claims_it(history: DocumentHistory) -> None:
+def test_only_one_of_fifty_threads_claims_decided_message(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     won: list[str] = []
@@ -89,7 +89,7 @@ def test_of_fifty_that_carry_it_out_one_claims_it(history: DocumentHistory) -> N
 
 
 @pytest.mark.rule("TR-34")
-def test_a_worker_that_dies_with_it_leaves_it_in_doubt_and_decidable(history: DocumentHistory) -> None:
+def test_worker_crash_returns_decided_message_to_in_doubt(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "dead", lease=0.05, history_ttl=0.1).done
@@ -102,7 +102,7 @@ def test_a_worker_that_dies_with_it_leaves_it_in_doubt_and_decidable(history: Do
 
 
 @pytest.mark.rule("TR-34")
-def test_parked_again_it_is_undecided(history: DocumentHistory) -> None:
+def test_parking_again_clears_decision(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "w").done
@@ -113,7 +113,7 @@ def test_parked_again_it_is_undecided(history: DocumentHistory) -> None:
 
 
 @pytest.mark.rule("TR-34")
-def test_given_up_before_it_ran_it_is_decided_as_before(history: DocumentHistory) -> None:
+def test_release_before_run_keeps_decision(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "w").done
@@ -124,7 +124,7 @@ def test_given_up_before_it_ran_it_is_decided_as_before(history: DocumentHistory
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("state", [State.RETRYING, State.FAILED])
-def test_planned_again_or_being_dead_lettered_it_is_left_to_a_worker(history: DocumentHistory, state: State) -> None:
+def test_retrying_or_failed_decided_message_is_listed_after_lease(history: DocumentHistory, state: State) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "w").done
@@ -137,7 +137,7 @@ def test_planned_again_or_being_dead_lettered_it_is_left_to_a_worker(history: Do
 
 
 @pytest.mark.rule("TR-34")
-def test_a_late_complete_of_the_old_owner_settles_it(history: DocumentHistory) -> None:
+def test_late_completion_by_previous_owner_settles_parked_message(history: DocumentHistory) -> None:
     park(history)
     history.complete(T, "1", token="owner")
     assert (history.in_doubt(T), history.get(T, "1")) == ([], None)
@@ -148,7 +148,7 @@ def test_a_late_complete_of_the_old_owner_settles_it(history: DocumentHistory) -
 
 
 @pytest.mark.rule("TR-34")
-def test_once_it_runs_a_late_complete_is_refused(history: DocumentHistory) -> None:
+def test_late_completion_is_rejected_once_decided_message_is_claimed(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "w").done
@@ -157,7 +157,7 @@ def test_once_it_runs_a_late_complete_is_refused(history: DocumentHistory) -> No
 
 
 @pytest.mark.rule("TR-34")
-def test_a_duplicate_is_completed_under_the_token_it_has(history: DocumentHistory) -> None:
+def test_message_decided_duplicate_completes_with_existing_token(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.DUPLICATE, "ada")
     assert not carry_out(history, "w").done
@@ -171,14 +171,14 @@ def test_a_duplicate_is_completed_under_the_token_it_has(history: DocumentHistor
 
 
 @pytest.mark.rule("TR-34")
-def test_the_last_decision_holds(history: DocumentHistory) -> None:
+def test_later_decision_overrides_earlier_decision(history: DocumentHistory) -> None:
     park(history)
     history.decide(T, "1", Status.DUPLICATE, "ada")
     history.decide(T, "1", "new", "bob")
     assert carry_out(history, "w").done
 
 
-def test_a_decision_about_nothing_is_refused(history: DocumentHistory) -> None:
+def test_invalid_decisions_are_rejected(history: DocumentHistory) -> None:
     with pytest.raises(IllegalStateError, match="no message '9'"):
         history.decide(T, "9", Status.NEW, "ada")
     history.claim(T, "running", token="a")
@@ -192,7 +192,7 @@ def test_a_decision_about_nothing_is_refused(history: DocumentHistory) -> None:
 
 
 @pytest.mark.rule("TR-32")
-def test_one_id_from_two_sources_is_two_messages(history: DocumentHistory) -> None:
+def test_same_id_from_two_sources_is_decided_separately(history: DocumentHistory) -> None:
     park(history, source="uuid")
     park(history)
     with pytest.raises(ConfigurationError, match="source="):
@@ -202,7 +202,7 @@ def test_one_id_from_two_sources_is_two_messages(history: DocumentHistory) -> No
 
 
 @pytest.mark.rule("TR-32")
-def test_a_long_id_is_decided_by_the_id_that_the_message_has(history: DocumentHistory) -> None:
+def test_long_id_can_be_decided_by_its_original_value(history: DocumentHistory) -> None:
     long = "x" * 500
     history.park(T, long, token="parker", envelope=b"", reason="abandoned")
     history.decide(T, long, Status.NEW, "ada")
@@ -212,7 +212,7 @@ def test_a_long_id_is_decided_by_the_id_that_the_message_has(history: DocumentHi
 @pytest.mark.rule("TR-32")
 @pytest.mark.parametrize("source", [None, "uuid"])
 @pytest.mark.parametrize("id_", ["x" * 5000, "\ud800", "sha256:" + "0" * 64, "sha256:"])
-def test_an_id_that_is_hashed_is_decided_by_either_form(history: DocumentHistory, id_: str, source: str | None) -> None:
+def test_hashed_id_can_be_decided_by_original_or_hash(history: DocumentHistory, id_: str, source: str | None) -> None:
     for form in (id_, stored_id(id_)):
         history.park(T, id_, token=new_token(), envelope=b"x", reason="abandoned", source="uuid")
         history.decide(T, form, Status.DUPLICATE, "ada", source=source)
@@ -222,7 +222,7 @@ def test_an_id_that_is_hashed_is_decided_by_either_form(history: DocumentHistory
             history.decide(T, id_ + "x", Status.NEW, "ada", source=source)
 
 
-def test_decided_gives_the_oldest_first_and_at_most_the_limit(history: DocumentHistory) -> None:
+def test_decided_returns_oldest_first_up_to_limit(history: DocumentHistory) -> None:
     for number in range(4):
         park(history, str(number))
     for number in (3, 0, 2):
@@ -232,7 +232,7 @@ def test_decided_gives_the_oldest_first_and_at_most_the_limit(history: DocumentH
     assert history.decided("another") == []
 
 
-def test_a_file_of_format_1_is_read_and_its_copies_can_be_decided(tmp_path: Path) -> None:
+def test_messages_parked_in_format_1_file_can_be_decided(tmp_path: Path) -> None:
     path = tmp_path / "history.db"
     with open_history(f"sqlite:{path}") as history:
         park(history)

@@ -16,7 +16,7 @@ from jmsclient.history.entries import Command, State, apply
     ("count", "despite_loss", "claims"),
     [(1, False, True), (2, False, False), (-1, False, False), (2, True, True), (-1, True, True)],
 )
-def test_a_cautious_store_claims_only_a_first_delivery(count: int, despite_loss: bool, claims: bool) -> None:
+def test_cautious_store_claims_only_a_first_delivery(count: int, despite_loss: bool, claims: bool) -> None:
     # Whoever runs abandoned messages again (take_over) has not said that lost ones may run.
     command = Claim(trigger="t", id="1", token="a", delivery_count=count, take_over=True, despite_loss=despite_loss)
     after, reply = apply(None, command, 10.0, cautious=True)
@@ -25,7 +25,7 @@ def test_a_cautious_store_claims_only_a_first_delivery(count: int, despite_loss:
 
 
 @pytest.mark.rule("TR-39")
-def test_the_fencing_number_is_the_larger_of_last_and_time() -> None:
+def test_fencing_token_increases_when_clock_moves_backwards() -> None:
     first, _ = apply(None, Claim(trigger="t", id="1", token="a", lease=-5.0), 10.0)
     assert first is not None
     assert first.fencing_token == 10_000_000
@@ -34,13 +34,13 @@ def test_the_fencing_number_is_the_larger_of_last_and_time() -> None:
     assert second.fencing_token == 10_000_001
 
 
-def test_only_commands_are_applied() -> None:
+def test_apply_rejects_unknown_command_type() -> None:
     with pytest.raises(TypeError, match="not a history command"):
         apply(None, Command(trigger="t", id="1", token="a"), 0.0)
 
 
 @pytest.mark.rule("TR-41")
-def test_a_missing_deadline_is_as_long_as_the_entry() -> None:
+def test_claim_without_lease_locks_until_entry_expires() -> None:
     stored, _ = apply(None, Claim(trigger="t", id="1", token="a", lease=None, history_ttl=50.0), 10.0)
     assert stored is not None
     assert (stored.state, stored.lease_until, stored.locked_until, stored.expires_at) == (State.PROCESSING, None, 60.0, 60.0)

@@ -23,7 +23,7 @@ def work(history: MemoryHistory, first: int, number: int, *, lease: float, histo
         history.exchange([Complete(trigger=T, id=one, token="a", history_ttl=history_ttl) for one in ids])
 
 
-def test_ten_thousand_ids_in_memory_never_take_more_than_three_seconds_worth() -> None:
+def test_memory_history_size_is_bounded_by_history_ttl() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         for second in range(10):
@@ -38,7 +38,7 @@ def test_ten_thousand_ids_in_memory_never_take_more_than_three_seconds_worth() -
 
 
 @pytest.mark.real
-def test_on_redis_nothing_is_left_but_the_mark(start_redis: Callable[..., RedisProgram]) -> None:
+def test_redis_keeps_only_loss_mark_after_entries_expire(start_redis: Callable[..., RedisProgram]) -> None:
     server = start_redis()
     ttl, rate = 0.5, 2000
     with open_history(server.url) as history:
@@ -54,7 +54,7 @@ def test_on_redis_nothing_is_left_but_the_mark(start_redis: Callable[..., RedisP
 
 
 @pytest.mark.rule("TR-44")
-def test_what_is_over_is_absent_although_nothing_swept_it() -> None:
+def test_expired_entry_is_absent_before_sweep() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history._sweeper.close()

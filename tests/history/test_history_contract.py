@@ -38,7 +38,7 @@ def done(replies: list[Reply]) -> list[bool]:
 
 
 @pytest.mark.rule("TR-38")
-def test_commands_that_are_alike_are_answered_in_their_order_whatever_is_there(history: DocumentHistory) -> None:
+def test_command_batch_replies_in_order_for_any_entry_state(history: DocumentHistory) -> None:
     history.claim(T, "done", token="earlier")
     history.complete(T, "done", token="earlier")
     history.claim(T, "runs", token="other")
@@ -59,7 +59,7 @@ def test_commands_that_are_alike_are_answered_in_their_order_whatever_is_there(h
 
 
 @pytest.mark.rule("TR-38")
-def test_several_kinds_of_commands_go_in_one_group_in_the_order_given(history: DocumentHistory) -> None:
+def test_mixed_command_batches_run_in_order(history: DocumentHistory) -> None:
     claim, complete = Claim(trigger=T, id="", token="", brief=True), Complete(trigger=T, id="", token="")
     asked = [
         CommandBatch(claim, ["1", "2", "3"], ["a", "b", "c"], lasting=True),
@@ -82,7 +82,7 @@ def test_several_kinds_of_commands_go_in_one_group_in_the_order_given(history: D
 
 
 @pytest.mark.rule("TR-38")
-def test_the_first_claim_wins_and_the_second_is_shown_the_first(history: DocumentHistory) -> None:
+def test_first_claim_wins_and_second_returns_existing_entry(history: DocumentHistory) -> None:
     first = history.claim(T, "1", token="a")
     assert (first.claimed, first.entry, first.attempt) == (True, None, 1)
     second = history.claim(T, "1", token="b")
@@ -93,13 +93,13 @@ def test_the_first_claim_wins_and_the_second_is_shown_the_first(history: Documen
 
 
 @pytest.mark.rule("TR-39")
-def test_a_repeated_claim_answers_as_the_first_time(history: DocumentHistory) -> None:
+def test_repeated_claim_returns_same_result(history: DocumentHistory) -> None:
     first = history.claim(T, "1", token="a")
     assert history.claim(T, "1", token="a") == first
 
 
 @pytest.mark.rule("TR-39")
-def test_a_repeated_take_over_shows_the_abandoned_run_again(history: DocumentHistory) -> None:
+def test_repeated_takeover_returns_abandoned_entry_again(history: DocumentHistory) -> None:
     abandon(history, "1")
     first = history.claim(T, "1", token="b", take_over=True)
     again = history.claim(T, "1", token="b", take_over=True)
@@ -111,7 +111,7 @@ def test_a_repeated_take_over_shows_the_abandoned_run_again(history: DocumentHis
 
 
 @pytest.mark.rule("TR-39")
-def test_the_fencing_number_rises_with_each_owner(history: DocumentHistory) -> None:
+def test_fencing_token_increases_with_each_owner(history: DocumentHistory) -> None:
     numbers = [history.claim(T, "1", token="0", lease=0.0).fencing_token]
     numbers += [history.claim(T, "1", token=token, lease=0.0, take_over=True).fencing_token for token in "123"]
     history.release(T, "1", token="3")
@@ -121,7 +121,7 @@ def test_the_fencing_number_rises_with_each_owner(history: DocumentHistory) -> N
 
 @pytest.mark.rule("TR-36", "TR-41")
 @pytest.mark.parametrize("lease", [0.0, -5.0], ids=["zero", "past"])
-def test_a_lease_that_is_over_leaves_an_abandoned_entry(history: DocumentHistory, lease: float) -> None:
+def test_expired_lease_leaves_abandoned_entry(history: DocumentHistory, lease: float) -> None:
     history.claim(T, "1", token="a", lease=lease)
     refused = history.claim(T, "1", token="b")
     assert not refused.claimed
@@ -131,7 +131,7 @@ def test_a_lease_that_is_over_leaves_an_abandoned_entry(history: DocumentHistory
 
 
 @pytest.mark.rule("TR-41")
-def test_a_lease_not_given_locks_until_history_ttl(history: DocumentHistory) -> None:
+def test_claim_without_lease_locks_until_history_ttl(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a", lease=None, history_ttl=500.0)
     refused = history.claim(T, "1", token="b", take_over=True)
     assert not refused.claimed
@@ -140,7 +140,7 @@ def test_a_lease_not_given_locks_until_history_ttl(history: DocumentHistory) -> 
 
 
 @pytest.mark.rule("TR-41")
-def test_a_lease_missing_in_the_store_locks_until_history_ttl(history: DocumentHistory, forge: Forge) -> None:
+def test_stored_entry_without_lease_locks_until_history_ttl(history: DocumentHistory, forge: Forge) -> None:
     history.claim(T, "1", token="a", lease=0.0, history_ttl=500.0)
     forge(history, T, "1", lease=None)
     refused = history.claim(T, "1", token="b", take_over=True)
@@ -151,7 +151,7 @@ def test_a_lease_missing_in_the_store_locks_until_history_ttl(history: DocumentH
 
 
 @pytest.mark.rule("TR-41")
-def test_a_lease_in_the_future_is_alive_and_told(history: DocumentHistory) -> None:
+def test_lookup_reports_remaining_lease_time(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a", lease=60.0)
     entry = history.lookup(T, "1")
     assert entry is not None
@@ -159,7 +159,7 @@ def test_a_lease_in_the_future_is_alive_and_told(history: DocumentHistory) -> No
 
 
 @pytest.mark.rule("TR-46")
-def test_a_planned_retry_is_claimed_with_the_next_attempt(history: DocumentHistory) -> None:
+def test_planned_retry_is_claimed_with_the_next_attempt(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a", to=State.RETRYING, reason="handler")
     second = history.claim(T, "1", token="b")
@@ -170,7 +170,7 @@ def test_a_planned_retry_is_claimed_with_the_next_attempt(history: DocumentHisto
 
 
 @pytest.mark.rule("TR-57")
-def test_a_retry_in_place_keeps_its_lease_against_others_only(history: DocumentHistory) -> None:
+def test_in_place_retry_can_be_claimed_only_by_owner(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a", to=State.RETRYING, lease=60.0)
     other = history.claim(T, "1", token="b")
@@ -182,7 +182,7 @@ def test_a_retry_in_place_keeps_its_lease_against_others_only(history: DocumentH
 
 
 @pytest.mark.rule("TR-47")
-def test_another_body_hash_is_never_claimed(history: DocumentHistory) -> None:
+def test_claim_with_different_body_hash_is_refused(history: DocumentHistory) -> None:
     def claim(token: str, body_hash: bytes | None) -> bool:
         command = Claim(trigger=T, id="1", token=token, lease=0.0, take_over=True, body_hash=body_hash)
         return history.exchange([command])[0].done
@@ -195,7 +195,7 @@ def test_another_body_hash_is_never_claimed(history: DocumentHistory) -> None:
     assert entry.body_hash == b"\x00\xff1"
 
 
-def test_a_claim_names_its_owner(history: DocumentHistory) -> None:
+def test_claim_records_its_owner(history: DocumentHistory) -> None:
     history.exchange([Claim(trigger=T, id="1", token="a", owner="host é/7")])
     entry = history.lookup(T, "1")
     assert entry is not None
@@ -206,7 +206,7 @@ def test_a_claim_names_its_owner(history: DocumentHistory) -> None:
 
 
 @pytest.mark.rule("TR-39")
-def test_complete_is_done_by_its_owner_even_past_the_lease(history: DocumentHistory) -> None:
+def test_owner_can_complete_after_lease_expires(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     history.complete(T, "1", token="a", outcome="done")
     history.complete(T, "1", token="a", outcome="ignored: a repeat")
@@ -216,7 +216,7 @@ def test_complete_is_done_by_its_owner_even_past_the_lease(history: DocumentHist
 
 
 @pytest.mark.rule("TR-39")
-def test_complete_by_another_token_is_lease_lost(history: DocumentHistory) -> None:
+def test_complete_with_wrong_token_raises_lease_lost(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     with pytest.raises(LeaseLostError, match="another owner"):
         history.complete(T, "1", token="b")
@@ -224,13 +224,13 @@ def test_complete_by_another_token_is_lease_lost(history: DocumentHistory) -> No
 
 
 @pytest.mark.rule("TR-39")
-def test_complete_of_an_absent_entry_writes_it_anew(history: DocumentHistory) -> None:
+def test_complete_recreates_missing_entry(history: DocumentHistory) -> None:
     history.complete(T, "1", token="a")
     assert state(history, "1") is State.COMPLETED
 
 
 @pytest.mark.rule("TR-37")
-def test_what_is_completed_is_never_claimed_released_renewed_or_parked(history: DocumentHistory) -> None:
+def test_completed_entry_cannot_be_claimed_released_renewed_or_parked(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.complete(T, "1", token="a")
     key = {"trigger": T, "id": "1"}
@@ -254,7 +254,7 @@ def test_what_is_completed_is_never_claimed_released_renewed_or_parked(history: 
 
 
 @pytest.mark.rule("TR-45")
-def test_a_release_without_a_run_leaves_nothing_and_may_be_repeated(history: DocumentHistory) -> None:
+def test_release_before_run_removes_entry_and_is_idempotent(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a")
     history.release(T, "1", token="a")
@@ -263,7 +263,7 @@ def test_a_release_without_a_run_leaves_nothing_and_may_be_repeated(history: Doc
 
 
 @pytest.mark.rule("TR-46")
-def test_a_release_without_a_run_leaves_the_planned_retry(history: DocumentHistory) -> None:
+def test_release_before_run_restores_planned_retry(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a", to=State.RETRYING)
     history.claim(T, "1", token="b")
@@ -276,7 +276,7 @@ def test_a_release_without_a_run_leaves_the_planned_retry(history: DocumentHisto
 
 
 @pytest.mark.rule("TR-37")
-def test_a_release_of_a_take_over_leaves_the_abandoned_run_and_its_owner(history: DocumentHistory) -> None:
+def test_releasing_takeover_restores_abandoned_entry_and_owner(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     assert history.claim(T, "1", token="b", take_over=True).claimed
     history.release(T, "1", token="b")
@@ -288,14 +288,14 @@ def test_a_release_of_a_take_over_leaves_the_abandoned_run_and_its_owner(history
 
 
 @pytest.mark.rule("TR-39")
-def test_release_by_another_token_is_lease_lost(history: DocumentHistory) -> None:
+def test_release_with_wrong_token_raises_lease_lost(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     with pytest.raises(LeaseLostError):
         history.release(T, "1", token="b")
 
 
 @pytest.mark.rule("TR-45")
-def test_failed_is_remembered_until_it_is_completed(history: DocumentHistory) -> None:
+def test_failed_state_is_kept_until_completion(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     history.release(T, "1", token="a", to=State.FAILED, reason="handler")
     found = history.claim(T, "1", token="b", take_over=True)
@@ -306,7 +306,7 @@ def test_failed_is_remembered_until_it_is_completed(history: DocumentHistory) ->
     assert state(history, "1") is State.COMPLETED
 
 
-def test_a_release_tells_its_own_reason_only(history: DocumentHistory) -> None:
+def test_release_without_reason_clears_previous_reason(history: DocumentHistory) -> None:
     history.release(T, "1", token="a", to=State.RETRYING, reason="first")
     history.release(T, "1", token="a", to=State.FAILED)
     entry = history.lookup(T, "1")
@@ -314,13 +314,13 @@ def test_a_release_tells_its_own_reason_only(history: DocumentHistory) -> None:
     assert (entry.state, entry.reason) == (State.FAILED, None)
 
 
-def test_a_release_to_another_state_is_refused_before_anything_is_sent(history: DocumentHistory) -> None:
+def test_release_to_invalid_state_raises_value_error(history: DocumentHistory) -> None:
     with pytest.raises(ValueError, match=r"RETRYING or State\.FAILED"):
         history.release(T, "1", token="a", to=State.COMPLETED)
 
 
 @pytest.mark.rule("TR-39", "TR-40")
-def test_renew_prolongs_the_lease_and_writes_a_lost_entry_anew(history: DocumentHistory) -> None:
+def test_renew_extends_lease_and_recreates_missing_entry(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     history.renew(T, "1", token="a", lease=60.0)
     history.renew(T, "2", token="a", lease=60.0)
@@ -335,7 +335,7 @@ def test_renew_prolongs_the_lease_and_writes_a_lost_entry_anew(history: Document
 
 
 @pytest.mark.rule("TR-34")
-def test_parking_keeps_the_full_copy_once_and_counts_further_ones(history: DocumentHistory) -> None:
+def test_park_stores_first_copy_and_counts_later_copies(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     assert park(history, "1", "b")
     assert park(history, "1", "b")  # a repeat, the answer was lost
@@ -351,7 +351,7 @@ def test_parking_keeps_the_full_copy_once_and_counts_further_ones(history: Docum
 
 
 @pytest.mark.rule("TR-34")
-def test_a_late_complete_of_the_old_owner_settles_the_parked_copy(history: DocumentHistory) -> None:
+def test_late_completion_by_previous_owner_settles_parked_message(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     park(history, "1", "b")
     with pytest.raises(LeaseLostError):
@@ -363,7 +363,7 @@ def test_a_late_complete_of_the_old_owner_settles_the_parked_copy(history: Docum
 
 
 @pytest.mark.rule("TR-34")
-def test_what_is_parked_is_not_claimed_released_or_renewed(history: DocumentHistory) -> None:
+def test_parked_entry_cannot_be_claimed_released_or_renewed(history: DocumentHistory) -> None:
     park(history, "1", "a")
     key = {"trigger": T, "id": "1", "token": "a"}
     replies = history.exchange([Claim(**key, take_over=True), Release(**key, to=State.RETRYING), Renew(**key)])
@@ -377,7 +377,7 @@ def test_what_is_parked_is_not_claimed_released_or_renewed(history: DocumentHist
     ("before", "parks"),
     [("nothing", True), ("own", True), ("alive", False), ("failed", True), ("retrying", True), ("waiting", False)],
 )
-def test_parks_only_what_nobody_else_runs(history: DocumentHistory, before: str, parks: bool) -> None:
+def test_park_is_refused_while_another_owner_holds_lease(history: DocumentHistory, before: str, parks: bool) -> None:
     if before != "nothing":
         history.claim(T, "1", token="parker" if before == "own" else "a")
     if before in ("retrying", "waiting"):
@@ -401,7 +401,7 @@ def test_parked_copies_have_no_time_to_live(history: DocumentHistory) -> None:
 
 
 @pytest.mark.rule("TR-42")
-def test_a_settled_copy_lives_history_ttl_again(history: DocumentHistory) -> None:
+def test_completed_parked_message_expires_after_history_ttl(history: DocumentHistory) -> None:
     history.park(T, "1", token="a", envelope=b"x", reason="resolver")
     history.complete(T, "1", token="a", history_ttl=0.05)
     time.sleep(0.15)
@@ -423,7 +423,7 @@ def test_parked_messages_of_all_triggers_are_listed_oldest_first(history: Docume
 
 
 @pytest.mark.rule("TR-32", "TR-33")
-def test_trigger_source_and_id_are_one_key(history: DocumentHistory) -> None:
+def test_entry_key_consists_of_trigger_source_and_id(history: DocumentHistory) -> None:
     places = [("a", "JMSMessageID", "x"), ("b", "JMSMessageID", "x"), ("a", "uuid", "x"), ("a", "uuid", "X"), ("a:uuid", "", "x")]
     assert all(history.claim(trigger, id_, source=source).claimed for trigger, source, id_ in places)
     assert not any(history.claim(trigger, id_, source=source).claimed for trigger, source, id_ in places)
@@ -431,7 +431,7 @@ def test_trigger_source_and_id_are_one_key(history: DocumentHistory) -> None:
 
 @pytest.mark.rule("TR-32")
 @pytest.mark.parametrize("odd", ["é" * 150, "sha256:0", "a\x00b", "\ud800", "{}:*?[x]", "'; --", " "])
-def test_odd_ids_are_ids(history: DocumentHistory, odd: str) -> None:
+def test_ids_with_special_characters_are_supported(history: DocumentHistory, odd: str) -> None:
     assert history.claim(T, odd, token="a").claimed
     assert not history.claim(T, odd, token="b").claimed
     history.complete(T, odd, token="a")
@@ -444,7 +444,7 @@ def test_odd_ids_are_ids(history: DocumentHistory, odd: str) -> None:
 
 
 @pytest.mark.rule("TR-44")
-def test_past_history_ttl_is_absent_and_the_id_is_new(history: DocumentHistory) -> None:
+def test_expired_entry_is_absent_and_id_is_new_again(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a", lease=0.01, history_ttl=0.05)
     history.complete(T, "2", token="a", history_ttl=0.05)
     time.sleep(0.15)
@@ -454,7 +454,7 @@ def test_past_history_ttl_is_absent_and_the_id_is_new(history: DocumentHistory) 
 
 
 @pytest.mark.rule("TR-42")
-def test_each_write_begins_history_ttl_anew(history: DocumentHistory) -> None:
+def test_each_write_restarts_history_ttl(history: DocumentHistory) -> None:
     for attempt in range(20):
         one, two = f"{attempt}-1", f"{attempt}-2"
         started = time.monotonic()
@@ -472,7 +472,7 @@ def test_each_write_begins_history_ttl_anew(history: DocumentHistory) -> None:
 
 
 @pytest.mark.parametrize("forged", [{"version": 2}, {"version": 2, "state": "suspended"}], ids=["known_state", "new_state"])
-def test_an_entry_of_another_version_is_shown_and_never_changed(
+def test_entry_of_unknown_version_is_returned_but_never_changed(
     history: DocumentHistory, forge: Forge, forged: dict[str, object], request: pytest.FixtureRequest
 ) -> None:
     if "state" in forged and "memory" in request.node.name:
@@ -498,7 +498,7 @@ def test_an_entry_of_another_version_is_shown_and_never_changed(
 # -- groups and the rest ----------------------------------------------------------------------------------------------------
 
 
-def test_a_group_is_carried_out_and_answered_in_order(history: DocumentHistory) -> None:
+def test_group_is_applied_and_answered_in_order(history: DocumentHistory) -> None:
     key = {"trigger": T, "id": "1"}
     replies = history.exchange(
         [
@@ -515,7 +515,7 @@ def test_a_group_is_carried_out_and_answered_in_order(history: DocumentHistory) 
     assert history.exchange([]) == []
 
 
-def test_lookup_many_answers_in_order_and_changes_nothing(history: DocumentHistory) -> None:
+def test_lookup_many_preserves_order_and_changes_nothing(history: DocumentHistory) -> None:
     history.claim(T, "1", token="a")
     ids = [("2", "JMSMessageID"), ("1", "JMSMessageID"), ("1", "uuid")]
     found = history.lookup_many(T, iter(ids))
@@ -532,7 +532,7 @@ def test_statistics_count_entries_by_state(history: DocumentHistory) -> None:
     assert history.statistics() == {"processing": 3, "completed": 1, "in_doubt": 1}
 
 
-def test_a_closed_history_says_so_and_closing_twice_is_fine(history: DocumentHistory) -> None:
+def test_closed_history_raises_and_close_is_idempotent(history: DocumentHistory) -> None:
     history.claim(T, "1")
     history.close()
     history.close()
@@ -541,14 +541,14 @@ def test_a_closed_history_says_so_and_closing_twice_is_fine(history: DocumentHis
             call()
 
 
-def test_claimed_is_a_value(history: DocumentHistory) -> None:
+def test_claim_result_compares_by_value(history: DocumentHistory) -> None:
     claimed = history.claim(T, "1", token="a")
     assert claimed == Claimed(claimed=True, entry=None, token="a", fencing_token=claimed.fencing_token, attempt=1)
     assert history.durable is (type(history).__name__ != "MemoryHistory")
 
 
 @pytest.mark.parametrize("known", ["other", "a", "c"])
-def test_a_group_claims_each_new_id_once(history, known):
+def test_group_claims_each_new_id_once(history, known):
     history.claim("orders", known)
     ids = list("abcdbe")
     group = CommandBatch(Claim(trigger="orders", id="", token=""), ids, [f"token-{number}" for number in range(len(ids))])

@@ -19,7 +19,7 @@ T = "orders"
 
 
 @pytest.mark.rule("TR-43")
-def test_leases_and_lives_are_measured_on_the_clock_given() -> None:
+def test_leases_and_expiry_use_injected_clock() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history.claim(T, "1", token="a", lease=60.0, history_ttl=86_400.0)
@@ -37,7 +37,7 @@ def test_leases_and_lives_are_measured_on_the_clock_given() -> None:
 
 
 @pytest.mark.rule("TR-44")
-def test_purge_expired_returns_what_it_removed_and_spares_the_rest() -> None:
+def test_purge_expired_removes_and_counts_only_expired_entries() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         for number in range(1500):
@@ -51,7 +51,7 @@ def test_purge_expired_returns_what_it_removed_and_spares_the_rest() -> None:
         assert history.statistics() == {"processing": 750, "in_doubt": 1}
 
 
-def test_memory_shrinks_without_being_read() -> None:
+def test_sweeper_removes_expired_entries_without_reads() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history.claim(T, "1", lease=1.0, history_ttl=2.0)
@@ -66,7 +66,7 @@ def test_memory_shrinks_without_being_read() -> None:
 
 
 @pytest.mark.rule("TR-44")
-def test_a_shorter_history_ttl_shortens_the_interval_to_half_of_it() -> None:
+def test_sweep_interval_is_half_of_shortest_history_ttl() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history.claim(T, "1", history_ttl=86_400.0)
@@ -80,7 +80,7 @@ def sweepers() -> set[threading.Thread]:
 
 
 @pytest.mark.parametrize("how", ["closed", "forgotten"])
-def test_the_sweeper_ends_with_its_history(how: str) -> None:
+def test_sweeper_stops_when_history_is_closed_or_collected(how: str) -> None:
     before = sweepers()  # of tests before this one: they may end meanwhile
     history = MemoryHistory()
     history.claim(T, "1")
@@ -94,7 +94,7 @@ def test_the_sweeper_ends_with_its_history(how: str) -> None:
     wait_until(lambda: not own.is_alive())
 
 
-def test_a_sweep_that_fails_is_tried_again(caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_sweep_is_retried(caplog: pytest.LogCaptureFixture) -> None:
     clock = ManualClock()
     swept = []
 
@@ -115,7 +115,7 @@ def test_a_sweep_that_fails_is_tried_again(caplog: pytest.LogCaptureFixture) -> 
     assert "will be retried" in caplog.text
 
 
-def test_not_durable_but_parks_for_whoever_asks() -> None:
+def test_memory_history_is_not_durable_but_can_park() -> None:
     with MemoryHistory() as history:
         assert history.durable is False
         history.park(T, "1", token="a", envelope=b"x", reason="r")

@@ -21,7 +21,7 @@ from tests.support.servers.redis import until
 
 @pytest.mark.rule("OP-10")
 @pytest.mark.parametrize("history", KINDS[1:], indirect=True)
-def test_a_notice_is_replaced_taken_down_and_ends_with_its_time(history: DocumentHistory) -> None:
+def test_notice_can_be_replaced_removed_and_expire(history: DocumentHistory) -> None:
     board = history.notices
     for name, text, ttl in (("a", "old", 600), ("a", "1 2 ?%\né", 600), ("b", "x", 600), ("b", "", 0), ("c", "brief", 0.01)):
         board.post("beats", name, text, ttl)
@@ -43,7 +43,7 @@ def test_notices_are_shared_within_a_namespace_only(shared_url: str) -> None:
 
 
 @pytest.mark.rule("OP-10")
-def test_a_database_of_an_earlier_version_works_without_the_table_and_gets_it_where_it_may(tmp_path: Path) -> None:
+def test_older_database_works_without_notices_table_until_created(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "shop.db")) as connection:
         connection.executescript(";".join(one for one in schema("sqlite") if "notices" not in one))
     with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db"), create=False) as history:
@@ -55,7 +55,7 @@ def test_a_database_of_an_earlier_version_works_without_the_table_and_gets_it_wh
 
 
 @pytest.mark.rule("OP-10")
-def test_a_file_of_an_earlier_version_gets_the_table(tmp_path: Path) -> None:
+def test_older_sqlite_file_gets_notices_table(tmp_path: Path) -> None:
     with open_history(f"sqlite:{tmp_path / 'old.db'}") as history:
         history.claim("book", "1")
     with closing(sqlite3.connect(tmp_path / "old.db")) as connection:
@@ -88,9 +88,7 @@ def postgresql_without_create(postgresql: Any) -> str:
 @pytest.mark.rule("OP-10")
 @pytest.mark.real
 @pytest.mark.parametrize("store", ["redis_without_hgetall", "postgresql_without_create"])
-def test_a_worker_with_the_rights_of_an_earlier_version_loses_only_its_heartbeat(
-    store: str, request: pytest.FixtureRequest, events: list[Event]
-) -> None:
+def test_missing_notice_permissions_disable_only_heartbeat(store: str, request: pytest.FixtureRequest, events: list[Event]) -> None:
     url = f"embedded:{uuid4().hex}?private=yes"
     worker = Worker(url, history=request.getfixturevalue(store), options=WorkerOptions(heartbeat_interval=0.05))
     worker.trigger("orders", name="book")(lambda: None)

@@ -25,7 +25,9 @@ from jmsclient.history.sql.sqlite import SqliteHistory
         ("rediss://user:p%40ss@localhost:6380/2", RedisHistory),
     ],
 )
-def test_each_kind_is_opened_with_its_namespace(url: str, kind: type, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_url_scheme_opens_matching_history_with_namespace(
+    url: str, kind: type, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.chdir(tmp_path)
     with open_history(url, namespace="shop") as history:
         assert isinstance(history, kind)
@@ -37,14 +39,14 @@ def test_each_kind_is_opened_with_its_namespace(url: str, kind: type, tmp_path: 
     "url",
     ["", "history.db", "mysql://user:s3cret@host/db?password=s3cret", "memory:shop", "sqlite:", "sqlite::memory:", "sqlite:a\0b"],
 )
-def test_what_names_no_history_is_refused_in_one_line(url: str) -> None:
+def test_invalid_url_is_rejected_with_one_line_error(url: str) -> None:
     with pytest.raises(ConfigurationError, match=r"expected|write memory:") as raised:
         open_history(url)
     assert "\n" not in str(raised.value)
     assert "s3cret" not in str(raised.value)
 
 
-def test_an_unknown_kind_names_what_was_given_and_what_is_allowed() -> None:
+def test_unknown_scheme_error_lists_supported_schemes() -> None:
     with pytest.raises(
         ConfigurationError, match=r"'etcd://\*\*\*@host/0': unsupported scheme 'etcd'; expected memory:, sqlite:PATH, redis:"
     ):
@@ -52,12 +54,12 @@ def test_an_unknown_kind_names_what_was_given_and_what_is_allowed() -> None:
 
 
 @pytest.mark.rule("TR-33")
-def test_an_empty_namespace_is_refused() -> None:
+def test_empty_namespace_is_refused() -> None:
     with pytest.raises(ConfigurationError, match="namespace=''"):
         open_history("memory:", namespace="")
 
 
-def test_a_missing_redis_package_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_redis_package_error_shows_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "redis", None)
     monkeypatch.delitem(sys.modules, "jmsclient.history.redis.store", raising=False)
     with pytest.raises(ConfigurationError, match=r"'redis://\*\*\*@host': .*pip install 'jmsclient\[redis\]'"):

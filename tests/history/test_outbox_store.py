@@ -32,7 +32,7 @@ def test_other_namespaces_are_listed_while_they_have_messages(shared_url):
         assert names[1] not in ours.outbox.other_namespaces()
 
 
-def test_a_group_of_completions_keeps_its_order(history, monkeypatch):
+def test_group_of_completions_keeps_its_order(history, monkeypatch):
     monkeypatch.setattr("jmsclient.history.sql.outbox.EXACT_COUNT", 10)
     bodies = [b" 1 \n\0\xff%d" % n for n in range(200)]
     messages = [Outgoing(QUEUE.destination, "", body) for body in bodies]
@@ -44,7 +44,7 @@ def test_a_group_of_completions_keeps_its_order(history, monkeypatch):
     assert [history.lookup(QUEUE.trigger, name).token for name in "abc"] == list("xyz")
 
 
-def test_messages_outlive_their_entry(history):
+def test_outbox_messages_outlive_their_history_entry(history):
     complete(history, "a", "", history_ttl=0.001)
     while history.lookup(QUEUE.trigger, "a"):
         pass
@@ -52,7 +52,7 @@ def test_messages_outlive_their_entry(history):
     assert drain(history.outbox) == [b"a0"]
 
 
-def test_a_late_relay_affects_neither_the_next_lease_nor_later_messages(history):
+def test_relay_with_expired_lease_does_not_affect_next_relay(history):
     store = history.outbox
     complete(history, "a", "")
     [(position, _, _)] = store.take(QUEUE, "frozen", 0)
@@ -65,7 +65,7 @@ def test_a_late_relay_affects_neither_the_next_lease_nor_later_messages(history)
 
 
 @pytest.mark.parametrize(("retry", "expected"), [(True, [b"a0", b"a2", b"b0"]), (False, [b"a2", b"b0"])])
-def test_a_refused_message_holds_only_its_key(history, retry, expected):
+def test_refused_message_holds_only_its_key(history, retry, expected):
     store = history.outbox
     complete(history, "a", "k", "other", "k", "", "")
     rows = store.take(QUEUE, "relay", 60)
@@ -81,6 +81,6 @@ def test_a_refused_message_holds_only_its_key(history, retry, expected):
     assert drain(store) == expected
 
 
-def test_a_batch_read_from_storage_is_limited_in_bytes(history):
+def test_batch_read_from_storage_is_limited_in_bytes(history):
     complete(history, "a", "", "", padding=BATCH_BYTES)
     assert len(drain(history.outbox)) == (1 if history.durable else 2)

@@ -33,7 +33,7 @@ def state(process: subprocess.Popen[str]) -> str:
 
 
 @pytest.mark.rule("TR-69")
-def test_a_killed_process_is_dead_before_and_after_somebody_hears_of_it(other: tuple[subprocess.Popen[str], str]) -> None:
+def test_killed_process_is_dead_before_and_after_reaping(other: tuple[subprocess.Popen[str], str]) -> None:
     process, name = other
     assert not is_dead(name)
     process.kill()
@@ -44,7 +44,7 @@ def test_a_killed_process_is_dead_before_and_after_somebody_hears_of_it(other: t
 
 
 @pytest.mark.rule("TR-69")
-def test_a_stopped_process_is_not_dead(other: tuple[subprocess.Popen[str], str]) -> None:
+def test_stopped_process_is_not_dead(other: tuple[subprocess.Popen[str], str]) -> None:
     process, name = other
     process.send_signal(signal.SIGSTOP)
     until(lambda: state(process) == "T")
@@ -52,7 +52,7 @@ def test_a_stopped_process_is_not_dead(other: tuple[subprocess.Popen[str], str])
 
 
 @pytest.mark.rule("TR-69")
-def test_a_number_that_another_process_has_now_is_of_a_dead_one() -> None:
+def test_owner_is_dead_when_its_pid_was_reused() -> None:
     place, _, started = this_process().rpartition(".")
     assert is_dead(f"{place}.{int(started) - 1}")
     assert not is_dead(f"{place}.{started}")
@@ -60,7 +60,7 @@ def test_a_number_that_another_process_has_now_is_of_a_dead_one() -> None:
 
 @pytest.mark.rule("TR-69")
 @pytest.mark.parametrize("pid", ["999999999", "0", "-1", "x", "٣", "9" * 50, ""])
-def test_what_is_no_process_of_here_is_not_called_dead(pid: str) -> None:
+def test_invalid_or_remote_pid_is_not_reported_dead(pid: str) -> None:
     where = this_process().partition("/")[2]
     assert is_dead(f"host:{pid}/{where}") == (pid == "999999999")
     for elsewhere in (f"host:{pid}", f"host:{pid}/{'0' * 12}.7", f"host:{pid}/", "", None):
@@ -68,7 +68,7 @@ def test_what_is_no_process_of_here_is_not_called_dead(pid: str) -> None:
 
 
 @pytest.mark.rule("TR-69")
-def test_where_the_system_does_not_tell_nobody_is_dead(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_owner_is_reported_dead_without_pid_scope(monkeypatch: pytest.MonkeyPatch) -> None:
     name = this_process()
     monkeypatch.setattr(owner, "pid_scope", lambda pid: "")
     monkeypatch.setattr(owner, "_name", owner._name.__wrapped__)
@@ -77,7 +77,7 @@ def test_where_the_system_does_not_tell_nobody_is_dead(monkeypatch: pytest.Monke
 
 
 @pytest.mark.rule("OP-10")
-def test_a_process_keeps_its_name_when_its_host_gets_another(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_process_name_is_stable_after_hostname_change(monkeypatch: pytest.MonkeyPatch) -> None:
     name = this_process()
     monkeypatch.setattr("socket.gethostname", lambda: "renamed")
     assert this_process() == name

@@ -43,7 +43,7 @@ def put_back(token: str, failed_run: str, **more: Any) -> Claim:
         ("done", "", False),
     ],
 )
-def test_a_dead_letter_is_new_over_the_run_that_it_names(
+def test_replayed_dead_letter_is_new_only_for_matching_failed_run(
     history: DocumentHistory, outcome: str | None, failed_run: str, is_new: bool
 ) -> None:
     failed(history, outcome, body_hash=b"as it was")
@@ -59,7 +59,7 @@ def test_a_dead_letter_is_new_over_the_run_that_it_names(
 
 
 @pytest.mark.rule("TR-70")
-def test_of_many_copies_of_a_dead_letter_one_is_new(history: DocumentHistory) -> None:
+def test_only_one_copy_of_replayed_dead_letter_is_new(history: DocumentHistory) -> None:
     failed(history)
     claims = [put_back(f"t{number}", "first") for number in range(5)]
     assert done(history.exchange(claims)) == [True, False, False, False, False]
@@ -69,7 +69,7 @@ def test_of_many_copies_of_a_dead_letter_one_is_new(history: DocumentHistory) ->
 
 
 @pytest.mark.rule("TR-70")
-def test_a_claim_that_is_undone_leaves_the_dead_letter_as_it_was(history: DocumentHistory) -> None:
+def test_released_claim_leaves_dead_letter_replayable(history: DocumentHistory) -> None:
     failed(history)
     assert done(history.exchange([put_back("never started", "first")])) == [True]
     history.release(T, "1", token="never started")
@@ -77,7 +77,7 @@ def test_a_claim_that_is_undone_leaves_the_dead_letter_as_it_was(history: Docume
 
 
 @pytest.mark.rule("TR-70")
-def test_a_dead_letter_of_an_abandoned_run_is_new_when_that_is_over(history: DocumentHistory) -> None:
+def test_dead_letter_of_abandoned_run_is_new_after_lease_expires(history: DocumentHistory) -> None:
     history.claim(T, "1", token="first", lease=1000.0)
     assert done(history.exchange([put_back("again", "first")])) == [False]
     history.renew(T, "1", token="first", lease=0.0)

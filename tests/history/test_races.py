@@ -24,7 +24,7 @@ ROUNDS = 10
 
 @pytest.mark.rule("TR-38")
 @pytest.mark.parametrize("take_over", [False, True], ids=["claim", "take_over"])
-def test_of_fifty_threads_one_wins_each_time(shared_url: str, take_over: bool) -> None:
+def test_exactly_one_of_fifty_threads_wins_each_claim(shared_url: str, take_over: bool) -> None:
     trigger = uuid4().hex
     start = threading.Barrier(THREADS)
     with open_history(shared_url) as history, ThreadPoolExecutor(THREADS) as threads:
@@ -47,7 +47,7 @@ def test_of_fifty_threads_one_wins_each_time(shared_url: str, take_over: bool) -
 @pytest.mark.rule("TR-38")
 @pytest.mark.slow
 @pytest.mark.parametrize("take_over", [False, True], ids=["claim", "take_over"])
-def test_of_ten_processes_one_wins_each_time(shared_url: str, take_over: bool) -> None:
+def test_exactly_one_of_ten_processes_wins_each_claim(shared_url: str, take_over: bool) -> None:
     trigger = uuid4().hex
     if take_over:
         abandon(shared_url, trigger)
@@ -81,7 +81,7 @@ def abandon(url: str, trigger: str) -> None:
 
 @pytest.mark.rule("TR-43")
 @pytest.mark.parametrize("minutes", [-20, 20])
-def test_a_clients_wrong_clock_changes_nothing(shared_url: str, minutes: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_clock_skew_does_not_affect_leases(shared_url: str, minutes: int, monkeypatch: pytest.MonkeyPatch) -> None:
     trigger = uuid4().hex
     real = time.time
     with open_history(shared_url) as right:

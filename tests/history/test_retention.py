@@ -25,13 +25,13 @@ NUMBERS: dict[str, Any] = {
 
 
 @pytest.mark.rule("TR-54")
-def test_the_sum() -> None:
+def test_needed_history_ttl_sums_lease_retries_and_outage() -> None:
     assert needed_history_ttl(**NUMBERS) == 60.0 + 100 * (5.0 + 30.0) + 3600.0
 
 
 @pytest.mark.rule("TR-54")
 @pytest.mark.parametrize(("history_ttl", "warns"), [(7160.0, False), (7159.0, True), (86400.0, False)])
-def test_the_warning_names_the_numbers(history_ttl: float, warns: bool, events: list[Event]) -> None:
+def test_short_ttl_warning_includes_all_values(history_ttl: float, warns: bool, events: list[Event]) -> None:
     warn_of_short_history_ttl("t", history_ttl, **NUMBERS)
     assert [event.name for event in events] == ["history_ttl_short"] * warns
     if warns:
@@ -53,7 +53,7 @@ CASES: dict[str, tuple[dict[str, Any], int]] = {
 
 @pytest.mark.rule("TR-54")
 @pytest.mark.parametrize("name", CASES)
-def test_a_trigger_is_checked_when_it_starts(name: str, events: list[Event]) -> None:
+def test_history_ttl_is_checked_when_trigger_starts(name: str, events: list[Event]) -> None:
     settings, warnings = CASES[name]
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:")
@@ -64,7 +64,7 @@ def test_a_trigger_is_checked_when_it_starts(name: str, events: list[Event]) -> 
 
 
 @pytest.mark.rule("TR-54")
-def test_an_embedded_queue_says_how_long_a_message_waits_before_it_comes_again(events: list[Event]) -> None:
+def test_needed_ttl_includes_redelivery_delay_of_embedded_queue(events: list[Event]) -> None:
     with connect("embedded:tr54") as connection:
         connection.administration.create_queue("orders", redelivery_delay=600.0)
         worker = Worker("embedded:tr54", history="memory:")
@@ -82,6 +82,6 @@ def takes_a_body(body: str) -> None:
 @pytest.mark.parametrize(
     "wrong", [lambda: TriggerOptions(max_outage=-1.0), lambda: TriggerOptions(strict="yes")], ids=["max_outage", "strict"]
 )
-def test_what_the_options_may_be(wrong: Callable[[], TriggerOptions]) -> None:
+def test_invalid_max_outage_and_strict_are_rejected(wrong: Callable[[], TriggerOptions]) -> None:
     with pytest.raises(ConfigurationError, match="expected"):
         wrong()

@@ -92,7 +92,7 @@ def start(versions: dict[str, list[Path]], shared_url: str) -> Iterator[Callable
 
 
 @pytest.mark.slow
-def test_a_released_worker_leaves_the_outbox_untouched(start, shared_url):
+def test_older_release_leaves_outbox_untouched(start, shared_url):
     with open_history(shared_url, namespace=start.namespace) as history:
         outgoing = [Outgoing("queue:///invoices", "", b"envelope")]
         history.exchange([Complete(trigger="orders", id="sent", source="uuid", token="new", outgoing=outgoing)])
@@ -104,7 +104,7 @@ def test_a_released_worker_leaves_the_outbox_untouched(start, shared_url):
 
 @pytest.mark.slow  # a lease ends, and decisions are looked for now and then
 @pytest.mark.parametrize(("first", "second"), [("older", "this"), ("this", "older")])
-def test_a_worker_goes_on_from_what_one_of_another_version_left(
+def test_worker_continues_from_entries_of_another_version(
     versions: dict[str, list[Path]], start: Callable[[str], Program], shared_url: str, first: str, second: str
 ) -> None:
     with open_history(shared_url, namespace=start.namespace) as history:  # type: ignore[attr-defined]

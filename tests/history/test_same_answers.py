@@ -184,7 +184,7 @@ def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 @pytest.mark.rule("TR-38")
 @settings(max_examples=tries(300), deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
 @given(groups=GROUPS, lost=st.booleans())
-def test_every_store_answers_as_the_pure_transitions(store: DocumentHistory, groups: list[list[Command]], lost: bool) -> None:
+def test_every_store_matches_reference_state_machine(store: DocumentHistory, groups: list[list[Command]], lost: bool) -> None:
     cautious = isinstance(store, RedisHistory) and lost
     if isinstance(store, RedisHistory):
         trust(store, since=time.time() if lost else 0.0)

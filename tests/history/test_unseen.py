@@ -23,7 +23,9 @@ COUNT = 6
 
 @pytest.mark.rule("TR-53")
 @pytest.mark.parametrize("lost_again", [False, True], ids=["unchanged", "lost again meanwhile"])
-def test_a_lost_link_makes_no_message_in_doubt(broker_j_url: str, redis_url: str, events: list[Event], lost_again: bool) -> None:
+def test_connection_loss_does_not_park_prefetched_messages(
+    broker_j_url: str, redis_url: str, events: list[Event], lost_again: bool
+) -> None:
     """Six messages that no handler had seen were parked when the broker restarted."""
     history: Any = open_history(redis_url, namespace=secrets.token_hex(6))
     forget = lambda: history._servers._client.delete(LOSS_MARK_KEY)  # noqa: E731  as a server that is new

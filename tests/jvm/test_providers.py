@@ -39,7 +39,7 @@ def shop(server, kind, tmp_path):
 
 
 @on(*PROVIDERS)
-def test_conformance_and_api(shop):
+def test_conformance_and_api_checks_pass(shop):
     checks = sorted(Path(__file__).with_name("in_process").glob("check_*.py"))
     summary = shop.python("-m", "pytest", "-q", "--tb=short", "--noconftest", "-p", "no:cacheprovider", *checks)
     assert "passed" in summary
@@ -47,14 +47,14 @@ def test_conformance_and_api(shop):
 
 
 @on(ArtemisCore)
-def test_read_ahead(shop):
+def test_read_ahead_cases_pass(shop):
     """ActiveMQ Classic itself reorders a queue of mixed persistence."""
     cases = Path(__file__).with_name("in_process") / "read_ahead_cases.py"
     assert "skipped" not in shop.python("-m", "pytest", "-q", "--tb=short", "--noconftest", "-p", "no:cacheprovider", cases)
 
 
 @on(*PROVIDERS)
-def test_kills_and_restarts_lose_nothing_and_repeat_nothing(server, kind, tmp_path):
+def test_kills_and_restarts_cause_no_loss_or_duplicates(server, kind, tmp_path):
     provider = server(kind)
     orders = [str(number) for number in range(70 * (KILLS + RESTARTS) + 50)]
     with Deployment(provider.url, tmp_path) as shop:
@@ -90,20 +90,20 @@ def test_orderly_stops_leave_nothing_in_doubt(shop):
 
 
 @on(*(PROVIDERS if IS_LONG else [OpenMq]))
-def test_the_demo_balances(shop):
+def test_demo_accounts_for_every_message(shop):
     title = shop.cli("demo", "--broker", shop.url, "--seed", "1").splitlines()[0]
     assert sum(map(int, re.findall(r"\d+", title.replace(",", "")))) == 2699  # announced once, or In Doubt
 
 
 @on(*(PROVIDERS if IS_LONG else [ClassicOpenWire]))
-def test_probe(shop):
+def test_probe_reports_expected_provider_behaviour(shop):
     report = shop.cli("probe")
     assert "count 1, then 2" in report
     assert "differs" not in report
 
 
 @on(*(PROVIDERS if IS_LONG else [OpenMq]))
-def test_commands_and_worker_processes(shop):
+def test_cli_commands_work_with_multiple_worker_processes(shop):
     failed = ("--queue", f"{shop.queue}_failed")
     shop.cli("send", shop.queue, "bad", "--count", "2")
     assert "bad" in shop.cli("browse", shop.queue)
@@ -116,7 +116,7 @@ def test_commands_and_worker_processes(shop):
     shop.stop(worker, signal.SIGTERM)
 
 
-def test_a_worker_on_sqs(server, tmp_path):
+def test_worker_on_sqs_drops_duplicates_and_dead_letters_failures(server, tmp_path):
     sqs, orders = server(ElasticMq), [str(number) for number in range(40)]
     with Deployment(sqs.url, tmp_path, "orders", SQS_PORT=str(sqs.port), AWS_EC2_METADATA_DISABLED="true") as shop:
         shop.send_orders(["bad", *orders, *orders[:5]])
@@ -129,7 +129,7 @@ def test_a_worker_on_sqs(server, tmp_path):
 
 @on(OpenMq)
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
-def test_a_signal_ends_a_blocked_receive(shop, number):
+def test_signal_ends_a_blocked_receive(shop, number):
     process = shop.start("-c", PRELUDE + "c = session.create_consumer(QUEUE); print('waiting', flush=True); c.receive()")
     shop.wait_for(lambda: "waiting" in shop.log.read_text())
     process.send_signal(number)
@@ -193,7 +193,7 @@ for url in sys.argv[1:]:
 
 
 @on(ClassicOpenWire)
-def test_a_mistake_gets_one_line_that_names_the_fix(shop):
+def test_configuration_mistake_gives_one_line_error_with_fix(shop):
     (shop.folder / "other.jar").touch()
     jndi = "jvm:?factory=F&jndi.java.naming.security.credentials=hunter2&jndi.java.naming.factory.initial="
     mistakes = {

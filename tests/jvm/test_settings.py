@@ -24,7 +24,7 @@ def test_classpath_separators(text, entries):
     assert split_classpath(text) == entries
 
 
-def test_a_folder_includes_its_jars(tmp_path):
+def test_classpath_folder_includes_its_jars(tmp_path):
     for name in ("b.jar", "a.jar", "notes.txt"):
         (tmp_path / name).touch()
     assert expand_classpath(f"{tmp_path},{tmp_path}/*.jar") == tuple(str(tmp_path / name) for name in ("", "a.jar", "b.jar"))
@@ -34,7 +34,7 @@ def test_a_folder_includes_its_jars(tmp_path):
     ("name", "value"),
     [("factory", ""), ("sessions", "0"), ("sessions", "1.5"), ("poll_interval", "nan"), ("transactions", "2"), ("classpth", "x")],
 )
-def test_a_bad_parameter_is_named(name, value):
+def test_invalid_parameter_error_names_the_parameter(name, value):
     with pytest.raises(ConfigurationError, match=name):
         parse_settings({"factory": "F", name: value})
 
@@ -62,7 +62,7 @@ def test_secrets_are_found_inside_vendor_urls():
     assert set(find_secrets("four", parameters)) == {"one", "two", "three", "four"}
 
 
-def test_the_jar_was_built_from_the_current_source():
+def test_jar_was_built_from_the_current_source():
     folder = Path(jmsclient_jvm.__file__).with_name("java")
     with zipfile.ZipFile(folder / "reader.jar") as jar:
         for source in folder.glob("*.java"):

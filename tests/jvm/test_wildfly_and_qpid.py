@@ -42,7 +42,7 @@ assert "add set.prefetchPolicy.queuePrefetch=0" in cli("probe", "--queue", "prob
 @pytest.mark.parametrize(
     ("kind", "queue"), [(WildFly, "queue:///jms/orders?jndi=true"), (QpidJms, "orders")], ids=["wildfly", "qpid"]
 )
-def test_a_worker_drops_duplicates_and_retries_a_dead_letter(kind, queue, tmp_path, tmp_path_factory):
+def test_worker_drops_duplicates_and_retries_a_dead_letter(kind, queue, tmp_path, tmp_path_factory):
     orders, failed = [str(number) for number in range(40)], queue.replace("orders", "orders_failed")
     with contextmanager(started)(kind, tmp_path_factory) as server, Deployment(server.url, tmp_path, queue, FAILED=failed) as shop:
         worker = shop.start_worker("--history", "sqlite:history.db")

@@ -67,7 +67,7 @@ def test_only_committed_messages_of_async_transactions_are_sent(postgresql_url, 
 
 
 @pytest.mark.real
-def test_a_transaction_that_commits_late_is_not_skipped(postgresql_url, broker, receive):
+def test_transaction_that_commits_late_is_not_skipped(postgresql_url, broker, receive):
     with Outbox(postgresql_url, namespace=uuid4().hex) as outbox, outbox.relay(broker):
         with psycopg.connect(postgresql_url) as slow:
             with psycopg.connect(postgresql_url) as fast:
@@ -94,7 +94,7 @@ def test_bad_input_stores_nothing(outbox, database, arguments, error):
     assert outbox.backlog() == []
 
 
-def test_missing_tables_are_explained_and_a_migration_creates_them(database, tmp_path, broker):
+def test_missing_tables_error_suggests_migration(database, tmp_path, broker):
     with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
         history.statistics()
     with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db"), create=False) as history:
@@ -109,7 +109,7 @@ def test_missing_tables_are_explained_and_a_migration_creates_them(database, tmp
 
 
 @pytest.mark.real
-def test_an_async_send_copies_its_body_at_the_call(postgresql_url, broker, receive):
+def test_async_send_copies_its_body_at_the_call(postgresql_url, broker, receive):
     async def write():
         async with await psycopg.AsyncConnection.connect(postgresql_url) as connection:
             row, sends = {}, []

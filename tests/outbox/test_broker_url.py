@@ -10,7 +10,7 @@ def _no_url(monkeypatch):
     monkeypatch.delenv("JMSCLIENT_URL", raising=False)
 
 
-def test_application_messages_stay_in_the_outbox(outbox, database):
+def test_application_messages_are_not_relayed_without_broker_url(outbox, database):
     with database:
         outbox.send("orders", "tea", connection=database)
     worker = Worker(outbox=outbox)
@@ -22,7 +22,7 @@ def test_application_messages_stay_in_the_outbox(outbox, database):
     assert [one.waiting for one in outbox.backlog()] == [1]
 
 
-def test_a_trigger_needs_a_url_only_if_its_history_is_durable(database_url):
+def test_trigger_needs_a_url_only_if_its_history_is_durable(database_url):
     durable, volatile = Worker(history=database_url), Worker(history="memory:")
     for worker in (durable, volatile):
         worker.trigger("orders", name="book", outbox=True)(lambda: None)

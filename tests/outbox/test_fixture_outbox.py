@@ -2,7 +2,7 @@ from jmsclient import Worker
 from jmsclient.worker.worker import config_of
 
 
-def test_the_fixture_relays_only_the_outbox_that_the_test_passes(jms, outbox, database):
+def test_fixture_relays_only_the_outbox_that_the_test_passes(jms, outbox, database):
     worker, bodies = Worker(outbox=outbox), []
 
     @worker.trigger("orders")

@@ -38,7 +38,7 @@ def gauge(worker, name):
     return max(map(float, re.findall(rf"(?m)^jmsclient_{name}\S* (\S+)$", text)), default=None)
 
 
-def test_idle_relays_leave_the_polling_to_one_thread(url, receive, monkeypatch):
+def test_idle_relays_share_one_polling_thread(url, receive, monkeypatch):
     with open_history("memory:") as history:
         worker, askers, destinations = Worker(url, history=history), [], history.outbox.destinations
         monkeypatch.setattr(history.outbox, "destinations", lambda one: askers.append(threading.get_ident()) or destinations(one))
@@ -53,7 +53,7 @@ def test_idle_relays_leave_the_polling_to_one_thread(url, receive, monkeypatch):
 
 
 @pytest.mark.parametrize(("failing", "waiting"), [("waiting", None), ("take", 1)], ids=["unreadable", "read-only"])
-def test_a_failing_database_is_a_standstill(worker, outbox, database, receive, events, monkeypatch, failing, waiting):
+def test_failing_database_is_reported_as_standstill(worker, outbox, database, receive, events, monkeypatch, failing, waiting):
     attempts, working = [], getattr(outbox.store, failing)
 
     def fail(*_):
@@ -73,7 +73,7 @@ def test_a_failing_database_is_a_standstill(worker, outbox, database, receive, e
     assert len(named(events, "outbox_unavailable")) == 1
 
 
-def test_a_paused_destination_is_a_standstill(worker, outbox, database, broker, receive, events):
+def test_paused_destination_is_reported_as_standstill(worker, outbox, database, broker, receive, events):
     administration = broker.administration
     administration.create_queue("orders")
     administration.pause_production(Queue("orders"))
@@ -88,7 +88,7 @@ def test_a_paused_destination_is_a_standstill(worker, outbox, database, broker, 
     assert len(named(events, "outbox_delayed")) == 1
 
 
-def test_the_backlog_is_counted_while_a_send_hangs(worker, outbox, database, receive, monkeypatch):
+def test_backlog_is_counted_while_a_send_hangs(worker, outbox, database, receive, monkeypatch):
     confirmed, send = threading.Event(), EmbeddedSender.send
     monkeypatch.setattr(EmbeddedSender, "send", lambda *arguments, **limits: confirmed.wait(30) and send(*arguments, **limits))
     with worker:

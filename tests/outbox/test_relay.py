@@ -51,7 +51,7 @@ def test_competing_relays_send_each_message_once_in_key_order(outbox, store, bro
 
 @pytest.mark.real
 @pytest.mark.parametrize("url", BROKERS[:1], indirect=True)
-def test_a_key_keeps_its_order_across_the_routing_keys_of_an_exchange(outbox, store, broker, receive):
+def test_key_order_is_kept_across_exchange_routing_keys(outbox, store, broker, receive):
     queue = uuid4().hex
     broker.create_session().create_consumer(Queue(queue, bindings=[f"amq.topic/{queue}.#"])).close()
     for bodies, event in ((["a1", "b1"], "placed"), (["a2"], "paid é"), (["b2", "a3"], "billed")):
@@ -65,7 +65,7 @@ def test_a_key_keeps_its_order_across_the_routing_keys_of_an_exchange(outbox, st
     assert [(one.waiting, one.refused, one.held) for one in outbox.backlog()] == [(0, 1, 1)]
 
 
-def test_a_blocked_routing_key_delays_only_its_own_keys(outbox, store, broker, receive):
+def test_blocked_routing_key_delays_only_its_own_keys(outbox, store, broker, receive):
     administration, (full, free) = broker.administration, ("/exchanges/shop/full", "/exchanges/shop/free")
     administration.create_queue(full)
     administration.pause_production(Queue(full))
@@ -78,7 +78,7 @@ def test_a_blocked_routing_key_delays_only_its_own_keys(outbox, store, broker, r
 
 
 @pytest.mark.parametrize(("fate", "expected"), [("unsent", ["b1", "a1", "a2"]), ("in_doubt", ["a1", "b1", "a1", "a2"])])
-def test_an_unconfirmed_message_is_repeated_before_its_successor(outbox, store, broker, receive, monkeypatch, fate, expected):
+def test_unconfirmed_message_is_resent_before_its_successor(outbox, store, broker, receive, monkeypatch, fate, expected):
     send = EmbeddedSender.send
 
     def fail_first(self, messages, **limits):
@@ -94,7 +94,7 @@ def test_an_unconfirmed_message_is_repeated_before_its_successor(outbox, store, 
     assert {one.properties["uuid"] for one in received} == set(uuids)
 
 
-def test_a_database_outage_after_the_send_repeats_nothing(outbox, store, broker, receive, monkeypatch):
+def test_database_outage_after_send_causes_no_duplicate(outbox, store, broker, receive, monkeypatch):
     settle = outbox.store.settle
 
     def fail_once(*_):
@@ -108,7 +108,7 @@ def test_a_database_outage_after_the_send_repeats_nothing(outbox, store, broker,
     assert receive("orders", 1)[0].body == "a"
 
 
-def test_a_paused_destination_blocks_no_other_and_its_messages_do_not_age(outbox, store, broker, receive):
+def test_paused_destination_neither_blocks_others_nor_consumes_time_to_live(outbox, store, broker, receive):
     administration = broker.administration
     administration.create_queue("blocked")
     administration.pause_production(Queue("blocked"))
@@ -182,7 +182,7 @@ def test_rabbitmq_refusals_are_set_aside(outbox, store, broker, receive):
 
 
 @pytest.mark.slow
-def test_the_command_continues_after_a_kill_and_stops_on_a_signal(outbox, store, database_url, tmp_path):
+def test_outbox_run_resumes_after_kill_and_stops_on_sigterm(outbox, store, database_url, tmp_path):
     url, uuids = f"embedded:?store={tmp_path / 'store.db'}", store(*map(str, range(5000)), keyed=False)
     command = [sys.executable, "-m", "jmsclient", "outbox", "run", "--url", url, "--database", database_url]
     for most, end in ((4999, "kill"), (0, "terminate")):

@@ -13,7 +13,7 @@ OLD = OutboxQueue("", "queue:///orders?persistence=PERS")
 @pytest.mark.parametrize(
     "spelling", ["orders", "orders?persistence=PERS", "queue://QM1/orders", "queue:///orders?targetClient=1", "/queues/orders"]
 )
-def test_all_spellings_share_a_queue_and_keep_their_route(spelling):
+def test_equivalent_destination_uris_share_queue_and_keep_route(spelling):
     destination = parse_destination(spelling)
     record = to_record(destination, new_content(destination, "tea", {"correlation_id": "c"}), 7)
     assert record.destination == "queue:///orders"
@@ -34,12 +34,12 @@ def upgraded(outbox, database):
     return outbox
 
 
-def test_waiting_messages_of_an_older_release_go_first(upgraded, broker, receive):
+def test_messages_stored_by_older_release_are_sent_first(upgraded, broker, receive):
     with upgraded.relay(broker):
         assert [one.body for one in receive("orders", 5)] == ["a1", "a2", "a3", "b1", "a4"]
 
 
-def test_a_message_that_an_older_release_set_aside_still_blocks_its_key(upgraded, broker, receive):
+def test_message_that_an_older_release_set_aside_still_blocks_its_key(upgraded, broker, receive):
     store = upgraded.store
     store.settle(OLD, "old", [], {store.take(OLD, "old", 60)[0][0]: "too large"})
     with upgraded.relay(broker):

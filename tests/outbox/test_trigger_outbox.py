@@ -43,7 +43,7 @@ def send_orders(broker, count, **options):
     return [f"{number}.{part}" for number in range(count) for part in range(number % 3)]
 
 
-def test_another_worker_sends_what_the_first_one_left(history, url, broker, receive):
+def test_second_worker_relays_messages_left_by_first_worker(history, url, broker, receive):
     administration = broker.administration
     administration.create_queue("invoices")
     administration.pause_production(Queue("invoices"))
@@ -83,7 +83,7 @@ def test_every_kind_of_handler_sends_once_and_in_order(url, broker, receive, tmp
 
 
 @pytest.mark.parametrize("order_by", ["customer", lambda message: message.properties["customer"]], ids=["property", "function"])
-def test_messages_are_held_behind_a_refused_one_with_their_order_key(url, broker, receive, tmp_path, order_by):
+def test_refused_message_holds_later_messages_with_same_order_key(url, broker, receive, tmp_path, order_by):
     broker.administration.create_queue("invoices", bytes_maximum=5000)
     for body in ("a" * 9000, "a2", "b1"):
         broker.send("orders", body, properties={"customer": body[0]})
@@ -99,7 +99,7 @@ def test_messages_are_held_behind_a_refused_one_with_their_order_key(url, broker
             assert receive("invoices", 1)[0].body == "b1"
 
 
-def test_a_transaction_that_does_not_commit_sends_nothing(jms, tmp_path):
+def test_transaction_that_does_not_commit_sends_nothing(jms, tmp_path):
     worker = Worker(history="memory:")
 
     @worker.trigger("orders", outbox=True)
@@ -115,7 +115,7 @@ def test_a_transaction_that_does_not_commit_sends_nothing(jms, tmp_path):
 
 
 @pytest.mark.parametrize("settings", [{"history": None}, {"transacted": True}, {"history_unavailable": "run"}, {"outbox": "yes"}])
-def test_settings_that_cannot_keep_the_guarantee_are_refused(url, settings):
+def test_settings_incompatible_with_outbox_are_rejected(url, settings):
     worker = Worker(url, history="memory:")
     worker.trigger("orders", **{"outbox": True} | settings)(plain)
     with pytest.raises(ConfigurationError, match="outbox="):
@@ -123,7 +123,7 @@ def test_settings_that_cannot_keep_the_guarantee_are_refused(url, settings):
 
 
 @pytest.mark.slow
-def test_a_chain_books_exactly_once_wherever_it_crashes(jms, tmp_path, database):
+def test_trigger_chain_writes_exactly_once_at_every_crash_point(jms, tmp_path, database):
     worker, duplicates = Worker(history="sqlite:unused.db"), set()
     worker.trigger("orders", outbox=True)(in_transaction)
 
@@ -147,7 +147,7 @@ def test_a_chain_books_exactly_once_wherever_it_crashes(jms, tmp_path, database)
 
 
 @pytest.mark.slow
-def test_crash_everywhere_finds_the_send_that_the_relay_repeats(jms):
+def test_crash_everywhere_detects_duplicate_send_by_relay(jms):
     worker = Worker(history="sqlite:unused.db")
     worker.trigger("orders", outbox=True)(plain)
 
@@ -158,7 +158,7 @@ def test_crash_everywhere_finds_the_send_that_the_relay_repeats(jms):
         jms.crash_everywhere(worker, [("orders", "1")], check=check)
 
 
-def test_a_failed_member_of_a_batch_sends_nothing(jms):
+def test_failed_member_of_a_batch_sends_nothing(jms):
     worker = Worker(history="memory:")
 
     @worker.trigger("orders", outbox=True, batch=3)
@@ -174,7 +174,7 @@ def test_a_failed_member_of_a_batch_sends_nothing(jms):
     assert [one.body for one in jms.sent("invoices")] == ["1.0", "5.0", "5.1"]
 
 
-def test_a_worker_relays_for_the_application_and_exports_the_backlog(outbox, database, url, broker, receive):
+def test_worker_relays_for_the_application_and_exports_the_backlog(outbox, database, url, broker, receive):
     broker.administration.create_queue("small", bytes_maximum=1)
     with database:
         for queue in ("orders", "small"):
@@ -188,7 +188,7 @@ def test_a_worker_relays_for_the_application_and_exports_the_backlog(outbox, dat
         wait_until(lambda: registry.get_sample_value("jmsclient_outbox_age_seconds", {"trigger": ""}) == 0)
 
 
-def test_the_fixture_leaves_the_applications_outbox_alone(jms, outbox, database):
+def test_jms_fixture_does_not_relay_application_outbox_by_default(jms, outbox, database):
     with database:
         outbox.send("orders", "1", connection=database)
     worker = Worker(history="memory:", outbox=outbox)

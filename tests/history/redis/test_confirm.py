@@ -29,7 +29,7 @@ def pair(start_redis: Start) -> tuple[RedisProgram, RedisProgram]:
 
 
 @pytest.mark.rule("TR-51")
-def test_what_a_replica_confirmed_is_there(pair: tuple[RedisProgram, RedisProgram]) -> None:
+def test_confirmed_write_is_stored_on_replica(pair: tuple[RedisProgram, RedisProgram]) -> None:
     primary, replica = pair
     with open_history(f"{primary.url}?confirm=replicas(1)") as history:
         claim = history.claim(T, "1")
@@ -38,7 +38,7 @@ def test_what_a_replica_confirmed_is_there(pair: tuple[RedisProgram, RedisProgra
 
 
 @pytest.mark.rule("TR-51")
-def test_too_few_replicas_is_a_history_that_does_not_answer(pair: tuple[RedisProgram, RedisProgram]) -> None:
+def test_too_few_replica_confirmations_raise_history_unavailable(pair: tuple[RedisProgram, RedisProgram]) -> None:
     primary, replica = pair
     with open_history(f"{primary.url}?confirm=replicas(1)") as history, open_history(f"{primary.url}?confirm=replicas(1)") as other:
         claim = history.claim(T, "1", token="a")
@@ -61,7 +61,7 @@ def test_too_few_replicas_is_a_history_that_does_not_answer(pair: tuple[RedisPro
 
 
 @pytest.mark.rule("TR-51")
-def test_a_server_without_replicas_says_so_at_once_or_in_time(start_redis: Start) -> None:
+def test_server_without_replicas_passes_check_but_fails_claim(start_redis: Start) -> None:
     with open_history(f"{start_redis().url}?confirm=replicas(2)") as history:
         history.check()  # it may get replicas later
         with pytest.raises(HistoryUnavailableError, match="0 of 2 replicas"):
@@ -96,14 +96,14 @@ def test_fsync_needs_redis_7_2_and_the_error_names_the_version(start_redis: Star
         ("", "", True),
     ],
 )
-def test_which_servers_can_wait_for_their_disk(product: str, version: str, can: bool) -> None:
+def test_fsync_support_depends_on_server_version(product: str, version: str, can: bool) -> None:
     server = {"server_name": product, "redis_version": version}
     assert (WriteConfirmation(ConfirmPolicy(fsync=True), "redis").unsupported_reason(server) is None) is can
     assert WriteConfirmation(ConfirmPolicy(replicas=1), "redis").unsupported_reason(server) is None
 
 
 @pytest.mark.rule("TR-51")
-def test_fsync_on_valkey_is_on_its_disk(start_redis: Start) -> None:
+def test_fsync_write_on_valkey_survives_kill(start_redis: Start) -> None:
     server = start_redis("--appendonly", "yes", "--appendfsync", "everysec", program="valkey-server")
     with open_history(f"{server.url}?confirm=fsync") as history:
         history.check(strict=True)
@@ -117,7 +117,7 @@ def test_fsync_on_valkey_is_on_its_disk(start_redis: Start) -> None:
 
 
 @pytest.mark.rule("TR-51")
-def test_fsync_without_a_log_is_a_history_that_does_not_answer(start_redis: Start) -> None:
+def test_fsync_without_appendonly_raises_history_unavailable(start_redis: Start) -> None:
     with open_history(f"{start_redis(program='valkey-server').url}?confirm=fsync") as history:
         history.check()
         with pytest.raises(HistoryUnavailableError, match=r"confirm=fsync: .*appendonly"):
@@ -126,7 +126,7 @@ def test_fsync_without_a_log_is_a_history_that_does_not_answer(start_redis: Star
 
 @pytest.mark.rule("TR-51")
 @pytest.mark.parametrize("wrong", ["replicas", "replicas(0)", "replicas(-1)", "replicas()", "disk", "", "replicas(1)x"])
-def test_what_confirm_may_say(wrong: str) -> None:
+def test_invalid_confirm_value_is_rejected(wrong: str) -> None:
     with pytest.raises(ConfigurationError, match=r"confirm='.*': expected none, fsync or replicas\(N\) with N >= 1"):
         open_history(f"redis://localhost?confirm={wrong}")
     with open_history("redis://localhost?confirm=none") as history:

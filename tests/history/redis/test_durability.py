@@ -15,14 +15,14 @@ def _check_at_each_poll(monkeypatch):
 
 
 @pytest.mark.parametrize(("options", "warnings"), [((), 1), (("--appendonly", "yes"), 0), (("--save", "3600 1"), 0)])
-def test_a_server_without_persistence_gets_one_warning(start_redis, events, options, warnings):
+def test_server_without_persistence_gets_one_warning(start_redis, events, options, warnings):
     with open_history(start_redis(*options).url) as history:
         history.check()
         history.decided("orders")
     assert len(named(events, "history_not_persistent")) == warnings
 
 
-def test_each_idle_service_reports_a_loss_once(start_redis, events):
+def test_each_idle_history_reports_data_loss_once(start_redis, events):
     server = start_redis()
     with open_history(server.url, namespace="shop") as shop, open_history(server.url, namespace="billing") as billing:
         for history in (shop, billing):

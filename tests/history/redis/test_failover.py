@@ -24,7 +24,7 @@ def replicate(replica, master):
 @pytest.mark.parametrize(
     "case", ["covered", "idle", "extra replica", "unconfirmed writer", "replica restarted", "master restarted"]
 )
-def test_only_a_failover_that_confirm_covers_is_trusted(start_redis, monkeypatch, case):
+def test_failover_is_trusted_only_if_all_writes_were_confirmed(start_redis, monkeypatch, case):
     master, replica = start_redis(*FAST_SYNC), start_redis()
     replicate(replica, master)
     if case == "extra replica":
@@ -53,7 +53,7 @@ def test_only_a_failover_that_confirm_covers_is_trusted(start_redis, monkeypatch
     assert reply.cautious is (case not in ("covered", "idle"))
 
 
-def test_a_connection_to_a_demoted_master_is_replaced(start_redis):
+def test_connection_to_a_demoted_master_is_replaced(start_redis):
     old, new = start_redis(), start_redis()
     with open_history(old.url) as history:
         history.claim(T, "1")
@@ -65,7 +65,7 @@ def test_a_connection_to_a_demoted_master_is_replaced(start_redis):
 
 
 @pytest.mark.parametrize("config", ["", "user default on nopass +@all -subscribe"])
-def test_writes_follow_a_planned_failover_and_outlive_the_sentinels(tmp_path, request, config):
+def test_writes_follow_planned_failover_and_survive_sentinel_loss(tmp_path, request, config):
     group = SentinelGroup(tmp_path, sentinels=1, config=config)
     request.addfinalizer(group.stop)
     group.start()

@@ -10,7 +10,7 @@ pytestmark = pytest.mark.real
 
 
 @pytest.mark.parametrize("program", ["redis-server", "valkey-server"])
-def test_a_wrong_set_up_is_no_outage(start_redis, program):
+def test_misconfiguration_raises_setup_error_instead_of_outage(start_redis, program):
     url = f"redis://127.0.0.1:{start_redis(program=program).port}"
 
     def kind_of_failure(url):
@@ -27,7 +27,7 @@ def test_a_wrong_set_up_is_no_outage(start_redis, program):
         assert kind_of_failure(url) is HistoryUnavailableError
 
 
-def test_a_message_with_an_oversized_value_fails_alone(start_redis):
+def test_oversized_value_fails_only_its_own_message(start_redis):
     worker = Worker("embedded:oversized", history=start_redis("--proto-max-bulk-len", "1mb").url)
 
     @worker.trigger("requests", concurrency=4, outbox=True)

@@ -90,7 +90,7 @@ def trusted(server: RedisProgram) -> str:
     return server.url
 
 
-def test_a_stopped_and_started_it_runs_what_came_meanwhile_once(shop: Shop, start_redis: Start, events: list[Event]) -> None:
+def test_message_delivered_during_redis_restart_runs_once(shop: Shop, start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     shop.url = trusted(server)
     with shop.open() as worker:
@@ -112,9 +112,7 @@ def test_a_stopped_and_started_it_runs_what_came_meanwhile_once(shop: Shop, star
 
 
 @pytest.mark.rule("TR-50")
-def test_what_ran_is_recorded_when_redis_is_back_even_without_its_entry(
-    shop: Shop, start_redis: Start, events: list[Event]
-) -> None:
+def test_completion_is_recorded_after_restart_loses_entry(shop: Shop, start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     shop.url = trusted(server)
     shop.in_handler = lambda body: server.stop() if body == "m1" and shop.ran == ["m1"] else None
@@ -131,7 +129,7 @@ def test_what_ran_is_recorded_when_redis_is_back_even_without_its_entry(
 
 @pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
-def test_paused_for_longer_than_the_lease_nothing_runs_twice(
+def test_redis_pause_longer_than_lease_runs_no_message_twice(
     shop: Shop, start_redis: Start, events: list[Event], settings: dict[str, Any]
 ) -> None:
     server = start_redis()
@@ -151,7 +149,7 @@ def test_paused_for_longer_than_the_lease_nothing_runs_twice(
 
 
 @pytest.mark.rule("TR-49")
-def test_paused_for_a_moment_it_waits_and_goes_on(shop: Shop, start_redis: Start) -> None:
+def test_trigger_resumes_after_short_redis_pause(shop: Shop, start_redis: Start) -> None:
     server = start_redis()
     shop.url = trusted(server)
     with shop.open(lease=30.0) as worker:
@@ -166,7 +164,7 @@ def test_paused_for_a_moment_it_waits_and_goes_on(shop: Shop, start_redis: Start
     assert shop.checked().findings == []
 
 
-def test_a_server_full_under_noeviction_refuses_and_the_trigger_waits(shop: Shop, start_redis: Start, events: list[Event]) -> None:
+def test_trigger_is_suspended_while_redis_is_out_of_memory(shop: Shop, start_redis: Start, events: list[Event]) -> None:
     server = start_redis("--maxmemory-policy", "noeviction")
     shop.url = trusted(server)
     with shop.open() as worker:
@@ -187,7 +185,7 @@ def test_a_server_full_under_noeviction_refuses_and_the_trigger_waits(shop: Shop
 
 
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}], ids=str)
-def test_a_server_that_fills_up_under_a_handler_is_told_when_it_has_room(
+def test_completion_is_retried_until_redis_has_free_memory(
     shop: Shop, start_redis: Start, events: list[Event], settings: dict[str, Any]
 ) -> None:
     server = start_redis("--maxmemory-policy", "noeviction")
@@ -262,7 +260,7 @@ def lagging(start_redis: Start) -> Iterator[tuple[Address, RedisProgram, RedisPr
 
 
 @pytest.mark.rule("TR-53")
-def test_failed_over_to_a_replica_that_lags(
+def test_failover_to_lagging_replica_parks_unknown_redelivery(
     shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram], events: list[Event]
 ) -> None:
     address, primary, replica = lagging
@@ -295,9 +293,7 @@ def test_failed_over_to_a_replica_that_lags(
 
 
 @pytest.mark.rule("TR-51")
-def test_with_confirm_nothing_runs_that_the_replica_does_not_know(
-    shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram]
-) -> None:
+def test_handler_waits_until_replica_confirms_claim(shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram]) -> None:
     address, primary, replica = lagging
     trusted(primary)
     shop.url = f"redis://127.0.0.1:{address.port}/0?confirm=replicas(1)"
@@ -327,7 +323,7 @@ def start_beside(primary: RedisProgram) -> RedisProgram:
 
 
 @pytest.mark.rule("TR-51")
-def test_too_few_after_the_handler_is_not_acknowledged_until_it_is_confirmed(
+def test_acknowledgement_waits_until_replica_confirms_completion(
     shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram]
 ) -> None:
     _, primary, replica = lagging

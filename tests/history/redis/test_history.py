@@ -40,7 +40,7 @@ def keys(history: RedisHistory) -> list[bytes]:
 
 
 @pytest.mark.rule("TR-33")
-def test_one_key_a_message_and_one_hash_tag_a_trigger(history: RedisHistory) -> None:
+def test_keys_are_per_message_with_hash_tag_per_trigger(history: RedisHistory) -> None:
     history.claim(T, "1", source="uuid")
     history.park(T, "2", token="a", envelope=b"x", reason="r")
     tag = f"{{{history.namespace}:queue%3A///orders}}"
@@ -53,7 +53,7 @@ def test_one_key_a_message_and_one_hash_tag_a_trigger(history: RedisHistory) -> 
 
 
 @pytest.mark.rule("TR-42")
-def test_the_time_to_live_is_the_history_ttl_and_a_parked_copy_has_none(history: RedisHistory) -> None:
+def test_key_ttl_is_history_ttl_except_for_parked_messages(history: RedisHistory) -> None:
     def left(id_: str) -> int:
         return int(history._servers._client.pttl(history._keys.entry(T, "JMSMessageID", id_)))
 
@@ -67,7 +67,7 @@ def test_the_time_to_live_is_the_history_ttl_and_a_parked_copy_has_none(history:
     assert 290_000 < left("1") <= 300_000
 
 
-def test_nothing_is_left_of_what_is_settled_or_over(history: RedisHistory) -> None:
+def test_settled_and_expired_entries_leave_no_keys(history: RedisHistory) -> None:
     for id_ in ("1", "2"):
         history.park(T, id_, token="a", envelope=b"x" * 100, reason="r")
     history.complete(T, "1", token="a", history_ttl=0.5)
@@ -79,7 +79,7 @@ def test_nothing_is_left_of_what_is_settled_or_over(history: RedisHistory) -> No
     until(lambda: keys(history) == [])
 
 
-def test_a_finished_entry_keeps_nothing_of_what_it_was_made_over(history: RedisHistory) -> None:
+def test_completed_entry_drops_its_previous_state(history: RedisHistory) -> None:
     history.release(T, "1", token="a", to=State.RETRYING)
     history.claim(T, "1", token="b")
     assert history._servers._client.hexists(history._keys.entry(T, "JMSMessageID", "1"), "bs")
@@ -88,7 +88,7 @@ def test_a_finished_entry_keeps_nothing_of_what_it_was_made_over(history: RedisH
 
 
 @pytest.mark.rule("TR-38")
-def test_a_group_is_one_call_whatever_is_in_it(history: RedisHistory, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_mixed_command_group_takes_one_script_call(history: RedisHistory, monkeypatch: pytest.MonkeyPatch) -> None:
     history.claim(T, "warm")
     calls: list[str] = []
     send = scripts.send
@@ -105,14 +105,14 @@ def test_a_group_is_one_call_whatever_is_in_it(history: RedisHistory, monkeypatc
     assert calls == ["EVALSHA", "EVALSHA"]
 
 
-def test_a_server_that_forgot_the_script_is_sent_it_again(history: RedisHistory) -> None:
+def test_flushed_script_is_reloaded(history: RedisHistory) -> None:
     history.claim(T, "1", token="a")
     history._servers._client.script_flush()
     assert not history.claim(T, "1", token="b").claimed
     assert not history.claim(T, "1", token="c").claimed
 
 
-def test_another_programs_value_under_our_key_is_never_overwritten(history: RedisHistory) -> None:
+def test_value_written_by_another_program_is_never_overwritten(history: RedisHistory) -> None:
     key = history._keys.entry(T, "JMSMessageID", "1")
     history._servers._client.set(key, "theirs")
     refused = history.claim(T, "1", take_over=True)
@@ -126,7 +126,7 @@ def test_another_programs_value_under_our_key_is_never_overwritten(history: Redi
     history._servers._client.delete(key)
 
 
-def test_leases_longer_than_any_number_of_the_script_are_long(history: RedisHistory) -> None:
+def test_infinite_lease_is_stored_as_very_long_lease(history: RedisHistory) -> None:
     history.claim(T, "1", lease=float("inf"), history_ttl=float("inf"))
     entry = history.lookup(T, "1")
     assert entry is not None
@@ -156,7 +156,7 @@ def silent_server() -> Iterator[int]:
 
 
 @pytest.mark.rule("TR-49")
-def test_a_server_that_does_not_answer_is_given_up_after_two_seconds(silent_server: int) -> None:
+def test_unresponsive_server_times_out_after_two_seconds(silent_server: int) -> None:
     with open_history(f"redis://:s3cret@127.0.0.1:{silent_server}/1?socket_timeout=60") as history:
         start = time.monotonic()
         with pytest.raises(HistoryUnavailableError) as raised:
@@ -167,7 +167,7 @@ def test_a_server_that_does_not_answer_is_given_up_after_two_seconds(silent_serv
 
 
 @pytest.mark.rule("TR-49")
-def test_a_trigger_says_how_long_a_call_may_take(silent_server: int) -> None:
+def test_trigger_operation_timeout_limits_history_calls(silent_server: int) -> None:
     took: list[float] = []
     for _ in range(3):  # a busy machine may take its time, but hardly each time
         with ScriptedBackend() as backend:
@@ -186,7 +186,7 @@ def print_body(body: str) -> None:
 
 
 @pytest.mark.rule("TR-49")
-def test_a_server_that_is_not_there_is_told_at_once(silent_server: int) -> None:
+def test_refused_connection_raises_history_unavailable(silent_server: int) -> None:
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))  # not listening
         with open_history(f"redis://127.0.0.1:{unused.getsockname()[1]}") as history:
@@ -196,7 +196,7 @@ def test_a_server_that_is_not_there_is_told_at_once(silent_server: int) -> None:
 
 
 @pytest.mark.real
-def test_a_refused_password_is_not_in_the_error(redis_url: str) -> None:
+def test_authentication_error_omits_password(redis_url: str) -> None:
     with (
         open_history(redis_url.replace("redis://", "redis://user:s3cret@")) as history,
         pytest.raises(HistoryUnavailableError) as raised,
@@ -217,7 +217,7 @@ def test_a_refused_password_is_not_in_the_error(redis_url: str) -> None:
         "rediss://:s3cret@[::1/0",
     ],
 )
-def test_a_url_that_cannot_be_read_says_what_is_expected_and_no_secret(url: str) -> None:
+def test_invalid_url_error_shows_expected_format_without_password(url: str) -> None:
     with pytest.raises(ConfigurationError, match=r"expected rediss?://\[USER:PASSWORD@\]HOST") as raised:
         open_history(url)
     assert "s3" not in str(raised.value)
@@ -227,7 +227,7 @@ def test_a_url_that_cannot_be_read_says_what_is_expected_and_no_secret(url: str)
 
 
 @pytest.mark.rule("TR-39")
-def test_redis_py_repeats_nothing_by_itself() -> None:
+def test_redis_py_automatic_retries_are_disabled() -> None:
     with open_history("redis://host:1?decode_responses=true&retry_on_timeout=true&protocol=3") as history:
         assert isinstance(history, RedisHistory)
         settings = history._servers._client.connection_pool.connection_kwargs
@@ -236,7 +236,7 @@ def test_redis_py_repeats_nothing_by_itself() -> None:
 
 
 @pytest.mark.rule("TR-38")
-def test_groups_that_are_on_their_way_together_are_answered_each_for_itself(history: RedisHistory) -> None:
+def test_pipelined_groups_each_receive_their_own_replies(history: RedisHistory) -> None:
     like = Claim(trigger=T, id="", token="")
     names = [[f"{group}-{one}" for one in range(40)] for group in range(3)]
     waiting = [history.begin([CommandBatch(like, of_group, of_group)]) for of_group in names]
@@ -250,7 +250,7 @@ def test_groups_that_are_on_their_way_together_are_answered_each_for_itself(hist
 
 
 @pytest.mark.rule("TR-39")
-def test_an_answer_that_was_abandoned_is_not_taken_for_another(history: RedisHistory) -> None:
+def test_abandoned_reply_is_not_returned_to_next_command(history: RedisHistory) -> None:
     history.begin([CommandBatch.of(Claim(trigger=T, id="1", token="1"))]).abandon()
     claimed = history.claim(T, "2", token="2")
     assert (claimed.claimed, claimed.token) == (True, "2")
@@ -260,7 +260,7 @@ def test_an_answer_that_was_abandoned_is_not_taken_for_another(history: RedisHis
 
 
 @pytest.mark.rule("TR-38")
-def test_a_script_that_the_server_forgot_is_sent_with_each_group(history: RedisHistory) -> None:
+def test_pipelined_groups_succeed_after_script_flush(history: RedisHistory) -> None:
     history.claim(T, "first")
     history._servers._client.script_flush()
     waiting = [history.begin([CommandBatch.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(3)]
@@ -269,14 +269,14 @@ def test_a_script_that_the_server_forgot_is_sent_with_each_group(history: RedisH
 
 @pytest.mark.rule("TR-38")
 @pytest.mark.real
-def test_no_more_connections_are_taken_than_the_url_allows(redis_url: str) -> None:
+def test_pipelined_groups_stay_within_max_connections(redis_url: str) -> None:
     with open_history(f"{redis_url}?max_connections=2", namespace=uuid4().hex) as history:
         waiting = [history.begin([CommandBatch.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(5)]
         assert [sent.replies()[0][0].done for sent in waiting] == [True] * 5
 
 
 @pytest.mark.rule("TR-49")
-def test_a_group_sent_to_a_server_that_is_gone_says_so_where_its_replies_are_asked_for() -> None:
+def test_connection_failure_is_raised_when_replies_are_read() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as listening,
         open_history(f"redis://127.0.0.1:{listening.getsockname()[1]}/0") as gone,

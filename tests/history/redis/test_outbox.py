@@ -18,21 +18,21 @@ def check_contract(url):
     with open_history(url, namespace="stores") as history:
         contract.test_only_the_owners_first_completion_stores_messages(history)
     with open_history(url, namespace="refuses") as history:
-        contract.test_a_refused_message_holds_only_its_key(history, True, [b"a0", b"a2", b"b0"])
+        contract.test_refused_message_holds_only_its_key(history, True, [b"a0", b"a2", b"b0"])
 
 
-def test_on_a_cluster(request):
+def test_outbox_works_on_cluster(request):
     check_contract(cluster_url(request.getfixturevalue("cluster")))
 
 
-def test_with_the_documented_acl(start_redis):
+def test_outbox_works_with_documented_acl(start_redis):
     page = (Path(__file__).parents[3] / "docs/howto/history.md").read_text(encoding="utf-8")
     server = start_redis()
     server.ask("ACL", "SETUSER", "worker", "on", ">secret", *re.search(r"~jmsclient:\*[^`]*", page)[0].split())
     check_contract(f"redis://worker:secret@127.0.0.1:{server.port}/0")
 
 
-def test_a_full_server_can_be_drained(start_redis):
+def test_outbox_can_be_drained_when_server_is_out_of_memory(start_redis):
     server = start_redis()
     with open_history(server.url) as history:
         contract.complete(history, "a", "")

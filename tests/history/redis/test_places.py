@@ -34,7 +34,7 @@ GUIDE = Path(__file__).parents[3] / "docs/howto/history.md"
 RIGHTS = GUIDE.read_text(encoding="utf-8").partition("~jmsclient:*")[2].partition("```")[0]
 
 
-def test_a_user_with_these_rights_only_is_enough(start_redis: Start) -> None:
+def test_documented_acl_permissions_are_sufficient(start_redis: Start) -> None:
     server = start_redis("--repl-diskless-sync-delay", "0")
     start_redis("--replicaof", f"127.0.0.1 {server.port}")
     until(lambda: b"state=online" in server.ask("INFO", "replication"))
@@ -97,7 +97,7 @@ def tls_server(start_redis: Start, certificates: Path) -> RedisProgram:
     return start_redis("--port", "0", "--tls-port", str(port), "--tls-auth-clients", "no", *options, port=port)
 
 
-def test_tls_verifies_the_server_unless_it_is_told_not_to(tls_server: RedisProgram, certificates: Path) -> None:
+def test_tls_verifies_server_unless_verification_is_disabled(tls_server: RedisProgram, certificates: Path) -> None:
     url = f"rediss://127.0.0.1:{tls_server.port}/0"
     with open_history(f"{url}?ssl_ca_certs={certificates / 'ca.crt'}") as history:
         assert history.claim(T, "1").claimed
@@ -142,7 +142,7 @@ def sentinel_port(url: str) -> int:
 
 
 @pytest.mark.rule("TR-53")
-def test_after_a_fail_over_the_history_goes_on_and_is_cautious(watched: tuple[str, RedisProgram, RedisProgram]) -> None:
+def test_history_continues_in_cautious_mode_after_sentinel_failover(watched: tuple[str, RedisProgram, RedisProgram]) -> None:
     url, primary, replica = watched
     with redis.Redis(port=sentinel_port(url)) as sentinel:
         until(lambda: sentinel.sentinel_slaves("shop"))
@@ -175,7 +175,7 @@ def until_answered(history: RedisHistory, *commands: object) -> list[Reply]:
     return found
 
 
-def test_sentinels_that_do_not_answer_are_a_history_that_does_not_answer() -> None:
+def test_unreachable_sentinels_raise_history_unavailable() -> None:
     with open_history("redis+sentinel://:s3cret@127.0.0.1:1,127.0.0.1:2/shop?sentinel_password=s3cret") as history:
         with pytest.raises(HistoryUnavailableError) as raised:
             history.claim(T, "1")
@@ -189,7 +189,7 @@ def test_sentinels_that_do_not_answer_are_a_history_that_does_not_answer() -> No
 TRIGGERS = [f"queue:///{name}" for name in ("orders", "bills", "prices", "parcels", "people", "ships")]
 
 
-def test_a_cluster_does_all_that_one_server_does(cluster: list[RedisProgram]) -> None:
+def test_cluster_supports_all_history_operations(cluster: list[RedisProgram]) -> None:
     for node in cluster:
         node.ask("ACL", "SETUSER", "worker", "on", ">secret", "~jmsclient:*", *RIGHTS.split())
     with open_history(cluster_url(cluster).replace("//", "//worker:secret@"), namespace="all") as history:
@@ -197,7 +197,7 @@ def test_a_cluster_does_all_that_one_server_does(cluster: list[RedisProgram]) ->
         everything(history)
 
 
-def test_resharding_is_reported_as_the_reason(cluster: list[RedisProgram]) -> None:
+def test_error_during_slot_migration_mentions_resharding(cluster: list[RedisProgram]) -> None:
     with open_history(cluster_url(cluster), namespace="resharding") as history:
         history.claim(T, "1")
         mark = history._keys.mark(T)
@@ -213,9 +213,7 @@ def test_resharding_is_reported_as_the_reason(cluster: list[RedisProgram]) -> No
 
 
 @pytest.mark.rule("TR-33")
-def test_a_group_is_one_call_a_slot_written_before_any_answer_is_read(
-    cluster: list[RedisProgram], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_group_sends_one_call_per_slot_before_reading_replies(cluster: list[RedisProgram], monkeypatch: pytest.MonkeyPatch) -> None:
     with open_history(cluster_url(cluster), namespace="group") as history:
         commands = [Claim(trigger=trigger, id=str(number), token="a") for number in range(10) for trigger in TRIGGERS]
         assert all(reply.done for reply in history.exchange(commands))
@@ -233,7 +231,7 @@ def test_a_group_is_one_call_a_slot_written_before_any_answer_is_read(
 
 
 @pytest.mark.rule("TR-34")
-def test_what_is_parked_on_any_node_is_listed(cluster: list[RedisProgram]) -> None:
+def test_parked_messages_are_listed_from_all_nodes(cluster: list[RedisProgram]) -> None:
     with open_history(cluster_url(cluster), namespace="parked") as history:
         for trigger in TRIGGERS:
             history.exchange([Park(trigger=trigger, id="1", token="a", envelope=b"x", reason="r")])
@@ -242,7 +240,7 @@ def test_what_is_parked_on_any_node_is_listed(cluster: list[RedisProgram]) -> No
         assert len(history.in_doubt()) == len(TRIGGERS) - 1
 
 
-def test_a_slot_that_moved_is_found_again(cluster: list[RedisProgram]) -> None:
+def test_moved_slot_is_rediscovered(cluster: list[RedisProgram]) -> None:
     with open_history(cluster_url(cluster[:1]), namespace="moved") as history:
         history.claim(T, "1", token="a")
         manager = history._servers._current().nodes_manager
@@ -259,7 +257,7 @@ def test_a_slot_that_moved_is_found_again(cluster: list[RedisProgram]) -> None:
         assert entry.state is State.COMPLETED
 
 
-def test_a_cluster_has_groups_on_their_way_and_a_slot_may_move_meanwhile(cluster: list[RedisProgram]) -> None:
+def test_cluster_pipelines_groups_and_follows_moved_slots(cluster: list[RedisProgram]) -> None:
     with open_history(cluster_url(cluster), namespace="ahead") as history:
         assert isinstance(history, RedisHistory)
         assert history.sends_ahead
@@ -277,9 +275,7 @@ def test_a_cluster_has_groups_on_their_way_and_a_slot_may_move_meanwhile(cluster
         assert [reply.done for (reply,) in third.replies()] == [True] * len(TRIGGERS)
 
 
-def test_a_group_that_reaches_some_servers_only_leaves_no_answer_to_the_next(
-    cluster: list[RedisProgram], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_partly_sent_group_leaves_no_stale_replies(cluster: list[RedisProgram], monkeypatch: pytest.MonkeyPatch) -> None:
     """What it wrote already is answered, to nobody: on that connection nothing is asked any more."""
     with open_history(cluster_url(cluster), namespace="partly") as history:
         assert isinstance(history, RedisHistory)
@@ -303,7 +299,7 @@ def test_a_group_that_reaches_some_servers_only_leaves_no_answer_to_the_next(
 
 
 @pytest.mark.rule("TR-49")
-def test_a_node_that_is_gone_is_a_history_that_does_not_answer_until_it_is_back(cluster: list[RedisProgram]) -> None:
+def test_history_is_unavailable_until_stopped_node_restarts(cluster: list[RedisProgram]) -> None:
     with open_history(cluster_url(cluster), namespace="gone") as history:
         assert isinstance(history, RedisHistory)
         history.claim(T, "1", token="a")
@@ -320,7 +316,7 @@ def test_a_node_that_is_gone_is_a_history_that_does_not_answer_until_it_is_back(
 
 
 @pytest.mark.rule("TR-49")
-def test_a_cluster_that_is_not_there_is_a_history_that_does_not_answer() -> None:
+def test_unreachable_cluster_raises_history_unavailable() -> None:
     with open_history("redis+cluster://:s3cret@127.0.0.1:1,127.0.0.1:2") as history:
         for call in (lambda: history.claim(T, "1"), lambda: history.lookup(T, "1"), history.in_doubt, history.statistics):
             with pytest.raises(HistoryUnavailableError) as raised:
@@ -330,7 +326,7 @@ def test_a_cluster_that_is_not_there_is_a_history_that_does_not_answer() -> None
 
 
 @pytest.mark.rule("TR-53")
-def test_a_cluster_remembers_its_losses_once_a_trigger(cluster: list[RedisProgram], events: list[Event]) -> None:
+def test_cluster_tracks_data_loss_per_trigger(cluster: list[RedisProgram], events: list[Event]) -> None:
     with open_history(cluster_url(cluster), namespace="lost") as history:
         for trigger in TRIGGERS[:2]:
             assert not history.exchange([Claim(trigger=trigger, id="1", token="a", delivery_count=2)])[0].done
@@ -354,7 +350,7 @@ def test_a_cluster_remembers_its_losses_once_a_trigger(cluster: list[RedisProgra
         ("redis+mesh://:s3cret@host", "unsupported scheme"),
     ],
 )
-def test_a_wrong_place_says_what_is_expected_and_no_secret(url: str, expects: str) -> None:
+def test_invalid_url_error_shows_expected_format_without_password(url: str, expects: str) -> None:
     with pytest.raises(ConfigurationError, match=expects) as raised:
         open_history(url)
     assert "s3cret" not in str(raised.value)

@@ -28,7 +28,7 @@ EVICTING = ("--maxmemory-policy", "allkeys-lru")
 # -- eviction (TR-52) -------------------------------------------------------------------------------------------------
 
 
-def test_c_one_warning_at_the_start_names_the_policy(start_redis: Start, events: list[Event]) -> None:
+def test_eviction_policy_causes_one_warning_at_startup(start_redis: Start, events: list[Event]) -> None:
     url = start_redis(*EVICTING).url
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=url)
@@ -48,7 +48,7 @@ def test_c_one_warning_at_the_start_names_the_policy(start_redis: Start, events:
     assert "noeviction" in warning.text
 
 
-def test_c_strict_refuses_to_start(start_redis: Start) -> None:
+def test_strict_trigger_refuses_to_start_with_eviction_policy(start_redis: Start) -> None:
     url = start_redis(*EVICTING).url
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=url)
@@ -62,7 +62,7 @@ def print_body(body: str) -> None:
 
 
 @pytest.mark.rule("TR-52")
-def test_noeviction_is_fine_and_strict_takes_it(start_redis: Start, events: list[Event]) -> None:
+def test_noeviction_policy_passes_strict_check(start_redis: Start, events: list[Event]) -> None:
     with open_history(start_redis("--appendonly", "yes").url) as history:
         history.check(strict=True)
         history.claim(T, "1")
@@ -70,7 +70,7 @@ def test_noeviction_is_fine_and_strict_takes_it(start_redis: Start, events: list
 
 
 @pytest.mark.rule("TR-52")
-def test_a_policy_that_changes_is_noticed_within_a_minute_of_use_and_said_once(
+def test_changed_policy_is_reported_once_within_a_minute(
     start_redis: Start, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     server = start_redis()
@@ -96,7 +96,7 @@ def test_a_policy_that_changes_is_noticed_within_a_minute_of_use_and_said_once(
 
 
 @pytest.mark.rule("TR-52")
-def test_a_policy_that_cannot_be_read_is_said_once_and_is_no_error(start_redis: Start, events: list[Event]) -> None:
+def test_unreadable_policy_is_reported_once_without_error(start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     rights = ("~jmsclient:*", "+evalsha", "+eval", "+time", "+hmget", "+pttl", "+hset", "+hdel", "+del", "+pexpire", "+exists")
     server.ask("ACL", "SETUSER", "worker", "on", ">s3cret", *rights, "+persist", "+zadd", "+zrem", "+sadd", "+srem")
@@ -113,7 +113,7 @@ def test_a_policy_that_cannot_be_read_is_said_once_and_is_no_error(start_redis: 
 
 
 @pytest.mark.rule("TR-49")
-def test_a_server_that_is_down_at_the_start_is_no_configuration_error(start_redis: Start) -> None:
+def test_server_down_at_startup_is_not_a_configuration_error(start_redis: Start) -> None:
     server = start_redis()
     server.stop()
     with open_history(server.url) as history:
@@ -155,7 +155,7 @@ LOSSES = {
 
 @pytest.mark.rule("TR-53")
 @pytest.mark.parametrize("how", LOSSES)
-def test_a_server_that_lost_something_makes_the_history_cautious(how: str, start_redis: Start, events: list[Event]) -> None:
+def test_data_loss_puts_history_in_cautious_mode(how: str, start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     with known(server.url) as history, known(server.url) as other:
         assert not claim(history, "1", 2).cautious
@@ -176,7 +176,7 @@ def test_a_server_that_lost_something_makes_the_history_cautious(how: str, start
 
 
 @pytest.mark.rule("TR-53")
-def test_a_restart_counts_as_a_loss_whatever_was_kept(start_redis: Start) -> None:
+def test_restart_counts_as_data_loss_even_with_persistence(start_redis: Start) -> None:
     server = start_redis("--appendonly", "yes", "--appendfsync", "always")
     with known(server.url) as history:
         claim(history, "1", 1)
@@ -188,7 +188,7 @@ def test_a_restart_counts_as_a_loss_whatever_was_kept(start_redis: Start) -> Non
 
 
 @pytest.mark.rule("TR-53")
-def test_a_server_that_somebody_trusts_has_lost_nothing(start_redis: Start, events: list[Event]) -> None:
+def test_trust_ends_cautious_mode_until_next_data_loss(start_redis: Start, events: list[Event]) -> None:
     """Before it is used, and after it was; until it is lost the next time. How to say so is told when a worker starts."""
     server = start_redis()
     with open_history(server.url) as history:
@@ -210,7 +210,7 @@ def test_a_server_that_somebody_trusts_has_lost_nothing(start_redis: Start, even
 
 
 @pytest.mark.rule("TR-53")
-def test_it_is_over_after_history_ttl(start_redis: Start) -> None:
+def test_cautious_mode_ends_after_history_ttl(start_redis: Start) -> None:
     server = start_redis()
     with open_history(server.url) as history:
         assert not claim(history, "1", 2, history_ttl=0.3).done
@@ -220,7 +220,7 @@ def test_it_is_over_after_history_ttl(start_redis: Start) -> None:
 
 
 @pytest.mark.rule("TR-53")
-def test_the_mark_has_no_time_to_live_and_holds_the_run_id(start_redis: Start) -> None:
+def test_loss_mark_has_no_ttl_and_stores_run_id(start_redis: Start) -> None:
     server = start_redis()
     with open_history(server.url) as history:
         claim(history, "1", 1)
@@ -230,7 +230,7 @@ def test_the_mark_has_no_time_to_live_and_holds_the_run_id(start_redis: Start) -
 
 
 @pytest.mark.rule("TR-53")
-def test_a_trigger_parks_what_came_again_and_marks_what_came_first(start_redis: Start, events: list[Event]) -> None:
+def test_cautious_trigger_parks_redelivery_and_flags_first_delivery(start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=server.url)

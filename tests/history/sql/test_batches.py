@@ -54,7 +54,7 @@ def submit(history, commands):
 
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("fields", [{}, {"lease": None, "owner": ODD, "body_hash": b"\0'"}, {"lease": -5, "history_ttl": math.inf}])
-def test_the_stored_rows_are_those_of_the_state_machine(connect, history, size, fields):
+def test_stored_rows_match_state_machine(connect, history, size, fields):
     before = None
     for commands in (group(Claim, size, **fields), group(Complete, size, outcome=ODD, history_ttl=600)):
         submit(history, commands)
@@ -66,7 +66,7 @@ def test_the_stored_rows_are_those_of_the_state_machine(connect, history, size, 
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_a_repeated_completion_stores_its_messages_once(history, size):
+def test_repeated_completion_stores_its_messages_once(history, size):
     submit(history, group(Claim, size))
     for _ in range(2):
         submit(history, group(Complete, size, outgoing=[Outgoing("queue:///out", "", b"x")]))
@@ -89,7 +89,7 @@ def test_round_trips_do_not_depend_on_the_group_size(history, monkeypatch, size)
 @on_postgresql
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("kind", [Claim, Complete])
-def test_every_write_waits_for_the_lock_of_a_released_worker(connect, history, kind, size):
+def test_every_write_waits_for_lock_held_by_older_release(connect, history, kind, size):
     commands = group(kind, size)
     history.exchange(group(Claim if kind is Complete else Release, size))
     impatient = SqlHistory(partial(connect, options="-c lock_timeout=200"), namespace=history.namespace, operation_timeout=0.2)
@@ -111,7 +111,7 @@ def test_overlapping_serializable_handlers_all_commit(connect):
         assert history.statistics() == {"completed": 4}
 
 
-def test_a_connection_in_use_during_close_is_closed_afterwards(history):
+def test_connection_in_use_during_close_is_closed_afterwards(history):
     with history.transaction(None) as transaction:
         history.close()
     with pytest.raises((sqlite3.Error, psycopg.Error), match="closed"):
@@ -130,7 +130,7 @@ def test_losing_all_connections_fails_only_one_call(connect, history):
 
 
 @pytest.mark.parametrize(("journal", "later_claims"), [("wal", 1), ("delete", 2)])
-def test_sqlite_keeps_a_connection_per_thread_and_flushes_every_handler(tmp_path, journal, later_claims):
+def test_sqlite_keeps_connection_per_thread_and_syncs_handler_commits(tmp_path, journal, later_claims):
     opened, closed, commits = [], [], []
 
     class Connection(sqlite3.Connection):
@@ -159,7 +159,7 @@ def test_sqlite_keeps_a_connection_per_thread_and_flushes_every_handler(tmp_path
     assert set(closed) == set(opened)
 
 
-def test_a_kept_sqlite_connection_does_not_serve_a_deleted_file(tmp_path):
+def test_cached_sqlite_connection_is_not_used_after_file_deletion(tmp_path):
     with SqlHistory(partial(sqlite3.connect, tmp_path / "shop.db")) as history:
         history.claim("orders", "1")
         (tmp_path / "shop.db").unlink()
@@ -167,7 +167,7 @@ def test_a_kept_sqlite_connection_does_not_serve_a_deleted_file(tmp_path):
             history.lookup("orders", "1")
 
 
-def test_a_relay_batch_takes_the_same_steps_with_any_backlog_after_analyze(tmp_path):
+def test_relay_query_cost_is_independent_of_backlog_after_analyze(tmp_path):
     def steps_with(backlog):
         steps, queue = [], OutboxQueue("orders", "queue:///out")
         with SqlHistory(partial(sqlite3.connect, tmp_path / f"{backlog}.db")) as history:

@@ -37,7 +37,7 @@ def database(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 @pytest.mark.rule("TR-36")
 @pytest.mark.slow
 @pytest.mark.timeout(180)
-def test_whatever_is_killed_each_effect_is_there_once(database: str, tmp_path: Path) -> None:
+def test_each_effect_is_committed_once_despite_random_kills(database: str, tmp_path: Path) -> None:
     trigger, store, journal = f"orders-{uuid4().hex}", tmp_path / "broker.db", tmp_path / "journal.jsonl"
     names = [str(number) for number in range(MESSAGES)]
     again = random.sample(names, REPEATED)

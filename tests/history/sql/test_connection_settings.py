@@ -73,7 +73,7 @@ def test_exactly_one_caller_gets_a_contested_claim(history):
         assert [sum(pool.map(claim, [number] * 2)) for number in range(20)] == [1] * 20
 
 
-def test_a_handler_commits_after_its_lease_was_renewed(history):
+def test_handler_commits_after_its_lease_was_renewed(history):
     claim = history.claim("orders", "1", lease=0.05)
     with history.transaction(completion(claim)) as transaction:
         run(transaction.connection, "SELECT pg_sleep(0.06)")
@@ -83,7 +83,7 @@ def test_a_handler_commits_after_its_lease_was_renewed(history):
     assert history.statistics() == {"completed": 1}
 
 
-def test_a_takeover_rolls_the_handler_back(history):
+def test_takeover_rolls_the_handler_back(history):
     claim, table = history.claim("orders", "1", lease=0.01), f"effect_{uuid4().hex}"
 
     def handle():
@@ -97,7 +97,7 @@ def test_a_takeover_rolls_the_handler_back(history):
         assert run(transaction.connection, "SELECT to_regclass(?)", (table,)).rows[0][0] is None
 
 
-def test_the_handler_keeps_its_level_and_row_factory(postgresql_url):
+def test_handler_connection_keeps_isolation_level_and_row_factory(postgresql_url):
     with SqlHistory(lambda: psycopg.connect(postgresql_url, options=SERIALIZABLE, row_factory=dict_row)) as history:
         history.statistics()
         with history.transaction(None) as transaction:
@@ -106,7 +106,7 @@ def test_the_handler_keeps_its_level_and_row_factory(postgresql_url):
             )
 
 
-def test_an_autocommit_engine_survives_a_disconnect_and_stays_in_autocommit(postgresql_url):
+def test_autocommit_engine_survives_a_disconnect_and_stays_in_autocommit(postgresql_url):
     engine = engine_for(postgresql_url, isolation_level="AUTOCOMMIT")
     with SqlHistory(engine, namespace=uuid4().hex, operation_timeout=30) as history:
         claim = history.claim("orders", "1")
@@ -122,7 +122,7 @@ def test_an_autocommit_engine_survives_a_disconnect_and_stays_in_autocommit(post
     engine.dispose()
 
 
-def test_handlers_of_a_url_history_prepare_nothing_behind_pgbouncer(pgbouncer_url):
+def test_url_history_uses_no_prepared_statements_behind_pgbouncer(pgbouncer_url):
     with open_history(pgbouncer_url, operation_timeout=30) as history, history.transaction(None) as transaction:
         for _ in range(10):
             assert transaction.connection.execute("SELECT count(*) FROM pg_prepared_statements").fetchone() == (0,)

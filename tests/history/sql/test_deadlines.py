@@ -111,7 +111,7 @@ def on_every_route(scene):
 
 
 @on_every_route
-def test_a_silent_connection_attempt_ends(route):
+def test_unanswered_connection_attempt_times_out(route):
     route.firewall.blocking = True
     with pytest.raises(HistoryUnavailableError):
         route.history.claim("orders", "1")
@@ -155,7 +155,7 @@ def test_commits_do_not_pile_up_behind_a_missing_standby():
 
 
 @on_every_route
-def test_a_silent_commit_of_the_history_ends_and_frees_the_entry(route):
+def test_unanswered_history_commit_times_out_and_unlocks_entry(route):
     until(route.responds)
     route.firewall.forget_at = b"COMMIT\0"
     with pytest.raises(HistoryUnavailableError, match="did not respond"):
@@ -164,7 +164,7 @@ def test_a_silent_commit_of_the_history_ends_and_frees_the_entry(route):
 
 
 @on_every_route
-def test_a_silent_commit_of_a_handler_ends_and_frees_its_locks_before_the_lease(route):
+def test_unanswered_handler_commit_times_out_and_releases_locks(route):
     with pytest.raises(HistoryUnavailableError, match="did not respond"), route.handling(lease=600):
         route.firewall.forget_at = b"COMMIT\0"
     until(route.is_unlocked)
@@ -172,7 +172,7 @@ def test_a_silent_commit_of_a_handler_ends_and_frees_its_locks_before_the_lease(
 
 
 @on_every_route
-def test_a_silent_rollback_ends(route):
+def test_unanswered_rollback_times_out(route):
     def handle():
         with route.handling():
             route.firewall.forget()
@@ -183,7 +183,7 @@ def test_a_silent_rollback_ends(route):
 
 
 @on_every_route
-def test_forgotten_connections_are_replaced_before_a_handler_gets_one(route):
+def test_dropped_connections_are_replaced_before_handler_runs(route):
     completion = route.claim(lease=30)
     with route.history.transaction(None), route.history.transaction(None), route.history.transaction(None):
         pass
@@ -194,7 +194,7 @@ def test_forgotten_connections_are_replaced_before_a_handler_gets_one(route):
 
 
 @on_every_route
-def test_a_silent_statement_of_a_handler_ends_and_a_takeover_frees_its_locks(route):
+def test_unanswered_handler_statement_times_out_and_takeover_releases_locks(route):
     def handle():
         with route.handling(lease=600) as connection:
             route.firewall.forget_at = b"SELECT 17"
@@ -210,7 +210,7 @@ def test_a_silent_statement_of_a_handler_ends_and_a_takeover_frees_its_locks(rou
 
 
 @on_every_route
-def test_a_dead_workers_locks_are_freed_without_another_worker(route):
+def test_dead_workers_locks_are_freed_without_another_worker(route):
     def handle():
         with route.handling() as connection:
             list(connection.cursor().stream("SELECT 1"))
@@ -225,7 +225,7 @@ def test_a_dead_workers_locks_are_freed_without_another_worker(route):
 
 
 @on_every_route
-def test_a_blocked_handler_ends_a_frozen_copy_once_its_lease_has_expired(route):
+def test_blocked_handler_terminates_frozen_lock_holder_after_lease_expires(route):
     def wait_for_the_lock():
         with route.history.transaction(None) as transaction:
             run(transaction.connection, route.lock.replace("_try", ""))
@@ -325,7 +325,7 @@ SLOW_HANDLERS = [
 
 
 @pytest.mark.parametrize(("source", "server"), [("url", "direct"), ("engine", "PgBouncer")])
-def test_a_slow_handler_commits(urls, source, server):
+def test_slow_handler_commits(urls, source, server):
     def handle(handler):
         with ExitStack() as stack:
             route = Route(source, urls[server], stack)
@@ -339,7 +339,7 @@ def test_a_slow_handler_commits(urls, source, server):
 
 
 @on_every_route
-def test_an_unfinished_stream_does_not_block_the_rollback(route):
+def test_unfinished_stream_does_not_block_the_rollback(route):
     def handle():
         with route.handling() as connection:
             rows = connection.cursor().stream("SELECT generate_series(1, 3)")

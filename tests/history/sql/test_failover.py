@@ -106,7 +106,7 @@ def losses(events):
     return [event.text for event in events if event.name == "history_lost"]
 
 
-def test_each_way_to_connect_notices_a_lagging_standby(site, events):
+def test_every_connection_source_detects_failover_to_lagging_standby(site, events):
     pgbouncer = shutil.which("pgbouncer") or shutil.which("/usr/sbin/pgbouncer") or unavailable("PgBouncer is not installed")
     engine = sqlalchemy.create_engine(site.url.replace("postgresql:", "postgresql+psycopg:"), isolation_level="SERIALIZABLE")
     site.stack.callback(engine.dispose)
@@ -134,7 +134,7 @@ def test_each_way_to_connect_notices_a_lagging_standby(site, events):
     assert len(losses(events)) == len(histories) + 1
 
 
-def test_a_claim_notices_a_loss_between_two_checks(site, events, monkeypatch):
+def test_claim_detects_data_loss_between_periodic_checks(site, events, monkeypatch):
     monkeypatch.setattr(failover, "CHECK_INTERVAL", 3600)
     history = site.open()
     process(history)
@@ -145,7 +145,7 @@ def test_a_claim_notices_a_loss_between_two_checks(site, events, monkeypatch):
     assert len(losses(events)) == 1
 
 
-def test_cautious_mode_spares_first_deliveries_and_ends_after_history_ttl(site):
+def test_cautious_mode_allows_first_deliveries_and_ends_after_history_ttl(site):
     process(site.open())
     site.move_to(site.copy(site.server, "recovery"))
     history = site.open()
@@ -161,7 +161,7 @@ def test_cautious_mode_spares_first_deliveries_and_ends_after_history_ttl(site):
     until(lambda: claim({"delivery_count": 2, "history_ttl": 0.1}) == [(True, False)])
 
 
-def test_a_redelivery_is_in_doubt_unless_its_handler_takes_the_transaction(site):
+def test_redelivery_is_in_doubt_unless_its_handler_takes_the_transaction(site):
     process(site.open())
     site.move_to(site.copy(site.server, "recovery"))
     url, history, ran = f"embedded:{uuid4().hex}?private=yes", site.open(), []
@@ -186,7 +186,7 @@ def test_a_redelivery_is_in_doubt_unless_its_handler_takes_the_transaction(site)
     assert (ran, [parked.reason for parked in history.in_doubt()]) == (["shared"], ["history_lost"])
 
 
-def test_restarts_and_the_promotion_of_a_synchronous_standby_lose_nothing(site, events):
+def test_restart_and_synchronous_standby_promotion_report_no_loss(site, events):
     histories = [site.open(), site.open(site.proxy.url)]
     for stop in (site.server.shut_down, site.server.crash):
         process(histories[0], stop.__name__)
@@ -201,14 +201,14 @@ def test_restarts_and_the_promotion_of_a_synchronous_standby_lose_nothing(site, 
     assert losses(events) == []
 
 
-def test_a_recovery_from_a_synchronous_pairs_backup_is_a_loss(site):
+def test_recovery_from_backup_is_data_loss_despite_synchronous_standby(site):
     site.standby(synchronous=True)
     process(site.open())
     site.move_to(site.copy(site.server, "recovery"))
     assert doubts(site.open())
 
 
-def test_a_running_worker_notices_a_standby_that_had_stopped_being_synchronous(site):
+def test_worker_detects_failover_to_formerly_synchronous_standby(site):
     standby, history = site.standby(synchronous=True), site.open()
     process(history)
     site.disconnect(standby)
@@ -218,7 +218,7 @@ def test_a_running_worker_notices_a_standby_that_had_stopped_being_synchronous(s
     assert doubts(history)
 
 
-def test_a_base_backup_that_starts_without_a_recovery(site):
+def test_base_backup_started_without_recovery_is_detected(site):
     """Each kind of evidence gets a server of its own, because the first process to notice records the loss for all."""
     plain, shared = site.open(), site.open()
     plain.prepare()
@@ -232,7 +232,7 @@ def test_a_base_backup_that_starts_without_a_recovery(site):
         assert doubts(observer)
 
 
-def test_django_notices_a_lost_transaction(site):
+def test_django_history_detects_lost_transaction(site):
     command = [sys.executable, Path(__file__).with_name("django_failover_program.py"), str(site.proxy.port)]
     program = site.stack.enter_context(subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True))
     site.stack.callback(program.kill)
@@ -244,7 +244,7 @@ def test_django_notices_a_lost_transaction(site):
     assert program.communicate("\n", timeout=60)[0] == "doubted\n"
 
 
-def test_a_restored_dump_and_an_emptied_table(site, events):
+def test_restored_dump_and_truncated_table_are_detected(site, events):
     history, dump = site.open(), "dump"
     process(history)
     site.server.run("pg_dump", "-d", site.server.url, "--format=custom", "-f", dump)
@@ -257,7 +257,7 @@ def test_a_restored_dump_and_an_emptied_table(site, events):
     assert ["dump" in text for text in losses(events)] == [True, False]
 
 
-def test_a_crash_is_a_loss_if_commits_do_not_wait_for_the_disk(site):
+def test_crash_is_data_loss_without_synchronous_commit(site):
     site.server.configure("synchronous_commit", "off")
     process(site.open())
     site.server.shut_down()
@@ -268,7 +268,7 @@ def test_a_crash_is_a_loss_if_commits_do_not_wait_for_the_disk(site):
     assert doubts(site.open())
 
 
-def test_a_role_without_access_to_the_marks_gets_one_warning(site, events):
+def test_role_without_access_to_loss_marks_gets_one_warning(site, events):
     site.server.execute(";".join([*schema("postgresql"), "GRANT ALL ON jmsclient_entries, jmsclient_parked TO app"]))
     history = site.open()
     process(history)
@@ -277,7 +277,7 @@ def test_a_role_without_access_to_the_marks_gets_one_warning(site, events):
     assert (warning.name, "permission denied" in warning.text) == ("history_loss_undetectable", True)
 
 
-def test_existing_tables_in_a_publication_open_without_doubt(site, events):
+def test_existing_published_tables_open_without_cautious_mode(site, events):
     grants = "GRANT ALL ON jmsclient_entries, jmsclient_parked TO app; GRANT SELECT, INSERT ON jmsclient_clock TO app"
     site.server.execute(";".join([*schema("postgresql"), grants, "CREATE PUBLICATION everything FOR ALL TABLES"]))
     histories = [site.open(), site.open(f"{site.url}?options=-csynchronous_commit%3Doff")]
@@ -298,5 +298,5 @@ def test_existing_tables_in_a_publication_open_without_doubt(site, events):
         ("on", "2 (a, b, c)", 3, marks.ON_DISK),
     ],
 )
-def test_commits_must_wait_for_every_standby(mode, names, standbys, durability):
+def test_standby_durability_requires_waiting_for_every_standby(mode, names, standbys, durability):
     assert marks._durability(mode, names, standbys) == durability

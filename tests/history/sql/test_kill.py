@@ -50,7 +50,7 @@ def work(store: Path, database: str, trigger: str, step: str) -> subprocess.Comp
 
 @pytest.mark.rule("TR-36")
 @pytest.mark.parametrize("step", EXPECTED)
-def test_a_kill_at_any_step_leaves_one_effect_and_no_doubt(step: str, database: str, tmp_path: Path) -> None:
+def test_kill_at_any_step_commits_effect_exactly_once(step: str, database: str, tmp_path: Path) -> None:
     trigger = f"orders-{uuid4().hex}"  # a server is shared by the tests
     store = tmp_path / "broker.db"
     with connect(f"embedded:kill?store={store}") as connection:

@@ -24,9 +24,7 @@ PROGRAM = Path(__file__).with_name("sql_late_program.py")
 
 @pytest.mark.rule("TR-36")
 @pytest.mark.real
-def test_the_effects_of_a_process_that_stood_still_roll_back_and_its_message_is_a_duplicate(
-    postgresql_url: str, tmp_path: Path
-) -> None:
+def test_frozen_worker_rolls_back_and_treats_message_as_duplicate(postgresql_url: str, tmp_path: Path) -> None:
     trigger, store, go_on = f"orders-{uuid4().hex}", tmp_path / "broker.db", tmp_path / "go on"
     with closing(psycopg.connect(postgresql_url)) as one:
         run(one, "CREATE TABLE IF NOT EXISTS booked (name TEXT)")

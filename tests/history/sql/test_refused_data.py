@@ -29,7 +29,7 @@ def database(postgresql_url, encoding):
         pytest.param("SQL_ASCII", "5 €", "replies", False, id="SQL_ASCII"),
     ],
 )
-def test_other_messages_are_answered(database, key, reply_to, is_refused):
+def test_refused_data_does_not_block_other_messages(database, key, reply_to, is_refused):
     url = f"embedded:{uuid4().hex}"
     worker = Worker(url, history=database)
 
@@ -54,7 +54,7 @@ def test_other_messages_are_answered(database, key, reply_to, is_refused):
 
 
 @pytest.mark.parametrize("encoding", ["UTF8"])
-def test_a_deferred_constraint_fails_only_its_message(database):
+def test_deferred_constraint_fails_only_its_message(database):
     url = f"embedded:{uuid4().hex}"
     worker = Worker(url, history=database)
 
@@ -75,6 +75,6 @@ def test_a_deferred_constraint_fails_only_its_message(database):
 
 
 @pytest.mark.parametrize("encoding", ["SQL_ASCII"])
-def test_a_connection_that_cannot_read_text_is_refused_with_the_fix(database):
+def test_connection_without_text_encoding_error_mentions_client_encoding(database):
     with SqlHistory(lambda: psycopg.connect(database)) as history, pytest.raises(HistorySetupError, match="client_encoding"):
         history.statistics()

@@ -87,7 +87,7 @@ def history(source: Any) -> Iterator[SqlHistory]:
 
 
 @pytest.mark.rule("TR-36")
-def test_the_entry_commits_with_the_applications_own_transaction(source: Any, history: SqlHistory) -> None:
+def test_entry_commits_with_the_applications_own_transaction(source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
     claim = history.claim(Q, "1")
     with closing(connection(source)) as mine:
@@ -105,7 +105,7 @@ def test_the_entry_commits_with_the_applications_own_transaction(source: Any, hi
 
 
 @pytest.mark.rule("TR-36")
-def test_the_effects_of_a_late_owner_roll_back(source: Any, history: SqlHistory) -> None:
+def test_previous_owner_rolls_back_after_takeover(source: Any, history: SqlHistory) -> None:
     late, winner = uuid4().hex, uuid4().hex
     history.claim(Q, "1", token="late", lease=0.0)
     take_over = history.claim(Q, "1", token="winner", take_over=True)
@@ -121,7 +121,7 @@ def test_the_effects_of_a_late_owner_roll_back(source: Any, history: SqlHistory)
 
 
 @pytest.mark.rule("TR-36")
-def test_what_a_handler_raises_rolls_back_and_passes(source: Any, history: SqlHistory) -> None:
+def test_handler_exception_rolls_back_and_propagates(source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
     history.claim(Q, "1", token="a")
     with (
@@ -134,7 +134,7 @@ def test_what_a_handler_raises_rolls_back_and_passes(source: Any, history: SqlHi
 
 
 @pytest.mark.rule("TR-36")
-def test_the_tables_are_made_in_the_applications_transaction_where_nothing_was_asked_before(source: Any) -> None:
+def test_first_use_creates_tables_in_application_transaction(source: Any) -> None:
     with SqlHistory(source, namespace=uuid4().hex) as history, closing(connection(source)) as mine:
         history.complete_in(mine, Q, "1", token="a")
         mine.commit()
@@ -142,13 +142,13 @@ def test_the_tables_are_made_in_the_applications_transaction_where_nothing_was_a
 
 
 @pytest.mark.rule("TR-39")
-def test_an_entry_that_is_gone_is_written_anew_in_the_transaction(source: Any, history: SqlHistory) -> None:
+def test_missing_entry_is_recreated_in_transaction(source: Any, history: SqlHistory) -> None:
     with history.transaction(Complete(trigger=Q, id="1", token="a")):
         pass
     assert history.lookup(Q, "1").state is State.COMPLETED  # type: ignore[union-attr]
 
 
-def test_entries_survive_the_history_and_another_one_reads_them(source: Any) -> None:
+def test_entries_persist_across_history_instances(source: Any) -> None:
     namespace = uuid4().hex
     with SqlHistory(source, namespace=namespace) as first:
         first.claim(Q, "1", token="a")
@@ -159,19 +159,19 @@ def test_entries_survive_the_history_and_another_one_reads_them(source: Any) -> 
 
 
 @pytest.mark.parametrize("wrong", [None, "sqlite:shop.db", 5])
-def test_what_gives_no_connections_is_refused(wrong: Any) -> None:
+def test_invalid_connection_source_is_rejected(wrong: Any) -> None:
     with pytest.raises(
         ConfigurationError, match="expected a SQLAlchemy Engine, or a function that returns a sqlite3 or psycopg connection"
     ):
         SqlHistory(wrong)
 
 
-def test_a_connection_of_another_database_is_refused() -> None:
+def test_unsupported_connection_type_is_rejected() -> None:
     with SqlHistory(object) as history, pytest.raises(ConfigurationError, match=r"builtins\.object: expected a SQLAlchemy"):
         history.claim(Q, "1")
 
 
-def test_a_database_that_cannot_be_reached_is_a_history_that_does_not_answer(tmp_path: Path) -> None:
+def test_unreachable_database_raises_history_unavailable(tmp_path: Path) -> None:
     with (
         SqlHistory(lambda: sqlite3.connect(tmp_path / "no" / "shop.db")) as history,
         pytest.raises(HistoryUnavailableError, match="cannot connect to the history's database"),
@@ -190,7 +190,7 @@ def test_a_database_that_cannot_be_reached_is_a_history_that_does_not_answer(tmp
     ],
     ids=["in memory", "temporary", "shared while one is open", "of a thread", "of a thread, short"],
 )
-def test_connections_that_have_a_database_each_are_refused_with_what_to_do(source: Any) -> None:
+def test_private_in_memory_databases_are_rejected_with_advice(source: Any) -> None:
     with SqlHistory(source) as history:
         for _ in range(2):
             with pytest.raises(ConfigurationError, match=r"a separate database.*connect to a file, or use history='memory:'"):
@@ -204,7 +204,7 @@ def test_connections_that_have_a_database_each_are_refused_with_what_to_do(sourc
         source.dispose()
 
 
-def test_a_database_in_memory_that_all_connections_share_serves() -> None:
+def test_shared_in_memory_database_is_accepted() -> None:
     def connect() -> sqlite3.Connection:
         return sqlite3.connect("file:another-name?mode=memory&cache=shared", uri=True)
 
@@ -219,9 +219,7 @@ def test_a_database_in_memory_that_all_connections_share_serves() -> None:
 
 @pytest.mark.rule("TR-53")
 @pytest.mark.parametrize("dialect", ["sqlite", pytest.param("postgresql", marks=pytest.mark.real)])
-def test_tables_that_were_dropped_are_not_made_anew_while_it_runs_and_it_says_what_to_do(
-    request: pytest.FixtureRequest, tmp_path: Path, dialect: str
-) -> None:
+def test_dropped_tables_are_reported_instead_of_recreated(request: pytest.FixtureRequest, tmp_path: Path, dialect: str) -> None:
     """What they knew is lost: what is delivered again would be New without a word, so somebody has to look first."""
     place = f"dropped_{uuid4().hex}"
     url = request.getfixturevalue("postgresql_url") if dialect == "postgresql" else ""
@@ -251,7 +249,7 @@ def test_tables_that_were_dropped_are_not_made_anew_while_it_runs_and_it_says_wh
         change(f"DROP SCHEMA {place} CASCADE")
 
 
-def test_the_tables_may_be_the_applications_to_make(tmp_path: Path) -> None:
+def test_application_can_create_tables_itself(tmp_path: Path) -> None:
     file = tmp_path / "shop.db"
     with SqlHistory(lambda: sqlite3.connect(file), create=False) as history:
         with pytest.raises(HistoryUnavailableError, match="no such table"):
@@ -263,13 +261,13 @@ def test_the_tables_may_be_the_applications_to_make(tmp_path: Path) -> None:
         assert history.claim(Q, "1").claimed
 
 
-def test_other_histories_have_no_transaction() -> None:
+def test_non_sql_history_does_not_support_transactions() -> None:
     with open_history("memory:") as history, pytest.raises(UnsupportedFeatureError, match="use an SqlHistory"):
         history.transaction(None)
 
 
 @pytest.mark.rule("TR-49")
-def test_a_sqlite_database_that_another_holds_is_given_up_after_two_seconds(tmp_path: Path) -> None:
+def test_locked_sqlite_database_times_out_after_two_seconds(tmp_path: Path) -> None:
     file = tmp_path / "shop.db"
     with SqlHistory(lambda: sqlite3.connect(file, timeout=60)) as history, closing(sqlite3.connect(file)) as other:
         history.claim(Q, "1")
@@ -284,7 +282,7 @@ def test_a_sqlite_database_that_another_holds_is_given_up_after_two_seconds(tmp_
 
 @pytest.mark.rule("TR-49")
 @pytest.mark.real
-def test_a_server_that_stands_still_is_given_up_in_time_and_used_again(postgresql: PostgresqlProgram) -> None:
+def test_paused_server_times_out_and_works_after_resume(postgresql: PostgresqlProgram) -> None:
     with open_history(postgresql.url, namespace=uuid4().hex) as history:
         history.claim(Q, "1", token="a")
         postgresql.pause()
@@ -300,7 +298,7 @@ def test_a_server_that_stands_still_is_given_up_in_time_and_used_again(postgresq
 
 
 @pytest.mark.parametrize("url", ["postgresql://u:s3cret@host:port/db", "postgres://:s3cret@host/db?unheard_of=1"])
-def test_a_postgresql_url_that_cannot_be_read_is_told_without_secrets(url: str) -> None:
+def test_invalid_postgresql_url_error_omits_password(url: str) -> None:
     with pytest.raises((ConfigurationError, HistoryUnavailableError)) as raised, open_history(url) as history:
         history.claim(Q, "1")
     assert "s3cret" not in str(raised.value)
@@ -317,7 +315,7 @@ def backend() -> Iterator[ScriptedBackend]:
 
 
 @pytest.mark.rule("TR-36")
-def test_a_handler_takes_the_transaction_by_annotation(backend: ScriptedBackend, source: Any, history: SqlHistory) -> None:
+def test_handler_receives_transaction_by_annotation(backend: ScriptedBackend, source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
     attempts: list[int] = []
@@ -344,7 +342,7 @@ def test_a_handler_takes_the_transaction_by_annotation(backend: ScriptedBackend,
 @pytest.mark.rule("TR-36")
 @pytest.mark.parametrize("how", ["commit", "rollback"])
 @pytest.mark.parametrize("goes_on", [False, True])
-def test_a_handler_that_ends_the_transaction_has_failed(
+def test_handler_that_commits_or_rolls_back_is_dead_lettered(
     backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event], how: str, goes_on: bool
 ) -> None:
     """Called completed, what it rolled back would be lost without a word."""
@@ -377,7 +375,7 @@ def test_a_handler_that_ends_the_transaction_has_failed(
 
 
 @pytest.mark.rule("TR-36")
-def test_a_handler_may_have_savepoints(backend: ScriptedBackend, source: Any, history: SqlHistory) -> None:
+def test_handler_can_use_savepoints(backend: ScriptedBackend, source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
 
@@ -398,7 +396,9 @@ def test_a_handler_may_have_savepoints(backend: ScriptedBackend, source: Any, hi
 
 
 @pytest.mark.rule("TR-36")
-def test_an_abandoned_message_is_new(backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event]) -> None:
+def test_abandoned_message_is_processed_as_new(
+    backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event]
+) -> None:
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
 
@@ -451,7 +451,7 @@ class Unreachable(SqlHistory):
 
 
 @pytest.mark.rule("TR-36", "TR-39")
-def test_a_message_that_was_taken_over_is_rolled_back_and_not_acknowledged(
+def test_message_that_was_taken_over_is_rolled_back_and_not_acknowledged(
     backend: ScriptedBackend, source: Any, events: list[Event]
 ) -> None:
     name = uuid4().hex
@@ -472,9 +472,7 @@ def test_a_message_that_was_taken_over_is_rolled_back_and_not_acknowledged(
 
 
 @pytest.mark.rule("TR-36")
-def test_a_commit_that_fails_is_reported_and_the_handler_runs_again_without_a_redelivery(
-    backend: ScriptedBackend, source: Any, events: list[Event]
-) -> None:
+def test_failed_commit_reruns_handler_without_redelivery(backend: ScriptedBackend, source: Any, events: list[Event]) -> None:
     name = uuid4().hex
     with Unreachable(source, namespace=name) as history:
         worker = Worker(backend.url, history=history)
@@ -494,9 +492,7 @@ def test_a_commit_that_fails_is_reported_and_the_handler_runs_again_without_a_re
 
 @pytest.mark.rule("TR-40")
 @pytest.mark.real
-def test_a_handler_on_postgresql_may_outlast_its_lease_because_it_is_renewed_meanwhile(
-    backend: ScriptedBackend, postgresql_url: str
-) -> None:
+def test_lease_is_renewed_during_long_postgresql_handler(backend: ScriptedBackend, postgresql_url: str) -> None:
     name = uuid4().hex
     with open_history(postgresql_url, namespace=name) as history:
         assert isinstance(history, SqlHistory)
@@ -535,7 +531,7 @@ def plain(body: str, transaction: HistoryTransaction) -> None:
         (of_the_loop, SqlHistory(lambda: sqlite3.connect(":memory:")), "requires a plain function"),
     ],
 )
-def test_a_trigger_that_cannot_have_the_transaction_is_refused(
+def test_trigger_that_cannot_provide_transaction_is_rejected(
     backend: ScriptedBackend, function: Callable[..., Any], history: Any, says: str
 ) -> None:
     worker = Worker(backend.url, history=history)
@@ -545,7 +541,7 @@ def test_a_trigger_that_cannot_have_the_transaction_is_refused(
 
 
 @pytest.mark.rule("TR-44")
-def test_the_tables_shrink_without_being_asked(source: Any, history: SqlHistory) -> None:
+def test_expired_rows_are_purged_automatically(source: Any, history: SqlHistory) -> None:
     for number in range(20):
         history.claim(Q, str(number), history_ttl=1.0)
     history.claim(Q, "long", history_ttl=600.0)

@@ -73,7 +73,7 @@ def make_newer(path: Path) -> None:
     ],
     ids=["text", "cut", "foreign", "newer", "folder", "read_only", "read_only_folder"],
 )
-def test_a_file_that_cannot_be_used_is_named_and_left_as_it_is(tmp_path: Path, make: object, error: type, says: str) -> None:
+def test_unusable_file_is_reported_and_left_unchanged(tmp_path: Path, make: object, error: type, says: str) -> None:
     folder = tmp_path / "folder"
     folder.mkdir()
     path = folder / "history.db"
@@ -87,13 +87,13 @@ def test_a_file_that_cannot_be_used_is_named_and_left_as_it_is(tmp_path: Path, m
     assert "\n" not in str(raised.value)
 
 
-def test_a_folder_that_is_not_there_is_named_and_not_made(tmp_path: Path) -> None:
+def test_missing_folder_is_reported_and_not_created(tmp_path: Path) -> None:
     with pytest.raises(StoreError, match="does not exist; create it first"):
         open_history(f"sqlite:{tmp_path / 'none' / 'history.db'}")
     assert list(tmp_path.iterdir()) == []
 
 
-def test_an_empty_file_is_a_new_history(tmp_path: Path) -> None:
+def test_empty_file_opens_as_new_history(tmp_path: Path) -> None:
     path = tmp_path / "history.db"
     path.touch()
     with open_history(f"sqlite:{path}") as history:
@@ -103,14 +103,14 @@ def test_an_empty_file_is_a_new_history(tmp_path: Path) -> None:
 # -- durability -------------------------------------------------------------------------------------------------------------
 
 
-def test_commits_survive_a_power_failure_and_readers_wait_for_nobody(tmp_path: Path) -> None:
+def test_file_uses_wal_and_full_synchronous_mode(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db") as history:
         assert history._file._connection.execute("PRAGMA journal_mode").fetchone() == ("wal",)
         assert history._file._connection.execute("PRAGMA synchronous").fetchone() == (2,)  # FULL
 
 
 @pytest.mark.rule("TR-34")
-def test_entries_and_copies_are_there_after_reopening(tmp_path: Path) -> None:
+def test_entries_and_parked_messages_survive_reopening(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db") as history:
         history.claim(T, "1", token="a")
         history.park(T, "2", token="a", envelope=b"\x00whole", reason="r", delivery_count=2)
@@ -123,7 +123,7 @@ def test_entries_and_copies_are_there_after_reopening(tmp_path: Path) -> None:
 
 
 @pytest.mark.rule("TR-43")
-def test_a_lease_ends_with_its_boot_and_the_entry_stays(tmp_path: Path) -> None:
+def test_reboot_expires_leases_and_keeps_entries(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db", clock=Machine()) as history:
         first = history.claim(T, "1", token="a", lease=5000.0)
         history.claim(T, "2", token="a", lease=None)
@@ -142,7 +142,7 @@ def test_a_lease_ends_with_its_boot_and_the_entry_stays(tmp_path: Path) -> None:
 
 
 @pytest.mark.rule("TR-43")
-def test_the_same_boot_keeps_leases_when_the_file_is_opened_again(tmp_path: Path) -> None:
+def test_reopening_without_reboot_keeps_leases(tmp_path: Path) -> None:
     machine = Machine()
     with SqliteHistory(tmp_path / "history.db", clock=machine) as history:
         history.claim(T, "1", lease=60.0)
@@ -158,7 +158,7 @@ def test_the_same_boot_keeps_leases_when_the_file_is_opened_again(tmp_path: Path
 
 @pytest.mark.rule("TR-43")
 @pytest.mark.parametrize(("off", "there"), [(3600.0, True), (90_000.0, False), (-1e9, True)], ids=["hour", "day", "reset_clock"])
-def test_between_boots_history_ttl_goes_on_by_the_wall_clock(tmp_path: Path, off: float, there: bool) -> None:
+def test_history_ttl_follows_wall_clock_across_reboots(tmp_path: Path, off: float, there: bool) -> None:
     with SqliteHistory(tmp_path / "history.db", clock=Machine()) as history:
         history.complete(T, "1", token="a", history_ttl=86_400.0)
     with SqliteHistory(tmp_path / "history.db", clock=Machine("second", up=5.0, wall=1_700_000_000.0 + off)) as history:
@@ -166,7 +166,7 @@ def test_between_boots_history_ttl_goes_on_by_the_wall_clock(tmp_path: Path, off
 
 
 @pytest.mark.rule("TR-44")
-def test_the_sweep_removes_only_what_is_past_history_ttl(tmp_path: Path) -> None:
+def test_purge_removes_only_expired_entries(tmp_path: Path) -> None:
     machine = Machine()
     with SqliteHistory(tmp_path / "history.db", clock=machine) as history:
         history.exchange([Claim(trigger=T, id=str(number), token="a", history_ttl=10.0) for number in range(1200)])
@@ -178,7 +178,7 @@ def test_the_sweep_removes_only_what_is_past_history_ttl(tmp_path: Path) -> None
         assert history.statistics() == {"processing": 1, "in_doubt": 1}
 
 
-def test_the_file_shrinks_without_being_asked(tmp_path: Path) -> None:
+def test_expired_rows_are_purged_automatically(tmp_path: Path) -> None:
     path = tmp_path / "history.db"
     with SqliteHistory(path) as history:
         for number in range(20):
@@ -198,7 +198,7 @@ def rows(path: Path) -> int:
 
 
 @pytest.mark.rule("TR-49")
-def test_a_file_that_another_holds_is_given_up_after_two_seconds(tmp_path: Path) -> None:
+def test_locked_file_times_out_after_two_seconds(tmp_path: Path) -> None:
     with (
         SqliteHistory(tmp_path / "history.db") as history,
         closing(sqlite3.connect(tmp_path / "history.db", isolation_level=None)) as other,
@@ -214,7 +214,7 @@ def test_a_file_that_another_holds_is_given_up_after_two_seconds(tmp_path: Path)
 
 
 @pytest.mark.rule("TR-49")
-def test_the_time_limit_may_be_shorter(tmp_path: Path) -> None:
+def test_operation_timeout_shortens_wait_for_locked_file(tmp_path: Path) -> None:
     with (
         open_history(f"sqlite:{tmp_path / 'history.db'}", operation_timeout=0.2) as history,
         closing(sqlite3.connect(tmp_path / "history.db", isolation_level=None)) as other,
@@ -229,7 +229,7 @@ def test_the_time_limit_may_be_shorter(tmp_path: Path) -> None:
         assert 0.1 < min(took) < 1.5
 
 
-def test_many_processes_may_make_the_file_at_once(tmp_path: Path) -> None:
+def test_several_processes_can_create_file_concurrently(tmp_path: Path) -> None:
     program = "import sys; from jmsclient.history import open_history; open_history(sys.argv[1]).claim('t', sys.argv[2])"
     url = f"sqlite:{tmp_path / 'history.db'}"
     started = [
@@ -241,7 +241,7 @@ def test_many_processes_may_make_the_file_at_once(tmp_path: Path) -> None:
         assert history.statistics() == {"processing": 6}
 
 
-def test_a_truncated_file_is_refused_and_kept(tmp_path: Path) -> None:
+def test_truncated_file_is_refused_and_kept(tmp_path: Path) -> None:
     file = tmp_path / "history.db"
     SqliteHistory(file).close()
     os.truncate(file, 4096)
@@ -272,7 +272,7 @@ def test_polling_for_parked_messages_does_not_read_other_entries(
 
 
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns of a fork beside threads
-def test_a_forks_child_has_a_connection_of_its_own(tmp_path: Path) -> None:
+def test_forked_child_opens_its_own_connection(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db") as history:
         history.claim(T, "parent")
         child = os.fork()
@@ -296,7 +296,7 @@ def in_another_process(path: Path, call: str) -> str:
 
 
 @pytest.mark.rule("TR-38")
-def test_a_file_that_one_process_opens_twice_stays_one_file_for_all_others(tmp_path: Path) -> None:
+def test_opening_file_twice_keeps_writes_visible_to_other_processes(tmp_path: Path) -> None:
     """A file descriptor that was opened and closed beside SQLite's took its locks along: the next process to leave removed the
     write-ahead log, and neither saw what the other wrote from then on."""
     path = tmp_path / "history.db"
@@ -311,7 +311,7 @@ def test_a_file_that_one_process_opens_twice_stays_one_file_for_all_others(tmp_p
 
 @pytest.mark.rule("TR-38")
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns of a fork beside threads
-def test_what_a_forks_child_writes_is_kept_when_its_parent_has_closed_the_file(tmp_path: Path) -> None:
+def test_forked_child_writes_persist_after_parent_closes_file(tmp_path: Path) -> None:
     path = tmp_path / "history.db"
     to_child, from_child = os.pipe(), os.pipe()
     history = SqliteHistory(path)
@@ -345,7 +345,7 @@ def test_what_a_forks_child_writes_is_kept_when_its_parent_has_closed_the_file(t
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
 
 
-def test_an_interrupted_group_leaves_nothing_half_done(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupted_group_is_rolled_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     with SqliteHistory(tmp_path / "history.db") as history:
         monkeypatch.setattr(history._file, "now", lambda: (_ for _ in ()).throw(KeyboardInterrupt))
         with pytest.raises(KeyboardInterrupt):

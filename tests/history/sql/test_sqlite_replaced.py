@@ -33,7 +33,7 @@ def claim(history: SqliteHistory, id_: str, *, count: int = 1, ttl: float = 60.0
     return history.exchange([command])[0]
 
 
-def test_tr_49_a_removed_file_is_an_unavailable_history_and_is_not_made_anew(history: SqliteHistory, file: Path) -> None:
+def test_removed_file_makes_history_unavailable_and_is_not_recreated(history: SqliteHistory, file: Path) -> None:
     claim(history, "a")
     file.rename(file.with_name("elsewhere.db"))
     for call in (lambda: claim(history, "b"), lambda: claim(history, "b"), history.in_doubt, lambda: history.lookup(T, "a")):
@@ -45,7 +45,7 @@ def test_tr_49_a_removed_file_is_an_unavailable_history_and_is_not_made_anew(his
     assert (reply.done, reply.cautious, reply.entry is not None) == (False, False, True)
 
 
-def test_tr_53_a_new_file_in_its_place_has_lost_what_the_old_one_knew(history: SqliteHistory, file: Path) -> None:
+def test_replaced_file_puts_history_in_cautious_mode(history: SqliteHistory, file: Path) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
     claim(history, "a")
@@ -66,7 +66,7 @@ def test_tr_53_a_new_file_in_its_place_has_lost_what_the_old_one_knew(history: S
 
 
 @pytest.mark.parametrize("log", ["history.db-wal", "history.db-shm"])
-def test_a_history_whose_log_was_removed_goes_on_with_a_new_one(history: SqliteHistory, file: Path, log: str) -> None:
+def test_history_recovers_after_wal_file_is_removed(history: SqliteHistory, file: Path, log: str) -> None:
     claim(history, "a")
     file.with_name(log).unlink()
     with pytest.raises(HistoryUnavailableError, match=log):
@@ -76,7 +76,7 @@ def test_a_history_whose_log_was_removed_goes_on_with_a_new_one(history: SqliteH
         assert other.lookup(T, "b") is not None
 
 
-def test_what_ran_meanwhile_is_recorded_in_the_new_file(history: SqliteHistory, file: Path) -> None:
+def test_pending_completion_is_recorded_in_replacement_file(history: SqliteHistory, file: Path) -> None:
     """TR-39: no entry, and the own token: written anew."""
     token = "t"
     history.exchange([Claim(trigger=T, id="a", token=token)])
@@ -89,7 +89,7 @@ def test_what_ran_meanwhile_is_recorded_in_the_new_file(history: SqliteHistory, 
     assert history.lookup(T, "a") is not None
 
 
-def test_a_file_is_used_by_one_name_at_a_time(history: SqliteHistory, file: Path) -> None:
+def test_hard_link_is_rejected_while_file_is_open(history: SqliteHistory, file: Path) -> None:
     """SQLite keeps its log, and the locks of all who write, beside the name: by two names it would be two histories."""
     claim(history, "a")
     link = file.with_name("link.db")
@@ -103,7 +103,7 @@ def test_a_file_is_used_by_one_name_at_a_time(history: SqliteHistory, file: Path
         assert other.lookup(T, "a") is not None
 
 
-def test_a_symbolic_link_is_no_other_name(history: SqliteHistory, file: Path) -> None:
+def test_symbolic_link_opens_same_history(history: SqliteHistory, file: Path) -> None:
     claim(history, "a")
     link = file.with_name("link.db")
     link.symlink_to(file)

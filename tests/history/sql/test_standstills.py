@@ -15,7 +15,7 @@ from tests.support.servers.redis import until
 
 @pytest.mark.slow
 @pytest.mark.parametrize("cause", ["no free connection", "keeps failing"])
-def test_the_standstill_has_a_cause_and_ends_with_progress(tmp_path, monkeypatch, cause):
+def test_standstill_reports_cause_and_clears_after_progress(tmp_path, monkeypatch, cause):
     monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 0.5)  # longer than the first delays between reruns
     url, repaired = f"embedded:{uuid4().hex}?private=yes", threading.Event()
     history = SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db"))

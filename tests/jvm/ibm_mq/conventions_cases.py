@@ -41,7 +41,7 @@ def startup_warnings(name, **options):
         ("topic:///prices/tea", "prices/tea"),
     ],
 )
-def test_all_of_a_topic_uri_is_the_topic_string(manager, session, uri, topic):
+def test_whole_topic_uri_path_becomes_topic_string(manager, session, uri, topic):
     session.create_consumer(uri)
     assert manager.lastSource.getBaseTopicName() == topic
 
@@ -64,7 +64,7 @@ def test_topics_that_differ_in_their_first_level_stay_apart(session):
         "topic://a/b?wildcardFormat=1&brokerVersion=1&brokerDurSubQueue=SYSTEM.JMS.D.A&brokerCCDurSubQueue=SYSTEM.JMS.D.CC.A",
     ],
 )
-def test_a_uri_means_what_it_means_to_ibms_client(manager, session, uri):
+def test_uri_is_parsed_like_ibm_client_parses_it(manager, session, uri):
     session.create_consumer(uri)
     expected = jpype.JClass(f"com.ibm.mq.jms.MQ{uri[:5].title()}")(uri)
     expected.setPutAsyncAllowed(0)
@@ -72,14 +72,14 @@ def test_a_uri_means_what_it_means_to_ibms_client(manager, session, uri):
     assert manager.lastSource == expected
 
 
-def test_a_sent_message_shows_the_expiry_and_priority_of_its_destination(session):
+def test_sent_message_shows_the_expiry_and_priority_of_its_destination(session):
     session.create_producer("Q?expiry=60000&priority=7").send(sent := Message("x"))
     received = session.create_consumer("Q").receive(30)
     assert (sent.timestamp, sent.expiration, sent.priority) == (received.timestamp, received.expiration, 7)
     assert sent.expiration == pytest.approx(sent.timestamp + 60, abs=0.001)
 
 
-def test_integers_reach_the_mqmd(manager, session):
+def test_integer_properties_set_mqmd_fields(manager, session):
     properties = {"JMS_IBM_MsgType": 2, "JMS_IBM_Feedback": 65536, "JMS_IBM_Report_COA": COA, "JMS_IBM_Character_Set": 500}
     session.create_producer("Q?targetClient=1").send("x", properties=properties, reply_to="ANSWERS")
     sent = manager.get("Q").md()
@@ -87,7 +87,7 @@ def test_integers_reach_the_mqmd(manager, session):
 
 
 @pytest.mark.parametrize("text", ["0102" + "00" * 22, "0102", "ID:0102"])
-def test_a_byte_field_is_hexadecimal_text_in_both_directions(session, text):
+def test_byte_field_is_hexadecimal_text_in_both_directions(session, text):
     session.create_producer("Q?mdWriteEnabled=true").send(
         "x", properties={"JMS_IBM_MQMD_CorrelId": text, "JMS_IBM_MQMD_Feedback": 7}
     )
@@ -107,13 +107,13 @@ def test_a_byte_field_is_hexadecimal_text_in_both_directions(session, text):
         ("JMS_IBM_MQMD_GroupId", 1),
     ],
 )
-def test_a_refused_property_is_an_error(manager, session, name, value):
+def test_refused_property_is_an_error(manager, session, name, value):
     with pytest.raises(MessageFormatError, match=name):
         session.create_producer("Q").send("x", properties={name: value})
     assert manager.depth("Q") == 0
 
 
-def test_a_refused_property_does_not_keep_a_message_from_the_dead_letter_queue(manager, session):
+def test_refused_property_does_not_keep_a_message_from_the_dead_letter_queue(manager, session):
     session.create_producer("ORDERS").send("x", properties={"jmsclient_escaped_JMS_5f_IBM_5f_Nonsense": 1})
     with failing_worker():
         wait_until(lambda: manager.depth("DLQ"))
@@ -121,7 +121,7 @@ def test_a_refused_property_does_not_keep_a_message_from_the_dead_letter_queue(m
 
 
 @pytest.mark.parametrize("flags", ["", "?mdReadEnabled=true&mdWriteEnabled=true"])
-def test_a_dead_letter_is_found_by_its_reason_and_requests_no_reports(manager, session, flags):
+def test_dead_letter_is_found_by_its_reason_and_requests_no_reports(manager, session, flags):
     put("ORDERS", "17", Report=COA | COD | PASS_CORREL_ID, ReplyToQ="ANSWERS")
     with failing_worker(f"ORDERS{flags}", error_destination=f"DLQ{flags}"):
         wait_until(lambda: manager.depth("DLQ"))
@@ -130,13 +130,13 @@ def test_a_dead_letter_is_found_by_its_reason_and_requests_no_reports(manager, s
     assert manager.get("DLQ").md().getReport() == PASS_CORREL_ID
 
 
-def test_a_consumers_selector_leaves_string_literals_alone(session):
+def test_selector_translation_preserves_string_literals(session):
     session.create_producer("Q").send("x", properties={"JMS_jmsclient_key": "it's JMS_jmsclient_key"})
     assert session.create_consumer("Q", selector="JMS_jmsclient_key='it''s JMS_jmsclient_key'").receive(30).body == "x"
 
 
 @pytest.mark.parametrize(("switch", "reason"), [("missing", "2085"), ("forbidden", "2035")])
-def test_an_unusable_error_destination_is_reported_at_startup(manager, switch, reason):
+def test_unusable_error_destination_is_reported_at_startup(manager, switch, reason):
     assert startup_warnings("error_destination_refused") == []
     getattr(manager, switch).add("DLQ")
     (text,) = startup_warnings("error_destination_refused")
@@ -146,7 +146,7 @@ def test_an_unusable_error_destination_is_reported_at_startup(manager, switch, r
 
 
 @pytest.mark.parametrize(("threshold", "warns"), [(0, False), (3, True), (5, True), (6, False)])
-def test_a_low_backout_threshold_is_reported_at_startup(manager, monkeypatch, threshold, warns):
+def test_low_backout_threshold_is_reported_at_startup(manager, monkeypatch, threshold, warns):
     calls = []
 
     def inquire(selectors, integers, _characters):

@@ -52,7 +52,7 @@ def put_unparsable(manager):
 
 
 @pytest.mark.parametrize("break_queue", [disable_get, put_oversized, put_unparsable])
-def test_only_the_affected_trigger_waits_and_it_resumes(manager, heard, break_queue):
+def test_broken_queue_suspends_only_its_trigger_until_repaired(manager, heard, break_queue):
     worker, seen = recording_worker("BROKEN", "HEALTHY")
     with worker:
         connects = manager.connects.get()
@@ -67,7 +67,7 @@ def test_only_the_affected_trigger_waits_and_it_resumes(manager, heard, break_qu
     assert (manager.connects.get(), heard.count("receive_failed")) == (connects, 1)
 
 
-def test_a_failed_commit_repeats_no_handler_and_keeps_the_connection(manager, session, heard):
+def test_failed_commit_repeats_no_handler_and_keeps_the_connection(manager, session, heard):
     worker, seen = Worker(URL, history="memory:"), []
 
     @worker.trigger("ORDERS")
@@ -85,7 +85,7 @@ def test_a_failed_commit_repeats_no_handler_and_keeps_the_connection(manager, se
 
 
 @pytest.mark.parametrize("transacted", [False, True])
-def test_at_a_session_limit_handlers_still_send_and_nothing_is_backed_out(manager, heard, transacted):
+def test_handlers_send_without_backout_at_session_limit(manager, heard, transacted):
     worker, counts = Worker(URL), []
     manager.maxSessions.set(manager.openSessions.get() + 6)
 
@@ -105,7 +105,7 @@ def test_at_a_session_limit_handlers_still_send_and_nothing_is_backed_out(manage
 
 
 @pytest.mark.parametrize("transacted", [False, True])
-def test_at_a_session_limit_an_idle_trigger_gives_its_sessions_to_a_busy_one(manager, monkeypatch, transacted):
+def test_idle_trigger_yields_sessions_to_busy_trigger_at_limit(manager, monkeypatch, transacted):
     for module in (pooled, lane_pool):
         monkeypatch.setattr(module, "IDLE_TIMEOUT", 600)
     worker, together = Worker(URL), threading.Barrier(7)
@@ -123,7 +123,7 @@ def test_at_a_session_limit_an_idle_trigger_gives_its_sessions_to_a_busy_one(man
             together.wait(30)
 
 
-def test_at_a_session_limit_a_new_consumer_leaves_handlers_a_session_to_send_with(manager, heard, monkeypatch):
+def test_new_consumer_leaves_sending_session_for_handlers_at_limit(manager, heard, monkeypatch):
     monkeypatch.setattr(session_supply, "WAIT_TIMEOUT", 50)
     worker, refused, make_room = Worker(URL), threading.Event(), session_supply.SessionSupply._make_room
     monkeypatch.setattr(session_supply.SessionSupply, "_make_room", lambda *arguments: (make_room(*arguments), refused.set())[0])
@@ -147,7 +147,7 @@ def test_at_a_session_limit_a_new_consumer_leaves_handlers_a_session_to_send_wit
         wait_until(lambda: manager.depth("BOOKED") == 8)
 
 
-def test_at_a_session_limit_an_unused_sending_session_makes_room(manager, monkeypatch, connection):
+def test_unused_sending_session_is_closed_at_session_limit(manager, monkeypatch, connection):
     monkeypatch.setattr(executor, "IDLE_TIMEOUT", 600)
     manager.maxSessions.set(manager.openSessions.get() + 2)
     producers = [connection.create_session().create_producer("Q") for _ in range(2)]
@@ -190,7 +190,7 @@ def test_sessions_and_threads_are_released_after_each_burst(manager, transacted)
 
 
 @pytest.mark.usefixtures("short_idle_timeouts")
-def test_an_idle_producer_releases_its_session_but_not_an_open_transaction(manager, connection):
+def test_idle_producer_releases_its_session_but_not_an_open_transaction(manager, connection):
     before, transaction = manager.openSessions.get(), connection.create_session(AcknowledgeMode.TRANSACTED)
     transaction.create_producer("COMMITTED").send("1")
     producer = connection.create_session().create_producer("PLAIN")

@@ -10,7 +10,7 @@ PASS_CORREL_ID, REQUEST, REPLY, OWN = 64, 1, 2, b"TERMINAL7".ljust(24, b"\0")
 
 
 @pytest.mark.parametrize(("correl_id", "report"), [(bytes(24), 0), (OWN, PASS_CORREL_ID), (OWN, 0)])
-def test_a_native_requester_gets_the_correl_id_that_it_asked_for(manager, correl_id, report):
+def test_native_requester_receives_requested_correl_id(manager, correl_id, report):
     worker = Worker(URL)
 
     @worker.trigger("PRICES")
@@ -24,7 +24,7 @@ def test_a_native_requester_gets_the_correl_id_that_it_asked_for(manager, correl
     assert (reply.getMsgType(), reply.getFormat()) == (REPLY, "MQSTR   ")
 
 
-def test_a_request_without_rfh2_accepts_its_shortened_correlation_id(connection, session):
+def test_request_without_rfh2_accepts_its_shortened_correlation_id(connection, session):
     def answer(request):
         session.create_producer(request.reply_to).send("450", correlation_id=request.correlation_id)
 

@@ -7,7 +7,7 @@ from tests.jvm.ibm_mq.fixtures import URL, put
 from tests.support.waiting import wait_until
 
 
-def test_a_worker_drops_duplicates_and_survives_a_broken_connection(manager, session):
+def test_worker_drops_duplicates_and_survives_a_broken_connection(manager, session):
     worker, done = Worker(URL, history="memory:"), []
 
     @worker.trigger("ORDERS", concurrency=4)
@@ -26,7 +26,7 @@ def test_a_worker_drops_duplicates_and_survives_a_broken_connection(manager, ses
 
 
 @pytest.mark.parametrize("concurrency", [1, 4])
-def test_a_transacted_handler_that_raises_is_retried_in_place_or_dead_lettered_once(manager, concurrency):
+def test_failing_transacted_handler_is_retried_or_dead_lettered_once(manager, concurrency):
     worker, runs = Worker(URL), []
 
     @worker.trigger("ORDERS", transacted=True, concurrency=concurrency, retry=Retry(1, first=0.01))
@@ -44,6 +44,6 @@ def test_a_transacted_handler_that_raises_is_retried_in_place_or_dead_lettered_o
 
 
 @pytest.mark.parametrize("message", [Message("tea"), Message(b"\0\1"), Message({"cups": 2}, kind=MessageKind.MAP)])
-def test_a_body_survives_the_conversion(session, message):
+def test_body_survives_the_conversion(session, message):
     session.create_producer("Q").send(message)
     assert session.create_consumer("Q").receive(30).body == message.body

@@ -61,7 +61,7 @@ def test_only_received_messages_are_consumed(session, queue, mode, options):
 
 
 @pytest.mark.parametrize("mode", ["CLIENT", "DUPS_OK", "TRANSACTED"])
-def test_a_batch_needs_one_session_and_no_prefetch(session, queue, mode):
+def test_batch_needs_one_session_and_no_prefetch(session, queue, mode):
     session.create_producer(queue).send_many(list("abcdef"))
     with jmsclient.connect(URL + "&sessions=2") as other:
         batch = other.create_session(AcknowledgeMode[mode])
@@ -97,7 +97,7 @@ def test_two_listeners_share_a_transaction(connection, session, queue):
     assert [done.get(timeout=TIMEOUT) for _ in range(8)] == [1] * 8
 
 
-def test_asyncio(queue):
+def test_asyncio_transacted_send_and_receive(queue):
     async def main():
         async with aio.connect(URL) as connection:
             session = await connection.create_session(AcknowledgeMode.TRANSACTED)
@@ -108,7 +108,7 @@ def test_asyncio(queue):
     assert asyncio.run(main()) == {"number": 1}
 
 
-def test_bodies_and_properties(session, queue):
+def test_bodies_and_properties_round_trip(session, queue):
     properties = {"JMS_ACTIVEMQ_reserved": "1", "JMSXGroupID": "g", "JMSXGroupSeq": 2, "infinite": float("inf"), "text": '"\\\n'}
     sent = [
         Message('\x00"\\\n€😀', properties=properties),
@@ -128,12 +128,12 @@ def test_bodies_and_properties(session, queue):
         assert dict(received.properties) == {**message.properties, "JMSXDeliveryCount": 1}
 
 
-def test_an_unpaired_surrogate_does_not_block_the_queue(session, queue):
+def test_unpaired_surrogate_does_not_block_the_queue(session, queue):
     session.create_producer(queue).send("a\ud800b")
     assert session.create_consumer(queue).receive(TIMEOUT).text in ("a\ud800b", "a?b")  # OpenMQ replaces it
 
 
-def test_selectors_and_browsing(session, queue):
+def test_selectors_filter_consumers_and_browsers(session, queue):
     producer = session.create_producer(queue)
     for number in range(4):
         producer.send(str(number), properties={"n": number})
@@ -142,7 +142,7 @@ def test_selectors_and_browsing(session, queue):
     assert remaining(session, queue) == [("0", 1), ("1", 1), ("3", 1)]
 
 
-def test_delay(session, queue):
+def test_delivery_delay_postpones_message(session, queue):
     producer = session.create_producer(queue)
     producer.send("late", delivery_delay=1.5)
     producer.send("now")
@@ -158,7 +158,7 @@ def test_reply_to_a_temporary_queue(session, queue):
     assert texts(session.create_consumer(replies), 1) == ["answer"]
 
 
-def test_a_durable_subscription_keeps_unacknowledged_messages(connection, session, queue):
+def test_durable_subscription_keeps_unacknowledged_messages(connection, session, queue):
     topic = f"topic:///{queue}"
     session.create_durable_consumer(topic, "audit").close()
     session.create_producer(topic).send_many(list("abc"))
@@ -171,7 +171,7 @@ def test_a_durable_subscription_keeps_unacknowledged_messages(connection, sessio
     session.unsubscribe("audit")
 
 
-def test_a_topic_redelivers_after_recover(connection, session, queue):
+def test_topic_redelivers_after_recover(connection, session, queue):
     receiving = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = receiving.create_consumer(f"topic:///{queue}")
     session.create_producer(consumer.destination).send("a")
@@ -194,7 +194,7 @@ def test_closing_a_read_ahead_listener_loses_nothing(session, connection, queue,
     assert sorted({*seen, *(text for text, _ in remaining(session, queue))}) == sent
 
 
-def test_a_slow_handler_does_not_hold_up_the_others(session, queue):
+def test_slow_handler_does_not_hold_up_the_others(session, queue):
     worker, done, gate = Worker(URL), SimpleQueue(), threading.Event()
 
     @worker.trigger(queue, concurrency=4)
@@ -208,7 +208,7 @@ def test_a_slow_handler_does_not_hold_up_the_others(session, queue):
     assert remaining(session, queue) == []
 
 
-def test_a_transacted_trigger_sends_only_on_commit(session, queue):
+def test_transacted_trigger_sends_only_on_commit(session, queue):
     worker, runs = Worker(URL, history="memory:"), []
 
     @worker.trigger(queue, transacted=True, concurrency=2)
@@ -226,7 +226,7 @@ def test_a_transacted_trigger_sends_only_on_commit(session, queue):
 
 
 @pytest.mark.parametrize("payload", ["payload", None])
-def test_an_object_message_is_dead_lettered_with_its_body(connection, queue, payload):
+def test_object_message_is_dead_lettered_with_its_body(connection, queue, payload):
     java = connection._core.transport.present.context.create_session(1)
     message = java.createObjectMessage(jpype.JString(payload)) if payload else java.createObjectMessage()
     java.createProducer(java.createQueue(queue)).send(message)
@@ -244,7 +244,7 @@ def test_an_object_message_is_dead_lettered_with_its_body(connection, queue, pay
     assert payload is None or bodies[0].startswith(b"\xac\xed\x00\x05t\x00\x07payload")
 
 
-def test_a_failed_message_goes_to_the_default_dead_letter_queue(connection, session, queue):
+def test_failed_message_goes_to_the_default_dead_letter_queue(connection, session, queue):
     worker = Worker(URL)
 
     @worker.trigger(queue)
@@ -257,7 +257,7 @@ def test_a_failed_message_goes_to_the_default_dead_letter_queue(connection, sess
     assert (letter.text, letter.properties["JMS_jmsclient_error_type"]) == ("bad", "ValueError")
 
 
-def test_a_wrong_password_is_a_configuration_error():
+def test_wrong_password_is_a_configuration_error():
     with pytest.raises(jmsclient.ConfigurationError, match="check the user name") as raised:
         jmsclient.connect(URL, password="wrong-secret")
     assert "wrong-secret" not in str(raised.value)

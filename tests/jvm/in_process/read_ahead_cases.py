@@ -59,7 +59,7 @@ def test_every_message_arrives_once_and_in_order(session, queue, persistent):
     assert remaining(session, queue) == []
 
 
-def test_explain_names_the_path_in_use(session, queue):
+def test_explain_describes_current_acknowledgement_path(session, queue):
     with session.create_consumer(ahead(queue)) as consumer:
         for count, persistent, path in (
             (1, (), "acknowledged in batches"),
@@ -81,7 +81,7 @@ def test_messages_that_arrive_as_a_poll_ends_keep_their_order(queue):
             assert [consumer.receive(TIMEOUT).text for _ in sent] == sent
 
 
-def test_closing_returns_the_persistent_messages_and_no_taken_one(session, queue):
+def test_close_returns_persistent_messages_but_not_taken_messages(session, queue):
     fill(session, queue, PERSISTENT)
     consumer = session.create_consumer(ahead(queue))
     received = [consumer.receive(TIMEOUT).text for _ in range(30)]
@@ -93,7 +93,7 @@ def test_closing_returns_the_persistent_messages_and_no_taken_one(session, queue
 
 
 @pytest.mark.parametrize(("policy", "delivered"), [("DELIVER_ALL", 50), ("DELIVER_CURRENT", 1)])
-def test_a_listeners_close_policy(connection, session, queue, policy, delivered):
+def test_close_policy_controls_delivery_of_buffered_messages_to_listener(connection, session, queue, policy, delivered):
     fill(session, queue, count=50)
     seen, consumers, closed = [], SimpleQueue(), threading.Event()
 
@@ -112,7 +112,7 @@ def test_a_listeners_close_policy(connection, session, queue, policy, delivered)
     assert (seen, remaining(session, queue)) == (TEXTS[:delivered], [])
 
 
-def test_a_trigger_takes_batches_and_keeps_the_order(session, queue, monkeypatch):
+def test_trigger_takes_batches_and_keeps_the_order(session, queue, monkeypatch):
     sizes, take = [], StreamingReceiver._take
     monkeypatch.setattr(StreamingReceiver, "_take", lambda self, slot, batch: (sizes.append(len(batch)), take(self, slot, batch)))
     fill(session, queue, PERSISTENT[-1:])
@@ -128,7 +128,7 @@ def test_a_trigger_takes_batches_and_keeps_the_order(session, queue, monkeypatch
     assert sizes
 
 
-def test_the_history_recognises_an_amqp_message_that_a_rollback_returned(session, queue):
+def test_history_recognises_amqp_message_redelivered_after_rollback(session, queue):
     with jmsclient.connect(URL.partition("?")[0].replace("artemis", "amqp", 1)) as amqp:
         amqp.create_session().create_producer(queue).send_many(["bad", "good"])
     worker, runs = Worker(URL, history="memory:"), []

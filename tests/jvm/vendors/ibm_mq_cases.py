@@ -69,11 +69,11 @@ def assert_reaches(url, server):
     assert "s3cret" not in str(raised.value)
 
 
-def test_the_second_host_is_tried(server, closed_port):
+def test_second_host_is_tried(server, closed_port):
     assert_reaches(server.url.replace("@", f"@127.0.0.1:{closed_port},") + "&application_name=orders", server)
 
 
-def test_a_table_in_the_settings_file(server, tmp_path, monkeypatch):
+def test_connects_with_connection_table_from_settings_file(server, tmp_path, monkeypatch):
     file = tmp_path / "jmsclient.toml"
     setters = f"transportType = 1, hostName = '127.0.0.1', port = {server.port}, channel = 'DEV.APP', targetClientMatching = false"
     file.write_text(f"[connection]\nfactory = '{PACKAGE}.MQConnectionFactory'\nset = {{ {setters} }}")
@@ -81,14 +81,14 @@ def test_a_table_in_the_settings_file(server, tmp_path, monkeypatch):
     assert_reaches(None, server)
 
 
-def test_a_channel_definition_table(server, tmp_path):
+def test_connects_with_channel_definition_table(server, tmp_path):
     client = {"connection": [{"host": "127.0.0.1", "port": server.port}], "queueManager": "QM1"}
     file = tmp_path / "my ccdt.json"
     file.write_text(json.dumps({"channel": [{"name": "DEV.APP", "type": "clientConnection", "clientConnection": client}]}))
     assert_reaches(f"ibmmq://app:s3cret@/QM1?ccdt={file}", server)
 
 
-def test_a_bindings_file(server, tmp_path):
+def test_connects_with_jndi_bindings_file(server, tmp_path):
     (folder := tmp_path / "my jndi").mkdir()
     jndi = {
         "java.naming.factory.initial": "com.sun.jndi.fscontext.RefFSContextFactory",
@@ -117,7 +117,7 @@ def test_a_bindings_file(server, tmp_path):
         ("untrusted", "tls=yes", "2397.*trustStore"),
     ],
 )
-def test_tls(server, issuer, query, refusal):
+def test_tls_settings_are_applied_and_verified(server, issuer, query, refusal):
     server.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.tls.load_cert_chain(f"{issuer}/server.pem", f"{issuer}/server.key")
     if refusal is None:
@@ -128,7 +128,7 @@ def test_tls(server, issuer, query, refusal):
         assert not server.received
 
 
-def test_the_inquiry_for_bothresh_uses_the_factorys_hosts_channel_and_tls(server, closed_port):
+def test_backout_threshold_inquiry_uses_factory_connection_settings(server, closed_port):
     server.tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     server.tls.load_cert_chain("trusted/server.pem", "trusted/server.key")
     factory = connection_factory()
@@ -141,7 +141,7 @@ def test_the_inquiry_for_bothresh_uses_the_factorys_hosts_channel_and_tls(server
     assert b"DEV.APP" in server.received
 
 
-def test_the_client_does_not_reconnect():
+def test_client_does_not_reconnect():
     IbmMqProfile().configure(factory := connection_factory())
     assert factory.getClientReconnectOptions() == jpype.JClass("com.ibm.mq.constants.CMQC").MQCNO_RECONNECT_DISABLED
 
@@ -155,13 +155,13 @@ def test_read_ahead_reaches_the_client_only_if_it_is_safe(takes, flags):
 
 
 @pytest.mark.parametrize("uri", ["queue:///Q", "queue://QM2/Q?targetClient=1", "topic:///prices/tea"])
-def test_a_destination_survives_the_round_trip(uri):
+def test_destination_survives_the_round_trip(uri):
     profile = IbmMqProfile()
     java = profile.java_destination(SESSION, None, parse_destination(uri), takes=False)
     assert profile.python_destination(java, is_queue=uri.startswith("queue")).route == uri
 
 
-def test_vendor_properties():
+def test_vendor_properties_are_set_on_destination():
     queue = IbmMqProfile().java_destination(
         SESSION, None, parse_destination("Q?ccsid=500&vendor.MQMDReadEnabled=true"), takes=False
     )
@@ -169,13 +169,13 @@ def test_vendor_properties():
 
 
 @pytest.mark.parametrize("query", ["vendor.nonsense=1", "targetClient=7"])
-def test_a_wrong_vendor_property_is_refused(query):
+def test_wrong_vendor_property_is_refused(query):
     with pytest.raises(ConfigurationError, match="property"):
         IbmMqProfile().java_destination(SESSION, None, parse_destination(f"Q?{query}"), takes=False)
 
 
 @pytest.mark.parametrize("reason", REASONS)
-def test_reasons_are_named_and_sorted(reason):
+def test_reason_codes_are_named_and_classified(reason):
     exception = jpype.JClass(f"{'jakarta' if JAKARTA else 'javax'}.jms.JMSException")("failed")
     exception.setLinkedException(jpype.JClass("com.ibm.mq.MQException")(2, reason, "test"))
     error = IbmMqProfile().error(exception, "failed")

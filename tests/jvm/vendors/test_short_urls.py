@@ -36,7 +36,7 @@ def url_of(table, folder):
         ("emss://a", "set.serverUrl", "ssl://a:7243"),
     ],
 )
-def test_a_short_url(url, name, value):
+def test_short_url_expands_to_provider_parameters(url, name, value):
     assert parameters(url)[name] == value
 
 
@@ -53,7 +53,7 @@ def test_a_short_url(url, name, value):
         ("TLS_AES_256_GCM_SHA384", "TLS_AES_256_GCM_SHA384"),
     ],
 )
-def test_ibm_cipher_names(given, java):
+def test_ibm_cipher_names_map_to_java_names(given, java):
     assert parameters(f"ibmmq://a?channel=C&cipher_suite={given}")["set.SSLCipherSuite"] == java
 
 
@@ -73,12 +73,12 @@ def test_ibm_cipher_names(given, java):
         ("ems://", "host and port"),
     ],
 )
-def test_a_wrong_url_names_the_fix(url, advice):
+def test_invalid_url_error_suggests_fix(url, advice):
     with pytest.raises(ConfigurationError, match=advice):
         parameters(url)
 
 
-def test_the_connection_table(tmp_path):
+def test_connection_table_is_converted_to_jvm_url(tmp_path):
     table = """[connection]
         username = "a@b"
         password = "hunter2/&"
@@ -101,7 +101,7 @@ def test_the_connection_table(tmp_path):
 
 
 @pytest.mark.parametrize("table", ["url = 'a:'\n[connection]", "[connection]\npassword = 'x'", "[connection]\nclasspath = [[1]]"])
-def test_a_wrong_table_is_refused(table, tmp_path):
+def test_invalid_connection_table_is_rejected(table, tmp_path):
     with pytest.raises(ConfigurationError, match="connection"):
         url_of(table, tmp_path)
 

@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(600)]
     [("ibm_mq", "allclient"), ("ibm_mq", "jakarta"), ("weblogic", "com.ibm")],
     ids=["ibm-jakarta", "ibm-javax", "weblogic"],
 )
-def test_vendor(cases, excluded_jars, tmp_path):
+def test_vendor_cases_pass_in_separate_process(cases, excluded_jars, tmp_path):
     jars = compiled(HERE / "pom.xml", HERE / "WebLogicStandIn.java", "vendor-clients").split(":")
     jars.append(str(build(HERE / "weblogic_helper", jars)))
     environment = {**os.environ, "CLASSPATH": ":".join(jar for jar in jars if excluded_jars not in Path(jar).name)}

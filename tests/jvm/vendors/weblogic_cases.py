@@ -43,18 +43,18 @@ def test_unit_of_order_and_time_to_deliver_apply_to_one_message(session):
     assert 30_000 < int(delay) <= 60_000
 
 
-def test_a_reply_needs_no_jndi_name(session):
+def test_reply_needs_no_jndi_name(session):
     session.create_producer("jms/Requests").send("question", reply_to="jms/Replies")
     session.create_producer(session.create_consumer("jms/Requests").receive(30).reply_to).send("answer")
     assert session.create_consumer("jms/Replies").receive(30).body == "answer"
 
 
-def test_an_unknown_name_is_refused(session):
+def test_unknown_jndi_name_is_rejected(session):
     with pytest.raises(InvalidDestinationError, match="JNDI name"):
         session.create_consumer("Orders")
 
 
-def test_a_wrong_password_is_neither_retried_nor_shown():
+def test_wrong_password_is_neither_retried_nor_shown():
     with pytest.raises(ConfigurationError) as raised:
         connect(URL.replace("s3cret", "hunter2"))
     assert "hunter2" not in str(raised.value)
@@ -89,7 +89,7 @@ def fill(session, name, servers, count):
 
 
 @pytest.mark.parametrize("options", [{"concurrency": 1}, {"concurrency": 4}, {"transacted": True}], ids=str)
-def test_a_trigger_serves_every_member_of_a_distributed_queue(session, options):
+def test_trigger_serves_every_member_of_a_distributed_queue(session, options):
     name = "Spread" + "".join(map(str, options.values()))
     worker, done = Worker(URL), []
     fill(session, name, "ab", 5)
@@ -106,14 +106,14 @@ def test_a_trigger_serves_every_member_of_a_distributed_queue(session, options):
     assert Counter(done) == {"a": 5, "b": 5, "c": 5}
 
 
-def test_a_busy_member_does_not_starve_the_others_and_a_browser_shows_all(session):
+def test_busy_member_does_not_starve_other_queue_members(session):
     fill(session, "Fair", "ab", 20)
     assert Counter(one.body for one in session.create_browser("jms/Fair")) == {"a": 20, "b": 20}
     consumer = session.create_consumer("jms/Fair")
     assert {consumer.receive(30).body for _ in range(15)} == {"a", "b"}
 
 
-def test_a_failing_member_is_reported_once_and_served_when_it_is_back(session, request):
+def test_failing_member_is_reported_once_and_consumed_after_recovery(session, request):
     stand_in, heard = jpype.JClass("WebLogicStandIn"), []
     fill(session, "Partly", "ab", 3)
     stand_in.unreachable = "a@Partly"
@@ -125,7 +125,7 @@ def test_a_failing_member_is_reported_once_and_served_when_it_is_back(session, r
     assert [event.fields["member"] for event in heard if event.name == "queue_member_failed"] == ["a@jms/Partly"]
 
 
-def test_a_consumer_moves_between_members_that_it_cannot_list(session):
+def test_consumer_rotates_between_unlisted_queue_members(session):
     for member in "012":
         session.create_producer(f"Module!{member}@Balanced").send(member)
     consumer = session.create_consumer("Module!Balanced")
