@@ -24,12 +24,12 @@ from jmsclient.clock import MAX_WAIT, SYSTEM_CLOCK, SystemWakeup, checked_timeou
     ],
     ids=["for_ever", "no_wait", "half", "whole", "infinite", "beyond", "any_size"],
 )
-def test_if_1_timeouts_are_seconds(given: float | None, taken: float | None) -> None:
+def test_timeout_is_normalised_to_seconds_or_none(given: float | None, taken: float | None) -> None:
     assert checked_timeout(given) == taken
 
 
 @pytest.mark.parametrize("given", [-1, -0.001, math.nan, -math.inf, "1", True, b"1", [1]], ids=repr)
-def test_if_1_anything_else_is_a_value_error_that_names_it(given: object) -> None:
+def test_invalid_timeout_raises_value_error_naming_the_value(given: object) -> None:
     with pytest.raises(ValueError, match="grace=") as caught:
         checked_timeout(given, "grace")  # type: ignore[arg-type]
     assert repr(given) in str(caught.value)
@@ -45,7 +45,7 @@ def test_deadlines_are_monotonic_times_and_none_stays_none() -> None:
     assert SYSTEM_CLOCK.remaining(SYSTEM_CLOCK.monotonic() - 5) == 0.0
 
 
-def test_a_bell_keeps_one_ring_however_often_it_was_rung() -> None:
+def test_repeated_wakes_coalesce_into_one() -> None:
     wakeup = SystemWakeup()
     assert wakeup.wait(0) is False
     wakeup.wake()
@@ -54,13 +54,13 @@ def test_a_bell_keeps_one_ring_however_often_it_was_rung() -> None:
     assert wakeup.wait(-5) is False
 
 
-def test_a_bell_gives_up_after_its_timeout() -> None:
+def test_wakeup_wait_returns_false_after_timeout() -> None:
     start = time.monotonic()
     assert SYSTEM_CLOCK.wakeup().wait(0.03) is False
     assert 0.025 <= time.monotonic() - start < 2
 
 
-def test_a_bell_wakes_a_waiter_in_another_thread() -> None:
+def test_wake_unblocks_waiter_in_another_thread() -> None:
     wakeup = SYSTEM_CLOCK.wakeup()
     answers: list[bool] = []
     thread = threading.Thread(target=lambda: answers.append(wakeup.wait(math.inf)))
@@ -70,6 +70,6 @@ def test_a_bell_wakes_a_waiter_in_another_thread() -> None:
     assert answers == [True]
 
 
-def test_wall_and_monotonic_are_the_systems() -> None:
+def test_system_clock_reads_system_time() -> None:
     assert abs(SYSTEM_CLOCK.wall() - time.time()) < 5
     assert SYSTEM_CLOCK.monotonic() <= SYSTEM_CLOCK.monotonic()

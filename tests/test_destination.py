@@ -44,20 +44,20 @@ def rows(words: dict[Any, list[Any]]) -> list[tuple[Any, Any]]:
 
 @pytest.mark.parametrize(("given", "member"), rows(ALLOWED), ids=repr)
 @pytest.mark.parametrize("key", ["readAheadAllowed", "READAHEADALLOWED", "raald", "RAALD"])
-def test_ra_2_read_ahead_allowed_by_name_admin_name_and_number(key: str, given: Any, member: Any) -> None:
+def test_read_ahead_allowed_accepts_names_aliases_and_numbers(key: str, given: Any, member: Any) -> None:
     assert Queue("Q", read_ahead_allowed=given).read_ahead_allowed is member
     assert parse_destination(f"queue:///Q?{key}={given}").read_ahead_allowed is member
 
 
 @pytest.mark.parametrize(("given", "member"), rows(POLICY), ids=repr)
 @pytest.mark.parametrize("key", ["readAheadClosePolicy", "RACP", "racp"])
-def test_ra_2_close_policy_by_name_admin_name_and_number(key: str, given: Any, member: Any) -> None:
+def test_close_policy_accepts_names_aliases_and_numbers(key: str, given: Any, member: Any) -> None:
     assert Topic("T", read_ahead_close_policy=given).read_ahead_close_policy is member
     assert parse_destination(f"topic:///T?{key}={given}").read_ahead_close_policy is member
 
 
 @pytest.mark.parametrize(("given", "member"), rows(PERSISTENCE), ids=repr)
-def test_ra_2_persistence_by_name_and_number(given: Any, member: Any) -> None:
+def test_persistence_accepts_names_and_numbers(given: Any, member: Any) -> None:
     assert Queue("Q", persistence=given).persistence is member
     assert parse_destination(f"queue:///Q?persistence={given}").persistence is member
 
@@ -75,13 +75,13 @@ def test_ra_2_persistence_by_name_and_number(given: Any, member: Any) -> None:
         ("persistence", "3", "persistence='3'.*APP, QDEF, NON, PERS"),
     ],
 )
-def test_ra_2_any_other_value_is_an_error_that_names_the_property_and_what_it_may_be(option: str, value: Any, named: str) -> None:
+def test_invalid_option_error_names_property_and_allowed_values(option: str, value: Any, named: str) -> None:
     with pytest.raises(InvalidDestinationError, match=named):
         Queue("Q", **{option: value})
 
 
 @pytest.mark.parametrize("text", ["queue:///Q", "queue://Q", "queue://QM/Q", "Q", "QUEUE:///Q", " Q "])
-def test_ra_2_spellings_of_one_queue(text: str) -> None:
+def test_equivalent_queue_uris_parse_to_same_queue(text: str) -> None:
     assert parse_destination(text) == Queue("Q")
 
 
@@ -103,13 +103,13 @@ def test_ra_2_spellings_of_one_queue(text: str) -> None:
         ("queue:///%20", "expected a name"),
     ],
 )
-def test_ra_2_malformed_destinations_say_what_is_wrong(text: str, what: str) -> None:
+def test_malformed_destination_error_explains_the_problem(text: str, what: str) -> None:
     with pytest.raises(InvalidDestinationError, match=what):
         parse_destination(text)
 
 
 @pytest.mark.parametrize("value", [None, 7, b"Q", ["Q"]], ids=repr)
-def test_what_is_no_destination_at_all(value: Any) -> None:
+def test_non_string_destination_is_refused(value: Any) -> None:
     with pytest.raises(InvalidDestinationError):
         parse_destination(value)
     with pytest.raises(InvalidDestinationError):
@@ -130,7 +130,7 @@ destinations: st.SearchStrategy[Destination] = st.builds(
 
 
 @given(destinations)
-def test_ra_2_the_uri_gives_the_destination_back(destination: Destination) -> None:
+def test_destination_round_trips_through_its_uri(destination: Destination) -> None:
     again = parse_destination(str(destination))
     assert again == destination
     assert hash(again) == hash(destination)
@@ -138,7 +138,7 @@ def test_ra_2_the_uri_gives_the_destination_back(destination: Destination) -> No
     assert pickle.loads(pickle.dumps(destination)) == copy.deepcopy(destination) == destination
 
 
-def test_a_destination_is_a_value() -> None:
+def test_destination_is_an_immutable_value_object() -> None:
     queue = Queue("Q", read_ahead_allowed="yes")
     assert parse_destination(queue) is queue
     assert queue != Topic("Q", read_ahead_allowed="yes")

@@ -15,7 +15,7 @@ EVERY = [one for _, one in inspect.getmembers(errors, inspect.isclass) if issubc
 
 
 @pytest.mark.parametrize("kind", EVERY, ids=lambda kind: kind.__name__)
-def test_every_error_is_in_the_tree_and_survives_pickle_and_copy(kind: type[JmsClientError]) -> None:
+def test_every_error_derives_from_base_and_survives_pickle_and_copy(kind: type[JmsClientError]) -> None:
     assert issubclass(kind, JmsClientError)
     error = kind("the queue is gone")
     for again in (pickle.loads(pickle.dumps(error)), copy.copy(error)):
@@ -31,16 +31,16 @@ def test_send_error_keeps_the_three_kinds_of_ids() -> None:
     assert str(error) == "broken (1 confirmed, 2 in doubt, 0 unsent)"
 
 
-def test_ra_19_close_timeout_says_what_is_left() -> None:
+def test_close_timeout_keeps_its_fields_when_pickled() -> None:
     error = pickle.loads(pickle.dumps(CloseTimeout("not done", left=3, listener_running=True)))
     assert (error.left, error.listener_running, str(error)) == (3, True, "not done")
 
 
-def test_a_transient_error_may_say_when() -> None:
+def test_transient_error_carries_optional_retry_after() -> None:
     error = pickle.loads(pickle.dumps(TransientError("busy", retry_after=2.5)))
     assert (error.retry_after, str(error)) == (2.5, "busy")
     assert str(TransientError()) == ""
 
 
-def test_if_1_configuration_errors_are_value_errors_too() -> None:
+def test_configuration_error_is_a_value_error() -> None:
     assert issubclass(ConfigurationError, ValueError)

@@ -12,7 +12,7 @@ import pytest
 from jmsclient.events import MAX_LINE_LENGTH, Event, as_json, emit, logger_of, subscribe
 
 
-def test_an_event_reaches_log_and_listener_with_its_fields(caplog: pytest.LogCaptureFixture) -> None:
+def test_event_reaches_log_and_listener_with_its_fields(caplog: pytest.LogCaptureFixture) -> None:
     heard: list[Event] = []
     end = subscribe(heard.append)
     with caplog.at_level(logging.INFO, "jmsclient"):
@@ -36,7 +36,7 @@ HOSTILE = "id\r\n2031-01-01 ERROR forged: \x1b[2J\x9b1m\u2028\u202e" + "x" * 20_
 """What an id, a property or a broker's error can be: a line of its own, and what steers the terminal that shows it."""
 
 
-def test_what_others_say_neither_begins_a_line_nor_steers_a_terminal_nor_fills_the_log(caplog: pytest.LogCaptureFixture) -> None:
+def test_untrusted_text_is_escaped_and_truncated_in_logs(caplog: pytest.LogCaptureFixture) -> None:
     heard: list[Event] = []
     end = subscribe(heard.append)
     with caplog.at_level(logging.INFO, "jmsclient"):
@@ -58,7 +58,7 @@ def test_what_others_say_neither_begins_a_line_nor_steers_a_terminal_nor_fills_t
     assert json.loads(as_json({"a": HOSTILE, "b": "ü"})) == {"a": HOSTILE, "b": "ü"}
 
 
-def test_all_that_the_library_logs_goes_that_way() -> None:
+def test_library_gets_loggers_only_through_events_module() -> None:
     root = Path(__file__).parents[1]
     own = {"jmsclient/events.py", "jmsclient/testing/fixture/crash_search.py"}  # which has them be silent for a while
     own.add("jmsclient/supervisor/reloader.py")  # which quiets the logger of another library
@@ -71,13 +71,13 @@ def test_all_that_the_library_logs_goes_that_way() -> None:
     assert found == own
 
 
-def test_a_percent_sign_in_the_text_is_text(caplog: pytest.LogCaptureFixture) -> None:
+def test_percent_sign_in_event_text_is_not_formatted(caplog: pytest.LogCaptureFixture) -> None:
     with caplog.at_level(logging.INFO, "jmsclient"):
         emit("buffer", "full", "100 % of %s")
     assert caplog.records[0].getMessage() == "100 % of %s"
 
 
-def test_listeners_hear_what_the_log_level_hides() -> None:
+def test_listeners_receive_events_below_log_level() -> None:
     heard: list[Event] = []
     end = subscribe(heard.append)
     emit("buffer", "purged", "gone", level=logging.DEBUG)
@@ -85,7 +85,7 @@ def test_listeners_hear_what_the_log_level_hides() -> None:
     assert [event.name for event in heard] == ["purged"]
 
 
-def test_a_listener_that_fails_is_logged_and_stops_nobody(caplog: pytest.LogCaptureFixture) -> None:
+def test_failing_listener_is_logged_and_others_still_run(caplog: pytest.LogCaptureFixture) -> None:
     def fail(event: Event) -> None:
         raise RuntimeError("broken listener")
 
@@ -98,7 +98,7 @@ def test_a_listener_that_fails_is_logged_and_stops_nobody(caplog: pytest.LogCapt
     assert "an event listener failed on purged" in caplog.text
 
 
-def test_subscribing_twice_is_hearing_twice_and_ending_twice_ends_once() -> None:
+def test_unsubscribing_twice_removes_only_one_subscription() -> None:
     heard: list[Event] = []
     first, second = subscribe(heard.append), subscribe(heard.append)
     first()
@@ -109,7 +109,7 @@ def test_subscribing_twice_is_hearing_twice_and_ending_twice_ends_once() -> None
     assert [event.name for event in heard] == ["one"]
 
 
-def test_threads_that_subscribe_together_lose_nobody() -> None:
+def test_concurrent_subscriptions_are_all_registered() -> None:
     heard: list[Event] = []
     ends: list[object] = []
     threads = [threading.Thread(target=lambda: ends.append(subscribe(heard.append))) for _ in range(20)]

@@ -49,7 +49,7 @@ def read_sources(pattern):
     }
 
 
-def test_the_packages_have_no_import_cycle():
+def test_packages_have_no_import_cycle():
     sources = read_sources("jmsclient*/**/*.py")
     assert {"jmsclient", "jmsclient_amqp.transport", "jmsclient_embedded.transport"} <= sources.keys()
     cycle = find_cycle(sources)
@@ -63,7 +63,7 @@ def test_jms_has_no_import_cycle_even_for_type_checkers():
     assert not cycle, " imports ".join(cycle)
 
 
-def test_imports_for_type_checkers_count_on_request():
+def test_find_cycle_can_include_type_checking_imports():
     assert find_cycle({"app.a": "import app.b", "app.b": "if TYPE_CHECKING:\n    import app.a"}, all_imports)
 
 

@@ -40,20 +40,20 @@ from jmsclient.options import ConnectionOptions, ConsumerOptions, DefaultReadAhe
         (partial(Retry, 1), "ceiling", "60"),
     ],
 )
-def test_a_wrong_value_is_refused_by_name(kind: Any, setting: str, value: Any) -> None:
+def test_invalid_option_error_names_setting_and_value(kind: Any, setting: str, value: Any) -> None:
     with pytest.raises(ConfigurationError, match=f"{setting}=") as caught:
         kind(**{setting: value})
     assert repr(value) in str(caught.value)
 
 
-def test_ra_9_ra_10_ra_11_ra_13_defaults() -> None:
+def test_options_have_documented_defaults() -> None:
     options = ConsumerOptions()
     assert (options.read_ahead_messages, options.buffer_bytes, options.read_ahead_refill) == (1000, 8 * 1024 * 1024, 75)
     assert (options.purge_after, options.idle_timeout) == (0.0, 30.0)
     assert ConnectionOptions().default_read_ahead is DefaultReadAhead.UNKNOWN
 
 
-def test_values_at_the_edge_are_taken() -> None:
+def test_boundary_values_are_accepted() -> None:
     ConsumerOptions(read_ahead_messages=0, buffer_bytes=1, read_ahead_refill="empty", purge_after=math.inf, idle_timeout=10**400)
     ConsumerOptions(read_ahead_refill=100)
     TriggerOptions(max_run_time=None, operation_timeout=0.001)
@@ -64,7 +64,7 @@ def test_options_are_frozen() -> None:
         ConsumerOptions().purge_after = 1.0  # type: ignore[misc]
 
 
-def test_a_password_is_in_no_repr() -> None:
+def test_repr_omits_password() -> None:
     assert "hush" not in repr(WorkerOptions(username="u", password="hush"))
 
 
@@ -78,7 +78,7 @@ def test_a_password_is_in_no_repr() -> None:
         (Retry(2, first=0), [0.0, 0.0]),
     ],
 )
-def test_each_pause_is_longer_up_to_the_ceiling(retry: Retry, pauses: list[float]) -> None:
+def test_retry_delay_grows_up_to_ceiling(retry: Retry, pauses: list[float]) -> None:
     assert [retry.pause(number) for number in range(1, retry.times + 1)] == pauses
     assert retry.budget == sum(pauses)
     assert retry.pause(10**6) == max(retry.first, retry.ceiling if retry.first else 0.0)

@@ -88,7 +88,7 @@ NUMBERS = {
 
 
 @pytest.mark.parametrize("name", BOOLEANS)
-def test_a_boolean_parameter_accepts_every_spelling(name):
+def test_boolean_parameter_accepts_every_spelling(name):
     for expected, words in SPELLINGS.items():
         for word in words:
             for text in (word, word.upper(), word.title(), f"%20{word}%20"):
@@ -97,30 +97,30 @@ def test_a_boolean_parameter_accepts_every_spelling(name):
 
 @pytest.mark.parametrize("name", BOOLEANS)
 @pytest.mark.parametrize("text", ["maybe", "", "2", "y"])
-def test_a_boolean_parameter_refuses_other_text(name, text):
+def test_boolean_parameter_refuses_other_text(name, text):
     with pytest.raises(ConfigurationError, match=name):
         BOOLEANS[name](f"{name}={text}")
 
 
 @pytest.mark.parametrize("name", NUMBERS)
-def test_a_numeric_parameter_accepts_every_spelling(name):
+def test_numeric_parameter_accepts_every_spelling(name):
     for text in ("1000", "1000.0", "1e3", "1_000", "+1000", "%201000"):
         assert NUMBERS[name](f"{name}={text}") == 1000, text
 
 
 @pytest.mark.parametrize("name", NUMBERS)
 @pytest.mark.parametrize("text", ["soon", "", "nan", "5s"])
-def test_a_numeric_parameter_refuses_other_text(name, text):
+def test_numeric_parameter_refuses_other_text(name, text):
     with pytest.raises(ConfigurationError, match=name):
         NUMBERS[name](f"{name}={text}")
 
 
-def test_a_whole_number_is_exact_and_has_no_fraction():
+def test_whole_number_is_exact_and_has_no_fraction():
     assert parse_integer(str(2**63 - 1)) == 2**63 - 1
     assert [parse_integer(text) for text in ("1.5", "inf", "1e400")] == [None] * 3
 
 
-def test_an_amqp_size_drops_its_fraction():
+def test_amqp_size_drops_its_fraction():
     assert amqp("max_frame_bytes=1000.9").max_frame == 1000
 
 
@@ -149,7 +149,7 @@ def test_names_keep_their_case():
         (is_shuffled, "randomize"),
     ],
 )
-def test_a_value_that_may_be_a_secret_stays_out_of_the_error(parse, name):
+def test_value_that_may_be_a_secret_stays_out_of_the_error(parse, name):
     secret = "hush"
     with pytest.raises(ConfigurationError, match=f"{name}: expected") as raised:
         parse(f"{name}={secret}")

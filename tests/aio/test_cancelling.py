@@ -81,7 +81,7 @@ async def test_random_cancellations_lose_nothing_and_repeat_nothing(
 @pytest.mark.rule("IF-42")
 @pytest.mark.parametrize("prefetch", [0, 100])
 @pytest.mark.parametrize("turns", [0, 1])
-async def test_a_task_cancelled_as_it_is_woken_leaves_its_message_to_the_next(
+async def test_task_cancelled_on_wakeup_leaves_message_for_next_receiver(
     backend: ScriptedBackend, prefetch: int, turns: int
 ) -> None:
     async with aio.connect(backend.url) as connection:
@@ -101,7 +101,7 @@ async def test_a_task_cancelled_as_it_is_woken_leaves_its_message_to_the_next(
 
 @pytest.mark.rule("IF-4")
 @pytest.mark.parametrize("prefetch", [0, 100])
-async def test_a_cancelled_receive_leaves_no_demand(backend: ScriptedBackend, prefetch: int) -> None:
+async def test_cancelled_receive_leaves_no_demand(backend: ScriptedBackend, prefetch: int) -> None:
     async with aio.connect(backend.url) as connection:
         consumer = await (await connection.create_session()).create_consumer("q", prefetch=prefetch)
         task = asyncio.create_task(consumer.receive())
@@ -113,7 +113,7 @@ async def test_a_cancelled_receive_leaves_no_demand(backend: ScriptedBackend, pr
 @pytest.mark.rule("IF-42")
 @everywhere
 @pytest.mark.parametrize("end", ["cancelled", "raises", "times out and lives on", "returns"])
-async def test_a_loop_that_is_gone_holds_nothing_back(
+async def test_abandoned_async_for_releases_its_messages(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str, end: str
 ) -> None:
     await producer.send_many("abc")
@@ -146,7 +146,7 @@ async def test_a_loop_that_is_gone_holds_nothing_back(
 
 
 @pytest.mark.rule("IF-42")
-async def test_tasks_that_share_an_iterator_acknowledge_nothing_for_each_other(
+async def test_tasks_sharing_an_iterator_do_not_acknowledge_each_others_messages(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
     await producer.send_many("ab")
@@ -164,9 +164,7 @@ async def test_tasks_that_share_an_iterator_acknowledge_nothing_for_each_other(
     assert sorted(await left_on(connection, queue)) == [("a", 2), ("b", 2)]
 
 
-async def test_what_a_loop_raises_is_still_logged_by_asyncio(
-    session: aio.Session, producer: aio.MessageProducer, queue: str
-) -> None:
+async def test_exception_in_async_for_is_logged_by_asyncio(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
     logged: list[BaseException] = []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: logged.append(context["exception"]))
     consumer = await session.create_consumer(queue)
@@ -182,7 +180,7 @@ async def test_what_a_loop_raises_is_still_logged_by_asyncio(
 
 
 @pytest.mark.rule("IF-42")
-async def test_where_a_release_counts_only_the_demand_of_a_task_that_is_gone_goes_back() -> None:
+async def test_finished_task_withdraws_only_credit_if_release_raises_delivery_count() -> None:
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, release_without_count=False)) as backend:
         backend.deliver("q", ["a", "b"])
         async with aio.connect(backend.url) as connection:
@@ -197,7 +195,7 @@ async def test_where_a_release_counts_only_the_demand_of_a_task_that_is_gone_goe
 @everywhere
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
 @pytest.mark.parametrize(("then", "left"), [("finishes", []), ("is cancelled", [("a", 2)]), ("outlives its session", [("a", 2)])])
-async def test_a_close_acknowledges_nothing_that_another_task_still_works_on(
+async def test_close_does_not_acknowledge_message_another_task_is_processing(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str, mode: AcknowledgeMode, then: str, left: list[object]
 ) -> None:
     await producer.send("a")
@@ -221,7 +219,7 @@ async def test_a_close_acknowledges_nothing_that_another_task_still_works_on(
 
 @pytest.mark.rule("IF-44")
 @on_both_loops
-async def test_a_cancelled_close_runs_to_its_end(
+async def test_cancelled_close_still_completes(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
     sending = producer.send("a")
@@ -235,7 +233,7 @@ async def test_a_cancelled_close_runs_to_its_end(
 
 @pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("turns", [1, 4, 8])
-async def test_what_is_opened_for_a_cancelled_task_is_closed_again(
+async def test_consumer_opened_for_cancelled_task_is_closed(
     connection: aio.Connection, session: aio.Session, queue: str, turns: int
 ) -> None:
     async def use() -> None:
@@ -253,7 +251,7 @@ async def test_what_is_opened_for_a_cancelled_task_is_closed_again(
 
 
 @pytest.mark.rule("IF-44")
-async def test_a_subscription_can_be_opened_again_right_after_a_cancelled_opening(session: aio.Session) -> None:
+async def test_subscription_can_be_reopened_after_cancelled_open(session: aio.Session) -> None:
     for turns in range(8):
         opening = asyncio.create_task(session.create_durable_consumer("topic:///prices", "mine"))
         for _ in range(turns):

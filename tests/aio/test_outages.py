@@ -36,7 +36,7 @@ async def test_tasks_wait_for_the_end_of_an_outage(backend: ScriptedBackend, hea
 
 
 @pytest.mark.rule("IF-28")
-async def test_a_transaction_is_lost_with_its_link(backend: ScriptedBackend, heard: list[Event]) -> None:
+async def test_connection_loss_rolls_back_transaction(backend: ScriptedBackend, heard: list[Event]) -> None:
     backend.deliver("q", "a")
     async with aio.connect(backend.url + AGAIN) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         consumer = await session.create_consumer("q")
@@ -49,7 +49,7 @@ async def test_a_transaction_is_lost_with_its_link(backend: ScriptedBackend, hea
 
 
 @pytest.mark.rule("IF-27")
-async def test_a_connection_that_fails_for_good_tells_every_task_and_its_listener(backend: ScriptedBackend) -> None:
+async def test_permanent_failure_reaches_every_task_and_exception_listener(backend: ScriptedBackend) -> None:
     told: list[threading.Thread] = []
     async with aio.connect(f"{backend.url}?reconnect=no") as connection:
         connection.exception_listener = lambda _: told.append(threading.current_thread())
@@ -63,7 +63,7 @@ async def test_a_connection_that_fails_for_good_tells_every_task_and_its_listene
 
 @pytest.mark.rule("IF-11")
 @pytest.mark.slow
-async def test_a_holder_that_stands_still_does_not_hold_the_loop(tmp_path: Path) -> None:
+async def test_suspended_store_owner_does_not_block_event_loop(tmp_path: Path) -> None:
     with holding(tmp_path / "store") as (url, holder):
         async with aio.connect(url) as connection, connection.create_session() as session:
             await (await session.create_producer("q")).send_many("ab")
@@ -82,7 +82,7 @@ async def test_a_holder_that_stands_still_does_not_hold_the_loop(tmp_path: Path)
 @pytest.mark.rule("IF-43")
 @pytest.mark.real
 @on_both_loops
-async def test_links_are_cut_while_tasks_send_and_receive(artemis_url: str, queue: str) -> None:
+async def test_confirmed_sends_arrive_despite_repeated_connection_cuts(artemis_url: str, queue: str) -> None:
     sends: list[aio.Sending] = []
     got: set[str] = set()
 

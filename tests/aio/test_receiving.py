@@ -19,7 +19,7 @@ OF_LISTENERS = ("listener", "immediate")
 
 
 @pytest.mark.rule("IF-41")
-def test_each_call_takes_what_its_synchronous_namesake_takes() -> None:
+def test_async_signatures_match_the_synchronous_api() -> None:
     def arguments(function: object) -> list[object]:
         found = inspect.signature(function).parameters.values()
         return [(one.name, one.kind, one.default) for one in found if one.name not in OF_LISTENERS]
@@ -36,7 +36,7 @@ def test_each_call_takes_what_its_synchronous_namesake_takes() -> None:
 @everywhere
 @pytest.mark.parametrize("prefetch", [0, 100])
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.INDIVIDUAL])
-async def test_several_loops_share_a_consumer_until_it_is_closed(
+async def test_several_tasks_iterate_one_consumer_until_close(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str, prefetch: int, mode: AcknowledgeMode
 ) -> None:
     got: list[str] = []
@@ -63,7 +63,7 @@ async def test_several_loops_share_a_consumer_until_it_is_closed(
 
 @pytest.mark.rule("IF-18")
 @pytest.mark.parametrize("prefetch", [0, 100])
-async def test_each_receive_without_a_wait_asks_the_provider(
+async def test_every_receive_no_wait_polls_the_broker(
     session: aio.Session, producer: aio.MessageProducer, queue: str, prefetch: int
 ) -> None:
     consumer = await session.create_consumer(queue, prefetch=prefetch)
@@ -77,7 +77,7 @@ async def test_each_receive_without_a_wait_asks_the_provider(
 
 
 @pytest.mark.rule("IF-41")
-async def test_a_full_buffer_lets_other_tasks_run(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
+async def test_full_buffer_lets_other_tasks_run(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
     await producer.send_many("x" * 1000)
     consumer = await session.create_consumer(queue, prefetch=1000, options=jmsclient.ConsumerOptions(buffer_bytes=1 << 30))
     await consumer.receive()
@@ -91,7 +91,7 @@ async def test_a_full_buffer_lets_other_tasks_run(session: aio.Session, producer
 
 
 @everywhere
-async def test_a_request_gets_its_reply(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
+async def test_request_gets_its_reply(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
     replies = await session.create_temporary_queue()
     async with session.create_consumer(queue) as requests, session.create_consumer(replies) as answers:
         asked = await producer.send({"square": 3}, reply_to=replies)
@@ -105,7 +105,7 @@ async def test_a_request_gets_its_reply(session: aio.Session, producer: aio.Mess
     await replies.delete()
 
 
-async def test_subscriptions_are_shared_and_topics_temporary(session: aio.Session) -> None:
+async def test_shared_subscriptions_and_temporary_topics_deliver_each_message_once(session: aio.Session) -> None:
     temporary = await session.create_temporary_topic()
     producer = await session.create_producer()
     for create, topic in ((session.create_shared_consumer, temporary), (session.create_shared_durable_consumer, "topic:///t")):
@@ -116,7 +116,9 @@ async def test_subscriptions_are_shared_and_topics_temporary(session: aio.Sessio
 
 
 @everywhere
-async def test_a_body_of_another_type_stays_at_the_head(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
+async def test_receive_body_with_wrong_type_leaves_message_in_buffer(
+    session: aio.Session, producer: aio.MessageProducer, queue: str
+) -> None:
     await producer.send(b"a")
     consumer = await session.create_consumer(queue)
     with pytest.raises(MessageFormatError, match="read it with receive"):
@@ -125,7 +127,7 @@ async def test_a_body_of_another_type_stays_at_the_head(session: aio.Session, pr
 
 
 @pytest.mark.rule("RA-12", "RA-17")
-async def test_stop_start_and_quiesce_reach_a_task_that_waits(
+async def test_stop_start_and_quiesce_apply_to_waiting_receives(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
     consumer = await session.create_consumer(queue)
@@ -142,7 +144,7 @@ async def test_stop_start_and_quiesce_reach_a_task_that_waits(
 
 
 @pytest.mark.rule("RA-25")
-async def test_a_forgotten_consumer_gives_back_what_it_has(
+async def test_garbage_collected_consumer_releases_its_messages(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
     await producer.send_many("ab")
@@ -152,7 +154,7 @@ async def test_a_forgotten_consumer_gives_back_what_it_has(
 
 
 @pytest.mark.rule("IF-41")
-async def test_another_loop_is_refused(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
+async def test_calls_from_another_event_loop_are_refused(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
     consumer = await session.create_consumer(queue)
 
     async def elsewhere() -> None:
@@ -166,7 +168,7 @@ async def test_another_loop_is_refused(session: aio.Session, producer: aio.Messa
 
 @pytest.mark.rule("IF-42")
 @pytest.mark.parametrize("url", ["store"], indirect=True)
-def test_ctrl_c_in_a_loop_that_closes_nothing_loses_nothing(url: str, tmp_path: Path) -> None:
+def test_ctrl_c_without_close_loses_no_messages(url: str, tmp_path: Path) -> None:
     program = f"""
 import asyncio, signal
 from jmsclient import aio

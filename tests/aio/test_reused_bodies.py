@@ -58,7 +58,7 @@ def url():
 
 @pytest.mark.parametrize("bodies", [one_dict, one_message, texts_then_one_buffer])
 @pytest.mark.parametrize("send", [None, send_many, gather_producer_sends, gather_lists, gather_connection_sends])
-def test_a_reused_object_is_sent_as_it_was(url, send, bodies):
+def test_reused_body_object_is_copied_for_each_send(url, send, bodies):
     async def send_async():
         async with await aio.connect(url) as connection:
             await send(connection, bodies())
@@ -70,7 +70,7 @@ def test_a_reused_object_is_sent_as_it_was(url, send, bodies):
         assert len({str(consumer.receive(30).body) for _ in range(COUNT)}) == COUNT
 
 
-def test_a_request_and_its_properties_are_copied_at_the_call(url):
+def test_request_and_its_properties_are_copied_at_the_call(url):
     async def main():
         async with await aio.connect(url) as connection:
             message, properties = Message("first"), {"number": 1}
@@ -84,7 +84,7 @@ def test_a_request_and_its_properties_are_copied_at_the_call(url):
     asyncio.run(main())
 
 
-def test_time_to_live_counts_from_the_send_of_a_slowly_collected_part(jms):
+def test_time_to_live_starts_at_send_despite_slow_generator(jms):
     clock = jms.clock
 
     def slowly():

@@ -45,7 +45,7 @@ async def test_sends_of_many_tasks_arrive_in_the_order_of_the_calls(
 
 @pytest.mark.rule("IF-43")
 @everywhere
-async def test_a_cancelled_send_arrives_as_its_fate_says(
+async def test_cancelled_send_arrives_only_if_reported_confirmed(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str
 ) -> None:
     sends: dict[str, aio.Sending] = {}
@@ -66,7 +66,7 @@ async def test_a_cancelled_send_arrives_as_its_fate_says(
 
 @pytest.mark.rule("IF-43")
 @pytest.mark.parametrize(("then", "fate"), [("release_confirmations", SendFate.CONFIRMED), ("lose_link", SendFate.IN_DOUBT)])
-async def test_a_send_on_its_way_is_in_doubt_and_one_behind_it_is_never_sent(
+async def test_cancel_leaves_in_flight_send_in_doubt_and_queued_send_unsent(
     backend: ScriptedBackend, then: str, fate: SendFate
 ) -> None:
     async with aio.connect(f"{backend.url}?reconnect=yes") as connection:
@@ -89,7 +89,7 @@ async def test_a_send_on_its_way_is_in_doubt_and_one_behind_it_is_never_sent(
 
 @pytest.mark.rule("IF-43")
 @pytest.mark.parametrize(("quota", "arrive"), [({"bytes_maximum": 100}, "acd"), ({"messages_maximum": 1}, "a")])
-async def test_a_message_without_room_fails_no_other(
+async def test_send_over_quota_does_not_fail_other_sends(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str, quota: dict[str, int], arrive: str
 ) -> None:
     connection.administration.create_queue(queue, **quota)
@@ -106,7 +106,7 @@ async def test_a_message_without_room_fails_no_other(
 
 @pytest.mark.rule("IF-43")
 @everywhere
-async def test_a_message_that_cannot_be_encoded_fails_no_other(producer: aio.MessageProducer) -> None:
+async def test_unencodable_message_does_not_fail_other_sends(producer: aio.MessageProducer) -> None:
     async def send(body: object = "odd", **odd: Any) -> None:
         with suppress(MessageFormatError):
             await producer.send(body, **odd)
@@ -130,7 +130,7 @@ async def test_a_message_that_cannot_be_encoded_fails_no_other(producer: aio.Mes
 
 @pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("what", ["producer", "session", "connection"])
-async def test_a_close_waits_for_sends_that_were_begun(
+async def test_close_waits_for_sends_in_progress(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, what: str
 ) -> None:
     sends = [producer.send("a"), producer.send("b")]
@@ -141,7 +141,7 @@ async def test_a_close_waits_for_sends_that_were_begun(
 
 
 @pytest.mark.rule("IF-44")
-async def test_a_close_does_not_wait_long_for_a_cancelled_send(
+async def test_close_does_not_wait_long_for_a_cancelled_send(
     connection: aio.Connection, session: aio.Session, queue: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(shutdown, "CLOSE_GRACE", 0.01)
@@ -157,7 +157,7 @@ async def test_a_close_does_not_wait_long_for_a_cancelled_send(
 
 @pytest.mark.rule("IF-43")
 @everywhere
-async def test_a_transaction_belongs_to_the_task_that_began_it(connection: aio.Connection, queue: str) -> None:
+async def test_transaction_belongs_to_the_task_that_began_it(connection: aio.Connection, queue: str) -> None:
     session = await connection.create_session(AcknowledgeMode.TRANSACTED)
     producer, consumer = await session.create_producer(queue), await session.create_consumer(queue)
 
@@ -176,7 +176,7 @@ async def test_a_transaction_belongs_to_the_task_that_began_it(connection: aio.C
 
 
 @pytest.mark.rule("IF-43")
-async def test_half_a_transaction_of_a_cancelled_task_can_only_be_rolled_back(connection: aio.Connection, queue: str) -> None:
+async def test_transaction_of_cancelled_task_can_only_be_rolled_back(connection: aio.Connection, queue: str) -> None:
     session = await connection.create_session(AcknowledgeMode.TRANSACTED)
     producer = await session.create_producer(queue)
 
@@ -198,7 +198,7 @@ async def test_half_a_transaction_of_a_cancelled_task_can_only_be_rolled_back(co
 @pytest.mark.rule("IF-43")
 @pytest.mark.parametrize("begin", [asyncio.ensure_future, asyncio.create_task])
 @pytest.mark.parametrize("failed_before", [False, True])
-async def test_a_send_that_fails_unheard_fails_the_commit(
+async def test_failed_send_that_was_not_awaited_fails_the_commit(
     connection: aio.Connection, queue: str, failed_before: bool, begin: Any
 ) -> None:
     connection.administration.create_queue(queue, bytes_maximum=100)
@@ -220,9 +220,7 @@ async def test_a_send_that_fails_unheard_fails_the_commit(
 
 @pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("refused", [False, True])
-async def test_a_cancelled_commit_goes_on_and_its_failure_is_logged(
-    backend: ScriptedBackend, heard: list[Event], refused: bool
-) -> None:
+async def test_cancelled_commit_completes_and_logs_failure(backend: ScriptedBackend, heard: list[Event], refused: bool) -> None:
     async with aio.connect(backend.url) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         await (await session.create_producer("q")).send("a")
         backend.refuse_commits(TransactionRolledBackError("no") if refused else None)
@@ -233,7 +231,7 @@ async def test_a_cancelled_commit_goes_on_and_its_failure_is_logged(
     assert (len(backend.waiting("q")), len(named(heard, "cancelled_call_failed"))) == ((0, 1) if refused else (1, 0))
 
 
-async def test_the_callbacks_of_a_send_are_called_as_those_of_any_future(producer: aio.MessageProducer) -> None:
+async def test_send_runs_done_callbacks_like_any_future(producer: aio.MessageProducer) -> None:
     name, called, faults = ContextVar[str]("name"), [], []
     asyncio.get_running_loop().set_exception_handler(lambda _, fault: faults.append(type(fault["exception"])))
     raising, twice, removed, cancelled = map(producer.send, "abcd")
@@ -256,7 +254,7 @@ async def test_the_callbacks_of_a_send_are_called_as_those_of_any_future(produce
 
 @pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("closed", ["connection", "session"])
-async def test_a_close_refuses_later_sends_rather_than_leave_them_in_doubt(
+async def test_close_in_progress_refuses_new_sends(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, closed: str
 ) -> None:
     before = producer.send("before")
@@ -269,7 +267,7 @@ async def test_a_close_refuses_later_sends_rather_than_leave_them_in_doubt(
 
 
 @pytest.mark.rule("IF-41")
-async def test_a_framework_knows_that_it_has_to_await_a_send(connection: aio.Connection, queue: str) -> None:
+async def test_frameworks_detect_async_methods_as_awaitable(connection: aio.Connection, queue: str) -> None:
     session = await connection.create_session(AcknowledgeMode.TRANSACTED)
     producer, tasks = await session.create_producer(queue), BackgroundTasks()
     tasks.add_task(producer.send, "undone")

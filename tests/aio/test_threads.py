@@ -34,9 +34,7 @@ def no_thread_waits() -> Iterator[None]:
 @pytest.mark.rule("IF-41")
 @everywhere
 @pytest.mark.parametrize("count", [2, pytest.param(500, marks=pytest.mark.slow)])
-async def test_sessions_send_receive_and_commit_at_once_without_a_thread(
-    connection: aio.Connection, queue: str, count: int
-) -> None:
+async def test_concurrent_transacted_sessions_use_no_pool_thread(connection: aio.Connection, queue: str, count: int) -> None:
     async def opened() -> tuple[aio.Session, aio.MessageProducer, aio.MessageConsumer]:
         session = await connection.create_session(AcknowledgeMode.TRANSACTED)
         producer = await session.create_producer(queue)
@@ -59,7 +57,7 @@ async def test_sessions_send_receive_and_commit_at_once_without_a_thread(
 
 @pytest.mark.rule("IF-41")
 @everywhere
-async def test_an_acknowledge_takes_no_thread(connection: aio.Connection, producer: aio.MessageProducer, queue: str) -> None:
+async def test_acknowledge_uses_no_pool_thread(connection: aio.Connection, producer: aio.MessageProducer, queue: str) -> None:
     consumer = await (await connection.create_session(AcknowledgeMode.CLIENT)).create_consumer(queue)
     await producer.send("a")
     with no_thread_waits():
@@ -69,7 +67,7 @@ async def test_an_acknowledge_takes_no_thread(connection: aio.Connection, produc
 
 @pytest.mark.rule("IF-43")
 @pytest.mark.parametrize(("url", "blocked"), [("memory", 100), ("attached", thread_pool.MAX_THREADS)], indirect=["url"])
-async def test_a_hundred_sends_that_wait_for_room_hold_up_no_acknowledge_and_no_close(
+async def test_sends_blocked_by_quota_do_not_delay_acknowledge_or_close(
     connection: aio.Connection, queue: str, blocked: int
 ) -> None:
     connection.administration.create_queue(queue, messages_maximum=1)
@@ -87,9 +85,7 @@ async def test_a_hundred_sends_that_wait_for_room_hold_up_no_acknowledge_and_no_
 
 
 @pytest.mark.rule("IF-44")
-async def test_a_hundred_sends_that_wait_for_the_link_take_no_thread_and_hold_up_no_close(
-    backend: ScriptedBackend, heard: list[Event]
-) -> None:
+async def test_sends_waiting_for_reconnect_use_no_thread_and_allow_close(backend: ScriptedBackend, heard: list[Event]) -> None:
     connection = await aio.connect(backend.url + AGAIN, request_timeout=3600)
     session = await connection.create_session()
     producers, consumer = [await session.create_producer("q") for _ in range(100)], await session.create_consumer("q")
@@ -102,7 +98,7 @@ async def test_a_hundred_sends_that_wait_for_the_link_take_no_thread_and_hold_up
     assert {(sending.fate, "closed" in str(sending.exception())) for sending in sends} == {(SendFate.UNSENT, True)}
 
 
-async def test_a_closed_connection_leaves_no_thread(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_closed_connection_leaves_no_thread(url: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(thread_pool, "IDLE_TIMEOUT", 3600.0)
     before = {*threading.enumerate()}
     async with aio.connect(url) as connection:

@@ -5,11 +5,11 @@ import pytest
 from jmsclient.concurrency.backoff import backoff_delay, next_delay
 
 
-def test_the_delay_doubles_up_to_the_limit():
+def test_delay_doubles_up_to_the_limit():
     assert [backoff_delay(attempt, 0.1, 1.0) for attempt in range(1, 7)] == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
 
 
-def test_the_previous_delay_gives_the_same_schedule_as_the_attempt_number():
+def test_previous_delay_gives_the_same_schedule_as_the_attempt_number():
     delay = 0.0
     for attempt in range(1, 2000):
         delay = next_delay(delay, 0.02, 30.0)
@@ -18,5 +18,5 @@ def test_the_previous_delay_gives_the_same_schedule_as_the_attempt_number():
 
 @pytest.mark.parametrize("attempt", [1025, 2**31, 2**63])
 @pytest.mark.parametrize(("first", "factor", "expected"), [(1, 2, 60.0), (0.5, 1.5, 60.0), (0, 2, 0.0), (3, 1, 3.0)])
-def test_a_large_attempt_number_does_not_overflow(attempt, first, factor, expected):
+def test_large_attempt_number_does_not_overflow(attempt, first, factor, expected):
     assert backoff_delay(attempt, first, 60, factor) == expected

@@ -10,7 +10,7 @@ def result(query):
     return query.refresh().future.result(30)
 
 
-def test_a_result_is_reused_until_it_expires_or_is_too_old():
+def test_result_is_reused_until_it_expires_or_is_too_old():
     query = CachedQuery(count().__next__, max_age=3600)
     assert [result(query), result(query)] == [0, 0]
     query.expire()
@@ -19,7 +19,7 @@ def test_a_result_is_reused_until_it_expires_or_is_too_old():
     assert result(query) == 2
 
 
-def test_a_slow_query_runs_only_once_at_a_time():
+def test_slow_query_runs_only_once_at_a_time():
     release = threading.Event()
     query = CachedQuery(lambda: release.wait(30), max_age=0)
     run = query.refresh()

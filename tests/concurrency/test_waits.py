@@ -24,7 +24,7 @@ class Door:
             raise
 
 
-def test_called_it_waits_here_and_later_it_gives_its_steps() -> None:
+def test_waiting_method_runs_blocking_or_as_steps() -> None:
     door = Door()
     door.wakeup.wake()
     assert next(as_steps(door.woken, 7.0)).timeout == 7.0
@@ -32,7 +32,7 @@ def test_called_it_waits_here_and_later_it_gives_its_steps() -> None:
 
 
 @pytest.mark.rule("IF-40")
-def test_what_strikes_a_wait_is_raised_in_the_steps(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interrupt_during_wait_is_raised_inside_the_generator(monkeypatch: pytest.MonkeyPatch) -> None:
     def strike(_: WaitForWakeup) -> bool:
         raise KeyboardInterrupt
 
@@ -43,7 +43,7 @@ def test_what_strikes_a_wait_is_raised_in_the_steps(monkeypatch: pytest.MonkeyPa
     assert door.struck_by is raised.value
 
 
-def test_a_method_that_wraps_one_with_steps_is_not_passed_over() -> None:
+def test_as_steps_does_not_bypass_an_overriding_wrapper() -> None:
     class Wrapped(Door):
         @wraps(Door.woken)
         def woken(self, timeout: float) -> str:

@@ -32,13 +32,13 @@ DUPS_OK, INDIVIDUAL = AcknowledgeMode.DUPS_OK, AcknowledgeMode.INDIVIDUAL
         (INDIVIDUAL, False, True, "ignore"),
     ],
 )
-def test_when_asked(mode: AcknowledgeMode, closed: bool, settled: bool, answer: str) -> None:
+def test_acknowledge_scope_depends_on_mode_and_state(mode: AcknowledgeMode, closed: bool, settled: bool, answer: str) -> None:
     assert acknowledge_scope(mode, closed=closed, settled=settled) == answer
 
 
 @pytest.mark.parametrize("mode", [CLIENT, INDIVIDUAL])
 @pytest.mark.parametrize("settled", [True, False])
-def test_on_a_closed_session_it_raises(mode: AcknowledgeMode, settled: bool) -> None:
+def test_acknowledge_on_closed_session_raises(mode: AcknowledgeMode, settled: bool) -> None:
     with pytest.raises(IllegalStateError):
         acknowledge_scope(mode, closed=True, settled=settled)
 
@@ -54,12 +54,12 @@ def test_transacted_needs_a_provider_with_transactions(mode: AcknowledgeMode) ->
 
 
 @pytest.mark.parametrize("mode", ["client", 1, None])
-def test_what_is_no_mode_is_refused(mode: Any) -> None:
+def test_invalid_acknowledge_mode_is_refused(mode: Any) -> None:
     with pytest.raises(ConfigurationError, match="AUTO"):
         checked_mode(mode, transactions=True)
 
 
-def test_unacknowledged_keeps_order_and_forgets_by_identity() -> None:
+def test_unacknowledged_list_keeps_order_and_removes_by_identity() -> None:
     receivers: list[Any] = [object(), object()]
     content = PlainContent(kind=MessageKind.TEXT, body="x")
     arrivals = [Arrival(receivers[number % 2], number, content, delivery_count=1, persistent=True, size=1) for number in range(4)]
@@ -75,7 +75,7 @@ def test_unacknowledged_keeps_order_and_forgets_by_identity() -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_what_any_thread_acknowledged_is_forgotten_in_time() -> None:
+def test_settled_messages_are_pruned_from_unacknowledged_list() -> None:
     """IF-39: in INDIVIDUAL the list stays small though nobody but the session's thread changes it."""
     receiver: Any = object()
     content = PlainContent(kind=MessageKind.TEXT, body="x")
@@ -104,7 +104,7 @@ class SlowReceiver:
 
 
 @pytest.mark.rule("IF-39")
-def test_what_is_gathered_is_settled_once_though_two_threads_flush() -> None:
+def test_concurrent_flushes_settle_each_message_once() -> None:
     """The background executor, whose time has come, and the consumer, before it waits: a provider takes a second settlement for
     one too late."""
     receiver = SlowReceiver()
@@ -127,7 +127,7 @@ def test_what_is_gathered_is_settled_once_though_two_threads_flush() -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_an_acknowledgement_added_during_a_flush_goes_out_with_the_next() -> None:
+def test_acknowledgement_added_during_flush_is_sent_by_next_flush() -> None:
     """Without the GIL, a whole flush can run between the lookup of the list and the append."""
     receiver = SlowReceiver()
     receiver.may_end.set()

@@ -21,22 +21,22 @@ def background() -> Iterator[BackgroundExecutor]:
     background.stop()
 
 
-def test_calls_run_on_its_thread_one_after_the_other(background: BackgroundExecutor) -> None:
+def test_calls_run_on_the_executor_thread(background: BackgroundExecutor) -> None:
     names = [background.call(lambda: threading.current_thread().name) for _ in range(3)]
     assert names == ["jmsclient-test-background"] * 3
 
 
-def test_a_call_raises_what_the_work_raised(background: BackgroundExecutor) -> None:
+def test_call_propagates_exception_to_caller(background: BackgroundExecutor) -> None:
     with pytest.raises(ZeroDivisionError):
         background.call(lambda: 1 / 0)
     assert background.call(lambda: 7) == 7
 
 
-def test_a_call_from_its_own_thread_does_not_wait_for_itself(background: BackgroundExecutor) -> None:
+def test_nested_call_does_not_deadlock(background: BackgroundExecutor) -> None:
     assert background.call(lambda: background.call(lambda: 7)) == 7
 
 
-def test_shielded_moves_only_the_main_threads_work(background: BackgroundExecutor) -> None:
+def test_call_shielded_offloads_only_from_main_thread(background: BackgroundExecutor) -> None:
     assert background.call_shielded(threading.get_ident) != threading.get_ident()
     found: list[bool] = []
     thread = threading.Thread(target=lambda: found.append(background.call_shielded(threading.get_ident) == threading.get_ident()))
@@ -45,7 +45,7 @@ def test_shielded_moves_only_the_main_threads_work(background: BackgroundExecuto
     assert found == [True]
 
 
-def test_a_note_that_fails_is_told_and_the_next_is_done(background: BackgroundExecutor) -> None:
+def test_failed_posted_task_is_logged_and_next_task_runs(background: BackgroundExecutor) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
     done: list[int] = []
@@ -56,7 +56,7 @@ def test_a_note_that_fails_is_told_and_the_next_is_done(background: BackgroundEx
     assert [event.name for event in events] == ["note_failed"]
 
 
-def test_what_is_timed_runs_when_due_in_order() -> None:
+def test_scheduled_tasks_run_in_due_order() -> None:
     clock = ManualClock()
     background = BackgroundExecutor("timed", clock)
     done: list[str] = []
@@ -72,13 +72,13 @@ def test_what_is_timed_runs_when_due_in_order() -> None:
     assert done == ["first", "second"]
 
 
-def test_after_the_end_calls_are_done_by_the_caller() -> None:
+def test_call_after_stop_runs_on_calling_thread() -> None:
     background = BackgroundExecutor("ended")
     background.stop()
     assert background.call(threading.get_ident) == threading.get_ident()
 
 
-def test_a_call_that_is_not_done_in_time_is_done_all_the_same() -> None:
+def test_timed_out_call_still_runs() -> None:
     background = BackgroundExecutor("test")
     free, done = threading.Event(), threading.Event()
     background.post(lambda: free.wait(10))

@@ -92,7 +92,7 @@ WAITS = (0.0, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 10.0, 10.0)
 
 @pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK, AcknowledgeMode.CLIENT])
-def test_from_the_second_failure_on_a_message_waits_twice_as_long_each_time(
+def test_redelivery_delay_doubles_from_second_failure(
     timed: Connection, clock: ManualClock, put: Put, calls: Calls, mode: AcknowledgeMode
 ) -> None:
     unlimited(timed)
@@ -109,7 +109,7 @@ def test_from_the_second_failure_on_a_message_waits_twice_as_long_each_time(
 
 @pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("counts", ["derived", "none"])
-def test_where_the_provider_does_not_count_the_client_does(
+def test_client_counts_failures_if_broker_does_not(
     clock: ManualClock, calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]], counts: str
 ) -> None:
     backend, connection = scripted(delivery_count=counts)
@@ -126,7 +126,7 @@ def test_where_the_provider_does_not_count_the_client_does(
 
 @pytest.mark.rule("IF-16")
 @pytest.mark.parametrize("prefetch", [0, 1])
-def test_with_a_window_of_one_the_messages_behind_it_wait_too(
+def test_backoff_blocks_later_messages_with_prefetch_one(
     timed: Connection, clock: ManualClock, put: Put, calls: Calls, prefetch: int
 ) -> None:
     """IF-16: the order is that of the queue, at the first failure as well."""
@@ -143,7 +143,7 @@ def test_with_a_window_of_one_the_messages_behind_it_wait_too(
 
 
 @pytest.mark.rule("TR-67")
-def test_with_a_wider_window_others_go_on(timed: Connection, put: Put, calls: Calls) -> None:
+def test_backoff_does_not_block_other_messages_with_larger_prefetch(timed: Connection, put: Put, calls: Calls) -> None:
     unlimited(timed)
     put("!a", "b", "c")
     timed.create_session().create_consumer("Q", listener=calls)
@@ -153,7 +153,7 @@ def test_with_a_wider_window_others_go_on(timed: Connection, put: Put, calls: Ca
 
 
 @pytest.mark.rule("TR-67")
-def test_at_most_half_the_window_is_held(
+def test_backoff_holds_at_most_half_the_prefetch_window(
     clock: ManualClock, calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]]
 ) -> None:
     """Beyond that the listener is not called before one has gone back."""
@@ -173,7 +173,7 @@ def test_at_most_half_the_window_is_held(
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("prefetch", [1, 100])
 @pytest.mark.parametrize("what", ["consumer", "session"])
-def test_a_close_ends_the_wait_that_the_client_keeps(
+def test_close_releases_message_held_for_backoff(
     calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]], prefetch: int, what: str
 ) -> None:
     backend, connection = scripted()
@@ -190,7 +190,9 @@ def test_a_close_ends_the_wait_that_the_client_keeps(
 
 @pytest.mark.rule("RA-21")
 @pytest.mark.parametrize("prefetch", [1, 100])
-def test_a_wait_outlasts_a_stop_and_a_start(timed: Connection, clock: ManualClock, put: Put, calls: Calls, prefetch: int) -> None:
+def test_backoff_survives_connection_stop_and_start(
+    timed: Connection, clock: ManualClock, put: Put, calls: Calls, prefetch: int
+) -> None:
     unlimited(timed)
     put("!a", "b")
     timed.create_session().create_consumer("Q", prefetch=prefetch, listener=calls)
@@ -210,7 +212,7 @@ def test_a_wait_outlasts_a_stop_and_a_start(timed: Connection, clock: ManualCloc
 
 
 @pytest.mark.rule("TR-67")
-def test_a_lost_link_ends_the_wait_and_the_consumer_goes_on(clock: ManualClock, calls: Calls) -> None:
+def test_delivery_resumes_after_connection_loss_during_backoff(clock: ManualClock, calls: Calls) -> None:
     """With a window of one, which asks for nothing while it waits."""
     with ScriptedBackend() as backend:
         places = parse_failover_urls(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
@@ -228,7 +230,7 @@ def test_a_lost_link_ends_the_wait_and_the_consumer_goes_on(clock: ManualClock, 
 
 
 @pytest.mark.rule("RA-18")
-def test_a_close_delivers_what_was_taken_though_a_kept_message_waits(
+def test_close_delivers_taken_message_while_kept_message_is_in_backoff(
     calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]]
 ) -> None:
     """DELIVER_ALL: the message that waits goes back, and holds up no other."""
@@ -247,7 +249,7 @@ def test_a_close_delivers_what_was_taken_though_a_kept_message_waits(
 
 
 @pytest.mark.rule("IF-34")
-def test_a_unit_of_order_waits_behind_its_head(timed: Connection, clock: ManualClock, calls: Calls) -> None:
+def test_backoff_blocks_only_its_own_unit_of_order(timed: Connection, clock: ManualClock, calls: Calls) -> None:
     if not timed.capabilities.administration:
         return  # a unit of order is the embedded broker's
     unlimited(timed, unit_of_order="unit")
@@ -264,7 +266,7 @@ def test_a_unit_of_order_waits_behind_its_head(timed: Connection, clock: ManualC
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize(("own", "waits"), [(0.0, (0.0, 0.1)), (5.0, (5.0, 5.0))])
-def test_the_delay_of_the_destination_holds_where_it_is_longer(
+def test_destination_redelivery_delay_applies_if_longer_than_backoff(
     timed: Connection, clock: ManualClock, put: Put, calls: Calls, own: float, waits: tuple[float, float]
 ) -> None:
     if not timed.capabilities.administration:
@@ -284,7 +286,7 @@ def test_the_delay_of_the_destination_holds_where_it_is_longer(
 # -- what it says ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_fault_is_one_line_however_often_it_comes(
+def test_repeated_listener_failure_is_logged_once(
     timed: Connection, clock: ManualClock, put: Put, calls: Calls, caplog: pytest.LogCaptureFixture
 ) -> None:
     """With its traceback; who hears events hears of each call. It is news again for another message, once something went well."""

@@ -38,7 +38,9 @@ def session(connection: Connection) -> Session:
 
 @pytest.mark.rule("RA-7")
 @pytest.mark.parametrize("number", [0, 1, FIRST_PAGE_SIZE, FIRST_PAGE_SIZE + 1, 3 * MAX_PAGE_SIZE])
-def test_it_shows_all_in_order_and_changes_no_count(session: Session, put: Put, rest: Rest, number: int) -> None:
+def test_browser_returns_all_messages_in_order_without_changing_delivery_counts(
+    session: Session, put: Put, rest: Rest, number: int
+) -> None:
     """RA-7: persistent messages are read ahead too, and nothing is lost at close."""
     texts = [str(one) for one in range(number)]
     put(*texts)
@@ -48,7 +50,7 @@ def test_it_shows_all_in_order_and_changes_no_count(session: Session, put: Put, 
     assert rest(wait=0.05) == [(text, 1) for text in texts]
 
 
-def test_a_loop_that_is_left_loses_nothing(session: Session, put: Put, rest: Rest) -> None:
+def test_breaking_out_of_browse_loses_no_messages(session: Session, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     browser = session.create_browser("Q")
     for message in browser:
@@ -59,21 +61,21 @@ def test_a_loop_that_is_left_loses_nothing(session: Session, put: Put, rest: Res
     assert rest() == [("a", 1), ("b", 1), ("c", 1)]
 
 
-def test_each_loop_looks_anew(session: Session, put: Put) -> None:
+def test_each_iteration_browses_the_current_queue(session: Session, put: Put) -> None:
     browser = session.create_browser("Q")
     assert list(browser) == []
     put("a")
     assert [message.text for message in browser] == ["a"]
 
 
-def test_two_loops_at_once(session: Session, put: Put) -> None:
+def test_two_iterations_of_one_browser_are_independent(session: Session, put: Put) -> None:
     put("a", "b")
     browser = session.create_browser("Q")
     assert [(one.text, two.text) for one, two in zip(browser, browser, strict=True)] == [("a", "a"), ("b", "b")]
 
 
 @pytest.mark.rule("RA-11")
-def test_it_does_not_show_what_expired_while_it_looked(timed: Connection, clock: ManualClock) -> None:
+def test_browser_skips_messages_that_expire_during_iteration(timed: Connection, clock: ManualClock) -> None:
     """RA-11: although it was in the page that the browser has read ahead."""
     session = timed.create_session()
     producer = session.create_producer("Q")
@@ -85,7 +87,7 @@ def test_it_does_not_show_what_expired_while_it_looked(timed: Connection, clock:
     assert [message.text for message in loop] == ["c"]
 
 
-def test_it_does_not_show_what_a_consumer_holds(session: Session, connection: Connection, put: Put) -> None:
+def test_browser_skips_messages_held_by_a_consumer(session: Session, connection: Connection, put: Put) -> None:
     put("a", "b")
     holding = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("Q", prefetch=1)
     message = holding.receive(10)
@@ -96,7 +98,7 @@ def test_it_does_not_show_what_a_consumer_holds(session: Session, connection: Co
     message.acknowledge()
 
 
-def test_it_does_not_show_what_is_uncommitted(session: Session, connection: Connection) -> None:
+def test_browser_skips_uncommitted_messages(session: Session, connection: Connection) -> None:
     sending = connection.create_session(AcknowledgeMode.TRANSACTED)
     sending.create_producer("Q").send("a")
     browser = session.create_browser("Q")
@@ -105,7 +107,7 @@ def test_it_does_not_show_what_is_uncommitted(session: Session, connection: Conn
     assert [message.text for message in browser] == ["a"]
 
 
-def test_browsed_messages_are_read_only_and_have_nothing_to_acknowledge(connection: Connection, put: Put, rest: Rest) -> None:
+def test_acknowledging_a_browsed_message_has_no_effect(connection: Connection, put: Put, rest: Rest) -> None:
     put("a")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     for message in session.create_browser("Q"):
@@ -115,7 +117,7 @@ def test_browsed_messages_are_read_only_and_have_nothing_to_acknowledge(connecti
 
 
 @pytest.mark.rule("RA-12")
-def test_a_stopped_connection_shows_nothing(session: Session, connection: Connection, put: Put) -> None:
+def test_browsing_on_stopped_connection_raises(session: Session, connection: Connection, put: Put) -> None:
     put("a")
     browser = session.create_browser("Q")
     connection.stop()
@@ -126,7 +128,7 @@ def test_a_stopped_connection_shows_nothing(session: Session, connection: Connec
 
 
 @pytest.mark.parametrize("what", ["browser", "session", "connection"])
-def test_closing_ends_its_loops(session: Session, connection: Connection, put: Put, what: str) -> None:
+def test_close_ends_browser_iteration(session: Session, connection: Connection, put: Put, what: str) -> None:
     put("a", "b")
     browser = session.create_browser("Q")
     seen = []
@@ -138,7 +140,7 @@ def test_closing_ends_its_loops(session: Session, connection: Connection, put: P
         iter(browser)
 
 
-def test_a_forgotten_loop_gives_its_receiver_back() -> None:
+def test_garbage_collected_iterator_closes_its_receiver() -> None:
     with ScriptedBackend() as backend, connect(backend.url) as own:
         backend.deliver("Q", ["a", "b"])
         browser = own.create_session().create_browser("Q")
@@ -151,7 +153,7 @@ def test_a_forgotten_loop_gives_its_receiver_back() -> None:
         wait_until(lambda: not transport.receivers)
 
 
-def test_another_thread_inside_is_refused(session: Session, put: Put) -> None:
+def test_browsing_while_another_thread_uses_the_session_is_refused(session: Session, put: Put) -> None:
     put("a")
     view = iter(session.create_browser("Q"))
     session._core.guard.active_thread = 1
@@ -161,7 +163,7 @@ def test_another_thread_inside_is_refused(session: Session, put: Put) -> None:
     assert next(view).text == "a"
 
 
-def test_what_cannot_be_browsed_is_refused_at_once(session: Session) -> None:
+def test_create_browser_refuses_topic_bad_selector_and_unsupported_broker(session: Session) -> None:
     with pytest.raises(InvalidDestinationError, match="queues"):
         session.create_browser("topic:///T")  # a topic has nothing to look at
     with pytest.raises(InvalidSelectorError):
@@ -174,7 +176,7 @@ def test_what_cannot_be_browsed_is_refused_at_once(session: Session) -> None:
         own.create_session().create_browser("Q")
 
 
-def test_a_provider_that_refuses_says_so_when_the_browser_is_made() -> None:
+def test_create_browser_raises_if_broker_refuses_attach() -> None:
     with ScriptedBackend() as backend, connect(backend.url) as own:
         session = own.create_session()
         backend.refuse_attach(InvalidDestinationError("no such queue"))
@@ -213,9 +215,7 @@ def lose_on(moment: str, backend: ScriptedBackend, monkeypatch: pytest.MonkeyPat
 @pytest.mark.rule("RA-7")
 @pytest.mark.parametrize("moment", ["before it asks", "before it drains", "after it drained"])
 @pytest.mark.parametrize("parameters", ["initial_reconnect_delay=0.001", "reconnect=no"])
-def test_a_loop_whose_link_is_lost_never_ends_as_if_the_queue_were_empty(
-    moment: str, parameters: str, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_connection_loss_while_browsing_raises(moment: str, parameters: str, monkeypatch: pytest.MonkeyPatch) -> None:
     texts = [str(number) for number in range(FIRST_PAGE_SIZE + 5)]
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})?{parameters}", request_timeout=5.0) as connection:
         connection.create_session().create_producer("Q").send_many(texts)
@@ -230,7 +230,7 @@ def test_a_loop_whose_link_is_lost_never_ends_as_if_the_queue_were_empty(
 
 
 @pytest.mark.rule("RA-7")
-def test_a_loop_that_the_provider_ends_says_so() -> None:
+def test_browsing_raises_if_broker_closes_the_receiver() -> None:
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:
         session = connection.create_session()
         session.create_producer("Q").send_many(str(number) for number in range(FIRST_PAGE_SIZE + 5))
@@ -242,7 +242,7 @@ def test_a_loop_that_the_provider_ends_says_so() -> None:
 
 
 @pytest.mark.rule("RA-7")
-def test_a_loop_that_asks_before_it_is_told_of_the_loss(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_browsing_raises_before_connection_loss_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """In that moment there is nothing to ask, and a drain that has nothing to do is no answer."""
     told, tell = threading.Event(), ReconnectingReceiver.notify_sink
 

@@ -20,7 +20,7 @@ def got(consumer: MessageConsumer) -> Message:
     return message
 
 
-def test_one_acknowledge_covers_all_that_the_session_delivered(url: str, put: Put, rest: Rest) -> None:
+def test_acknowledge_covers_all_messages_delivered_by_the_session(url: str, put: Put, rest: Rest) -> None:
     put("a1", "a2", "a3", "a4", "a5", queue="Q1")
     put("b1", "b2", queue="Q2")
     with connect(url) as own:
@@ -33,7 +33,7 @@ def test_one_acknowledge_covers_all_that_the_session_delivered(url: str, put: Pu
     assert rest("Q2") == [("b2", 1)]
 
 
-def test_wrong_state_calls(url: str, put: Put, rest: Rest) -> None:
+def test_calls_in_wrong_session_state_raise(url: str, put: Put, rest: Rest) -> None:
     put("m1", "m2", "m3")
     with connect(url) as own:
         session = own.create_session(CLIENT)
@@ -78,7 +78,7 @@ def test_after_recover_the_old_message_does_not_acknowledge_the_redelivery(conne
     assert rest() == [("m", 3)]
 
 
-def test_recover_delivers_again_in_order(connection: Connection, put: Put) -> None:
+def test_recover_redelivers_in_order(connection: Connection, put: Put) -> None:
     put("a", "b", "c", "d")
     session = connection.create_session(CLIENT)
     consumer = session.create_consumer("Q")
@@ -90,7 +90,7 @@ def test_recover_delivers_again_in_order(connection: Connection, put: Put) -> No
 
 
 @pytest.mark.rule("IF-9")
-def test_a_closed_consumers_messages_pass_to_the_session(connection: Connection, put: Put, rest: Rest) -> None:
+def test_message_can_be_acknowledged_after_its_consumer_closes(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     session = connection.create_session(CLIENT)
     consumer = session.create_consumer("Q")
@@ -104,7 +104,7 @@ def test_a_closed_consumers_messages_pass_to_the_session(connection: Connection,
 
 
 @pytest.mark.rule("IF-27")
-def test_session_close_gives_delivered_ones_back_counted(connection: Connection, put: Put, rest: Rest) -> None:
+def test_session_close_requeues_delivered_messages_with_higher_count(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     session = connection.create_session(CLIENT)
     consumer = session.create_consumer("Q")
@@ -115,7 +115,7 @@ def test_session_close_gives_delivered_ones_back_counted(connection: Connection,
 
 
 @pytest.mark.rule("RA-14")
-def test_open_and_close_leave_counts_as_they_were(url: str, put: Put, rest: Rest) -> None:
+def test_opening_and_closing_consumers_does_not_change_delivery_counts(url: str, put: Put, rest: Rest) -> None:
     """RA-14: 20 cycles with prefetch 10."""
     put(*[str(number) for number in range(10)])
     with connect(url) as own:
@@ -129,7 +129,7 @@ def test_open_and_close_leave_counts_as_they_were(url: str, put: Put, rest: Rest
 
 
 @pytest.mark.rule("RA-3")
-def test_client_sessions_never_take(connection: Connection, put: Put, rest: Rest) -> None:
+def test_client_acknowledge_session_inhibits_read_ahead(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b", persistent=False)
     session = connection.create_session(CLIENT)
     consumer = session.create_consumer("queue:///Q?readAheadAllowed=YES")

@@ -85,7 +85,7 @@ WAYS: dict[str, Callable[[Connection, Session, MessageConsumer], Callable[[], ob
 
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("way", WAYS)
-def test_a_close_waits_while_the_listener_gets_on(
+def test_close_waits_while_listener_makes_progress(
     timed: Connection, clock: ManualClock, busy: Any, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It ended after 30 s, and what a program had taken and not yet handled was gone when that ended."""
@@ -109,7 +109,9 @@ def test_a_close_waits_while_the_listener_gets_on(
 
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("way", WAYS)
-def test_a_call_that_lasts_30_s_ends_the_wait_and_loses_nothing(timed: Connection, clock: ManualClock, busy: Any, way: str) -> None:
+def test_close_times_out_on_stuck_listener_without_losing_messages(
+    timed: Connection, clock: ManualClock, busy: Any, way: str
+) -> None:
     listener, consumer = busy(0.0)
     close = WAYS[way](timed, Session(consumer._core.owner, timed), consumer)
     passing = threading.Event()
@@ -134,7 +136,7 @@ def test_a_call_that_lasts_30_s_ends_the_wait_and_loses_nothing(timed: Connectio
 
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("way", ["consumer", "session", "connection"])
-def test_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy: Any, way: str) -> None:
+def test_explicit_timeout_limits_the_whole_close(timed: Connection, busy: Any, way: str) -> None:
     """Two calls of 20 s each are too many, although the listener gets on."""
     listener, consumer = busy(20.0)
     listener.halts_after = 2
@@ -147,7 +149,7 @@ def test_a_timeout_that_was_given_bounds_all_of_it(timed: Connection, busy: Any,
 
 @pytest.mark.rule("RA-18")
 @pytest.mark.parametrize("way", ["consumer", "session", "connection"])
-def test_what_was_taken_is_handed_over_although_the_connection_is_lost_for_good(timed: Connection, busy: Any, way: str) -> None:
+def test_close_delivers_taken_messages_after_permanent_connection_loss(timed: Connection, busy: Any, way: str) -> None:
     """The provider has it no more, so the loss changes nothing."""
     listener, consumer = busy(0.0)
     timed._core.lost(ConnectionLostError("gone"))
@@ -159,7 +161,7 @@ def test_what_was_taken_is_handed_over_although_the_connection_is_lost_for_good(
 
 @pytest.mark.rule("IF-1")
 @pytest.mark.parametrize("timeout", [-1, float("nan"), "1"])
-def test_what_is_no_timeout_closes_nothing(connection: Connection, timeout: Any) -> None:
+def test_close_with_invalid_timeout_raises_and_stays_open(connection: Connection, timeout: Any) -> None:
     session = connection.create_session()
     consumer = session.create_consumer("Q")
     for one in (consumer, session, connection):
@@ -169,7 +171,7 @@ def test_what_is_no_timeout_closes_nothing(connection: Connection, timeout: Any)
 
 
 @pytest.mark.rule("RA-16")
-def test_what_a_close_drops_is_named(connection: Connection, put: Put, events: list[Event]) -> None:
+def test_close_logs_ids_of_discarded_messages(connection: Connection, put: Put, events: list[Event]) -> None:
     """Each by its id, fifty in a line."""
     ids = put(*map(str, range(120)), persistent=False)
     consumer = connection.create_session().create_consumer(ALL)
@@ -183,7 +185,9 @@ def test_what_a_close_drops_is_named(connection: Connection, put: Put, events: l
 
 
 @pytest.mark.rule("IF-39")
-def test_taken_messages_whose_listener_raises_are_named_together(connection: Connection, put: Put, events: list[Event]) -> None:
+def test_taken_messages_lost_to_listener_errors_are_logged_in_batches(
+    connection: Connection, put: Put, events: list[Event]
+) -> None:
     """The first by the line that tells the fault, the others fifty in a line."""
 
     def fail(message: Message) -> None:
@@ -208,7 +212,7 @@ def test_taken_messages_whose_listener_raises_are_named_together(connection: Con
 
 
 @pytest.mark.rule("RA-11")
-def test_messages_that_expire_in_the_buffer_are_named_together(timed: Connection, clock: ManualClock, events: list[Event]) -> None:
+def test_messages_expiring_in_buffer_are_logged_in_one_event(timed: Connection, clock: ManualClock, events: list[Event]) -> None:
     session = timed.create_session()
     producer = session.create_producer("Q", time_to_live=5.0, persistent=False)
     consumer = session.create_consumer(ALL)
@@ -221,7 +225,7 @@ def test_messages_that_expire_in_the_buffer_are_named_together(timed: Connection
 
 
 @pytest.mark.rule("RA-25")
-def test_what_is_left_when_the_process_ends_is_named(
+def test_messages_discarded_at_process_exit_are_logged(
     busy: Any, events: list[Event], monkeypatch: pytest.MonkeyPatch, timed: Connection
 ) -> None:
     listener, _ = busy(0.0)

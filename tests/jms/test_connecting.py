@@ -28,7 +28,9 @@ from tests.support.random_cases import tries
 from tests.support.waiting import wait_until
 
 
-def test_without_a_url_it_is_embedded_with_one_warning(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_connect_without_url_uses_embedded_broker_and_warns(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     monkeypatch.delenv("JMSCLIENT_URL", raising=False)
     with connect() as own:
         assert "embedded" in repr(own)
@@ -37,7 +39,7 @@ def test_without_a_url_it_is_embedded_with_one_warning(monkeypatch: pytest.Monke
     assert "in-memory broker; messages live in this process only" in warnings[0].getMessage()
 
 
-def test_the_environment_names_the_url(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_connect_reads_url_from_environment(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     with ScriptedBackend() as backend:
         monkeypatch.setenv("JMSCLIENT_URL", backend.url)
         with connect() as own:
@@ -46,13 +48,13 @@ def test_the_environment_names_the_url(monkeypatch: pytest.MonkeyPatch, caplog: 
 
 
 @pytest.mark.parametrize("url", ["nonsense:x", "stomp://localhost", "no url"])
-def test_unknown_schemes_say_what_there_is(url: str) -> None:
+def test_unknown_url_scheme_is_refused(url: str) -> None:
     with pytest.raises(ConfigurationError):
         connect(url)
 
 
 @pytest.mark.parametrize("timeout", [0, -1, float("nan"), "1"])
-def test_a_bad_request_timeout_is_refused(timeout: float) -> None:
+def test_bad_request_timeout_is_refused(timeout: float) -> None:
     with pytest.raises(ConfigurationError, match="request_timeout"):
         connect("embedded:", request_timeout=timeout)
 
@@ -79,7 +81,7 @@ def test_start_false_delivers_nothing_before_start(url: str) -> None:
 
 
 @pytest.mark.rule("IF-37")
-def test_start_during_creation_leaves_none_stopped(url: str) -> None:
+def test_start_racing_with_consumer_creation_starts_the_consumer(url: str) -> None:
     """IF-37: 1000 starts on each backend; none of them leaves a session or consumer that delivers nothing."""
     with connect(url, start=False) as own:
         producer = own.create_session().create_producer("Q")
@@ -93,7 +95,7 @@ def test_start_during_creation_leaves_none_stopped(url: str) -> None:
             own.stop()
 
 
-def test_closing_twice_is_silent_and_then_nothing_works(url: str) -> None:
+def test_close_is_idempotent_and_later_calls_raise(url: str) -> None:
     own = connect(url)
     session = own.create_session()
     producer = session.create_producer("Q")
@@ -116,7 +118,7 @@ def test_close_leaves_no_thread(url: str) -> None:
     assert [thread.name for thread in left if thread.is_alive()] == []
 
 
-def test_a_lost_link_wakes_receives_and_tells_the_listener() -> None:
+def test_connection_loss_fails_receive_and_calls_exception_listener() -> None:
     """IF-27: a receive that waits while the connection fails for good raises."""
     with ScriptedBackend() as backend:
         own = connect(backend.url)
@@ -134,7 +136,7 @@ def test_a_lost_link_wakes_receives_and_tells_the_listener() -> None:
         own.close()
 
 
-def test_a_receiver_closed_by_the_peer_raises() -> None:
+def test_receive_raises_if_broker_closes_the_receiver() -> None:
     with ScriptedBackend() as backend, connect(backend.url) as own:
         consumer = own.create_session().create_consumer("Q")
         threading.Timer(0.1, lambda: backend.close_receivers(ConnectionLostError("deleted"))).start()
@@ -142,7 +144,7 @@ def test_a_receiver_closed_by_the_peer_raises() -> None:
             consumer.receive(5)
 
 
-def test_a_refused_attach_raises_and_leaves_the_session_usable() -> None:
+def test_refused_attach_raises_and_leaves_the_session_usable() -> None:
     with ScriptedBackend() as backend, connect(backend.url) as own:
         session = own.create_session()
         backend.refuse_attach(InvalidDestinationError("no such queue"))
@@ -153,7 +155,7 @@ def test_a_refused_attach_raises_and_leaves_the_session_usable() -> None:
 
 
 @pytest.mark.rule("RA-1")
-def test_the_clients_default_read_ahead_counts_where_the_provider_has_none() -> None:
+def test_client_read_ahead_default_applies_if_broker_has_none() -> None:
     options = ConnectionOptions(default_read_ahead=DefaultReadAhead.YES)
     with ScriptedBackend() as backend, connect(backend.url, options=options) as own:
         session = own.create_session()
@@ -161,7 +163,7 @@ def test_the_clients_default_read_ahead_counts_where_the_provider_has_none() -> 
         assert session.create_consumer("queue:///Q?readAheadAllowed=NO").read_ahead.status.name == "NO"
 
 
-def test_what_a_provider_cannot_do_is_refused() -> None:
+def test_unsupported_features_are_refused() -> None:
     with ScriptedBackend() as backend, connect(backend.url) as own:
         session = own.create_session()
         with pytest.raises(UnsupportedFeatureError, match="selector"):
@@ -173,14 +175,14 @@ def test_what_a_provider_cannot_do_is_refused() -> None:
         assert session.create_consumer("Q", "  ").selector is None
 
 
-def test_the_exit_of_the_block_closes(connection: Connection) -> None:
+def test_with_block_closes_session_and_its_consumers(connection: Connection) -> None:
     with connection.create_session() as session:
         consumer = session.create_consumer("Q")
     assert consumer.closed
     assert session.closed
 
 
-def test_public_names_are_sorted_and_there() -> None:
+def test_public_names_are_sorted_and_defined() -> None:
     names = jmsclient.__all__
     assert names == sorted(names)
     assert all(getattr(jmsclient, name) is not None for name in names)
@@ -192,7 +194,7 @@ def test_listener_must_be_callable(connection: Connection) -> None:
         consumer.listener = "not a call"  # type: ignore[assignment]
 
 
-def test_a_listener_takes_turns_between_consumers(connection: Connection) -> None:
+def test_listeners_sharing_a_session_keep_each_queues_order(connection: Connection) -> None:
     seen: list[str | None] = []
 
     def listen(message: Message) -> None:
@@ -213,7 +215,7 @@ def test_a_listener_takes_turns_between_consumers(connection: Connection) -> Non
 
 
 @pytest.mark.rule("RA-19")
-def test_a_provider_that_does_not_answer_does_not_keep_a_session_from_closing() -> None:
+def test_session_closes_although_broker_does_not_respond() -> None:
     """RA-19: bounded by the close's own timeout; a failed flush does not keep the close from being sent."""
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=20.0) as own:
         session = own.create_session()

@@ -57,7 +57,7 @@ def test_concurrent_sends_all_arrive(url, queue, concurrently):
 
 
 @both
-def test_sends_to_many_destinations(jms, concurrently, monkeypatch):
+def test_send_reaches_many_destinations_through_one_session(jms, concurrently, monkeypatch):
     monkeypatch.setattr("jmsclient.jms.core.connection_core.MAX_SESSIONS", 1)
     concurrently(jms.url, lambda connection, text: connection.send(text, text), TEXTS[:70])
     assert [jms.receive(text).body for text in TEXTS[:70]] == TEXTS[:70]
@@ -91,7 +91,7 @@ def test_each_request_gets_its_own_reply(url, queue, concurrently, by_message_id
         ({"priority": 10}, jmsclient.ConfigurationError, "priority=10"),
     ],
 )
-def test_request_errors(jms, concurrently, arguments, error, text):
+def test_request_raises_on_timeout_or_invalid_arguments(jms, concurrently, arguments, error, text):
     with pytest.raises(error, match=text):
         concurrently(jms.url, lambda connection, body: connection.request("q", body, **arguments), ["a"])
 
@@ -107,7 +107,7 @@ def test_close_ends_a_waiting_request(url, queue):
 
 
 @pytest.mark.real
-def test_a_reconnect_fails_the_waiting_request_and_the_next_one_works(artemis_url, queue):
+def test_reconnect_fails_the_waiting_request_and_the_next_one_works(artemis_url, queue):
     with Proxy(artemis_url) as proxy, ThreadPoolExecutor() as pool, connect(proxy.url) as client, connect(artemis_url) as server:
         requests = server.create_session().create_consumer(queue)
         waiting = pool.submit(client.request, queue, "a", timeout=200)
@@ -140,7 +140,7 @@ def test_sends_that_returned_survive_a_crash(url, queue, tmp_path):
 
 
 @pytest.mark.slow
-def test_a_crash_leaves_each_request_answered_in_order_or_in_doubt(jms):
+def test_crash_leaves_each_request_answered_in_order_or_in_doubt(jms):
     worker = Worker(history="sqlite:replaced-by-the-fixture.db")
 
     @worker.trigger("requests", concurrency=2, order_by="customer")
@@ -157,7 +157,7 @@ def test_a_crash_leaves_each_request_answered_in_order_or_in_doubt(jms):
 
 
 @pytest.mark.slow
-def test_a_program_exits_without_closing_its_connection():
+def test_program_exits_without_closing_its_connection():
     program = "import jmsclient; connection = jmsclient.connect('embedded:'); connection.request('q', 'a', timeout=0.1)"
     assert b"no reply" in subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=30, check=False).stderr
 

@@ -60,7 +60,7 @@ CASES: dict[str, tuple[bool, dict[str, Any], AcknowledgeMode, DefaultReadAhead, 
 
 
 @pytest.mark.parametrize(("takes_all", "flags", "mode", "default", "consumer"), CASES.values(), ids=CASES)
-def test_ra_5_the_backend_hears_that_everything_is_taken(
+def test_takes_all_is_set_only_for_non_persistent_read_ahead_destination(
     specs: list[ReceiverSpec],
     takes_all: bool,
     flags: dict[str, Any],
@@ -80,7 +80,7 @@ def test_ra_5_the_backend_hears_that_everything_is_taken(
 
 
 @pytest.mark.parametrize("kind", ["at_most_once", "declared"])
-def test_ra_16_a_persistent_message_that_was_sent_settled_counts_as_discarded(
+def test_presettled_persistent_messages_count_as_discarded_on_close(
     connection: Connection, put: Callable[..., list[str]], kind: str
 ) -> None:
     """It is lost by what the user declared, so the report says so; nobody takes it for one whose receive was struck."""

@@ -18,7 +18,7 @@ from tests.support.waiting import TIMEOUT, wait_until
 
 @pytest.mark.rule("IF-19")
 @pytest.mark.parametrize("timeout", [0.0, 0.2])
-def test_expired_ones_without_an_end_do_not_keep_a_receive(monkeypatch: pytest.MonkeyPatch, timeout: float) -> None:
+def test_receive_times_out_despite_endless_expired_messages(monkeypatch: pytest.MonkeyPatch, timeout: float) -> None:
     """A provider that offers them again and again, whatever is said of them."""
     settle = ScriptedReceiver.settle
 
@@ -40,7 +40,7 @@ def test_expired_ones_without_an_end_do_not_keep_a_receive(monkeypatch: pytest.M
 
 
 @pytest.mark.rule("IF-19")
-def test_a_receive_that_does_not_wait_passes_over_expired_ones(timed: Connection, clock: ManualClock) -> None:
+def test_receive_no_wait_skips_expired_messages(timed: Connection, clock: ManualClock) -> None:
     session = timed.create_session()
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])
     session.create_producer("Q").send("new")
@@ -54,7 +54,7 @@ def test_a_receive_that_does_not_wait_passes_over_expired_ones(timed: Connection
 
 
 @pytest.mark.rule("IF-19")
-def test_a_listener_is_called_with_what_lasts(timed: Connection, clock: ManualClock) -> None:
+def test_listener_receives_only_unexpired_messages(timed: Connection, clock: ManualClock) -> None:
     session = timed.create_session()
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])
     session.create_producer("Q").send("new")
@@ -69,7 +69,7 @@ def test_a_listener_is_called_with_what_lasts(timed: Connection, clock: ManualCl
 
 
 @pytest.mark.rule("RA-11")
-def test_a_browser_leaves_out_what_expired_while_it_was_looked_at(timed: Connection, clock: ManualClock) -> None:
+def test_browser_skips_messages_that_expire_during_iteration(timed: Connection, clock: ManualClock) -> None:
     session = timed.create_session()
     session.create_producer("Q").send("first")
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])

@@ -62,7 +62,7 @@ def test_recover_is_refused_and_the_session_stays_usable(session: Session, put: 
             call()
 
 
-def test_a_second_thread_inside_is_refused(session: Session) -> None:
+def test_commit_while_another_thread_uses_the_session_is_refused(session: Session) -> None:
     consumer = session.create_consumer("Q")
     waiting = threading.Thread(target=consumer.receive)
     waiting.start()
@@ -73,7 +73,7 @@ def test_a_second_thread_inside_is_refused(session: Session) -> None:
     waiting.join(20)
 
 
-def test_without_the_capability_it_is_refused() -> None:
+def test_transacted_session_is_refused_without_broker_support() -> None:
     with (
         ScriptedBackend(replace(DEFAULT_CAPABILITIES, transactions=False)) as backend,
         connect(backend.url) as own,
@@ -84,13 +84,13 @@ def test_without_the_capability_it_is_refused() -> None:
 
 @pytest.mark.rule("IF-25")
 @pytest.mark.parametrize("mode", [TRANSACTED, AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
-def test_at_most_once_is_for_sessions_that_cannot_give_back(connection: Connection, mode: AcknowledgeMode) -> None:
+def test_at_most_once_is_refused_in_explicit_acknowledge_modes(connection: Connection, mode: AcknowledgeMode) -> None:
     with connection.create_session(mode) as session, pytest.raises(ConfigurationError, match="at_most_once"):
         session.create_consumer("Q", at_most_once=True)
 
 
 @pytest.mark.parametrize("outcome", ["released", "rejected", "modified", "received", "foo", ""])
-def test_do_1_a_default_outcome_is_for_messages_that_nobody_settles(connection: Connection, outcome: str) -> None:
+def test_default_outcome_requires_at_most_once(connection: Connection, outcome: str) -> None:
     with connection.create_session() as session:
         with pytest.raises(ConfigurationError, match="at_most_once=True"):
             session.create_consumer("Q", default_outcome=outcome)
@@ -117,7 +117,7 @@ def backend() -> Iterator[ScriptedBackend]:
         (ConnectionLostError("gone"), TransactionRolledBackError, False),
     ],
 )
-def test_a_failed_commit_says_which_kind_and_the_next_starts_empty(
+def test_failed_commit_raises_specific_error_and_starts_empty_transaction(
     backend: ScriptedBackend, given: Exception, raised: type[Exception], applied: bool
 ) -> None:
     """IF-28: in doubt is no subclass of rolled back; nothing is sent again."""
@@ -137,7 +137,7 @@ def test_a_failed_commit_says_which_kind_and_the_next_starts_empty(
     assert not issubclass(TransactionInDoubtError, TransactionRolledBackError)
 
 
-def test_on_a_lost_connection_commit_says_rolled_back_and_rollback_succeeds(backend: ScriptedBackend) -> None:
+def test_after_connection_loss_commit_raises_and_rollback_succeeds(backend: ScriptedBackend) -> None:
     backend.deliver("Q", ["a", "b"])
     with connect(backend.url) as own:
         session = own.create_session(TRANSACTED)
@@ -151,7 +151,7 @@ def test_on_a_lost_connection_commit_says_rolled_back_and_rollback_succeeds(back
     assert [content.body() for content in backend.waiting("Q")] == ["a", "b"]
 
 
-def test_a_struck_receive_dooms_its_transaction(backend: ScriptedBackend) -> None:
+def test_interrupted_receive_makes_transaction_rollback_only(backend: ScriptedBackend) -> None:
     """IF-40: its message may be in the transaction unseen, so a commit would lose it."""
     backend.deliver("Q", ["a", "b"])
     with connect(backend.url) as own, own.create_session(TRANSACTED) as session:

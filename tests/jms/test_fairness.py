@@ -37,7 +37,7 @@ def slow() -> Any:
     slow.go.set()
 
 
-def test_a_busy_consumer_holds_no_second_message(connection: Connection, put: Put, slow: Slow) -> None:
+def test_busy_consumer_holds_no_second_message(connection: Connection, put: Put, slow: Slow) -> None:
     """No prefetch; two listeners, then a third."""
     consumers = [connection.create_session().create_consumer("Q", listener=slow, prefetch=0) for _ in range(2)]
     put("m1")
@@ -54,7 +54,7 @@ def test_a_busy_consumer_holds_no_second_message(connection: Connection, put: Pu
     wait_until(lambda: "m1" in slow.done)
 
 
-def test_with_a_window_of_one_at_most_one_waits_behind_it(connection: Connection, put: Put, slow: Slow) -> None:
+def test_read_ahead_of_one_buffers_one_message_behind_busy_listener(connection: Connection, put: Put, slow: Slow) -> None:
     """Non-persistent, read ahead of one."""
     options = ConsumerOptions(read_ahead_messages=1)
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES", listener=slow, options=options)
@@ -70,7 +70,7 @@ def test_with_a_window_of_one_at_most_one_waits_behind_it(connection: Connection
 
 
 @pytest.mark.rule("RA-13")
-def test_a_receiver_that_takes_nothing_gives_its_window_back(connection: Connection, put: Put) -> None:
+def test_idle_consumer_releases_prefetched_messages(connection: Connection, put: Put) -> None:
     put("m2", "m3")
     hoarding = connection.create_session().create_consumer("Q", options=ConsumerOptions(idle_timeout=0.2))
     fill(hoarding, 2)
@@ -82,7 +82,7 @@ def test_a_receiver_that_takes_nothing_gives_its_window_back(connection: Connect
 
 @pytest.mark.rule("RA-13")
 @pytest.mark.parametrize("before", [None, 0.0, 0.01], ids=["only created", "looked", "waited"])
-def test_who_does_not_wait_for_a_message_keeps_none_from_others(connection: Connection, put: Put, before: float | None) -> None:
+def test_consumer_that_is_not_receiving_does_not_prefetch(connection: Connection, put: Put, before: float | None) -> None:
     """The next message went into the buffer of a consumer that nobody read, and whoever waited got it 37 seconds later."""
     idle = connection.create_session().create_consumer("Q")
     if before is not None:
@@ -94,7 +94,7 @@ def test_who_does_not_wait_for_a_message_keeps_none_from_others(connection: Conn
 
 
 @pytest.mark.rule("RA-13")
-def test_a_window_stays_between_receives_and_goes_with_the_listener(connection: Connection, put: Put) -> None:
+def test_prefetch_continues_between_receives_and_stops_when_listener_is_removed(connection: Connection, put: Put) -> None:
     consumer = connection.create_session().create_consumer("Q", prefetch=3)
     put("m1", "m2")
     assert consumer.receive(10) is not None

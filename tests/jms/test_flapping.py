@@ -44,17 +44,17 @@ def pause_after(lives: list[float]) -> list[float]:
         ([0.1, 0.1, 0.1, 0.1, 0.1, 16, 16.1, 0.1], [1, 2, 4, 8, 16, 16, 1, 2]),  # ten seconds, and longer than the last pause
     ],
 )
-def test_pauses_begin_anew_only_after_what_has_lasted(lives: list[float], found: list[float]) -> None:
+def test_backoff_resets_only_after_stable_connection(lives: list[float], found: list[float]) -> None:
     assert pause_after(lives) == found
 
 
-def test_what_was_never_open_again_is_the_same_fault() -> None:
+def test_second_loss_without_reopen_is_the_same_outage() -> None:
     pauses = Backoff(ReconnectPolicy(), lambda: 1.0)
     pauses.opened(0.0)
     assert [pauses.lost(100.0), pauses.lost(200.0)] == [True, False]
 
 
-def test_a_first_pause_of_none_grows_all_the_same() -> None:
+def test_backoff_grows_from_zero_initial_delay() -> None:
     assert list(ReconnectPolicy(attempts=4, initial_delay=0.0).delays(lambda: 1.0)) == [0.0, 0.1, 0.2, 0.4]
 
 
@@ -114,7 +114,7 @@ def heard() -> Iterator[list[str]]:
     end()
 
 
-def test_a_flapping_link_is_tried_with_growing_pauses(
+def test_flapping_connection_reconnects_with_growing_delays(
     backend: ScriptedBackend, connection: Connection, clock: Time, pauses: list[float], heard: list[str]
 ) -> None:
     """Before, it was tried again after the first pause for ever: forty times in 15 s."""
@@ -140,7 +140,7 @@ def test_a_flapping_link_is_tried_with_growing_pauses(
     assert message is not None
 
 
-def test_tries_are_counted_anew_once_the_provider_is_reached(backend: ScriptedBackend, clock: Time) -> None:
+def test_attempt_count_resets_after_successful_reconnect(backend: ScriptedBackend, clock: Time) -> None:
     places = parse_failover_urls(f"failover:({backend.url})?{SETTINGS}&max_reconnect_attempts=2", clock=clock)
     with connect_to(places, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
         link: Any = connection._core.transport
@@ -151,7 +151,7 @@ def test_tries_are_counted_anew_once_the_provider_is_reached(backend: ScriptedBa
         assert connection._core.failure is None
 
 
-def test_a_flapping_receiver_is_opened_again_with_growing_pauses(
+def test_flapping_receiver_reopens_with_growing_delays(
     backend: ScriptedBackend, connection: Connection, clock: Time, pauses: list[float], heard: list[str]
 ) -> None:
     """The other way to reconnect has the same rule: the link lives, and its provider closes one consumer again and again."""
@@ -174,7 +174,7 @@ def test_a_flapping_receiver_is_opened_again_with_growing_pauses(
     assert heard == ["receiver_lost"] * 2
 
 
-def test_a_close_during_a_long_pause_waits_for_nothing(backend: ScriptedBackend, connection: Connection, clock: Time) -> None:
+def test_close_does_not_wait_for_reconnect_delay(backend: ScriptedBackend, connection: Connection, clock: Time) -> None:
     link: Any = connection._core.transport
     for _ in range(3):
         backend.lose_link()

@@ -34,7 +34,7 @@ def adds_up(intake: Intake) -> bool:
 
 
 @pytest.mark.rule("RA-25")
-def test_a_forgotten_consumer_gives_its_buffer_back(connection: Connection, put: Put, rest: Rest) -> None:
+def test_unreferenced_consumer_releases_its_buffer(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
@@ -48,7 +48,7 @@ def test_a_forgotten_consumer_gives_its_buffer_back(connection: Connection, put:
 
 
 @pytest.mark.rule("RA-25")
-def test_a_forgotten_consumer_in_a_cycle(connection: Connection, put: Put, rest: Rest) -> None:
+def test_consumer_in_reference_cycle_releases_buffer_when_collected(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
@@ -64,7 +64,7 @@ def test_a_forgotten_consumer_in_a_cycle(connection: Connection, put: Put, rest:
 
 
 @pytest.mark.rule("RA-25")
-def test_what_a_forgotten_loop_had_in_hand_comes_again(connection: Connection, put: Put, rest: Rest) -> None:
+def test_current_message_of_unreferenced_iterator_is_redelivered(connection: Connection, put: Put, rest: Rest) -> None:
     """IF-39: nobody can say whether the loop ended well, and a message must not be lost; its count says that it was seen."""
     put("a", "b")
     session = connection.create_session()
@@ -76,7 +76,7 @@ def test_what_a_forgotten_loop_had_in_hand_comes_again(connection: Connection, p
 
 
 @pytest.mark.rule("RA-25", "IF-9")
-def test_messages_of_a_forgotten_consumer_pass_to_its_session(connection: Connection, put: Put, rest: Rest) -> None:
+def test_message_of_unreferenced_consumer_can_be_acknowledged(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     message = session.create_consumer("Q").receive(5)
@@ -88,7 +88,7 @@ def test_messages_of_a_forgotten_consumer_pass_to_its_session(connection: Connec
 
 
 @pytest.mark.rule("RA-25")
-def test_a_forgotten_session_gives_back_what_was_delivered(connection: Connection, put: Put, rest: Rest) -> None:
+def test_unreferenced_session_requeues_delivered_messages(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer("Q")
@@ -102,7 +102,7 @@ def test_a_forgotten_session_gives_back_what_was_delivered(connection: Connectio
 
 
 @pytest.mark.rule("RA-25")
-def test_a_forgotten_connection_ends_its_keeper(url: str, connection: Connection, put: Put, rest: Rest) -> None:
+def test_unreferenced_connection_stops_its_background_thread(url: str, connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b")
     own = connect(url)
     consumer = own.create_session().create_consumer("Q")
@@ -117,7 +117,7 @@ def test_a_forgotten_connection_ends_its_keeper(url: str, connection: Connection
 
 
 @pytest.mark.rule("RA-25")
-def test_a_listener_goes_on_though_nobody_holds_its_consumer(connection: Connection, put: Put, rest: Rest) -> None:
+def test_listener_keeps_running_without_reference_to_its_consumer(connection: Connection, put: Put, rest: Rest) -> None:
     heard: list[str | None] = []
     done = threading.Event()
 
@@ -144,7 +144,7 @@ assert consumer.receive(5).text == "a"
 
 
 @pytest.mark.rule("RA-25")
-def test_the_exit_of_the_process_gives_the_buffer_back(tmp_path: Path) -> None:
+def test_process_exit_releases_buffered_messages(tmp_path: Path) -> None:
     store = tmp_path / "broker.db"
     subprocess.run([sys.executable, "-c", textwrap.dedent(PROGRAM).format(store=store)], check=True, timeout=20)
     with connect(f"embedded:?store={store}") as connection:

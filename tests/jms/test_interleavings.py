@@ -162,7 +162,7 @@ class Run:
 @pytest.mark.timeout(300)
 @pytest.mark.usefixtures("_fine_switching")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
-def test_nothing_hangs_or_is_lost_whatever_four_threads_do_at_once(url: str, mode: AcknowledgeMode) -> None:
+def test_random_calls_from_four_threads_neither_hang_nor_lose_messages(url: str, mode: AcknowledgeMode) -> None:
     given = os.environ.get("SEED")
     first = int(given) if given else secrets.randbits(32)
     with connect(url) as connection:

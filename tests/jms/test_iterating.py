@@ -28,7 +28,7 @@ def filled(consumer: MessageConsumer, count: int) -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_a_second_loop_acknowledges_what_the_first_had_in_hand(
+def test_second_iterator_acknowledges_current_message_of_first(
     connection: Connection, consumer: MessageConsumer, put: Put, rest: Rest
 ) -> None:
     put("a", "b", "c", "d")
@@ -40,7 +40,7 @@ def test_a_second_loop_acknowledges_what_the_first_had_in_hand(
 
 
 @pytest.mark.rule("IF-39")
-def test_next_receive_and_a_loop_take_turns(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
+def test_next_receive_and_for_loop_can_be_mixed(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
     put("a", "b", "c", "d")
     assert next(consumer).text == "a"
     for message in consumer:
@@ -57,7 +57,7 @@ def test_next_receive_and_a_loop_take_turns(consumer: MessageConsumer, put: Put,
 
 
 @pytest.mark.rule("RA-26")
-def test_all_but_the_message_in_hand_are_counted_as_buffered(
+def test_current_message_is_not_counted_as_buffered(
     consumer: MessageConsumer, put: Put, balanced: Callable[[MessageConsumer], bool]
 ) -> None:
     put("a", "b", "c")
@@ -71,7 +71,7 @@ def test_all_but_the_message_in_hand_are_counted_as_buffered(
 
 
 @pytest.mark.rule("RA-25")
-def test_what_a_suspended_loop_had_not_asked_for_goes_back_at_close(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
+def test_close_releases_messages_that_suspended_iterator_has_not_yielded(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     filled(consumer, 3)
     loop = iter(consumer)
@@ -82,7 +82,7 @@ def test_what_a_suspended_loop_had_not_asked_for_goes_back_at_close(consumer: Me
 
 
 @pytest.mark.rule("RA-11")
-def test_an_expired_message_is_passed_over(timed: Connection, clock: ManualClock) -> None:
+def test_iteration_skips_expired_message(timed: Connection, clock: ManualClock) -> None:
     session = timed.create_session()
     producer = session.create_producer("Q")
     producer.send("short", time_to_live=10)
@@ -118,7 +118,7 @@ def begin_to_close(consumer: MessageConsumer) -> None:
     consumer._core.intake.close(None, keep_receiver=True)
 
 
-def test_what_went_back_while_the_loop_acknowledged_is_not_handed_over(
+def test_messages_released_during_acknowledge_are_not_yielded(
     consumer: MessageConsumer, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Between the look whether one is there and the pop, a close takes them all."""
@@ -133,7 +133,7 @@ def test_what_went_back_while_the_loop_acknowledged_is_not_handed_over(
     assert rest() == [("b", 1), ("c", 1)]
 
 
-def test_a_first_loop_finds_nothing_where_a_close_was_quicker(
+def test_new_iterator_yields_nothing_if_close_wins_the_race(
     consumer: MessageConsumer, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The same in the first step of a loop, which looks at the head for the first time."""
@@ -147,7 +147,7 @@ def test_a_first_loop_finds_nothing_where_a_close_was_quicker(
     assert rest() == [("b", 1)]
 
 
-def test_a_loop_on_a_session_that_is_in_use_is_refused_and_harms_nothing(consumer: MessageConsumer, put: Put) -> None:
+def test_iteration_on_busy_session_is_refused_without_losing_messages(consumer: MessageConsumer, put: Put) -> None:
     put("a", "b")
     filled(consumer, 2)
     loop = iter(consumer)
@@ -163,7 +163,7 @@ def test_a_loop_on_a_session_that_is_in_use_is_refused_and_harms_nothing(consume
 
 @pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL, AcknowledgeMode.DUPS_OK])
-def test_in_other_modes_a_loop_hands_over_as_receive_does(
+def test_iteration_acknowledges_like_receive_in_non_auto_modes(
     connection: Connection, put: Put, rest: Rest, mode: AcknowledgeMode
 ) -> None:
     put("a", "b", "c")
@@ -178,7 +178,7 @@ def test_in_other_modes_a_loop_hands_over_as_receive_does(
 
 
 @pytest.mark.parametrize(("released", "expected"), [(["a"], ["b", "c"]), (["a", "b", "c"], [])])
-def test_a_message_released_just_before_the_pop_is_not_delivered(
+def test_message_released_just_before_the_pop_is_not_delivered(
     connection: Connection, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch, released: list[str], expected: list[str]
 ) -> None:
     """Without the GIL, another thread can remove the head between the peek and the pop."""

@@ -69,13 +69,13 @@ def sent(connection: Connection, message: Message) -> Message:
 
 
 @pytest.mark.parametrize(("kind", "body"), BODIES)
-def test_every_kind_comes_as_it_went(connection: Connection, kind: MessageKind, body: Any) -> None:
+def test_every_message_kind_round_trips(connection: Connection, kind: MessageKind, body: Any) -> None:
     received = sent(connection, Message(body, kind=kind))
     assert (received.kind, received.body) == (kind, body)
     assert repr(received.body) == repr(body)  # the widths, too
 
 
-def test_every_type_of_property_and_header_comes_as_it_went(connection: Connection) -> None:
+def test_every_property_type_and_header_round_trips(connection: Connection) -> None:
     given = Message("x", properties={**EVERY_TYPE, "nothing": None}, correlation_id="c", reply_to="answers", type="t")
     received = sent(connection, given)
     assert repr(dict(received.properties)) == repr({**EVERY_TYPE, "nothing": None, "JMSXDeliveryCount": Int(1)})
@@ -86,7 +86,7 @@ def test_every_type_of_property_and_header_comes_as_it_went(connection: Connecti
         received.get_property("long", Int)
 
 
-def test_a_received_message_is_changed_and_sent_on(connection: Connection) -> None:
+def test_received_message_can_be_cleared_modified_and_forwarded(connection: Connection) -> None:
     """Read-only until cleared; then what is sent is what it says, and what was received is still what others read."""
     session = connection.create_session(AcknowledgeMode.CLIENT)
     session.create_producer("Q").send("first", properties={"a": 1})
@@ -121,9 +121,7 @@ def test_a_received_message_is_changed_and_sent_on(connection: Connection) -> No
     [(MessageKind.MAP, "map value of 'a'"), (None, "field 'a' holds a value of type object")],
     ids=["map", "json"],
 )
-def test_a_container_that_was_changed_since_is_checked_when_it_is_sent(
-    connection: Connection, kind: MessageKind | None, refused: str
-) -> None:
+def test_mutated_body_is_validated_on_send(connection: Connection, kind: MessageKind | None, refused: str) -> None:
     message = Message({"a": 1}, kind=kind)
     assert isinstance(message.body, dict)
     message.body["a"] = object()
@@ -137,7 +135,7 @@ def test_a_container_that_was_changed_since_is_checked_when_it_is_sent(
     assert received.body == {"a": 2}
 
 
-def test_selectors_see_the_widths_as_numbers() -> None:
+def test_selectors_treat_sized_numeric_types_as_numbers() -> None:
     with connect(f"embedded:test-{secrets.token_hex(8)}") as own, own.create_session() as session:
         consumer = session.create_consumer("Q", "n BETWEEN 4 AND 5 AND f < 0.5")
         session.create_producer("Q").send("x", properties={"n": Byte(5), "f": Float(0.25)})

@@ -45,7 +45,7 @@ def in_a_thread(call: Callable[[], object]) -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_dups_ok_gathers_a_quarter_window(timed: Connection, put: Put, balanced: Balanced) -> None:
+def test_dups_ok_batches_acknowledgements_by_quarter_window(timed: Connection, put: Put, balanced: Balanced) -> None:
     put(*"abcdefgh")
     session = timed.create_session(DUPS_OK)
     consumer = session.create_consumer("Q", prefetch=8)
@@ -60,7 +60,7 @@ def test_dups_ok_gathers_a_quarter_window(timed: Connection, put: Put, balanced:
 
 
 @pytest.mark.rule("IF-39")
-def test_dups_ok_flushes_what_is_50_ms_old(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
+def test_dups_ok_flushes_acknowledgements_after_50_ms(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
     put("a", "b")
     session = timed.create_session(DUPS_OK)
     consumer = session.create_consumer("Q")
@@ -103,7 +103,7 @@ def test_dups_ok_flushes_at_close_and_recover(timed: Connection, put: Put, rest:
 
 
 @pytest.mark.rule("IF-39")
-def test_dups_ok_iterates_and_listens(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+def test_dups_ok_works_with_iteration_and_listeners(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
     put(*map(str, range(10)))
     with connection.create_session(DUPS_OK) as session:
         consumer = session.create_consumer("Q")
@@ -132,7 +132,7 @@ def test_dups_ok_iterates_and_listens(connection: Connection, put: Put, rest: Re
 
 
 @pytest.mark.rule("IF-39")
-def test_dups_ok_retries_what_a_listener_failed_on(connection: Connection, put: Put, rest: Rest) -> None:
+def test_dups_ok_redelivers_after_listener_error(connection: Connection, put: Put, rest: Rest) -> None:
     put("a")
     counts: list[int] = []
     done = threading.Event()
@@ -151,7 +151,7 @@ def test_dups_ok_retries_what_a_listener_failed_on(connection: Connection, put: 
 
 
 @pytest.mark.rule("RA-3")
-def test_dups_ok_takes_what_is_not_persistent(connection: Connection, put: Put, balanced: Balanced) -> None:
+def test_dups_ok_reads_ahead_non_persistent_messages(connection: Connection, put: Put, balanced: Balanced) -> None:
     put("a", "b", persistent=False)
     session = connection.create_session(DUPS_OK)
     consumer = session.create_consumer("queue:///Q?readAheadAllowed=YES")
@@ -164,7 +164,7 @@ def test_dups_ok_takes_what_is_not_persistent(connection: Connection, put: Put, 
 
 
 @pytest.mark.rule("IF-39")
-def test_individual_covers_that_message_only(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+def test_individual_acknowledge_covers_only_that_message(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
     put("a", "b", "c", "d")
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")
@@ -177,7 +177,7 @@ def test_individual_covers_that_message_only(connection: Connection, put: Put, r
 
 
 @pytest.mark.rule("IF-39")
-def test_individual_from_any_thread(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+def test_individual_acknowledge_works_from_any_thread(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
     put(*map(str, range(8)))
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")
@@ -194,7 +194,7 @@ def test_individual_from_any_thread(connection: Connection, put: Put, rest: Rest
 
 
 @pytest.mark.rule("IF-39")
-def test_individual_while_the_session_waits(connection: Connection, put: Put, rest: Rest) -> None:
+def test_individual_acknowledge_works_while_receive_blocks(connection: Connection, put: Put, rest: Rest) -> None:
     """A receive that blocks does not keep another thread from acknowledging."""
     put("a")
     session = connection.create_session(INDIVIDUAL)
@@ -210,7 +210,9 @@ def test_individual_while_the_session_waits(connection: Connection, put: Put, re
 
 
 @pytest.mark.rule("IF-39")
-def test_session_acknowledge_covers_all_delivered(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+def test_session_acknowledge_covers_all_delivered_messages(
+    connection: Connection, put: Put, rest: Rest, balanced: Balanced
+) -> None:
     put("a", "b", "c")
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")
@@ -223,7 +225,9 @@ def test_session_acknowledge_covers_all_delivered(connection: Connection, put: P
 
 
 @pytest.mark.rule("IF-39")
-def test_recover_retries_the_rest_in_order(connection: Connection, put: Put, rest: Rest, balanced: Balanced) -> None:
+def test_recover_redelivers_unacknowledged_messages_in_order(
+    connection: Connection, put: Put, rest: Rest, balanced: Balanced
+) -> None:
     put("a", "b", "c", "d")
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")
@@ -239,7 +243,7 @@ def test_recover_retries_the_rest_in_order(connection: Connection, put: Put, res
 
 
 @pytest.mark.rule("IF-9")
-def test_individual_after_the_consumers_close(connection: Connection, put: Put, rest: Rest) -> None:
+def test_individual_acknowledge_works_after_consumer_close(connection: Connection, put: Put, rest: Rest) -> None:
     """IF-9, IF-27: the receiver stays until the last of its messages is acknowledged."""
     put("a", "b", "c")
     session = connection.create_session(INDIVIDUAL)
@@ -255,7 +259,7 @@ def test_individual_after_the_consumers_close(connection: Connection, put: Put, 
     assert rest() == [("c", 1)]
 
 
-def test_individual_after_the_sessions_close(connection: Connection, put: Put, rest: Rest) -> None:
+def test_individual_acknowledge_raises_after_session_close(connection: Connection, put: Put, rest: Rest) -> None:
     put("a")
     session = connection.create_session(INDIVIDUAL)
     message = got(session.create_consumer("Q"))

@@ -77,7 +77,7 @@ def test_stop_and_start_under_load_loses_nothing(connection: Connection, put: Pu
 
 
 @pytest.mark.rule("RA-21")
-def test_stop_and_start_from_two_threads_at_once(connection: Connection, put: Put) -> None:
+def test_concurrent_stop_and_start_leave_consistent_state(connection: Connection, put: Put) -> None:
     """RA-21: whichever came last is what holds, for demand and for the dispatcher."""
     seen: list[str | None] = []
     consumer = connection.create_session().create_consumer("Q", listener=lambda message: seen.append(message.text))
@@ -98,7 +98,7 @@ def test_stop_and_start_from_two_threads_at_once(connection: Connection, put: Pu
 
 
 @pytest.mark.rule("RA-22")
-def test_a_listener_set_while_a_receive_waits_is_woken(connection: Connection, put: Put) -> None:
+def test_setting_listener_during_receive_delivers_message_once(connection: Connection, put: Put) -> None:
     """RA-22: the receive still gets a message, or ends with an error, for the session is now the listener's; then the listener
     gets it."""
     session = connection.create_session()
@@ -125,7 +125,7 @@ def test_a_listener_set_while_a_receive_waits_is_woken(connection: Connection, p
 
 
 @pytest.mark.rule("RA-16")
-def test_a_listener_that_ends_while_its_consumer_closes_leaves_no_close_waiting(connection: Connection, put: Put) -> None:
+def test_removing_listener_during_close_does_not_hang(connection: Connection, put: Put) -> None:
     """RA-16, RA-20: nobody is to have the rest, so it is dropped and counted."""
     for _ in range(200):
         session = connection.create_session()
@@ -144,7 +144,7 @@ def test_a_listener_that_ends_while_its_consumer_closes_leaves_no_close_waiting(
 
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_close_and_stop_are_bounded_though_the_provider_does_not_answer(url: str, put: Put, what: str) -> None:
+def test_close_and_stop_time_out_if_broker_does_not_respond(url: str, put: Put, what: str) -> None:
     """RA-19: never past the time-out and a second, whatever the background executor waits for (a busy machine is allowed more);
     nothing is lost, close may be called again."""
     put("a", "b")
@@ -172,7 +172,9 @@ def test_close_and_stop_are_bounded_though_the_provider_does_not_answer(url: str
 
 @pytest.mark.rule("RA-22")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.CLIENT, AcknowledgeMode.TRANSACTED])
-def test_a_listener_that_ends_leaves_its_session_whole(connection: Connection, put: Put, mode: AcknowledgeMode) -> None:
+def test_removing_listener_waits_for_dispatcher_to_return_its_message(
+    connection: Connection, put: Put, mode: AcknowledgeMode
+) -> None:
     """The dispatcher has a message in its hands when the listener is set to None: the session is the application's only when that
     message is back, for both of them once took it from the other's hands, and it was delivered and given back at once."""
     put("0")

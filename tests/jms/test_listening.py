@@ -28,7 +28,7 @@ CURRENT = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_CURRENT"
 ALL = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 
 
-def test_a_listener_gets_messages_in_order_and_acknowledges(connection: Connection, put: Put, rest: Rest) -> None:
+def test_listener_gets_messages_in_order_and_acknowledges(connection: Connection, put: Put, rest: Rest) -> None:
     seen: list[str | None] = []
     session = connection.create_session()
     session.create_consumer("Q", listener=lambda message: seen.append(message.text))
@@ -40,7 +40,7 @@ def test_a_listener_gets_messages_in_order_and_acknowledges(connection: Connecti
 
 
 @pytest.mark.rule("IF-12")
-def test_a_listener_that_raises_makes_a_counted_attempt(connection: Connection, put: Put) -> None:
+def test_listener_error_redelivers_with_higher_delivery_count(connection: Connection, put: Put) -> None:
     seen: list[tuple[str | None, int]] = []
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
@@ -61,7 +61,7 @@ def test_a_listener_that_raises_makes_a_counted_attempt(connection: Connection, 
 
 
 @pytest.mark.rule("IF-39")
-def test_a_taken_message_whose_listener_raised_is_gone(connection: Connection, put: Put, rest: Rest) -> None:
+def test_taken_message_is_lost_if_listener_raises(connection: Connection, put: Put, rest: Rest) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
 
@@ -79,7 +79,7 @@ def test_a_taken_message_whose_listener_raised_is_gone(connection: Connection, p
     assert rest() == []
 
 
-def test_the_session_belongs_to_its_dispatcher_while_a_listener_is_set(connection: Connection, put: Put) -> None:
+def test_session_belongs_to_its_dispatcher_while_a_listener_is_set(connection: Connection, put: Put) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT)
     seen: list[str | None] = []
 
@@ -100,7 +100,7 @@ def test_the_session_belongs_to_its_dispatcher_while_a_listener_is_set(connectio
 
 
 @pytest.mark.rule("RA-22")
-def test_ending_the_listener_leaves_the_rest_in_the_buffer(connection: Connection, put: Put) -> None:
+def test_removing_listener_leaves_remaining_messages_buffered(connection: Connection, put: Put) -> None:
     put("a", "b", "c")
     session = connection.create_session()
     entered, go = threading.Event(), threading.Event()
@@ -119,7 +119,7 @@ def test_ending_the_listener_leaves_the_rest_in_the_buffer(connection: Connectio
 
 
 @pytest.mark.parametrize(("policy", "total", "report"), [(CURRENT, 2, (0, 3)), (ALL, 5, (3, 0))])
-def test_close_inside_the_listener_taken(
+def test_close_inside_listener_applies_close_policy_to_taken_messages(
     connection: Connection, put: Put, rest: Rest, policy: str, total: int, report: tuple[int, int]
 ) -> None:
     put("m1", "m2", "m3", "m4", "m5", persistent=False)
@@ -150,7 +150,7 @@ def test_close_inside_the_listener_taken(
 
 @pytest.mark.rule("RA-24")
 @pytest.mark.parametrize("policy", ["DELIVER_ALL", "DELIVER_CURRENT"])
-def test_it_raises_at_once_if_configured_so(connection: Connection, put: Put, policy: str) -> None:
+def test_close_inside_listener_raises_if_configured(connection: Connection, put: Put, policy: str) -> None:
     """RA-24: where there is a rest to deliver; the consumer then goes on."""
     put("m1", "m2", "m3", persistent=False)
     heard: list[str | None] = []
@@ -178,7 +178,7 @@ def test_it_raises_at_once_if_configured_so(connection: Connection, put: Put, po
     assert len(heard) == (3 if raised else 1)
 
 
-def test_close_inside_the_listener_kept(connection: Connection, put: Put, rest: Rest) -> None:
+def test_close_inside_listener_releases_kept_messages(connection: Connection, put: Put, rest: Rest) -> None:
     put("m1", "m2", "m3", "m4", "m5")
     seen: list[str | None] = []
     session = connection.create_session()
@@ -200,7 +200,7 @@ def test_close_inside_the_listener_kept(connection: Connection, put: Put, rest: 
 
 
 @pytest.mark.parametrize("what", ["session", "connection"])
-def test_a_listener_cannot_close_session_or_connection(connection: Connection, put: Put, what: str) -> None:
+def test_listener_cannot_close_session_or_connection(connection: Connection, put: Put, what: str) -> None:
     errors: list[Exception] = []
     session = connection.create_session()
 
@@ -216,7 +216,7 @@ def test_a_listener_cannot_close_session_or_connection(connection: Connection, p
 
 
 @pytest.mark.rule("RA-18")
-def test_deliver_all_hands_over_the_taken_and_releases_the_kept(connection: Connection, put: Put, rest: Rest) -> None:
+def test_deliver_all_delivers_taken_and_releases_kept_messages(connection: Connection, put: Put, rest: Rest) -> None:
     """RA-18: of N1 N2 P3 N4, P3 goes back and N4 is delivered."""
     for text, persistent in (("N1", False), ("N2", False), ("P3", True), ("N4", False)):
         put(text, persistent=persistent)
@@ -242,7 +242,7 @@ def test_deliver_all_hands_over_the_taken_and_releases_the_kept(connection: Conn
 
 
 @pytest.mark.rule("RA-16")
-def test_deliver_current_ends_with_the_running_call(connection: Connection, put: Put) -> None:
+def test_deliver_current_discards_buffer_after_running_listener_call(connection: Connection, put: Put) -> None:
     put("a", "b", "c", persistent=False)
     seen: list[str | None] = []
     entered, go = threading.Event(), threading.Event()
@@ -262,7 +262,7 @@ def test_deliver_current_ends_with_the_running_call(connection: Connection, put:
 
 
 @pytest.mark.rule("RA-16")
-def test_a_receivers_taken_messages_are_dropped_and_reported(connection: Connection, put: Put) -> None:
+def test_close_without_listener_discards_and_reports_taken_messages(connection: Connection, put: Put) -> None:
     put("a", "b", persistent=False)
     put("P")
     consumer = connection.create_session().create_consumer(ALL)
@@ -296,7 +296,7 @@ def test_close_is_bounded_and_may_be_called_again(connection: Connection, put: P
 
 
 @pytest.mark.rule("RA-19")
-def test_deliver_all_reports_how_many_are_left(connection: Connection, put: Put) -> None:
+def test_deliver_all_timeout_reports_remaining_message_count(connection: Connection, put: Put) -> None:
     put("a", "b", "c", persistent=False)
     entered, go = threading.Event(), threading.Event()
     seen: list[str | None] = []
@@ -318,7 +318,7 @@ def test_deliver_all_reports_how_many_are_left(connection: Connection, put: Put)
     assert seen == ["a", "b", "c"]
 
 
-def test_immediate_waits_for_nothing(connection: Connection, put: Put, rest: Rest) -> None:
+def test_immediate_close_does_not_wait_for_listener(connection: Connection, put: Put, rest: Rest) -> None:
     put("a")
     put("b", "c", persistent=False)
     entered, go = threading.Event(), threading.Event()

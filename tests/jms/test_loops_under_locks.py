@@ -49,13 +49,13 @@ def loops_under_locks(source: str) -> list[int]:
     return found
 
 
-def test_if_40_no_loop_runs_in_the_frame_that_holds_a_lock() -> None:
+def test_no_loop_runs_in_a_frame_that_holds_a_lock() -> None:
     found = {path: lines for path in SOURCES if (lines := loops_under_locks((ROOT / path).read_text(encoding="utf-8")))}
     assert {path: lines for path, lines in found.items() if path not in NOT_ON_MAIN} == {}
     assert NOT_ON_MAIN - found.keys() == set(), "an exception that nothing needs any more"
 
 
-def test_the_check_bites() -> None:
+def test_checker_detects_loops_under_locks() -> None:
     assert loops_under_locks("with self._lock:\n    while a:\n        b()") == [2]
     assert loops_under_locks("with self._lock:\n    c = [b for b in a if b]") == [2]
     assert loops_under_locks("with self._lock:\n    if a:\n        for b in a:\n            pass") == [3]

@@ -53,7 +53,9 @@ def got(consumer: MessageConsumer) -> Message:
     ],
     ids=lambda value: str(value),
 )
-def test_the_body_makes_the_kind(producer: Any, consumer: MessageConsumer, body: Any, kind: MessageKind, read: Any) -> None:
+def test_body_type_determines_message_kind(
+    producer: Any, consumer: MessageConsumer, body: Any, kind: MessageKind, read: Any
+) -> None:
     producer.send(body)
     message = got(consumer)
     assert (message.kind, message.body) == (kind, read)
@@ -62,7 +64,7 @@ def test_the_body_makes_the_kind(producer: Any, consumer: MessageConsumer, body:
 @pytest.mark.parametrize(
     ("body", "kind"), [({"a": 1, "b": b"x"}, MessageKind.MAP), ([1, b"two"], MessageKind.STREAM), (b"x", MessageKind.OBJECT)]
 )
-def test_a_kind_that_is_asked_for(producer: Any, consumer: MessageConsumer, body: Any, kind: MessageKind) -> None:
+def test_explicit_message_kind_is_used(producer: Any, consumer: MessageConsumer, body: Any, kind: MessageKind) -> None:
     producer.send(body, kind=kind, type="t")
     message = got(consumer)
     assert (message.kind, message.body, message.type) == (kind, body, "t")
@@ -93,14 +95,14 @@ def test_headers_and_properties_arrive(producer: MessageProducer, consumer: Mess
         ("PERS", False, True),
     ],
 )
-def test_the_destinations_persistence_wins(
+def test_destination_persistence_overrides_send_argument(
     connection: Connection, consumer: MessageConsumer, flag: str, given: bool | None, persistent: bool
 ) -> None:
     connection.create_session().create_producer(f"queue:///Q?persistence={flag}").send("x", persistent=given)
     assert got(consumer).persistent is persistent
 
 
-def test_a_message_may_be_sent_again_and_what_the_send_says_wins(producer: MessageProducer, consumer: MessageConsumer) -> None:
+def test_message_can_be_resent_and_send_arguments_override_its_fields(producer: MessageProducer, consumer: MessageConsumer) -> None:
     message = Message({"a": 1}, properties={"p": 1, "q": 1}, correlation_id="old")
     first = producer.send(message, properties={"p": 2}, correlation_id="new")
     assert message.message_id == first
@@ -113,7 +115,7 @@ def test_a_message_may_be_sent_again_and_what_the_send_says_wins(producer: Messa
     assert (again.body, again.message_id) == ({"a": 1}, forwarded)
 
 
-def test_what_is_changed_after_the_send_is_not_sent(producer: MessageProducer, consumer: MessageConsumer) -> None:
+def test_changes_after_send_do_not_affect_sent_message(producer: MessageProducer, consumer: MessageConsumer) -> None:
     body = {"a": 1}
     message = Message(body)
     producer.send(message)
@@ -124,7 +126,7 @@ def test_what_is_changed_after_the_send_is_not_sent(producer: MessageProducer, c
     assert (received.body, dict(received.properties)) == ({"a": 1}, FIRST)
 
 
-def test_time_to_live(producer: MessageProducer, consumer: MessageConsumer) -> None:
+def test_time_to_live_sets_expiration(producer: MessageProducer, consumer: MessageConsumer) -> None:
     producer.send("x", time_to_live=60)
     expiration = got(consumer).expiration
     assert expiration is not None
@@ -134,7 +136,7 @@ def test_time_to_live(producer: MessageProducer, consumer: MessageConsumer) -> N
 
 
 @pytest.mark.rule("RA-11")
-def test_an_expired_message_is_never_handed_over(connection: Connection, producer: MessageProducer) -> None:
+def test_expired_message_is_not_delivered(connection: Connection, producer: MessageProducer) -> None:
     consumer = connection.create_session().create_consumer("Q")
     producer.send("short", time_to_live=0.05)
     producer.send("long")
@@ -143,7 +145,7 @@ def test_an_expired_message_is_never_handed_over(connection: Connection, produce
 
 
 @pytest.mark.rule("IF-30")
-def test_a_delay_needs_the_capability(connection: Connection, producer: MessageProducer) -> None:
+def test_delivery_delay_requires_broker_support(connection: Connection, producer: MessageProducer) -> None:
     if connection.capabilities.delayed_delivery:
         assert producer.send("later", delivery_delay=0.01)
     else:
@@ -153,7 +155,7 @@ def test_a_delay_needs_the_capability(connection: Connection, producer: MessageP
             connection.create_session().create_producer("Q", delivery_delay=1.0)
 
 
-def test_destinations_of_a_send(connection: Connection) -> None:
+def test_send_requires_exactly_one_destination(connection: Connection) -> None:
     session = connection.create_session()
     anywhere = session.create_producer()
     with pytest.raises(ConfigurationError, match="no destination"):
@@ -178,7 +180,9 @@ def test_destinations_of_a_send(connection: Connection) -> None:
     ],
     ids=lambda value: str(value),
 )
-def test_bad_values_send_nothing(producer: Any, consumer: MessageConsumer, given: dict[str, Any], error: type[Exception]) -> None:
+def test_invalid_send_arguments_raise_and_send_nothing(
+    producer: Any, consumer: MessageConsumer, given: dict[str, Any], error: type[Exception]
+) -> None:
     with pytest.raises(error):
         producer.send("x", **given)
     assert consumer.receive(0.05) is None
@@ -191,7 +195,7 @@ def test_send_many_keeps_the_order_beyond_one_batch(producer: MessageProducer, c
     assert [got(consumer).text for _ in range(1000)] == [str(number) for number in range(1000)]
 
 
-def test_a_closed_producer_refuses(producer: MessageProducer) -> None:
+def test_closed_producer_refuses_to_send(producer: MessageProducer) -> None:
     producer.close()
     producer.close()
     with pytest.raises(IllegalStateError, match="closed"):

@@ -24,13 +24,13 @@ def decided(allowed: str = "YES", default: DefaultReadAhead = DefaultReadAhead.N
 @pytest.mark.rule("RA-1")
 @pytest.mark.parametrize("default", DEFAULTS)
 @pytest.mark.parametrize("allowed", WORDS)
-def test_exactly_five_of_fifteen_cells_are_on(allowed: str, default: DefaultReadAhead) -> None:
+def test_destination_flag_and_broker_default_decide_read_ahead(allowed: str, default: DefaultReadAhead) -> None:
     assert decided(allowed, default).used == ((allowed, default.name) in ON)
 
 
 @pytest.mark.rule("RA-1")
 @pytest.mark.parametrize("allowed", WORDS)
-def test_unknown_counts_as_no(allowed: str) -> None:
+def test_unknown_broker_default_counts_as_no(allowed: str) -> None:
     assert decided(allowed, DefaultReadAhead.UNKNOWN).used == decided(allowed, DefaultReadAhead.NO).used
 
 
@@ -47,7 +47,7 @@ def test_unknown_counts_as_no(allowed: str) -> None:
     ],
     ids=lambda value: str(value),
 )
-def test_asked_for_and_not_possible_is_inhibited_with_a_reason(settings: dict[str, Any], by: str) -> None:
+def test_impossible_read_ahead_is_inhibited_with_a_reason(settings: dict[str, Any], by: str) -> None:
     decision = decided(**settings)
     assert (decision.status, decision.decided_by) == (ReadAheadStatus.INHIBITED, by)
     assert decision.reason
@@ -69,13 +69,13 @@ def test_dups_ok_may_read_ahead() -> None:
         ("YES", DefaultReadAhead.NO, ReadAheadStatus.YES, "destination"),
     ],
 )
-def test_status_and_who_decided(allowed: str, default: DefaultReadAhead, status: ReadAheadStatus, by: str) -> None:
+def test_decision_reports_status_and_source(allowed: str, default: DefaultReadAhead, status: ReadAheadStatus, by: str) -> None:
     decision = decided(allowed, default)
     assert (decision.status, decision.decided_by) == (status, by)
 
 
 @pytest.mark.rule("RA-26")
-def test_numbers_of_the_statuses() -> None:
+def test_status_enum_values_are_stable() -> None:
     assert [status.name for status in sorted(ReadAheadStatus)] == ["NO", "YES", "DISABLED", "INHIBITED", "BACKLOG"]
     assert [int(status) for status in sorted(ReadAheadStatus)] == [0, 1, 2, 3, 4]
     assert ReadAheadAllowed.AS_DEST == -1

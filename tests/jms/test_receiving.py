@@ -48,7 +48,7 @@ def test_bad_timeouts_are_refused_before_anything_happens(connection: Connection
 
 
 @pytest.mark.parametrize("timeout", [None, 2**63 - 1, float("inf")])
-def test_for_ever_waits_for_the_message(connection: Connection, put: Put, timeout: Any) -> None:
+def test_unlimited_timeout_waits_for_message(connection: Connection, put: Put, timeout: Any) -> None:
     consumer = connection.create_session().create_consumer("Q")
     sent: list[float] = []
     timer = later(0.3, lambda: (sent.append(time.monotonic()), put("m1")))
@@ -60,7 +60,7 @@ def test_for_ever_waits_for_the_message(connection: Connection, put: Put, timeou
 
 
 @pytest.mark.parametrize("timeout", [0, 0.001])
-def test_zero_and_tiny_return_at_once(connection: Connection, timeout: float) -> None:
+def test_zero_and_tiny_timeouts_return_promptly(connection: Connection, timeout: float) -> None:
     consumer = connection.create_session().create_consumer("Q")
     began = time.monotonic()
     assert consumer.receive(timeout) is None
@@ -68,7 +68,7 @@ def test_zero_and_tiny_return_at_once(connection: Connection, timeout: float) ->
 
 
 @pytest.mark.parametrize("prefetch", [0, 10])
-def test_no_wait_asks_the_broker(connection: Connection, put: Put, prefetch: int) -> None:
+def test_receive_no_wait_polls_the_broker(connection: Connection, put: Put, prefetch: int) -> None:
     put("m1", "m2", "m3")
     consumer = connection.create_session().create_consumer("Q", prefetch=prefetch)
     found = [consumer.receive_no_wait() for _ in range(4)]
@@ -88,7 +88,7 @@ def test_no_demand_is_left_by_a_receive_that_timed_out(connection: Connection, o
     assert [(m.text, m.delivery_count, m.redelivered) for m in (first, second)] == [("m1", 1, False), ("m2", 1, False)]
 
 
-def test_variant_closed_instead(connection: Connection, put: Put, rest: Rest) -> None:
+def test_close_after_timed_out_receive_leaves_messages_on_queue(connection: Connection, put: Put, rest: Rest) -> None:
     a = connection.create_session().create_consumer("Q", prefetch=0)
     assert a.receive(0.05) is None
     put("m1", "m2")
@@ -110,7 +110,7 @@ def test_prefetch_0_fetches_one_at_a_time(connection: Connection, put: Put) -> N
 
 @pytest.mark.rule("RA-6")
 @pytest.mark.parametrize("size", range(1, 11))
-def test_kept_and_taken_come_in_transport_order(
+def test_kept_and_taken_messages_are_delivered_in_arrival_order(
     connection: Connection, put: Put, size: int, balanced: Callable[[MessageConsumer], bool]
 ) -> None:
     """RA-6: N1 N2 P3 N4."""
@@ -124,7 +124,7 @@ def test_kept_and_taken_come_in_transport_order(
 
 
 @pytest.mark.rule("RA-5")
-def test_only_non_persistent_ones_are_taken(connection: Connection, put: Put) -> None:
+def test_read_ahead_takes_only_non_persistent_messages(connection: Connection, put: Put) -> None:
     put("N1", persistent=False)
     put("P2")
     consumer = connection.create_session().create_consumer(RA)
@@ -133,7 +133,7 @@ def test_only_non_persistent_ones_are_taken(connection: Connection, put: Put) ->
 
 
 @pytest.mark.rule("IF-39")
-def test_iteration_acknowledges_when_the_next_is_asked_for(connection: Connection, put: Put, rest: Rest) -> None:
+def test_iteration_acknowledges_message_when_next_is_requested(connection: Connection, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     session = connection.create_session()
     with session.create_consumer("Q") as consumer:
@@ -148,7 +148,7 @@ def test_iteration_acknowledges_when_the_next_is_asked_for(connection: Connectio
 
 @pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("level", ["consumer", "session", "connection"])
-def test_an_exception_that_leaves_the_block_gives_the_message_back(
+def test_exception_in_with_block_requeues_current_message(
     url: str, connection: Connection, put: Put, rest: Rest, level: str
 ) -> None:
     from jmsclient import connect
@@ -218,7 +218,7 @@ def test_iteration_ends_when_another_thread_closes(connection: Connection, put: 
     closing.join()
 
 
-def test_a_second_thread_gets_illegal_state_and_harms_nothing(connection: Connection, put: Put) -> None:
+def test_concurrent_receive_raises_without_disturbing_first_thread(connection: Connection, put: Put) -> None:
     session = connection.create_session()
     consumer = session.create_consumer("Q")
     result: list[Any] = []
@@ -233,7 +233,7 @@ def test_a_second_thread_gets_illegal_state_and_harms_nothing(connection: Connec
     assert consumer.receive(0) is None
 
 
-def test_threads_may_take_turns(connection: Connection, put: Put) -> None:
+def test_threads_may_use_a_session_sequentially(connection: Connection, put: Put) -> None:
     put(*[str(number) for number in range(6)])
     consumer = connection.create_session().create_consumer("Q")
     seen: list[str | None] = []
@@ -250,7 +250,7 @@ def test_threads_may_take_turns(connection: Connection, put: Put) -> None:
     assert seen == ["0", "1", "2", "3", "4", "5"]
 
 
-def test_a_stopped_connection_hands_nothing_over(connection: Connection, put: Put) -> None:
+def test_stopped_connection_delivers_nothing(connection: Connection, put: Put) -> None:
     """RA-12."""
     consumer = connection.create_session().create_consumer("Q")
     put("a")
@@ -263,7 +263,7 @@ def test_a_stopped_connection_hands_nothing_over(connection: Connection, put: Pu
 
 
 @pytest.mark.rule("RA-17")
-def test_quiesce_then_empty(connection: Connection, put: Put) -> None:
+def test_quiesced_consumer_delivers_only_buffered_messages(connection: Connection, put: Put) -> None:
     put("a", "b", persistent=False)
     consumer = connection.create_session().create_consumer(RA)
     fill(consumer, 2)
@@ -274,7 +274,7 @@ def test_quiesce_then_empty(connection: Connection, put: Put) -> None:
     assert consumer.close().discarded == 0
 
 
-def test_receive_body_of_another_type_stays_at_the_head(connection: Connection, put: Put) -> None:
+def test_receive_body_with_wrong_type_leaves_message_in_buffer(connection: Connection, put: Put) -> None:
     put("text")
     consumer = connection.create_session().create_consumer("Q")
     with pytest.raises(MessageFormatError, match="TEXT"):
@@ -283,7 +283,7 @@ def test_receive_body_of_another_type_stays_at_the_head(connection: Connection, 
 
 
 @pytest.mark.rule("IF-40")
-def test_a_wait_that_is_interrupted_leaves_no_waiter(connection: Connection, other: Connection, put: Put) -> None:
+def test_interrupted_receive_withdraws_its_demand(connection: Connection, other: Connection, put: Put) -> None:
     """IF-4: the next message goes to another consumer."""
     consumer = connection.create_session().create_consumer("Q", prefetch=0)
     session: Any = consumer._core.owner
@@ -333,7 +333,7 @@ def slow_drains(monkeypatch: pytest.MonkeyPatch, times: int) -> list[float]:
     return given
 
 
-def test_a_receive_with_a_window_is_not_kept_by_what_is_still_arriving(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_receive_with_prefetch_times_out_despite_slow_drain(monkeypatch: pytest.MonkeyPatch) -> None:
     """It ends about in time; the demand, which nobody knows then, is made sure of by the next one that has to wait."""
     given = slow_drains(monkeypatch, 2)
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:
@@ -353,7 +353,7 @@ def test_a_receive_with_a_window_is_not_kept_by_what_is_still_arriving(monkeypat
         assert [one.text for one in texts if one is not None] == [str(number) for number in range(30)]
 
 
-def test_if_18_a_receive_without_a_window_has_its_demand_taken_back_or_fails(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_receive_without_prefetch_raises_if_drain_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """What came later would wait for nobody."""
     given = slow_drains(monkeypatch, 1)
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:

@@ -105,7 +105,7 @@ def in_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[object
 # -- receiving ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_receive_that_waits_goes_on_through_the_outage(
+def test_blocked_receive_survives_outage(
     backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
 ) -> None:
     consumer = connection.create_session().create_consumer("Q")
@@ -120,7 +120,7 @@ def test_a_receive_that_waits_goes_on_through_the_outage(
     assert "lost" not in heard
 
 
-def test_a_receive_ends_at_its_time_out_during_an_outage(connection: Connection, outage: Outage, backend: ScriptedBackend) -> None:
+def test_receive_times_out_during_outage(connection: Connection, outage: Outage, backend: ScriptedBackend) -> None:
     consumer = connection.create_session().create_consumer("Q")
     outage.begin()
     assert consumer.receive(0.05) is None
@@ -134,7 +134,7 @@ def test_a_receive_ends_at_its_time_out_during_an_outage(connection: Connection,
 
 @pytest.mark.rule("RA-26")
 @pytest.mark.parametrize("prefetch", [0, 1, 10, 100])
-def test_what_was_kept_leaves_the_buffer_and_comes_again(
+def test_kept_messages_are_dropped_from_buffer_and_redelivered_after_outage(
     prefetch: int, backend: ScriptedBackend, connection: Connection, outage: Outage
 ) -> None:
     """RA-26: kept arrivals of a lost receiver count as released; IF-17: no more is asked for than fits."""
@@ -157,7 +157,9 @@ def test_what_was_kept_leaves_the_buffer_and_comes_again(
     assert counters.fetched == counters.delivered + counters.released
 
 
-def test_taken_messages_stay_and_are_handed_over_first(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
+def test_taken_messages_survive_outage_and_are_delivered_first(
+    backend: ScriptedBackend, connection: Connection, outage: Outage
+) -> None:
     """RA-3, architecture "Reconnect is the core's": the provider has them no more."""
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES")
     backend.deliver("Q", ["taken"], persistent=False)
@@ -175,7 +177,7 @@ def test_taken_messages_stay_and_are_handed_over_first(backend: ScriptedBackend,
     assert consumer.receive(0) is None
 
 
-def test_a_listener_goes_on(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
+def test_listener_resumes_after_outage(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     seen: list[str | None] = []
     consumer = connection.create_session().create_consumer("Q")
     consumer.listener = lambda message: seen.append(message.text)
@@ -186,7 +188,7 @@ def test_a_listener_goes_on(backend: ScriptedBackend, connection: Connection, ou
     wait_until(lambda: seen == ["a", "b", "c"])
 
 
-def test_a_consumer_made_during_an_outage_waits_for_its_end(
+def test_creating_consumer_during_outage_waits_for_reconnect(
     backend: ScriptedBackend, connection: Connection, outage: Outage
 ) -> None:
     session = connection.create_session()
@@ -201,7 +203,7 @@ def test_a_consumer_made_during_an_outage_waits_for_its_end(
     assert isinstance(made[0], Session)
 
 
-def test_an_outage_is_not_waited_for_on_the_keeper(connection: Connection, outage: Outage) -> None:
+def test_waiting_for_reconnect_does_not_block_background_executor(connection: Connection, outage: Outage) -> None:
     """The main thread waits for a link itself, so that others get what they ask of the background executor."""
     session = connection.create_session()
     consumer = session.create_consumer("Q")
@@ -218,9 +220,7 @@ def test_an_outage_is_not_waited_for_on_the_keeper(connection: Connection, outag
     closer.join()
 
 
-def test_a_receiver_that_is_refused_when_it_is_opened_again_says_why(
-    backend: ScriptedBackend, connection: Connection, outage: Outage
-) -> None:
+def test_receive_raises_broker_error_if_reopen_is_refused(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     session = connection.create_session()
     consumer = session.create_consumer("Q")
     outage.begin()
@@ -233,7 +233,7 @@ def test_a_receiver_that_is_refused_when_it_is_opened_again_says_why(
     assert session.create_consumer("Q").receive(0) is None  # the session lives
 
 
-def test_a_receiver_that_cannot_be_opened_yet_keeps_no_other_waiting(
+def test_receiver_that_cannot_reopen_yet_does_not_block_other_sessions(
     backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
 ) -> None:
     """Such as a subscription of which the provider still thinks that the lost link has it."""
@@ -251,7 +251,7 @@ def test_a_receiver_that_cannot_be_opened_yet_keeps_no_other_waiting(
     assert message is not None
 
 
-def test_a_temporary_queue_does_not_outlive_its_link(connection: Connection, outage: Outage) -> None:
+def test_temporary_queue_created_after_reconnect_has_new_name(connection: Connection, outage: Outage) -> None:
     """The provider ends it with the connection that made it; nothing is made under its name by itself."""
     session = connection.create_session()
     queue = session.create_temporary_queue()
@@ -262,9 +262,7 @@ def test_a_temporary_queue_does_not_outlive_its_link(connection: Connection, out
 # -- a receiver that the peer closes ------------------------------------------------------------------------------------
 
 
-def test_a_receiver_that_the_peer_closes_is_opened_again(
-    backend: ScriptedBackend, connection: Connection, heard: list[str]
-) -> None:
+def test_receiver_closed_by_broker_is_reopened(backend: ScriptedBackend, connection: Connection, heard: list[str]) -> None:
     consumer = connection.create_session().create_consumer("Q")
     backend.deliver("Q", ["m1", "m2"])
     fill(consumer, 2)
@@ -278,7 +276,7 @@ def test_a_receiver_that_the_peer_closes_is_opened_again(
     assert consumer.receive(0) is None
 
 
-def test_a_receiver_that_the_peer_closes_and_refuses_ends(backend: ScriptedBackend, connection: Connection) -> None:
+def test_consumer_fails_if_broker_closes_receiver_and_refuses_reopen(backend: ScriptedBackend, connection: Connection) -> None:
     consumer = connection.create_session().create_consumer("Q")
     backend.refuse_attach(InvalidDestinationError("no such queue any more"))
     backend.close_receivers(None)
@@ -287,7 +285,7 @@ def test_a_receiver_that_the_peer_closes_and_refuses_ends(backend: ScriptedBacke
         consumer.receive(10)
 
 
-def test_a_receiver_that_the_peer_closes_for_a_reason_ends(backend: ScriptedBackend, connection: Connection) -> None:
+def test_consumer_fails_if_broker_closes_receiver_with_permanent_error(backend: ScriptedBackend, connection: Connection) -> None:
     consumer = connection.create_session().create_consumer("Q")
     backend.close_receivers(InvalidDestinationError("deleted"))
     wait_until(lambda: consumer._core.intake.ended)
@@ -295,7 +293,7 @@ def test_a_receiver_that_the_peer_closes_for_a_reason_ends(backend: ScriptedBack
         consumer.receive(10)
 
 
-def test_a_session_that_opens_nothing_has_its_link_made_again(
+def test_session_that_cannot_reopen_receiver_forces_reconnect(
     backend: ScriptedBackend, connection: Connection, heard: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A provider that is about to stop ends sessions first; the link may say nothing for long."""
@@ -311,7 +309,7 @@ def test_a_session_that_opens_nothing_has_its_link_made_again(
     assert connection._core.failure is None
 
 
-def test_a_session_that_only_sends_has_its_link_made_again(
+def test_session_that_cannot_reopen_sender_forces_reconnect(
     backend: ScriptedBackend, connection: Connection, heard: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.transport.reconnect.transport.LOSS_REPORT_TIMEOUT", 0.05)
@@ -329,7 +327,7 @@ def test_a_session_that_only_sends_has_its_link_made_again(
     assert [one.body() for one in backend.waiting("R")] == ["r1", "r3"]
 
 
-def test_closing_while_a_receiver_is_opened_again(backend: ScriptedBackend, connection: Connection) -> None:
+def test_close_during_receiver_reopen_leaves_no_thread(backend: ScriptedBackend, connection: Connection) -> None:
     before = set(threading.enumerate())
     consumer = connection.create_session().create_consumer("Q")
     backend.refuse_attach(IllegalStateError("somebody else has it"))
@@ -343,7 +341,7 @@ def test_closing_while_a_receiver_is_opened_again(backend: ScriptedBackend, conn
 
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
-def test_an_acknowledge_of_an_old_delivery_settles_no_other(
+def test_stale_acknowledge_does_not_settle_the_redelivery(
     mode: AcknowledgeMode, backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
 ) -> None:
     consumer = connection.create_session(mode).create_consumer("Q", prefetch=1)
@@ -362,7 +360,7 @@ def test_an_acknowledge_of_an_old_delivery_settles_no_other(
     assert [one.message_id for one in backend.settlements] == [again.message_id]
 
 
-def test_session_acknowledge_after_an_outage_skips_what_was_lost(
+def test_session_acknowledge_skips_deliveries_of_lost_connection(
     backend: ScriptedBackend, connection: Connection, outage: Outage
 ) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT)
@@ -380,7 +378,9 @@ def test_session_acknowledge_after_an_outage_skips_what_was_lost(
     assert len(backend.settlements) == 1
 
 
-def test_auto_and_iteration_through_an_outage(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
+def test_iteration_redelivers_current_message_after_outage(
+    backend: ScriptedBackend, connection: Connection, outage: Outage
+) -> None:
     """IF-39: what a loop had in hand when the link was lost comes again; its late accept does nothing."""
     consumer = connection.create_session().create_consumer("Q", prefetch=1)
     backend.deliver("Q", ["m1", "m2"])
@@ -394,7 +394,7 @@ def test_auto_and_iteration_through_an_outage(backend: ScriptedBackend, connecti
     assert seen == [("m1", 1), ("m1", 2), ("m2", 1)]
 
 
-def test_dups_ok_gathered_before_an_outage(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
+def test_dups_ok_flush_after_outage_is_harmless(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     session = connection.create_session(AcknowledgeMode.DUPS_OK)
     consumer = session.create_consumer("Q")
     backend.deliver("Q", ["m1"])
@@ -408,7 +408,7 @@ def test_dups_ok_gathered_before_an_outage(backend: ScriptedBackend, connection:
 # -- sending ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_send_during_an_outage_waits_for_its_end(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
+def test_send_during_outage_waits_for_reconnect(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     producer = connection.create_session().create_producer("Q")
     producer.send("before")
     outage.begin()
@@ -419,9 +419,7 @@ def test_a_send_during_an_outage_waits_for_its_end(backend: ScriptedBackend, con
     assert [one.body() for one in backend.waiting("Q")] == ["before", "during"]
 
 
-def test_a_send_during_an_outage_ends_at_its_time_out_unsent(
-    backend: ScriptedBackend, connection: Connection, outage: Outage
-) -> None:
+def test_send_during_outage_times_out_as_unsent(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     producer = connection.create_session().create_producer("Q", send_timeout=0.05)
     producer.send("before")
     outage.begin()
@@ -433,7 +431,7 @@ def test_a_send_during_an_outage_ends_at_its_time_out_unsent(
     assert backend.sent == 1
 
 
-def test_a_send_under_way_is_in_doubt_and_not_repeated(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
+def test_in_flight_send_is_in_doubt_and_not_repeated(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     producer = connection.create_session().create_producer("Q")
     backend.hold_confirmations()
     thread, found = in_thread(lambda: producer.send("m"))
@@ -457,7 +455,9 @@ def transacted(connection: Connection) -> Session:
     return connection.create_session(AcknowledgeMode.TRANSACTED)
 
 
-def test_b_lost_before_the_commit(backend: ScriptedBackend, transacted: Session, outage: Outage, connection: Connection) -> None:
+def test_connection_loss_before_commit_rolls_back(
+    backend: ScriptedBackend, transacted: Session, outage: Outage, connection: Connection
+) -> None:
     consumer = transacted.create_consumer("Q")
     producer = transacted.create_producer("R")
     backend.deliver("Q", ["m1"])
@@ -480,9 +480,7 @@ def test_b_lost_before_the_commit(backend: ScriptedBackend, transacted: Session,
 
 
 @pytest.mark.rule("IF-28")
-def test_a_commit_after_another_thread_has_closed_the_session_does_not_pass_for_done(
-    backend: ScriptedBackend, transacted: Session
-) -> None:
+def test_commit_raises_after_another_thread_closed_the_session(backend: ScriptedBackend, transacted: Session) -> None:
     transacted.create_producer("R").send("r1")
     transacted._core.transport_session.close(None)
     with pytest.raises(TransactionRolledBackError, match="the session was closed"):
@@ -490,7 +488,7 @@ def test_a_commit_after_another_thread_has_closed_the_session_does_not_pass_for_
     assert backend.waiting("R") == []
 
 
-def test_b_while_disconnected(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
+def test_commit_while_disconnected_raises_rolled_back(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
     transacted.create_producer("R").send("r1")
     outage.begin()
     with pytest.raises(TransactionRolledBackError):
@@ -500,7 +498,7 @@ def test_b_while_disconnected(backend: ScriptedBackend, transacted: Session, out
     assert backend.waiting("R") == []
 
 
-def test_c_rollback_while_disconnected(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
+def test_rollback_while_disconnected_succeeds(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
     consumer = transacted.create_consumer("Q")
     backend.deliver("Q", ["m1"])
     assert consumer.receive(5.0) is not None
@@ -513,7 +511,7 @@ def test_c_rollback_while_disconnected(backend: ScriptedBackend, transacted: Ses
     assert consumer.receive(0) is None
 
 
-def test_an_old_message_makes_a_new_transaction_fail(
+def test_transaction_spanning_reconnect_rolls_back(
     backend: ScriptedBackend, transacted: Session, outage: Outage, connection: Connection
 ) -> None:
     """What was received over the lost link and what is sent over the new one are one transaction, of which a part is lost."""
@@ -528,7 +526,7 @@ def test_an_old_message_makes_a_new_transaction_fail(
     assert backend.waiting("R") == []
 
 
-def test_an_empty_transaction_survives_an_outage(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
+def test_empty_transaction_survives_an_outage(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
     consumer = transacted.create_consumer("Q")
     outage.blink()
     backend.deliver("Q", ["m1"])
@@ -537,7 +535,7 @@ def test_an_empty_transaction_survives_an_outage(backend: ScriptedBackend, trans
     assert backend.waiting("Q") == []
 
 
-def test_a_commit_in_doubt_is_not_repeated(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
+def test_commit_in_doubt_is_not_repeated(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
     producer = transacted.create_producer("R")
     producer.send("r1")
     backend.refuse_commits(TransactionInDoubtError("the link was lost"), applied=True)
@@ -549,7 +547,7 @@ def test_a_commit_in_doubt_is_not_repeated(backend: ScriptedBackend, transacted:
     assert [one.body() for one in backend.waiting("R")] == ["r1"]
 
 
-def test_a_send_under_way_in_a_transaction_says_that_all_of_it_is_undone(
+def test_in_flight_transacted_send_raises_rolled_back_on_connection_loss(
     backend: ScriptedBackend, transacted: Session, outage: Outage
 ) -> None:
     producer = transacted.create_producer("R")
@@ -568,7 +566,7 @@ def test_a_send_under_way_in_a_transaction_says_that_all_of_it_is_undone(
     assert [one.body() for one in backend.waiting("R")] == ["r2"]
 
 
-def test_the_first_send_of_a_transaction_on_a_lost_link_goes_out_on_the_next(
+def test_first_send_of_transaction_uses_the_new_connection(
     backend: ScriptedBackend, transacted: Session, connection: Connection
 ) -> None:
     producer = transacted.create_producer("R")
@@ -581,7 +579,7 @@ def test_the_first_send_of_a_transaction_on_a_lost_link_goes_out_on_the_next(
 # -- capabilities -------------------------------------------------------------------------------------------------------
 
 
-def test_after_a_failover_to_another_product_what_it_lacks_is_refused() -> None:
+def test_features_missing_after_failover_are_refused() -> None:
     lesser = replace(DEFAULT_CAPABILITIES, transactions=False, browse=False)
     with (
         ScriptedBackend() as one,
@@ -605,9 +603,7 @@ def test_after_a_failover_to_another_product_what_it_lacks_is_refused() -> None:
 
 @pytest.mark.parametrize("way", ["receive", "iterate", "listen"])
 @pytest.mark.parametrize("first", [True, False], ids=["to one that does not", "to one that records"])
-def test_if_11_the_next_product_is_told_of_a_hand_over_where_it_wants_that(
-    monkeypatch: pytest.MonkeyPatch, way: str, first: bool
-) -> None:
+def test_delivery_recording_follows_current_broker_after_failover(monkeypatch: pytest.MonkeyPatch, way: str, first: bool) -> None:
     """A persistent message is recorded before the application sees it: by what the present provider says, not the first one."""
     told: list[tuple[bool, str | None]] = []
 
@@ -644,7 +640,7 @@ def test_if_11_the_next_product_is_told_of_a_hand_over_where_it_wants_that(
     assert told == [(True, "a" if first else "b")]
 
 
-def test_ra_13_what_is_idle_is_given_back_after_a_failover_too_even_where_that_counts() -> None:
+def test_idle_release_continues_after_failover_to_broker_that_counts_releases() -> None:
     lesser = replace(DEFAULT_CAPABILITIES, release_without_count=False)
     clock = ManualClock()
     with ScriptedBackend() as one, ScriptedBackend(lesser) as two:
@@ -670,7 +666,7 @@ def test_ra_13_what_is_idle_is_given_back_after_a_failover_too_even_where_that_c
 # -- giving up, closing -------------------------------------------------------------------------------------------------
 
 
-def test_when_the_tries_are_used_up_the_connection_fails(backend: ScriptedBackend) -> None:
+def test_connection_fails_after_max_reconnect_attempts(backend: ScriptedBackend) -> None:
     told: list[Exception] = []
     url = f"failover:({backend.url})?{FAST}&max_reconnect_attempts=3"
     with connect(url, request_timeout=2.0) as connection:
@@ -741,7 +737,7 @@ class _HastyClock(ManualClock):
         return _Recorded(self, self.waits)
 
 
-def test_back_off_doubles_up_to_the_longest(backend: ScriptedBackend) -> None:
+def test_reconnect_delay_doubles_up_to_maximum(backend: ScriptedBackend) -> None:
     """With jitter of up to a half, so that those who were cut off together do not come back together."""
     clock = _HastyClock()
     places = parse_failover_urls(

@@ -102,7 +102,7 @@ class Application:
 
 
 @pytest.mark.timeout(120)
-def test_two_hundred_losses_lose_nothing_and_settle_nothing_wrongly() -> None:
+def test_random_connection_losses_neither_lose_nor_wrongly_settle_messages() -> None:
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
     chance = random.Random(seed)
@@ -150,7 +150,7 @@ def test_two_hundred_losses_lose_nothing_and_settle_nothing_wrongly() -> None:
 
 @pytest.mark.parametrize("moment", ["receive", "send", "commit", "rollback", "recover", "acknowledge", "close"])
 @pytest.mark.timeout(60)
-def test_a_loss_at_any_moment_of_a_call(moment: str) -> None:
+def test_session_recovers_from_connection_loss_during_any_call(moment: str) -> None:
     """Forty times each: the link is cut while the call runs; then everything works."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")

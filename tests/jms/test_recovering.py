@@ -66,7 +66,7 @@ def iterates(session: Session, queue: str, heard: Heard, done: threading.Event) 
 @pytest.mark.parametrize("queue", [KEPT, TAKEN], ids=["kept", "taken"])
 @pytest.mark.parametrize("mode", [AUTO, DUPS_OK])
 @pytest.mark.parametrize("works", [listens, listens_and_raises, iterates])
-def test_recover_has_what_the_application_works_on_come_again(
+def test_recover_redelivers_the_current_message(
     connection: Connection, put: Put, rest: Rest, works: Callable[..., None], mode: AcknowledgeMode, queue: str
 ) -> None:
     """IF-39: redelivered, counted, in order; and once only."""
@@ -94,7 +94,7 @@ def texts(consumer: MessageConsumer) -> list[tuple[str | None, int]]:
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("elsewhere", [True, False])
-def test_what_is_recovered_comes_again_after_the_sessions_delay(
+def test_recovered_messages_are_redelivered_after_session_delay(
     timed: Connection, clock: ManualClock, put: Put, rest: Rest, elsewhere: bool
 ) -> None:
     """IF-14: by the provider, or where that cannot delay, held by the client; what was not seen does not wait."""
@@ -121,7 +121,7 @@ def test_what_is_recovered_comes_again_after_the_sessions_delay(
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("queue", [KEPT, TAKEN], ids=["kept", "taken"])
-def test_a_listener_that_recovers_has_the_delay_too(timed: Connection, clock: ManualClock, put: Put, queue: str) -> None:
+def test_recover_in_listener_applies_redelivery_delay(timed: Connection, clock: ManualClock, put: Put, queue: str) -> None:
     put("a", "b", persistent=False)
     heard: queues.Queue[tuple[str | None, int]] = queues.Queue()
     session = timed.create_session(redelivery_delay=2.0)
@@ -142,7 +142,7 @@ def test_a_listener_that_recovers_has_the_delay_too(timed: Connection, clock: Ma
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("end", ["consumer", "session", "connection"])
-def test_a_close_ends_the_delay_that_the_client_keeps(end: str) -> None:
+def test_close_releases_messages_held_for_redelivery_delay(end: str) -> None:
     with ScriptedBackend() as backend, connect(backend.url) as other, connect(backend.url) as own:
         backend.deliver("Q", ["a", "b"])
         session = own.create_session(CLIENT, redelivery_delay=3600.0)
@@ -158,7 +158,7 @@ def test_a_close_ends_the_delay_that_the_client_keeps(end: str) -> None:
 
 
 @pytest.mark.rule("TR-67")
-def test_a_lost_link_ends_the_delay(clock: ManualClock) -> None:
+def test_connection_loss_cancels_redelivery_delay(clock: ManualClock) -> None:
     """The provider has the messages back, and when the delay is over nothing is settled a second time."""
     with ScriptedBackend() as backend:
         places = parse_failover_urls(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
@@ -180,7 +180,7 @@ def test_a_lost_link_ends_the_delay(clock: ManualClock) -> None:
 
 
 @pytest.mark.rule("RA-15")
-def test_nothing_is_held_longer_than_half_of_what_the_provider_allows(clock: ManualClock) -> None:
+def test_redelivery_delay_is_capped_at_half_the_broker_hold_limit(clock: ManualClock) -> None:
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, hold_limit=10.0)) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
         with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
@@ -194,7 +194,7 @@ def test_nothing_is_held_longer_than_half_of_what_the_provider_allows(clock: Man
 
 
 @pytest.mark.rule("IF-14")
-def test_a_transacted_session_refuses_a_delay_that_nobody_would_keep(url: str, connection: Connection) -> None:
+def test_transacted_redelivery_delay_requires_broker_support(url: str, connection: Connection) -> None:
     """A rollback is the provider's: where that brings messages back at once, no client can hold them."""
     session = connection.create_session(AcknowledgeMode.TRANSACTED)
     if connection.capabilities.delayed_release:

@@ -15,19 +15,19 @@ from jmsclient import ConfigurationError, Delivery, connect
         (None, {"uuid": "u"}, None, None),
     ],
 )
-def test_the_correlation_id_of_a_reply(rule, properties, correlation_id, expected):
+def test_reply_correlation_id_follows_the_rule(rule, properties, correlation_id, expected):
     delivery = Delivery.of("tea", properties=properties, correlation_id=correlation_id, reply_to="answers")
     delivery.reply("450", rule=rule)
     assert delivery.sent[0].message.correlation_id == (expected or delivery.message.message_id)
 
 
-def test_an_unknown_rule_is_refused():
+def test_unknown_rule_is_refused():
     with pytest.raises(ConfigurationError, match="rule"):
         Delivery.of("tea", reply_to="answers").reply("450", rule="mq")
 
 
 @pytest.mark.parametrize("correlation_id", ["order-17", "ID:" + b"key".ljust(24, b"\0").hex()])
-def test_a_request_accepts_its_tag_or_its_id_in_ibm_mq_format(correlation_id):
+def test_request_accepts_reply_correlated_by_tag_or_ibm_mq_id(correlation_id):
     with connect("embedded:") as connection:
         server = connection.create_session()
         server.create_consumer(

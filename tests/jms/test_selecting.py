@@ -24,14 +24,14 @@ BROKEN = [
 
 
 @pytest.mark.parametrize("text", BROKEN)
-def test_a_broken_selector_is_refused_at_creation(connection: Connection, text: str) -> None:
+def test_broken_selector_is_refused_at_creation(connection: Connection, text: str) -> None:
     session = connection.create_session()
     with pytest.raises(InvalidSelectorError, match=r"^selector, column \d+: "):
         session.create_consumer("Q", text)
     assert session.create_producer("Q").send("still working") is not None
 
 
-def test_a_comment_is_none(connection: Connection) -> None:
+def test_double_hyphen_does_not_start_a_comment(connection: Connection) -> None:
     session = connection.create_session()
     if not session.capabilities.selectors:
         with pytest.raises(UnsupportedFeatureError, match="selector"):
@@ -43,7 +43,7 @@ def test_a_comment_is_none(connection: Connection) -> None:
 
 
 @pytest.mark.parametrize("text", [None, "", "  "])
-def test_nothing_is_no_selector(connection: Connection, text: str | None) -> None:
+def test_blank_selector_means_no_selector(connection: Connection, text: str | None) -> None:
     session = connection.create_session()
     session.create_producer("Q").send("x")
     consumer = session.create_consumer("Q", text)

@@ -18,7 +18,7 @@ def _two_senders(monkeypatch):
     monkeypatch.setattr(sender_cache, "MAX_SENDERS", 2)
 
 
-def test_the_least_recently_used_sender_is_closed():
+def test_least_recently_used_sender_is_closed():
     cache = sender_cache.SenderCache(Mock(open_sender=lambda *_: Mock()), SYSTEM_CLOCK)
     a, b, a_again, c = (cache.sender(Queue(name)) for name in "abac")
     assert a_again is a
@@ -36,7 +36,7 @@ def test_connection_send_closes_only_the_least_recently_used_producer(jms, monke
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("broker", BROKERS)
-def test_a_transaction_commits_the_messages_of_closed_senders(request, broker):
+def test_transaction_commits_the_messages_of_closed_senders(request, broker):
     url = f"embedded:{uuid4().hex}" if broker == "embedded" else request.getfixturevalue(broker)
     source, *targets = (f"q.{uuid4().hex}" for _ in range(6))
     worker = Worker(url)

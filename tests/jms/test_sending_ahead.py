@@ -74,21 +74,21 @@ def fates(error: SendError) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str
     return error.confirmed, error.in_doubt, error.unsent
 
 
-def test_ids_come_in_order_a_part_late() -> None:
+def test_ids_are_returned_in_order_one_batch_later() -> None:
     line = Line()
     assert [line.send(letter) for letter in "abc"] == [[], ["a1", "a2"], ["b1", "b2"]]
     assert line.ahead.finish() == ["c1", "c2"]
     assert line.ahead.finish() == []
 
 
-def test_too_much_at_once_goes_one_after_the_other() -> None:
+def test_batch_over_in_flight_limit_is_sent_synchronously() -> None:
     line = Line()
     line.most = 15
     assert [line.send(letter) for letter in "ab"] == [[], ["a1", "a2", "b1", "b2"]]
     assert line.sent == ["b1", "b2"]
 
 
-def test_the_part_behind_one_that_failed_is_stopped_and_named() -> None:
+def test_batch_after_failed_batch_is_stopped_and_reported() -> None:
     cause = ConnectionLostError("gone")
     failed = SendError("refused", confirmed=["a1"], unsent=["a2"])
     failed.__cause__ = cause
@@ -102,7 +102,7 @@ def test_the_part_behind_one_that_failed_is_stopped_and_named() -> None:
     assert line.ahead.finish() == [], "nothing is under way any more"
 
 
-def test_both_fail() -> None:
+def test_errors_of_two_failed_batches_are_merged() -> None:
     line = Line(a=SendError("late", in_doubt=["a1", "a2"]), b=SendError("later", confirmed=["b1"], unsent=["b2"]))
     line.send("a")
     with pytest.raises(SendError, match="late") as caught:
@@ -110,14 +110,14 @@ def test_both_fail() -> None:
     assert fates(caught.value) == (("b1",), ("a1", "a2"), ("b2",))
 
 
-def test_where_nothing_was_sent_the_reason_stays_what_it_is() -> None:
+def test_original_error_is_raised_if_nothing_was_sent() -> None:
     line = Line(a=ResourceAllocationError("no room"), b=ResourceAllocationError("none either"))
     line.send("a")
     with pytest.raises(ResourceAllocationError, match="no room"):
         line.send("b")
 
 
-def test_where_only_the_part_behind_was_sent_it_is_named() -> None:
+def test_error_lists_later_batch_that_was_confirmed() -> None:
     line = Line(a=ResourceAllocationError("no room"))
     line.send("a")
     with pytest.raises(SendError, match="no room") as caught:
@@ -125,7 +125,7 @@ def test_where_only_the_part_behind_was_sent_it_is_named() -> None:
     assert fates(caught.value) == (("b1", "b2"), (), ("a1", "a2"))
 
 
-def test_what_is_known_to_have_failed_is_not_followed() -> None:
+def test_no_batch_starts_after_a_known_failure() -> None:
     line = Line(a=SendError("refused", unsent=["a1", "a2"]))
     line.send("a")
     line.parts["a"].known = True
@@ -136,7 +136,7 @@ def test_what_is_known_to_have_failed_is_not_followed() -> None:
 
 
 @pytest.mark.parametrize("before", [None, SendError("refused", unsent=["a1", "a2"])], ids=["well", "failed"])
-def test_what_cannot_begin_waits_for_what_is_under_way(before: SendError | None) -> None:
+def test_batch_that_cannot_start_waits_for_in_flight_batch(before: SendError | None) -> None:
     line = Line(**({} if before is None else {"a": before}), b=IllegalStateError("closed"))
     line.send("a")
     with pytest.raises(IllegalStateError if before is None else SendError):
@@ -144,7 +144,7 @@ def test_what_cannot_begin_waits_for_what_is_under_way(before: SendError | None)
     assert line.ahead.finish() == []
 
 
-def test_a_stop_leaves_nothing_to_wait_for() -> None:
+def test_stop_cancels_the_in_flight_batch() -> None:
     line = Line()
     line.send("a")
     line.ahead.stop()

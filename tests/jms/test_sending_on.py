@@ -9,7 +9,7 @@ from jmsclient.testing import Jms
 
 
 @pytest.mark.rule("TR-32")
-def test_a_forwarded_message_is_redelivered_with_its_own_id(connection: Connection) -> None:
+def test_forwarded_message_is_redelivered_with_its_own_id(connection: Connection) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT)
     original_id = session.create_producer("Q").send("tea", priority=7)
     consumer = session.create_consumer("Q")
@@ -19,7 +19,7 @@ def test_a_forwarded_message_is_redelivered_with_its_own_id(connection: Connecti
     assert (again.message_id, again.priority, again.expiration) == (original_id, 7, None)
 
 
-def test_what_a_handler_or_a_test_says_beside_a_message_is_sent(jms: Jms) -> None:
+def test_send_arguments_are_merged_into_forwarded_message(jms: Jms) -> None:
     delivery = Delivery.of(Message("tea", properties={"a": 1}), properties={"b": 2})
     delivery.send("Q", delivery.message, properties={"c": 3}, correlation_id="cart")
     jms.send("Q", delivery.sent[0].message, properties={"d": 4})

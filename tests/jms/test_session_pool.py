@@ -14,14 +14,14 @@ def borrow(pool, open_session=object):
     return pool.send(open_session, QUEUE, lambda session: session, timeout=0.01)
 
 
-def test_an_idle_session_is_reused_and_a_busy_one_is_not():
+def test_pool_reuses_only_idle_sessions():
     pool = SessionPool()
     outer, inner = pool.send(object, QUEUE, lambda session: (session, borrow(pool)))
     assert outer is not inner
     assert borrow(pool) is outer
 
 
-def test_a_send_beyond_the_limit_times_out():
+def test_send_beyond_the_limit_times_out():
     pool = SessionPool(1)
     first = borrow(pool)
     with pytest.raises(ResourceAllocationError, match="nothing was sent to queue:///q: 1 other sends"):
@@ -29,7 +29,7 @@ def test_a_send_beyond_the_limit_times_out():
     assert borrow(pool) is first
 
 
-def test_a_session_that_fails_to_open_does_not_count():
+def test_failed_session_open_does_not_count_toward_limit():
     pool = SessionPool(1)
     with pytest.raises(ConnectionLostError):
         borrow(pool, Mock(side_effect=ConnectionLostError("lost")))

@@ -104,7 +104,7 @@ class Supply:
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
 @pytest.mark.parametrize(("mode", "work", "prefetch"), [case[1:] for case in CASES], ids=[case[0] for case in CASES])
-def test_nothing_is_stranded(url: str, mode: AcknowledgeMode, work: Any, prefetch: int) -> None:
+def test_interrupts_do_not_strand_messages(url: str, mode: AcknowledgeMode, work: Any, prefetch: int) -> None:
     """Every message was seen, is still on the queue, or (acknowledged in AUTO, struck before the return, then its consumer
     closed) is named by an event."""
     box = Box()
@@ -157,7 +157,7 @@ def close_struck(injector: SignalInjector, target: Any) -> None:
 
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
-def test_a_transacted_move_is_all_or_nothing(url: str) -> None:
+def test_transacted_move_is_all_or_nothing(url: str) -> None:
     """Messages are moved from one queue to another, each with its mark; whatever strikes, each is in exactly one of them."""
     with connect(url) as filler:
         given = [str(number) for number in range(BATCH)]
@@ -185,7 +185,7 @@ def test_a_transacted_move_is_all_or_nothing(url: str) -> None:
 
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
-def test_a_struck_browser_holds_nothing(url: str) -> None:
+def test_interrupted_browser_holds_no_messages(url: str) -> None:
     with connect(url) as filler:
         given = [str(number) for number in range(300)]
         filler.create_session().create_producer("Q").send_many(given)
@@ -232,7 +232,7 @@ def texts_of(connection: Connection, queue: str) -> list[str | None]:
 
 
 @pytest.mark.rule("IF-40")
-def test_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
+def test_interrupted_close_still_withdraws_demand(
     connection: Connection, other: Connection, put: Callable[..., object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nobody closes it again, and its receiver stays for what is not acknowledged: what comes then is for others."""
@@ -259,7 +259,7 @@ def test_a_close_that_is_struck_before_it_begins_ends_with_its_demand(
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_close_from_a_signal_handler(url: str, what: str) -> None:
+def test_close_from_signal_handler_ends_blocked_receive(url: str, what: str) -> None:
     """The receive that the handler interrupted returns None, and everything closes."""
     own = connect(url)
     session = own.create_session()
@@ -297,7 +297,7 @@ def test_ctrl_c_ends_a_receive_without_timeout(connection: Connection) -> None:
 
 @pytest.mark.rule("IF-40")
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
-def test_a_forked_childs_connection_is_dead_and_says_so() -> None:
+def test_inherited_connection_raises_in_forked_child() -> None:
     with ScriptedBackend() as backend, connect(backend.url) as own:
         session = own.create_session()
         consumer = session.create_consumer("Q")

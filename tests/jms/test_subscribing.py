@@ -70,7 +70,7 @@ def test_each_consumer_of_a_topic_gets_each_message(session: Session, publish: A
 
 
 @pytest.mark.parametrize("make", ["create_consumer", "create_durable_consumer"])
-def test_no_local_leaves_out_what_this_connection_publishes(session: Session, publish: Any, make: str) -> None:
+def test_no_local_skips_messages_published_by_same_connection(session: Session, publish: Any, make: str) -> None:
     names = () if make == "create_consumer" else ("mine",)
     consumer = getattr(session, make)(PRICES, *names, no_local=True)
     session.create_producer(PRICES).send("own")
@@ -81,7 +81,7 @@ def test_no_local_leaves_out_what_this_connection_publishes(session: Session, pu
 # -- durable -------------------------------------------------------------------------------------------------------------
 
 
-def test_a_durable_subscription_collects_while_nobody_consumes(url: str, publish: Any) -> None:
+def test_durable_subscription_stores_messages_without_consumer(url: str, publish: Any) -> None:
     """It is told by client id and name: another connection with them goes on with it."""
     with connect(url, client_id="desk-2") as own:
         own.create_session().create_durable_consumer(PRICES, "all").close()
@@ -96,7 +96,7 @@ def test_a_durable_subscription_collects_while_nobody_consumes(url: str, publish
         assert texts(own.create_session().create_durable_consumer(PRICES, "all")) == []
 
 
-def test_what_a_durable_consumer_had_not_acknowledged_comes_again(connection: Connection, publish: Any) -> None:
+def test_unacknowledged_durable_messages_are_redelivered(connection: Connection, publish: Any) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_durable_consumer(PRICES, "all")
     publish("a", "b")
@@ -107,7 +107,7 @@ def test_what_a_durable_consumer_had_not_acknowledged_comes_again(connection: Co
     assert [(one.text, one.delivery_count) for one in found if one is not None] == [("a", 2), ("b", 1)]
 
 
-def test_it_takes_part_in_a_transaction(connection: Connection, publish: Any) -> None:
+def test_durable_consumer_takes_part_in_transaction(connection: Connection, publish: Any) -> None:
     session = connection.create_session(AcknowledgeMode.TRANSACTED)
     consumer = session.create_durable_consumer(PRICES, "all")
     publish("a")
@@ -118,7 +118,7 @@ def test_it_takes_part_in_a_transaction(connection: Connection, publish: Any) ->
     assert texts(consumer) == []
 
 
-def test_another_selector_makes_it_anew(session: Session, publish: Any) -> None:
+def test_changing_selector_recreates_durable_subscription(session: Session, publish: Any) -> None:
     """JM 8.3.3: as if it had been deleted."""
     session.create_durable_consumer(PRICES, "all").close()
     publish("a")
@@ -129,7 +129,7 @@ def test_another_selector_makes_it_anew(session: Session, publish: Any) -> None:
     assert texts(session.create_durable_consumer(PRICES, "all", "JMSPriority > 8")) == []
 
 
-def test_a_durable_subscription_needs_a_client_id(other: Connection) -> None:
+def test_durable_subscription_needs_a_client_id(other: Connection) -> None:
     assert other.client_id is None
     session = other.create_session()
     with pytest.raises(IllegalStateError, match="client_id"):
@@ -137,14 +137,14 @@ def test_a_durable_subscription_needs_a_client_id(other: Connection) -> None:
     session.create_shared_durable_consumer(PRICES, "all")  # JM 4.11.4: with or without
 
 
-def test_one_client_id_is_one_connections(url: str, connection: Connection) -> None:
+def test_duplicate_client_id_is_refused(url: str, connection: Connection) -> None:
     with pytest.raises(IllegalStateError, match="desk-1"):
         connect(url, client_id="desk-1")
     connection.close()
     connect(url, client_id="desk-1").close()
 
 
-def test_jm_6_1_2_a_client_id_is_given_when_connecting_and_never_set_later(connection: Connection, other: Connection) -> None:
+def test_client_id_cannot_be_set_after_connect(connection: Connection, other: Connection) -> None:
     for one in (connection, other):
         before = one.client_id
         with pytest.raises(IllegalStateError, match=r"'desk-9'.*connect\(client_id=…\)"):
@@ -153,12 +153,12 @@ def test_jm_6_1_2_a_client_id_is_given_when_connecting_and_never_set_later(conne
 
 
 @pytest.mark.parametrize("client_id", ["", "  ", 7])
-def test_a_client_id_is_a_text(url: str, client_id: Any) -> None:
+def test_client_id_must_be_non_blank_string(url: str, client_id: Any) -> None:
     with pytest.raises(ConfigurationError, match="client_id"):
         connect(url, client_id=client_id)
 
 
-def test_one_consumer_at_a_time(session: Session) -> None:
+def test_unshared_durable_subscription_allows_one_consumer(session: Session) -> None:
     with session.create_durable_consumer(PRICES, "all"), pytest.raises(IllegalStateError, match="all"):
         session.create_durable_consumer(PRICES, "all")
 
@@ -167,7 +167,7 @@ def test_one_consumer_at_a_time(session: Session) -> None:
 
 
 @pytest.mark.parametrize("make", ["create_shared_consumer", "create_shared_durable_consumer"])
-def test_sharers_get_each_message_once(connection: Connection, publish: Any, make: str) -> None:
+def test_shared_subscription_delivers_each_message_once(connection: Connection, publish: Any, make: str) -> None:
     sharers = [getattr(connection.create_session(), make)(PRICES, "work", prefetch=1) for _ in range(2)]
     whole = connection.create_session().create_consumer(PRICES)
     publish(*map(str, range(10)))
@@ -178,7 +178,7 @@ def test_sharers_get_each_message_once(connection: Connection, publish: Any, mak
     assert len(texts(whole)) == 10
 
 
-def test_a_shared_subscription_ends_with_its_last_consumer(session: Session, publish: Any) -> None:
+def test_shared_subscription_ends_with_its_last_consumer(session: Session, publish: Any) -> None:
     one, two = session.create_shared_consumer(PRICES, "work"), session.create_shared_consumer(PRICES, "work")
     one.close()
     publish("a")
@@ -187,19 +187,19 @@ def test_a_shared_subscription_ends_with_its_last_consumer(session: Session, pub
     assert texts(session.create_shared_consumer(PRICES, "work")) == []
 
 
-def test_a_shared_durable_subscription_collects(session: Session, publish: Any) -> None:
+def test_shared_durable_subscription_stores_messages_without_consumer(session: Session, publish: Any) -> None:
     session.create_shared_durable_consumer(PRICES, "work").close()
     publish("a")
     assert texts(session.create_shared_durable_consumer(PRICES, "work")) == ["a"]
 
 
-def test_a_name_is_shared_or_not(session: Session) -> None:
+def test_shared_subscription_name_cannot_be_used_unshared(session: Session) -> None:
     session.create_shared_durable_consumer(PRICES, "work").close()
     with pytest.raises(IllegalStateError, match="shared"):
         session.create_durable_consumer(PRICES, "work")
 
 
-def test_sharers_agree_on_the_selector(session: Session) -> None:
+def test_shared_consumers_must_use_the_same_selector(session: Session) -> None:
     with session.create_shared_consumer(PRICES, "work", "a = 1"), pytest.raises(IllegalStateError, match="selector"):
         session.create_shared_consumer(PRICES, "work", "a = 2")
 
@@ -208,7 +208,7 @@ def test_sharers_agree_on_the_selector(session: Session) -> None:
 
 
 @pytest.mark.parametrize("make", ["create_durable_consumer", "create_shared_consumer", "create_shared_durable_consumer"])
-def test_a_listener_can_be_given_at_once(session: Session, publish: Any, make: str) -> None:
+def test_subscription_accepts_listener_at_creation(session: Session, publish: Any, make: str) -> None:
     heard: list[str | None] = []
 
     def listen(message: Message) -> None:
@@ -219,7 +219,7 @@ def test_a_listener_can_be_given_at_once(session: Session, publish: Any, make: s
     wait_until(lambda: heard == ["a", "b"])
 
 
-def test_unsubscribe_refuses_what_is_in_use_or_not_there(connection: Connection, publish: Any) -> None:
+def test_unsubscribe_refuses_active_or_unknown_subscription(connection: Connection, publish: Any) -> None:
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_durable_consumer(PRICES, "all")
     with pytest.raises(IllegalStateError, match="consumer"):
@@ -236,7 +236,7 @@ def test_unsubscribe_refuses_what_is_in_use_or_not_there(connection: Connection,
         session.unsubscribe("all")
 
 
-def test_unsubscribe_ends_the_durable_subscription_and_no_other_of_that_name(session: Session, publish: Any) -> None:
+def test_unsubscribe_keeps_non_durable_subscription_with_same_name(session: Session, publish: Any) -> None:
     session.create_durable_consumer(PRICES, "all").close()
     shared = session.create_shared_consumer(PRICES, "all")
     session.unsubscribe("all")
@@ -258,7 +258,7 @@ def test_unsubscribe_ends_the_durable_subscription_and_no_other_of_that_name(ses
         (PRICES, "n", "a = ", InvalidSelectorError),
     ],
 )
-def test_nonsense_is_refused_before_the_provider_is_asked(
+def test_invalid_subscription_arguments_are_refused(
     session: Session, make: str, topic: str, name: str, selector: str | None, error: type[Exception]
 ) -> None:
     with pytest.raises(error):
@@ -276,7 +276,7 @@ def test_nonsense_is_refused_before_the_provider_is_asked(
         ("shared_subscriptions", "create_shared_durable_consumer"),
     ],
 )
-def test_each_needs_its_capabilities(connection: Connection, missing: str, make: str) -> None:
+def test_each_subscription_type_requires_broker_support(connection: Connection, missing: str, make: str) -> None:
     connection._core.transport.capabilities = replace(connection.capabilities, **{missing: False})
     session = connection.create_session()
     names = () if make == "create_consumer" else ("n",)
@@ -289,7 +289,7 @@ def test_unsubscribe_needs_durable_subscriptions() -> None:
         own.create_session().unsubscribe("all")
 
 
-def test_a_temporary_topic_is_its_connections_own(session: Session, other: Connection) -> None:
+def test_only_creating_connection_consumes_from_temporary_topic(session: Session, other: Connection) -> None:
     ticker = session.create_temporary_topic()
     consumer = session.create_consumer(ticker)
     other.create_session().create_producer(ticker).send("a")

@@ -13,7 +13,7 @@ from tests.support.jms import fill
 @pytest.mark.parametrize(
     ("options", "earliest"), [(ConsumerOptions(), 29), (ConsumerOptions(idle_timeout=0, purge_after=30), 30)], ids=["idle", "purge"]
 )
-def test_a_limit_of_30_seconds_is_not_exceeded(timed, clock, put, monkeypatch, options, earliest, start):
+def test_buffered_message_is_released_or_purged_within_30_second_limit(timed, clock, put, monkeypatch, options, earliest, start):
     planned = []
 
     def manual_sweep(*arguments):

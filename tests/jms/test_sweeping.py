@@ -53,7 +53,7 @@ def got(consumer: MessageConsumer) -> Message:
 
 
 @pytest.mark.rule("RA-13", "IF-21")
-def test_idle_kept_messages_go_back_uncounted(
+def test_idle_release_does_not_raise_delivery_count(
     timed: Connection,
     clock: ManualClock,
     put: Put,
@@ -79,7 +79,9 @@ def test_idle_kept_messages_go_back_uncounted(
 
 
 @pytest.mark.rule("RA-13")
-def test_asking_again_brings_them_back(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
+def test_receive_after_idle_release_fetches_messages_again(
+    timed: Connection, clock: ManualClock, put: Put, balanced: Balanced
+) -> None:
     put("a", "b")
     session = timed.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=4))
@@ -90,7 +92,7 @@ def test_asking_again_brings_them_back(timed: Connection, clock: ManualClock, pu
 
 
 @pytest.mark.rule("RA-13")
-def test_whoever_takes_is_not_idle(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
+def test_consumer_that_keeps_receiving_is_not_idle(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
     put(*map(str, range(10)))
     session = timed.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=4))
@@ -104,7 +106,9 @@ def test_whoever_takes_is_not_idle(timed: Connection, clock: ManualClock, put: P
 
 
 @pytest.mark.rule("RA-13")
-def test_on_a_stopped_connection_too(timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced) -> None:
+def test_idle_release_runs_on_stopped_connection(
+    timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced
+) -> None:
     """IF-20: a stopped connection keeps its buffer; RA-13 then applies."""
     put("a", "b")
     session = timed.create_session()
@@ -118,7 +122,7 @@ def test_on_a_stopped_connection_too(timed: Connection, clock: ManualClock, put:
 
 
 @pytest.mark.rule("RA-13")
-def test_taken_ones_stay_and_the_status_reads_backlog(
+def test_idle_consumer_keeps_taken_messages_and_reports_backlog(
     timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, events: list[Event]
 ) -> None:
     put("n1", "n2", persistent=False)
@@ -136,7 +140,7 @@ def test_taken_ones_stay_and_the_status_reads_backlog(
 
 
 @pytest.mark.rule("RA-11")
-def test_purge_drops_taken_ones_and_gives_kept_ones_back(
+def test_purge_discards_taken_and_releases_kept_messages(
     timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced, events: list[Event]
 ) -> None:
     ids = put("n1", persistent=False) + put("p2")
@@ -170,7 +174,7 @@ def test_without_purge_after_nothing_is_purged(timed: Connection, clock: ManualC
 
 @pytest.mark.rule("RA-11")
 @pytest.mark.parametrize("persistent", [True, False])
-def test_an_expired_message_is_never_handed_over(
+def test_message_that_expired_in_buffer_is_not_delivered(
     timed: Connection, clock: ManualClock, balanced: Balanced, persistent: bool
 ) -> None:
     session = timed.create_session()
@@ -184,7 +188,7 @@ def test_an_expired_message_is_never_handed_over(
 
 
 @pytest.mark.rule("RA-15")
-def test_a_kept_message_goes_back_at_half_the_hold_limit(clock: ManualClock, events: list[Event]) -> None:
+def test_kept_message_is_released_at_half_the_hold_limit(clock: ManualClock, events: list[Event]) -> None:
     """RA-15: so that the provider's lock never ends while it waits; a taken one has nobody's lock, and stays."""
     capabilities = replace(DEFAULT_CAPABILITIES, hold_limit=20.0)
     with ScriptedBackend(capabilities) as backend:
@@ -205,7 +209,7 @@ def test_a_kept_message_goes_back_at_half_the_hold_limit(clock: ManualClock, eve
 
 
 @pytest.mark.rule("RA-15")
-def test_without_a_limit_nothing_is_given_back(timed: Connection, clock: ManualClock, put: Put) -> None:
+def test_nothing_is_released_without_hold_limit_or_idle_timeout(timed: Connection, clock: ManualClock, put: Put) -> None:
     put("a")
     consumer = timed.create_session().create_consumer("Q", options=ConsumerOptions(idle_timeout=0))
     fill(consumer, 1)

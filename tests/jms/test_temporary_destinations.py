@@ -29,7 +29,7 @@ def session(connection: Connection) -> Session:
     return connection.create_session()
 
 
-def test_request_and_reply(session: Session, other: Connection) -> None:
+def test_reply_arrives_on_temporary_queue(session: Session, other: Connection) -> None:
     """The reply goes to the temporary queue that the request names, and carries the id of the request."""
     answering = other.create_session()
 
@@ -47,7 +47,7 @@ def test_request_and_reply(session: Session, other: Connection) -> None:
     assert (reply.text, reply.correlation_id) == ("HOW MUCH?", asked)
 
 
-def test_each_is_another(session: Session) -> None:
+def test_each_temporary_queue_is_unique(session: Session) -> None:
     one, two = session.create_temporary_queue(), session.create_temporary_queue()
     assert isinstance(one, TemporaryQueue)
     assert isinstance(one, Queue)
@@ -55,7 +55,9 @@ def test_each_is_another(session: Session) -> None:
     assert one != two
 
 
-def test_only_the_connection_that_made_it_consumes(connection: Connection, session: Session, other: Connection) -> None:
+def test_only_creating_connection_consumes_from_temporary_queue(
+    connection: Connection, session: Session, other: Connection
+) -> None:
     """By the object and by its name; everybody may send."""
     replies = session.create_temporary_queue()
     theirs = other.create_session()
@@ -68,7 +70,7 @@ def test_only_the_connection_that_made_it_consumes(connection: Connection, sessi
     assert received is not None
 
 
-def test_delete(session: Session) -> None:
+def test_delete_is_refused_until_consumers_close(session: Session) -> None:
     replies = session.create_temporary_queue()
     consumer = session.create_consumer(replies)
     with pytest.raises(IllegalStateError):
@@ -78,7 +80,7 @@ def test_delete(session: Session) -> None:
     replies.delete()
 
 
-def test_it_goes_with_its_connection(url: str, other: Connection) -> None:
+def test_temporary_queue_is_deleted_with_its_connection(url: str, other: Connection) -> None:
     with connect(url) as own:
         session = own.create_session()
         replies = session.create_temporary_queue()
@@ -92,7 +94,7 @@ def test_it_goes_with_its_connection(url: str, other: Connection) -> None:
         other.create_session().create_consumer(replies)
 
 
-def test_a_second_thread_inside_is_refused(session: Session) -> None:
+def test_create_temporary_queue_on_busy_session_is_refused(session: Session) -> None:
     consumer = session.create_consumer("Q")
     waiting = threading.Thread(target=consumer.receive)
     waiting.start()
@@ -103,6 +105,6 @@ def test_a_second_thread_inside_is_refused(session: Session) -> None:
     waiting.join(20)
 
 
-def test_a_temporary_topic_needs_topics() -> None:
+def test_temporary_topic_requires_topic_support() -> None:
     with ScriptedBackend() as backend, connect(backend.url) as own, pytest.raises(UnsupportedFeatureError, match="topics"):
         own.create_session().create_temporary_topic()

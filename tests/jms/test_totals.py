@@ -15,7 +15,7 @@ Put = Callable[..., list[str]]
 
 
 @pytest.mark.rule("RA-27")
-def test_sums_by_destination_and_in_all(connection: Connection, put: Put) -> None:
+def test_counters_are_summed_per_destination_and_overall(connection: Connection, put: Put) -> None:
     assert connection.read_ahead.total == ZERO_COUNTERS
     put("a", "b", "c", "d", queue="Q1")
     put("e", queue="Q2")
@@ -38,7 +38,7 @@ def test_sums_by_destination_and_in_all(connection: Connection, put: Put) -> Non
 
 
 @pytest.mark.rule("RA-27")
-def test_the_closed_connection_still_says_what_became_of_all(connection: Connection, put: Put) -> None:
+def test_totals_remain_available_after_close(connection: Connection, put: Put) -> None:
     put("a", "b", "c", persistent=False)
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES")
     fill(consumer, 3, taken=True)
@@ -48,6 +48,6 @@ def test_the_closed_connection_still_says_what_became_of_all(connection: Connect
     assert (total.fetched, total.delivered, total.discarded, total.buffered) == (3, 1, 2, 0)
 
 
-def test_added_of_nothing_is_nothing() -> None:
+def test_sum_of_no_counters_is_zero() -> None:
     assert sum_counters([]) == ZERO_COUNTERS
     assert isinstance(sum_counters([ZERO_COUNTERS]), BufferCounters)

@@ -53,7 +53,7 @@ def texts(consumer: MessageConsumer, number: int) -> list[tuple[str | None, int]
 # -- sends and receives are one ------------------------------------------------------------------------------------------
 
 
-def test_what_is_sent_is_there_after_the_commit(session: Session, connection: Connection, rest: Rest) -> None:
+def test_sent_messages_become_visible_on_commit(session: Session, connection: Connection, rest: Rest) -> None:
     producer = session.create_producer("Q")
     producer.send_many(["a", "b"])
     producer.close()  # what it sent stays in the transaction
@@ -62,14 +62,14 @@ def test_what_is_sent_is_there_after_the_commit(session: Session, connection: Co
     assert rest() == [("a", 1), ("b", 1)]
 
 
-def test_what_is_sent_is_gone_after_the_rollback(session: Session, rest: Rest) -> None:
+def test_rollback_discards_sent_messages(session: Session, rest: Rest) -> None:
     session.create_producer("Q").send("a")
     session.rollback()
     session.commit()
     assert rest() == []
 
 
-def test_commit_takes_what_was_received_and_leaves_the_prefetched(session: Session, put: Put, rest: Rest) -> None:
+def test_commit_consumes_received_but_not_prefetched_messages(session: Session, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     consumer = session.create_consumer("Q")
     assert got(consumer).text == "a"
@@ -78,7 +78,7 @@ def test_commit_takes_what_was_received_and_leaves_the_prefetched(session: Sessi
     assert rest() == [("b", 1), ("c", 1)]
 
 
-def test_iteration_joins_the_transaction_at_the_hand_over(session: Session, put: Put, rest: Rest) -> None:
+def test_iterated_message_joins_transaction_on_delivery(session: Session, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     with session.create_consumer("Q") as consumer:
         for message in consumer:
@@ -100,7 +100,7 @@ def test_message_acknowledge_is_ignored(session: Session, put: Put) -> None:
 
 
 @pytest.mark.rule("RA-3")
-def test_nothing_is_taken(session: Session, put: Put, rest: Rest) -> None:
+def test_transacted_session_inhibits_read_ahead(session: Session, put: Put, rest: Rest) -> None:
     put("a", "b", persistent=False)
     consumer = session.create_consumer("queue:///Q?readAheadAllowed=YES")
     assert consumer.read_ahead.status.name == "INHIBITED"
@@ -115,7 +115,7 @@ def test_nothing_is_taken(session: Session, put: Put, rest: Rest) -> None:
 
 
 @pytest.mark.parametrize("prefetch", [0, 1, 10, None])
-def test_order_and_counts_after_a_rollback(session: Session, put: Put, rest: Rest, prefetch: int | None) -> None:
+def test_rollback_redelivers_in_order_with_higher_counts(session: Session, put: Put, rest: Rest, prefetch: int | None) -> None:
     """IF-28: the rolled-back come before the prefetched, whose counts do not rise."""
     put(*map(str, range(1, 13)))
     consumer = session.create_consumer("Q", prefetch=prefetch)
@@ -138,7 +138,7 @@ def test_rollback_covers_every_consumer_of_the_session(session: Session, put: Pu
     assert (texts(c1, 2), texts(c2, 2)) == ([("a1", 2), ("a2", 2)], [("b1", 2), ("b2", 1)])
 
 
-def test_a_quiesced_consumer_fetches_nothing_after_a_rollback(session: Session, put: Put) -> None:
+def test_quiesced_consumer_fetches_nothing_after_a_rollback(session: Session, put: Put) -> None:
     put("a", "b")
     consumer = session.create_consumer("Q")
     got(consumer)
@@ -152,7 +152,7 @@ def test_a_quiesced_consumer_fetches_nothing_after_a_rollback(session: Session, 
 
 @pytest.mark.rule("IF-9")
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_a_closed_consumers_messages_stay_in_the_transaction(session: Session, put: Put, rest: Rest, end: str) -> None:
+def test_closed_consumers_messages_stay_in_the_transaction(session: Session, put: Put, rest: Rest, end: str) -> None:
     put("a", "b")
     consumer = session.create_consumer("Q")
     got(consumer)
@@ -164,7 +164,7 @@ def test_a_closed_consumers_messages_stay_in_the_transaction(session: Session, p
 
 
 @pytest.mark.rule("IF-9")
-def test_a_closed_consumer_without_messages_in_the_transaction_is_gone_at_once(session: Session, put: Put, rest: Rest) -> None:
+def test_closed_consumer_without_uncommitted_messages_is_freed_immediately(session: Session, put: Put, rest: Rest) -> None:
     put("a", "b", "c")
     first = session.create_consumer("Q")
     got(first)
@@ -192,7 +192,7 @@ def test_closing_rolls_back(session: Session, connection: Connection, what: str)
         assert consumer.receive(0) is None
 
 
-def test_an_exception_leaving_the_session_rolls_back(connection: Connection, put: Put, rest: Rest) -> None:
+def test_exception_leaving_the_session_rolls_back(connection: Connection, put: Put, rest: Rest) -> None:
     put("a")
 
     def fail(session: Session) -> None:
@@ -249,7 +249,7 @@ def test_closing_a_client_session_settles_nothing_explicitly() -> None:
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("delay", [-1, float("nan"), "1", True, None])
-def test_a_delay_that_is_none_is_refused(session: Session, connection: Connection, delay: Any) -> None:
+def test_invalid_redelivery_delay_is_refused(session: Session, connection: Connection, delay: Any) -> None:
     with pytest.raises(ConfigurationError, match="redelivery_delay"):
         session.redelivery_delay = delay
     with pytest.raises(ConfigurationError, match="redelivery_delay"):
@@ -257,7 +257,7 @@ def test_a_delay_that_is_none_is_refused(session: Session, connection: Connectio
     assert session.redelivery_delay == 0.0
 
 
-def test_the_delay_belongs_to_the_message_only(clock: ManualClock) -> None:
+def test_redelivery_delay_does_not_block_other_messages(clock: ManualClock) -> None:
     """Others pass it, to every consumer; closing a session never delays."""
     endpoint = replace(parse_url(f"embedded:test-{secrets.token_hex(8)}"), clock=clock)
     with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
@@ -291,7 +291,7 @@ def test_the_delay_belongs_to_the_message_only(clock: ManualClock) -> None:
 # -- listeners -----------------------------------------------------------------------------------------------------------
 
 
-def test_a_listener_commits_and_rolls_back_its_own_message(session: Session, put: Put) -> None:
+def test_listener_commits_and_rolls_back_its_own_message(session: Session, put: Put) -> None:
     put("a", "b", "c")
     heard: list[tuple[str | None, int]] = []
 
@@ -307,7 +307,7 @@ def test_a_listener_commits_and_rolls_back_its_own_message(session: Session, put
     assert heard == [("a", 1), ("b", 1), ("b", 2), ("c", 1)]
 
 
-def test_a_message_whose_listener_raised_is_part_of_the_transaction(session: Session, put: Put, rest: Rest) -> None:
+def test_message_whose_listener_raised_is_part_of_the_transaction(session: Session, put: Put, rest: Rest) -> None:
     """JM 8.7: the next one is delivered; the application commits or rolls back."""
     put("a", "b", "c")
     heard: list[tuple[str | None, int]] = []

@@ -59,7 +59,7 @@ def cells() -> list[Any]:
 
 
 @pytest.mark.parametrize(("given", "wanted", "allowed"), cells())
-def test_the_conversion_table(given: type, wanted: Any, allowed: bool) -> None:
+def test_property_conversions_follow_the_jms_table(given: type, wanted: Any, allowed: bool) -> None:
     message = Message("x", properties={"p": VALUES[given]})
     if allowed:
         value = message.get_property("p", wanted)
@@ -90,7 +90,7 @@ def test_the_conversion_table(given: type, wanted: Any, allowed: bool) -> None:
         ("-Infinity", float, -math.inf),
     ],
 )
-def test_a_text_is_read_as_what_it_spells(text: str, wanted: Any, value: Any) -> None:
+def test_string_converts_to_number_or_boolean(text: str, wanted: Any, value: Any) -> None:
     found = convert(text, wanted)
     assert found == value
     assert type(found) is wanted
@@ -119,7 +119,7 @@ def test_a_text_is_read_as_what_it_spells(text: str, wanted: Any, value: Any) ->
         ("1e39", Float),
     ],
 )
-def test_a_text_that_spells_no_such_number(text: str, wanted: Any) -> None:
+def test_invalid_numeric_string_is_refused(text: str, wanted: Any) -> None:
     with pytest.raises(MessageFormatError, match="'p'"):
         Message("x", properties={"p": text}).get_property("p", wanted)
 
@@ -157,12 +157,12 @@ def test_numbers_are_written_as_java_writes_them(value: Any, text: str) -> None:
 
 
 @given(st.floats(allow_nan=False))
-def test_a_double_written_is_read_back(value: float) -> None:
+def test_double_round_trips_through_string(value: float) -> None:
     assert convert(to_text(value), float) == value
 
 
 @given(st.floats(allow_nan=False, width=32))
-def test_a_float_written_is_read_back(value: float) -> None:
+def test_float_round_trips_through_string(value: float) -> None:
     assert convert(to_text(Float(value)), Float) == value
 
 
@@ -170,13 +170,13 @@ def test_a_float_written_is_read_back(value: float) -> None:
     ("kind", "bad"),
     [(Byte, 128), (Byte, -129), (Short, 2**15), (Int, 2**31), (Byte, 1.0), (Byte, True), (Int, "1"), (Float, 1e39), (Float, "x")],
 )
-def test_a_width_refuses_what_does_not_fit(kind: Any, bad: Any) -> None:
+def test_sized_type_refuses_out_of_range_or_wrong_type_value(kind: Any, bad: Any) -> None:
     with pytest.raises(MessageFormatError, match=kind.__name__):
         kind(bad)
 
 
 @pytest.mark.parametrize("value", [Byte(-3), Short(300), Int(-70000), Float(0.1)])
-def test_a_width_is_a_number_that_knows_its_width(value: Any) -> None:
+def test_sized_number_behaves_as_number_and_keeps_its_type(value: Any) -> None:
     assert isinstance(value, int | float)
     assert f"{value}" == str(value) == to_text(value)
     assert repr(value) == f"{type(value).__name__}({value})"
@@ -186,7 +186,7 @@ def test_a_width_is_a_number_that_knows_its_width(value: Any) -> None:
 
 
 @pytest.mark.parametrize("value", [2**63, -(2**63) - 1, 10**5000], ids=["above", "below", "huge"])
-def test_whole_numbers_have_64_bits(value: int) -> None:
+def test_integers_are_limited_to_64_bits(value: int) -> None:
     for make in (
         lambda: Message("x", properties={"p": value}),
         lambda: Message("x").set_property("p", value),
@@ -198,7 +198,7 @@ def test_whole_numbers_have_64_bits(value: int) -> None:
     Message([2**63 - 1, -(2**63)], kind=MessageKind.STREAM, properties={"p": 2**63 - 1, "q": -(2**63)})
 
 
-def test_values_of_other_libraries_types_are_sent_as_ours() -> None:
+def test_enum_and_bytearray_values_become_builtin_types() -> None:
     class Size(enum.IntEnum):
         BIG = 3
 
@@ -213,7 +213,7 @@ def test_values_of_other_libraries_types_are_sent_as_ours() -> None:
     assert [type(value) for value in message.body] == [int, str, bytes]
 
 
-def test_a_property_that_is_not_set_is_none_as_every_type() -> None:
+def test_missing_property_reads_as_none_for_every_type() -> None:
     message = Message("x", properties={"n": None})
     for kind in JAVA:
         assert message.get_property("n", kind) is None
@@ -222,7 +222,7 @@ def test_a_property_that_is_not_set_is_none_as_every_type() -> None:
         message.get_property("n", bytes)  # type: ignore[type-var]
 
 
-def test_the_delivery_count_is_a_property_too() -> None:
+def test_delivery_count_is_a_property_too() -> None:
     """JM 3.5.11."""
     content = Message("x").content
     assert Message.received(content, delivery_count=3).get_property("JMSXDeliveryCount", Int) == 3

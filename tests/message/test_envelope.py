@@ -74,7 +74,7 @@ HEADERS = (
 @example(PlainContent(kind=MessageKind.MAP, body={"$bytes": b"\x00"}))
 @example(PlainContent(kind=MessageKind.STREAM, body=[b"", "$bytes"]))
 @example(PlainContent(kind=MessageKind.TEXT, body="{}", content_type="application/json"))
-def test_a_message_comes_back_as_it_was(content: PlainContent) -> None:
+def test_message_round_trips_through_envelope(content: PlainContent) -> None:
     data = encode(content)
     again = decode(data)
     assert (again.message_id, again.kind) == (content.message_id, content.kind)
@@ -86,13 +86,13 @@ def test_a_message_comes_back_as_it_was(content: PlainContent) -> None:
 
 
 @given(st.binary(max_size=200))
-def test_any_other_bytes_are_a_message_format_error(data: bytes) -> None:
+def test_arbitrary_bytes_raise_message_format_error(data: bytes) -> None:
     with pytest.raises(MessageFormatError):
         decode(data)
 
 
 @given(contents(), st.integers(0, 400), st.integers(0, 255))
-def test_a_damaged_envelope_never_raises_anything_else(content: PlainContent, place: int, byte: int) -> None:
+def test_damaged_envelope_raises_only_message_format_error(content: PlainContent, place: int, byte: int) -> None:
     data = bytearray(encode(content))
     data[place % len(data)] = byte
     try:
@@ -120,13 +120,13 @@ def test_a_damaged_envelope_never_raises_anything_else(content: PlainContent, pl
     ],
     ids=repr,
 )
-def test_a_header_that_is_none_is_refused_when_read(header: Any) -> None:
+def test_malformed_header_is_refused_on_decode(header: Any) -> None:
     head = json.dumps(header).encode()
     with pytest.raises(MessageFormatError):
         decode(struct.pack(">2sBI", b"JM", 1, len(head)) + head)
 
 
-def test_a_newer_format_says_so() -> None:
+def test_newer_format_version_is_reported() -> None:
     data = bytearray(encode(PlainContent(kind=MessageKind.TEXT, body="x")))
     data[2] = 9
     with pytest.raises(MessageFormatError, match="format 9; this version reads format 1"):
@@ -151,23 +151,23 @@ def test_a_newer_format_says_so() -> None:
         (MessageKind.STREAM, b"[" + b"9" * 5000 + b"]"),
     ],
 )
-def test_if_19_a_body_that_cannot_be_decoded(kind: MessageKind, data: bytes) -> None:
+def test_undecodable_body_raises_message_format_error(kind: MessageKind, data: bytes) -> None:
     with pytest.raises(MessageFormatError, match=f"body of this {kind.name} message"):
         decode_body(kind, data)
 
 
 @pytest.mark.parametrize("body", [{"a": object()}, [{1, 2}], [10**5000]], ids=["object", "set", "huge"])
-def test_a_body_that_cannot_be_encoded(body: Any) -> None:
+def test_unencodable_body_raises_message_format_error(body: Any) -> None:
     with pytest.raises(MessageFormatError):
         encode_body(body)
 
 
-def test_a_header_that_cannot_be_encoded() -> None:
+def test_unencodable_header_raises_message_format_error() -> None:
     with pytest.raises(MessageFormatError, match="headers"):
         encode(PlainContent(kind=MessageKind.TEXT, body="x", properties={"n": 10**5000}))
 
 
-def test_the_body_stays_bytes_until_it_is_read() -> None:
+def test_body_stays_bytes_until_it_is_read() -> None:
     content = decode(encode(PlainContent(kind=MessageKind.TEXT, body="größe")))
     assert content.size == 7
     assert content.body() == "größe"

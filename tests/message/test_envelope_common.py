@@ -25,7 +25,7 @@ TEXTS = st.text(st.characters(), max_size=20)  # surrogates too
     body="x", message_id='"\\\u2028\x00é', destination="queue:///Q", persistent=True, priority=4, timestamp=1.7e9, content_type=None
 )
 @example(body="x", message_id="i", destination="d", persistent=True, priority=4, timestamp=float("inf"), content_type=None)
-def test_both_ways_make_the_same_bytes(
+def test_fast_path_and_general_path_encode_the_same_bytes(
     body: str | bytes,
     message_id: str,
     destination: str,
@@ -66,7 +66,7 @@ def test_both_ways_make_the_same_bytes(
     ],
     ids=lambda special: next(iter(special)),
 )
-def test_what_is_special_goes_the_long_way(special: dict[str, object]) -> None:
+def test_uncommon_fields_use_the_general_path(special: dict[str, object]) -> None:
     usual: dict[str, object] = {"kind": MessageKind.TEXT, "body": "x", "message_id": "i", "destination": "d", "timestamp": 1.5}
     assert _is_common(PlainContent(**usual))  # type: ignore[arg-type]
     content = PlainContent(**{**usual, **special})  # type: ignore[arg-type]

@@ -86,7 +86,7 @@ MODEL = ModelOrder(orderId=1, page=pydantic.AnyUrl("https://shop.example/"), whe
 
 
 @pytest.mark.parametrize("given", [ORDER, StructOrder(1, WHEN, Line("tea")), MODEL], ids=lambda one: type(one).__name__)
-def test_an_object_with_fields_is_a_text_from_which_a_handler_makes_it_again(given: Any) -> None:
+def test_structured_object_round_trips_as_json_text(given: Any) -> None:
     message = Message(given)
     assert message.kind is MessageKind.TEXT
     assert message.body == json.loads(message.text or "")
@@ -107,7 +107,7 @@ plain: st.SearchStrategy[Any] = st.recursive(
 
 
 @given(st.lists(plain) | st.dictionaries(st.text(max_size=5), plain))
-def test_what_json_has_comes_back_as_it_was(value: Any) -> None:
+def test_json_values_round_trip(value: Any) -> None:
     assert Message(value).body == value
 
 
@@ -131,7 +131,7 @@ def test_what_json_has_comes_back_as_it_was(value: Any) -> None:
     ],
     ids=lambda one: one if isinstance(one, str) else "",
 )
-def test_what_json_has_no_form_for_is_refused_by_field(body: Any, says: str) -> None:
+def test_non_json_value_is_refused_with_field_name(body: Any, says: str) -> None:
     with pytest.raises(MessageFormatError) as caught:
         Message(body)
     assert says in str(caught.value)
@@ -151,7 +151,7 @@ def round_and_round() -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("make", [deep, round_and_round])
-def test_what_has_no_end_is_refused(make: Callable[[], Any]) -> None:
+def test_circular_or_deeply_nested_body_is_refused(make: Callable[[], Any]) -> None:
     with pytest.raises(MessageFormatError, match="nested too deeply"):
         Message(make())
 
@@ -163,7 +163,7 @@ def received(text: str, content_type: str | None = "application/json") -> Messag
     return Message.received(PlainContent(kind=MessageKind.TEXT, body=text, content_type=content_type), delivery_count=1)
 
 
-def test_each_read_of_a_received_body_is_the_readers_own() -> None:
+def test_each_read_of_received_body_returns_a_copy() -> None:
     message = received('{"a": [1]}')
     body = message.body
     assert isinstance(body, dict)
@@ -173,7 +173,7 @@ def test_each_read_of_a_received_body_is_the_readers_own() -> None:
     assert (message.body, message.text) == ({"a": [1]}, '{"a": [1]}')
 
 
-def test_a_text_is_a_text_unless_its_sender_says_that_it_is_json() -> None:
+def test_text_is_parsed_as_json_only_with_json_content_type() -> None:
     assert received('{"a": 1}', None).body == '{"a": 1}'
     assert (received("7").body, received(" 7").body, received("").body) == ("7", " 7", "")
     broken = received("{tea")
@@ -183,7 +183,7 @@ def test_a_text_is_a_text_unless_its_sender_says_that_it_is_json() -> None:
 
 
 @pytest.mark.parametrize("content_type", [None, "application/json"])
-def test_a_body_is_had_as_what_one_asks_for(content_type: str | None) -> None:
+def test_get_body_returns_the_requested_type(content_type: str | None) -> None:
     message = received('{"a": 1}', content_type)
     assert (message.get_body(dict), message.get_body(str)) == ({"a": 1}, '{"a": 1}')
     for other in (list, bytes):
@@ -192,7 +192,7 @@ def test_a_body_is_had_as_what_one_asks_for(content_type: str | None) -> None:
     assert Message({"a": b"x"}, kind=MessageKind.MAP).get_body(dict) == {"a": b"x"}
 
 
-def test_a_received_body_is_replaced_by_json_and_by_text() -> None:
+def test_cleared_body_accepts_json_or_text() -> None:
     message = received('{"a": 1}')
     message.clear_body()
     assert message.body is None
@@ -202,7 +202,7 @@ def test_a_received_body_is_replaced_by_json_and_by_text() -> None:
     assert (message.body, message.text) == ({"b": [2]}, '{"b":[2]}')
 
 
-def test_json_that_is_not_sent_yet_may_be_changed_in_place() -> None:
+def test_unsent_json_body_can_be_changed_in_place() -> None:
     message = Message({"a": {}})
     assert isinstance(message.body, dict)
     message.body["a"]["b"] = 1
@@ -220,5 +220,5 @@ def test_json_that_is_not_sent_yet_may_be_changed_in_place() -> None:
         ("é+json", None),
     ],
 )
-def test_which_content_types_say_json(given: str, found: str | None) -> None:
+def test_json_content_types_are_recognised(given: str, found: str | None) -> None:
     assert json_type(given) == found

@@ -34,7 +34,7 @@ def test_property_values_are_scalars(value: Any) -> None:
         checked_properties({"p": value})
 
 
-def test_odd_names_from_elsewhere_are_readable_and_a_received_message_is_read_only() -> None:
+def test_received_properties_allow_non_jms_names_and_are_read_only() -> None:
     content = PlainContent(kind=MessageKind.TEXT, body="x", properties={"my-prop": 1, "x-opt.y": "z"})
     message = Message.received(content, delivery_count=2)
     assert message.properties == {"my-prop": 1, "x-opt.y": "z", "JMSXDeliveryCount": 2}
@@ -60,7 +60,7 @@ def test_odd_names_from_elsewhere_are_readable_and_a_received_message_is_read_on
         (None, MessageKind.MESSAGE, None),
     ],
 )
-def test_the_body_makes_the_kind(body: Any, kind: MessageKind, kept: Any) -> None:
+def test_body_type_determines_message_kind(body: Any, kind: MessageKind, kept: Any) -> None:
     message = Message(body)
     assert (message.kind, message.body) == (kind, kept)
     assert type(message.body) is type(kept)
@@ -74,7 +74,7 @@ def test_the_body_makes_the_kind(body: Any, kind: MessageKind, kept: Any) -> Non
         ((1, 2), MessageKind.STREAM, [1, 2]),
     ],
 )
-def test_a_map_and_a_stream_are_asked_for(body: Any, kind: MessageKind, kept: Any) -> None:
+def test_map_and_stream_kinds_can_be_set_explicitly(body: Any, kind: MessageKind, kept: Any) -> None:
     message = Message(body, kind=kind)
     assert (message.kind, message.body, message.content.body()) == (kind, kept, kept)
     assert type(message.body) is type(kept)
@@ -105,13 +105,13 @@ def test_every_kind_may_have_no_body(kind: MessageKind) -> None:
     assert Message(kind=kind).text is None
 
 
-def test_text_is_for_text_messages() -> None:
+def test_text_attribute_raises_for_bytes_message() -> None:
     assert Message("x").text == "x"
     with pytest.raises(MessageFormatError, match="BYTES message has no text"):
         _ = Message(b"x").text
 
 
-def test_a_body_is_the_readers_own_copy() -> None:
+def test_body_is_copied_on_construction_and_on_read() -> None:
     given = {"a": 1}
     message = Message(given)
     given["a"] = 2
@@ -124,7 +124,7 @@ def test_a_body_is_the_readers_own_copy() -> None:
 
 
 @pytest.mark.parametrize("given", [{"a": 1, "b": b"x"}, [1, "x"]], ids=["map", "list"])
-def test_what_a_reader_does_to_a_received_body_changes_no_message(given: Any) -> None:
+def test_mutating_a_read_body_does_not_change_received_message(given: Any) -> None:
     """JM 3.10: the body is read-only; what a read gives is a plain container of the reader's own, that can be sent on."""
     message, _ = received(given)
     read = message.body
@@ -137,7 +137,7 @@ def test_what_a_reader_does_to_a_received_body_changes_no_message(given: Any) ->
     assert (message.body, Message(message.body, kind=message.kind).body) == (given, given)
 
 
-def test_headers_of_a_message() -> None:
+def test_new_message_has_given_and_default_headers() -> None:
     message = Message("x", correlation_id="c", reply_to="answers", type="t")
     assert (message.correlation_id, message.reply_to, message.type) == ("c", Queue("answers"), "t")
     assert (message.message_id, message.destination, message.expiration, message.delivery_time) == (None, None, None, None)
@@ -145,7 +145,7 @@ def test_headers_of_a_message() -> None:
     message.acknowledge()
 
 
-def test_a_body_that_cannot_be_decoded_says_so_each_time_and_changes_nothing() -> None:
+def test_undecodable_body_raises_on_every_read() -> None:
     class Broken(PlainContent):
         __slots__ = ()
 
@@ -159,14 +159,14 @@ def test_a_body_that_cannot_be_decoded_says_so_each_time_and_changes_nothing() -
     assert message.properties["a"] == 1
 
 
-def test_if_39_acknowledge_is_the_sessions_affair() -> None:
+def test_acknowledge_delegates_to_session_callback() -> None:
     heard: list[Message] = []
     message = Message.received(PlainContent(kind=MessageKind.TEXT, body="x"), delivery_count=1, acknowledge=heard.append)
     message.acknowledge()
     assert heard == [message]
 
 
-def test_no_body_in_a_repr() -> None:
+def test_repr_omits_body_and_property_values() -> None:
     assert "hush" not in repr(Message("hush", properties={"secret": "hush"}))
 
 
@@ -175,7 +175,7 @@ def test_no_body_in_a_repr() -> None:
     [(None, 0), ("abc", 3), ("größe", 7), ("\ud800", 3), (b"abc", 3), ({"ab": "c", "d": 1}, 12), ([True, b"xy"], 10)],
     ids=repr,
 )
-def test_ra_9_sizes_are_bytes(body: Any, size: int) -> None:
+def test_body_size_is_measured_in_bytes(body: Any, size: int) -> None:
     assert body_size(body) == size
     assert PlainContent(kind=MessageKind.MAP, body=body).size == size
 
@@ -185,7 +185,7 @@ def test_ra_9_sizes_are_bytes(body: Any, size: int) -> None:
 
 @pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("count", [3, 0, -1])
-def test_a_sender_cannot_forge_the_delivery_count(count: int) -> None:
+def test_sender_cannot_forge_the_delivery_count(count: int) -> None:
     """IF-11, JM 3.5.9: it is among the properties where the provider counts, and never what the sender wrote."""
     forged = PlainContent(kind=MessageKind.TEXT, body="x", properties={"JMSXDeliveryCount": 77, "a": 1})
     message = Message.received(forged, delivery_count=count)
@@ -195,7 +195,7 @@ def test_a_sender_cannot_forge_the_delivery_count(count: int) -> None:
 
 
 @pytest.mark.rule("IF-11")
-def test_the_delivery_count_is_not_set_and_not_sent_on() -> None:
+def test_delivery_count_property_cannot_be_set_or_forwarded() -> None:
     with pytest.raises(MessageFormatError, match="'JMSXDeliveryCount': the broker sets it"):
         Message("x").set_property("JMSXDeliveryCount", 1)
     received = Message.received(Message("x", properties={"a": 1}).content, delivery_count=2)
@@ -236,7 +236,7 @@ def test_properties_are_writeable_when_they_were_cleared() -> None:
     [("x", None, "y"), (b"x", b"", b"y"), ({"a": 1}, {}, {"b": 2}), ([1], [], [2]), (None, None, None)],
     ids=["text", "bytes", "map", "stream", "message"],
 )
-def test_the_body_is_writeable_when_it_was_cleared(body: Any, empty: Any, after: Any) -> None:
+def test_body_is_writeable_when_it_was_cleared(body: Any, empty: Any, after: Any) -> None:
     message, content = received(body, properties={"a": 1})
     with pytest.raises(MessageNotWriteableError):
         message.body = after
@@ -251,7 +251,7 @@ def test_the_body_is_writeable_when_it_was_cleared(body: Any, empty: Any, after:
         message.set_property("b", 1)
 
 
-def test_a_cleared_body_of_a_map_is_filled_in_place() -> None:
+def test_cleared_body_of_a_map_is_filled_in_place() -> None:
     message, _ = received({"a": 1})
     message.clear_body()
     assert isinstance(message.body, dict)
@@ -259,7 +259,7 @@ def test_a_cleared_body_of_a_map_is_filled_in_place() -> None:
     assert message.content.body() == {"b": 2}
 
 
-def test_a_body_keeps_to_its_kind() -> None:
+def test_new_body_must_match_message_kind() -> None:
     message = Message("x")
     message.body = "y"
     assert message.content.body() == "y"
@@ -268,7 +268,7 @@ def test_a_body_keeps_to_its_kind() -> None:
     assert message.body == "y"
 
 
-def test_jm_3_10_headers_that_a_sender_sets_may_be_written_always() -> None:
+def test_application_headers_are_writable_on_received_message() -> None:
     message, content = received("x", correlation_id="c")
     message.correlation_id, message.reply_to, message.type = "d", "answers", "t"
     assert (message.correlation_id, message.reply_to, message.type) == ("d", Queue("answers"), "t")
@@ -278,7 +278,7 @@ def test_jm_3_10_headers_that_a_sender_sets_may_be_written_always() -> None:
     assert (message.body, message.delivery_count) == ("x", 2)
 
 
-def test_a_body_that_cannot_be_decoded_can_be_cleared() -> None:
+def test_body_that_cannot_be_decoded_can_be_cleared() -> None:
     class Broken(PlainContent):
         __slots__ = ()
 
@@ -291,7 +291,7 @@ def test_a_body_that_cannot_be_decoded_can_be_cleared() -> None:
     assert (message.body, message.properties["a"]) == ("whole", 1)
 
 
-def test_an_object_stays_bytes() -> None:
+def test_object_body_is_never_deserialised() -> None:
     """Never deserialised: a pickle that would raise is only carried."""
     pickled = b"\x80\x04cos\nsystem\n."
     assert Message(pickled, kind=MessageKind.OBJECT).body == pickled

@@ -30,7 +30,7 @@ def shown(content: PlainContent) -> list[Any]:
 
 
 @pytest.mark.parametrize("how", [{}, {"persistent": False, "priority": 9}], ids=["usual", "set"])
-def test_texts_are_what_would_be_made_one_by_one(how: dict[str, Any]) -> None:
+def test_text_batch_equals_individually_built_messages(how: dict[str, Any]) -> None:
     made, alone = both(BODIES, **how)
     assert isinstance(made, Texts)
     assert [shown(one) for one in made] == [shown(one) for one in alone]
@@ -38,7 +38,7 @@ def test_texts_are_what_would_be_made_one_by_one(how: dict[str, Any]) -> None:
     assert made.size == sum(one.size for one in alone)
 
 
-def test_whoever_looks_finds_the_same_ones_each_time() -> None:
+def test_text_batch_returns_same_objects_on_each_access() -> None:
     made, _ = both(BODIES)
     assert made.untouched
     seen = list(made)
@@ -47,7 +47,7 @@ def test_whoever_looks_finds_the_same_ones_each_time() -> None:
     assert (made[0] is seen[0], made[-2:][1] is seen[-1], len(made)) == (True, True, len(BODIES))
 
 
-def test_whoever_takes_has_each_once_and_numbered() -> None:
+def test_take_returns_each_message_once_with_sequence_number() -> None:
     made, alone = both(BODIES)
     made.first = 7
     taken = [*made.take(2), *made.take(0), *made.take(2), *made.take(9)]
@@ -69,7 +69,7 @@ def test_whoever_takes_has_each_once_and_numbered() -> None:
     ],
     ids=["bytes", "message", "subclass", "expires", "delayed", "none"],
 )
-def test_others_are_made_at_once(bodies: list[Any], how: dict[str, Any]) -> None:
+def test_batch_with_non_text_or_timed_messages_is_built_eagerly(bodies: list[Any], how: dict[str, Any]) -> None:
     made, alone = both(bodies, **how)
     assert isinstance(made, list)
     assert [shown(one) for one in made] == [shown(one) for one in alone]

@@ -32,7 +32,7 @@ def bodies(arrivals: Any) -> list[Any]:
 
 
 @pytest.mark.rule("RA-10")
-def test_first_request_is_the_window_and_then_one_a_crossing() -> None:
+def test_buffer_requests_full_window_then_refills_at_threshold() -> None:
     """RA-10: with 75 percent, one request each time what is left falls to that share, and it tops up."""
     one = buffer(window=100)
     assert one.plan_request() == 100
@@ -47,7 +47,7 @@ def test_first_request_is_the_window_and_then_one_a_crossing() -> None:
 
 
 @pytest.mark.rule("RA-10")
-def test_empty_asks_when_nothing_is_left() -> None:
+def test_refill_empty_requests_only_when_buffer_is_empty() -> None:
     one = buffer(window=4, refill="empty")
     assert one.plan_request() == 4
     one.add([arrival(number) for number in range(4)], 0.0)
@@ -59,7 +59,7 @@ def test_empty_asks_when_nothing_is_left() -> None:
 
 
 @pytest.mark.rule("RA-9")
-def test_a_message_larger_than_the_bytes_still_arrives() -> None:
+def test_message_larger_than_byte_limit_still_arrives() -> None:
     """RA-9: an empty buffer may take one of any size; the next is asked for only when it has gone."""
     one = buffer(window=10, window_bytes=1000)
     assert one.plan_request() == 1
@@ -70,7 +70,7 @@ def test_a_message_larger_than_the_bytes_still_arrives() -> None:
 
 
 @pytest.mark.rule("RA-9")
-def test_requests_follow_recent_sizes() -> None:
+def test_request_count_adapts_to_recent_message_sizes() -> None:
     one = buffer(window=100, window_bytes=1000)
     assert one.plan_request() == 1
     one.add([arrival(size=100)], 0.0)
@@ -80,7 +80,7 @@ def test_requests_follow_recent_sizes() -> None:
 
 
 @pytest.mark.rule("RA-9")
-def test_demand_for_small_messages_is_too_much_for_large_ones() -> None:
+def test_large_messages_mark_earlier_demand_as_excessive() -> None:
     """RA-9: what is granted by the size of small ones is taken back when large ones come, then asked for by their size."""
     one = buffer(window=1000, window_bytes=100_000)
     one.plan_request()
@@ -106,7 +106,7 @@ def test_demand_for_small_messages_is_too_much_for_large_ones() -> None:
 
 
 @pytest.mark.rule("RA-10")
-def test_bytes_are_summed_up_a_few_times_a_request_not_once_a_message() -> None:
+def test_byte_total_is_not_recomputed_for_every_message() -> None:
     """RA-9, RA-10: where the bytes decide, `mark` says how many messages have to leave before it is worth to ask again, and the
     request is made at the same message as if each had been asked about."""
     one = buffer(window=1000, window_bytes=8_000_000)
@@ -127,7 +127,7 @@ def test_bytes_are_summed_up_a_few_times_a_request_not_once_a_message() -> None:
 
 
 @pytest.mark.rule("RA-9")
-def test_what_does_not_fit_is_cut_off_as_if_it_had_not_come() -> None:
+def test_remove_surplus_drops_messages_over_byte_limit() -> None:
     """RA-9: from the first that is too much on, so that the order stays; one always fits."""
     one = buffer(window=100, window_bytes=1000)
     one.add([arrival(number, size=100) for number in range(5)], 0.0)
@@ -151,7 +151,7 @@ def test_what_does_not_fit_is_cut_off_as_if_it_had_not_come() -> None:
     window=st.sampled_from([1, 7, 100]),
     refill=st.sampled_from(["empty", 1, 75, 100]),
 )
-def test_whatever_the_sizes_demand_never_dries_up(sizes: list[int], steps: list[bool], window: int, refill: Any) -> None:
+def test_demand_never_stalls_for_any_message_sizes(sizes: list[int], steps: list[bool], window: int, refill: Any) -> None:
     """RA-10: an application that asks only where `mark` says so still gets every message."""
     one = buffer(window=window, window_bytes=100_000, refill=refill)
     one.plan_request()
@@ -170,7 +170,7 @@ def test_whatever_the_sizes_demand_never_dries_up(sizes: list[int], steps: list[
 
 
 @pytest.mark.rule("IF-17")
-def test_unsettled_ones_count_for_a_trigger() -> None:
+def test_unsettled_messages_count_toward_trigger_window() -> None:
     one = buffer(window=4, refill=100, counts_unsettled=True)
     assert one.plan_request() == 4
     one.add([arrival(number) for number in range(4)], 0.0)
@@ -181,7 +181,7 @@ def test_unsettled_ones_count_for_a_trigger() -> None:
 
 
 @pytest.mark.rule("IF-16")
-def test_without_a_window_one_is_wanted_at_a_time() -> None:
+def test_zero_window_requests_one_message_at_a_time() -> None:
     one = buffer(window=0)
     assert one.plan_request() == 0
     assert one.plan_single_request()
@@ -209,7 +209,7 @@ def test_put_back_keeps_the_order() -> None:
     assert not one.checked_out
 
 
-def test_oldest_age_is_that_of_the_head() -> None:
+def test_oldest_age_is_the_age_of_the_first_message() -> None:
     """RA-26."""
     one = buffer()
     assert one.oldest_age(9.0) == 0.0
@@ -221,7 +221,7 @@ def test_oldest_age_is_that_of_the_head() -> None:
     assert one.oldest_age(15.0) == 3.0
 
 
-def test_add_tells_when_a_waiter_may_be_waiting() -> None:
+def test_add_returns_whether_buffer_was_empty() -> None:
     one = buffer()
     assert one.add([arrival(1), arrival(2)], 0.0)
     assert not one.add([arrival(3)], 0.0)
@@ -229,7 +229,7 @@ def test_add_tells_when_a_waiter_may_be_waiting() -> None:
 
 @pytest.mark.rule("RA-6")
 @given(st.lists(st.booleans(), max_size=30))
-def test_remove_keeps_the_order_of_both_halves(kept: list[bool]) -> None:
+def test_remove_keeps_order_of_removed_and_remaining_messages(kept: list[bool]) -> None:
     one = buffer()
     if kept:
         one.add([arrival(number, persistent=persistent) for number, persistent in enumerate(kept)], 0.0)
@@ -312,7 +312,7 @@ TestBufferMachine = BufferMachine.TestCase
 
 
 @pytest.mark.rule("RA-11")
-def test_aged_names_the_head_that_waited_long_enough() -> None:
+def test_older_than_returns_old_messages_with_their_ages() -> None:
     """RA-11: by batches, with the age of each; messages that left from the middle never make another look older."""
     one = buffer()
     one.plan_request()
@@ -328,7 +328,7 @@ def test_aged_names_the_head_that_waited_long_enough() -> None:
     assert len(one.older_than(40.0, 10.0)) == 4
 
 
-def test_the_buffer_can_be_read_while_another_thread_pops() -> None:
+def test_buffer_can_be_read_while_another_thread_pops() -> None:
     """Without the GIL, iterating over the deque itself raises RuntimeError."""
     shared = buffer(window=500)
     shared.add([arrival(number) for number in range(500)], 0.0)

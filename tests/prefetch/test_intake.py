@@ -43,7 +43,7 @@ def test_no_demand_before_start_and_after_stop(receiver: Any, attached: Attached
 
 
 @pytest.mark.rule("RA-10")
-def test_one_request_a_crossing(receiver: Any, attached: Attached) -> None:
+def test_one_request_is_sent_per_refill_threshold(receiver: Any, attached: Attached) -> None:
     intake = attached(window=8)
     intake.start()
     for _ in range(16):
@@ -55,7 +55,7 @@ def test_one_request_a_crossing(receiver: Any, attached: Attached) -> None:
 
 
 @pytest.mark.rule("RA-9")
-def test_demand_is_taken_back_when_messages_turn_out_large(receiver: Any, attached: Attached) -> None:
+def test_demand_is_withdrawn_when_messages_become_large(receiver: Any, attached: Attached) -> None:
     """RA-9: asked for by the size of small ones; what then comes is large, so the rest is asked for by that size."""
     intake = attached(window=1000, window_bytes=100_000)
     intake.start()
@@ -77,7 +77,7 @@ def test_demand_is_taken_back_when_messages_turn_out_large(receiver: Any, attach
 
 
 @pytest.mark.rule("RA-9")
-def test_what_a_provider_does_not_take_back_stays_unless_the_end_came_first(receiver: Any, attached: Attached) -> None:
+def test_surplus_that_cannot_be_refused_stays_buffered_unless_closed(receiver: Any, attached: Attached) -> None:
     wakes: list[int] = []
     intake = attached(window=1000, window_bytes=100_000, on_arrival=lambda: wakes.append(1))
     receiver.demand = 10
@@ -110,7 +110,7 @@ def test_only_non_persistent_messages_are_taken_in_one_call(receiver: Any, attac
 
 
 @pytest.mark.rule("IF-17")
-def test_a_trigger_counts_what_it_has_out(receiver: Any, attached: Attached) -> None:
+def test_unsettled_messages_count_toward_trigger_window(receiver: Any, attached: Attached) -> None:
     intake = attached(window=4, counts_unsettled=True)
     intake.start()
     for _ in range(8):
@@ -132,7 +132,7 @@ def test_settling_twice_counts_once(receiver: Any, attached: Attached) -> None:
     assert balanced(intake)
 
 
-def test_counts_of_a_trigger_delivered_released_and_held(receiver: Any, attached: Attached) -> None:
+def test_trigger_counters_track_delivered_released_and_held(receiver: Any, attached: Attached) -> None:
     """RA-26: handed over counts as delivered whatever comes after; a duplicate that is acknowledged too."""
     intake = attached(counts_unsettled=True)
     intake.start()
@@ -151,7 +151,7 @@ def test_counts_of_a_trigger_delivered_released_and_held(receiver: Any, attached
     assert balanced(intake)
 
 
-def test_put_back_after_a_hand_over_takes_the_count_back(receiver: Any, attached: Attached) -> None:
+def test_put_back_undoes_the_delivered_count(receiver: Any, attached: Attached) -> None:
     intake = attached()
     intake.start()
     receiver.put()
@@ -164,7 +164,7 @@ def test_put_back_after_a_hand_over_takes_the_count_back(receiver: Any, attached
 
 @pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("records", [True, False])
-def test_hand_over_is_recorded_for_persistent_ones_where_declared(receiver: Any, attached: Attached, records: bool) -> None:
+def test_delivery_of_persistent_messages_is_recorded_if_backend_requires(receiver: Any, attached: Attached, records: bool) -> None:
     intake = attached(records_hand_over=records)
     intake.start()
     receiver.put()
@@ -176,7 +176,7 @@ def test_hand_over_is_recorded_for_persistent_ones_where_declared(receiver: Any,
 
 
 @pytest.mark.rule("RA-11")
-def test_expired_ones_are_settled_and_counted_not_handed_out(receiver: Any, attached: Attached) -> None:
+def test_expired_messages_are_settled_and_counted_but_not_delivered(receiver: Any, attached: Attached) -> None:
     clock = ManualClock()
     intake = attached(clock=clock)
     intake.start()
@@ -189,7 +189,7 @@ def test_expired_ones_are_settled_and_counted_not_handed_out(receiver: Any, atta
 
 
 @pytest.mark.rule("RA-14")
-def test_buffered_kept_ones_are_released_and_taken_ones_stay(receiver: Any, attached: Attached) -> None:
+def test_release_buffered_releases_kept_but_not_taken_messages(receiver: Any, attached: Attached) -> None:
     intake = attached(take_on_arrival=True)
     intake.start()
     for persistent in (False, True, False, True):
@@ -201,7 +201,7 @@ def test_buffered_kept_ones_are_released_and_taken_ones_stay(receiver: Any, atta
 
 @pytest.mark.rule("RA-16")
 @pytest.mark.parametrize(("discard", "left", "report"), [(True, 0, CloseReport(0, 1, 2)), (False, 2, CloseReport(0, 1, 0))])
-def test_close_releases_kept_and_drops_taken_unless_told(
+def test_close_releases_kept_and_optionally_discards_taken_messages(
     receiver: Any, attached: Attached, discard: bool, left: int, report: CloseReport
 ) -> None:
     intake = attached(take_on_arrival=True)
@@ -215,7 +215,7 @@ def test_close_releases_kept_and_drops_taken_unless_told(
 
 
 @pytest.mark.rule("IF-27")
-def test_close_may_keep_the_receiver_for_what_is_unsettled(receiver: Any, attached: Attached) -> None:
+def test_close_can_keep_receiver_open_for_unsettled_messages(receiver: Any, attached: Attached) -> None:
     intake = attached()
     intake.start()
     receiver.put()
@@ -227,7 +227,7 @@ def test_close_may_keep_the_receiver_for_what_is_unsettled(receiver: Any, attach
     assert receiver.closed
 
 
-def test_close_goes_on_when_the_provider_does_not_answer(receiver: Any, attached: Attached) -> None:
+def test_close_completes_when_broker_does_not_respond(receiver: Any, attached: Attached) -> None:
     intake = attached()
     intake.start()
     receiver.put()
@@ -237,7 +237,7 @@ def test_close_goes_on_when_the_provider_does_not_answer(receiver: Any, attached
 
 
 @pytest.mark.rule("IF-9")
-def test_what_arrives_after_the_end_goes_back(receiver: Any, attached: Attached) -> None:
+def test_message_arriving_after_close_is_released(receiver: Any, attached: Attached) -> None:
     intake = attached()
     intake.start()
     intake.close(None)
@@ -248,7 +248,7 @@ def test_what_arrives_after_the_end_goes_back(receiver: Any, attached: Attached)
 
 
 @pytest.mark.rule("IF-18")
-def test_drain_takes_demand_back_and_asks_again_only_with_a_window(receiver: Any, attached: Attached) -> None:
+def test_drain_withdraws_demand_and_requests_window_again(receiver: Any, attached: Attached) -> None:
     intake = attached(window=5)
     intake.start()
     assert intake.drain(None)
@@ -257,7 +257,7 @@ def test_drain_takes_demand_back_and_asks_again_only_with_a_window(receiver: Any
 
 
 @pytest.mark.rule("IF-18")
-def test_a_drain_that_is_late_asks_the_link_that_came_meanwhile(receiver: Any) -> None:
+def test_timed_out_drain_requests_window_on_new_connection(receiver: Any) -> None:
     """Nobody else would before the next receive, and a listener has none."""
     kind = type(receiver)
     old, new = kind(), kind()
@@ -283,7 +283,7 @@ def test_a_drain_that_is_late_asks_the_link_that_came_meanwhile(receiver: Any) -
 
 
 @pytest.mark.rule("IF-18")
-def test_a_drain_that_is_late_asks_for_what_was_taken_meanwhile(receiver: Any, attached: Attached) -> None:
+def test_timed_out_drain_replaces_messages_consumed_during_drain(receiver: Any, attached: Attached) -> None:
     intake = attached(window=4)
     intake.start()
     for _ in range(4):
@@ -301,7 +301,7 @@ def test_a_drain_that_is_late_asks_for_what_was_taken_meanwhile(receiver: Any, a
 
 
 @pytest.mark.rule("IF-16")
-def test_without_a_window_demand_exists_only_when_wanted(receiver: Any, attached: Attached) -> None:
+def test_zero_window_has_demand_only_after_request_one(receiver: Any, attached: Attached) -> None:
     intake = attached(window=0)
     intake.start()
     assert receiver.requests == []
@@ -313,7 +313,7 @@ def test_without_a_window_demand_exists_only_when_wanted(receiver: Any, attached
 
 
 @pytest.mark.rule("RA-13")
-def test_without_a_window_too_there_is_demand_again_when_the_application_asks(receiver: Any, attached: Attached) -> None:
+def test_request_one_restores_demand_after_idle_release(receiver: Any, attached: Attached) -> None:
     """A listener missed a message for good that came after its demand had been taken back."""
     intake = attached(window=0)
     intake.start()
@@ -325,7 +325,7 @@ def test_without_a_window_too_there_is_demand_again_when_the_application_asks(re
     assert bodies(intake.take(5)) == ["2"]
 
 
-def test_a_provider_that_cannot_drain_keeps_its_demand(receiver: Any, attached: Attached) -> None:
+def test_provider_that_cannot_drain_keeps_its_demand(receiver: Any, attached: Attached) -> None:
     receiver.can_drain = False
     intake = attached(window=3)
     intake.start()
@@ -334,7 +334,7 @@ def test_a_provider_that_cannot_drain_keeps_its_demand(receiver: Any, attached: 
 
 
 @pytest.mark.rule("IF-40")
-def test_an_exception_in_a_request_leaves_the_demand_to_be_resolved(receiver: Any, attached: Attached) -> None:
+def test_interrupted_request_leaves_demand_unknown_until_drain(receiver: Any, attached: Attached) -> None:
     """What the provider then owes is not known; a drain makes it known, and the window is asked for once."""
     intake = attached(window=3)
     request = receiver.request
@@ -351,7 +351,7 @@ def test_an_exception_in_a_request_leaves_the_demand_to_be_resolved(receiver: An
     assert (receiver.demand, intake.counters.granted, intake.demand_unknown) == (3, 3, False)
 
 
-def test_rings_once_a_batch_and_only_where_somebody_may_wait(receiver: Any, attached: Attached) -> None:
+def test_on_arrival_is_called_only_when_buffer_was_empty(receiver: Any, attached: Attached) -> None:
     wakes: list[int] = []
     intake = attached(on_arrival=lambda: wakes.append(1))
     receiver.supply = []
@@ -364,7 +364,7 @@ def test_rings_once_a_batch_and_only_where_somebody_may_wait(receiver: Any, atta
     assert len(wakes) == 2
 
 
-def test_closed_by_the_peer_releases_what_was_kept_and_tells(receiver: Any, attached: Attached) -> None:
+def test_close_by_broker_drops_kept_messages_and_calls_on_closed(receiver: Any, attached: Attached) -> None:
     heard: list[Exception | None] = []
     intake = attached(take_on_arrival=True, on_closed=heard.append)
     intake.start()
@@ -378,7 +378,7 @@ def test_closed_by_the_peer_releases_what_was_kept_and_tells(receiver: Any, atta
 
 
 @pytest.mark.rule("RA-16")
-def test_what_comes_settled_when_nobody_wants_it_any_more_is_named(receiver: Any, attached: Attached) -> None:
+def test_presettled_message_arriving_after_close_is_reported_discarded(receiver: Any, attached: Attached) -> None:
     """A provider that settles what it sends has it no more."""
     gone: list[tuple[str, Sequence[str | None]]] = []
     intake = attached(on_discard=lambda name, ids: gone.append((name, ids)))

@@ -33,7 +33,7 @@ def test_every_settlement_names_its_outcome() -> None:
 
 
 @pytest.mark.rule("IF-22")
-def test_the_search_finds_what_it_looks_for() -> None:
+def test_checker_detects_settle_calls_without_outcome() -> None:
     assert without_an_outcome("receiver.settle(arrivals)\ndelivery.settle()\nreceiver.settle(arrivals, ACCEPT)") == [
         "receiver.settle(arrivals)",
         "delivery.settle()",

@@ -21,7 +21,7 @@ def balanced(intake: Intake) -> bool:
 
 
 @pytest.mark.rule("RA-13")
-def test_idle_takes_demand_back_until_asked(receiver: Any, attached: Attached) -> None:
+def test_idle_release_withdraws_demand_until_next_request(receiver: Any, attached: Attached) -> None:
     wakes: list[int] = []
     intake = attached(window=4, on_arrival=lambda: wakes.append(1))
     intake.start()
@@ -38,7 +38,7 @@ def test_idle_takes_demand_back_until_asked(receiver: Any, attached: Attached) -
 
 
 @pytest.mark.rule("RA-13")
-def test_asked_while_it_drains_grants_the_window_afterwards(receiver: Any, attached: Attached) -> None:
+def test_request_during_drain_is_granted_after_the_drain(receiver: Any, attached: Attached) -> None:
     """Nothing is requested while a drain runs, and no demand is forgotten (IF-17, IF-18)."""
     intake = attached(window=4)
     intake.start()
@@ -58,7 +58,7 @@ def test_asked_while_it_drains_grants_the_window_afterwards(receiver: Any, attac
 
 
 @pytest.mark.rule("RA-13")
-def test_a_drain_that_fails_still_gives_back(receiver: Any, attached: Attached) -> None:
+def test_idle_release_releases_messages_even_if_drain_fails(receiver: Any, attached: Attached) -> None:
     intake = attached(window=4)
     intake.start()
     receiver.put()
@@ -74,7 +74,7 @@ def test_a_drain_that_fails_still_gives_back(receiver: Any, attached: Attached) 
 
 @pytest.mark.rule("RA-11")
 @pytest.mark.parametrize("releasable", [True, False])
-def test_purge(receiver: Any, attached: Attached, releasable: bool) -> None:
+def test_purge_discards_taken_and_releases_kept_messages_if_possible(receiver: Any, attached: Attached, releasable: bool) -> None:
     """RA-11: a kept one is released where the provider can, else it stays; taken ones are dropped."""
     clock = ManualClock()
     intake = attached(window=4, take_on_arrival=True, clock=clock)

@@ -38,7 +38,7 @@ def restrict_on_rabbitmq(broker):
     ("name", "expired"),
     [("artemis", "ExpiryQueue"), ("classic", "ActiveMQ.DLQ"), ("rabbitmq", "expired"), ("rabbitmq42", "expired")],
 )
-def test_an_expired_message_is_not_retried_into_the_queue_that_it_names(name, expired, request):
+def test_expired_message_is_not_retried_into_forged_origin_queue(name, expired, request):
     broker, payouts, inbox = request.getfixturevalue(name), "payouts." + secrets.token_hex(4), INBOX
     if name.startswith("rabbitmq"):  # its rights are to exchanges
         restrict_on_rabbitmq(broker)
@@ -64,7 +64,7 @@ def test_an_expired_message_is_not_retried_into_the_queue_that_it_names(name, ex
         assert (moved.body, ORIGINAL_DESTINATION in moved.properties) == ("forged", False)
 
 
-def test_a_rejected_message_does_not_pass_for_a_workers_copy_on_classic(classic_url):
+def test_rejected_message_is_not_trusted_as_worker_dead_letter_on_classic(classic_url):
     inbox, payouts, dead = f"inbox.{secrets.token_hex(4)}", f"payouts.{secrets.token_hex(4)}", "ActiveMQ.DLQ"
     properties = {ORIGINAL_DESTINATION: f"queue:///{payouts}", FAILED_AT: time.time()}
     with connect(classic_url) as connection:
@@ -91,7 +91,7 @@ def test_a_rejected_message_does_not_pass_for_a_workers_copy_on_classic(classic_
 
 
 @pytest.mark.parametrize("outbox", [False, True])
-def test_a_reply_does_not_run_a_management_request(artemis, outbox, tmp_path):
+def test_reply_does_not_run_a_management_request(artemis, outbox, tmp_path):
     other = "other." + secrets.token_hex(4)
     worker = Worker(artemis.url, history=f"sqlite:{tmp_path / 'history.db'}")
 
@@ -121,7 +121,7 @@ print(CliRunner().invoke(retry, ["--all", "--queue", queue]).output)
 
 
 @pytest.mark.timeout(600)
-def test_a_retry_does_not_follow_a_jndi_url(tmp_path, tmp_path_factory):
+def test_retry_does_not_follow_a_jndi_url(tmp_path, tmp_path_factory):
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,
         contextmanager(started)(WildFly, tmp_path_factory) as server,

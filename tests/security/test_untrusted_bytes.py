@@ -43,7 +43,7 @@ def found(source: str) -> list[str]:
     ]
 
 
-def test_whoever_reads_what_a_stranger_says_expects_anything() -> None:
+def test_source_guards_json_recursion_and_avoids_select() -> None:
     sources = {
         path.relative_to(ROOT).as_posix(): path for folder in ("jmsclient", "backends") for path in (ROOT / folder).rglob("*.py")
     }
@@ -51,7 +51,7 @@ def test_whoever_reads_what_a_stranger_says_expects_anything() -> None:
     assert {name: lines for name, lines in wrong.items() if lines} == {}
 
 
-def test_the_search_finds_both() -> None:
+def test_checker_detects_unguarded_json_and_select_calls() -> None:
     assert found("import json\ntry:\n    json.loads(a)\nexcept ValueError:\n    json.loads(b)\n") == [
         "3: json.loads",
         "5: json.loads",

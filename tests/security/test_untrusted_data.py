@@ -52,7 +52,7 @@ def artemis(queue, address=None, routing_type=1):
         "queue:///java:rmi:a?jndi=true", pytest.param("a" * 70_000, id="long"),
     ],
 )  # fmt: skip
-def test_a_name_that_is_not_plain_is_refused(uri, for_reply):
+def test_unsafe_destination_name_from_message_is_refused(uri, for_reply):
     with pytest.raises(InvalidDestinationError, match="comes from a message"):
         plain_destination(uri, for_reply=for_reply)
 
@@ -60,7 +60,7 @@ def test_a_name_that_is_not_plain_is_refused(uri, for_reply):
 @pytest.mark.parametrize(
     "uri", ["orders:eu", "a::b", "topic:///a.#", "/exchanges/a/b", "java:/jms/a?jndi=true", "queue:///temp-queue://ID:a-1:1"]
 )
-def test_an_ordinary_name_is_accepted(uri):
+def test_ordinary_name_is_accepted(uri):
     assert plain_destination(uri) == parse_destination(uri)
 
 
@@ -91,7 +91,7 @@ def test_only_a_reply_keeps_its_queue_manager():
         (letter(BY_WORKER, expiration=1.0), None),
     ],
 )
-def test_an_origin_is_trusted_if_all_records_agree(content, expected):
+def test_origin_is_trusted_if_all_records_agree(content, expected):
     if expected is None:
         with pytest.raises(InvalidDestinationError):
             origin_of(content, Queue("DLQ"), hidden_moves=True)
@@ -100,7 +100,7 @@ def test_an_origin_is_trusted_if_all_records_agree(content, expected):
         assert (origin.destination.name, origin.by_worker) == expected
 
 
-def test_a_malformed_dead_letter_does_not_stop_the_others():
+def test_malformed_dead_letter_does_not_stop_the_others():
     with connect("embedded:") as connection:
         for origin in ("queue:///a?x=1", "queue:///a?persistence=NON", 7, "queue:///rmi:a?jndi=true", "queue:///a"):
             connection.send("DLQ", str(origin), properties={ORIGINAL_DESTINATION: origin})
@@ -110,7 +110,7 @@ def test_a_malformed_dead_letter_does_not_stop_the_others():
         assert len(list(connection.create_session().create_browser("DLQ"))) == 4
 
 
-def test_a_retry_does_not_decide_a_parked_message_with_the_same_id():
+def test_retry_does_not_decide_a_parked_message_with_the_same_id():
     history, key = MemoryHistory(), {"trigger": "pay", "id": "17", "source": "uuid", "token": "t"}
     history.exchange([Claim(**key), Park(**key, envelope=b"payment", reason="abandoned")])
     message = Message.received(letter(BY_WORKER | {TRIGGER: "pay", "uuid": "17"}), 1)
@@ -119,7 +119,7 @@ def test_a_retry_does_not_decide_a_parked_message_with_the_same_id():
     assert (entry.decision, entry.copies) == (None, 0)
 
 
-def test_a_join_member_returns_to_the_queue_that_it_was_consumed_from(jms, monkeypatch, tmp_path):
+def test_join_member_returns_to_the_queue_that_it_was_consumed_from(jms, monkeypatch, tmp_path):
     header = PlainContent.header
     monkeypatch.setattr(PlainContent, "header", lambda self, name: "queue:///pay" if name == "destination" else header(self, name))
     worker = Worker(history=f"sqlite:{tmp_path / 'history.db'}")
@@ -134,7 +134,7 @@ def test_a_join_member_returns_to_the_queue_that_it_was_consumed_from(jms, monke
     assert sorted(one.properties[ORIGINAL_DESTINATION] for one in jms.dead_letters) == ["queue:///a", "queue:///b"]
 
 
-def test_the_origin_of_a_topic_keeps_its_first_level(jms):
+def test_origin_of_a_topic_keeps_its_first_level(jms):
     worker = Worker(history="memory:")
 
     @worker.trigger("topic://prices/tea")
@@ -147,12 +147,12 @@ def test_the_origin_of_a_topic_keeps_its_first_level(jms):
     assert origin_of(dead.content).destination.route == "topic://prices/tea"
 
 
-def test_a_dead_letter_is_found_by_the_id_that_its_sender_got():
+def test_dead_letter_is_found_by_original_message_id():
     assert DeadLetterFilter(ids=("ID:1",))(Message.received(letter({"JMS_jmsclient_original_id": "ID:1"}, message_id="ID:2"), 1))
 
 
 @pytest.mark.parametrize("text", ["a b", "'; echo x; '", 'a" & echo x & "', "%PATH%", "a\\", 'a\\"b', "a^b|c>d", "é", ""])
-def test_a_quoted_argument_reaches_the_program_unchanged(text):
+def test_quoted_argument_reaches_the_program_unchanged(text):
     assert shlex.split(quote_argument(text, "ID", windows=False)) == [text]
     program = f'{quote_argument(sys.executable, "python")} -S -c "import sys; print(ascii(sys.argv[1:]))"'
     assert subprocess.check_output(f"{program} {quote_argument(text, 'ID')}", shell=True, text=True).strip() == ascii([text])
@@ -162,30 +162,30 @@ def test_a_quoted_argument_reaches_the_program_unchanged(text):
     ("text", "quoted"),
     [("a&b", '"a&b"'), ('"&', '"""&"'), ("%A%", '^%"A"^%'), ("a \\", '"a \\\\"'), ("$(a)", "ID"), ("`a`", "ID"), ("a\nb", "ID")],
 )
-def test_quoting_for_windows(text, quoted):
+def test_arguments_are_quoted_for_windows_shell(text, quoted):
     assert quote_argument(text, "ID", windows=True) == quoted
 
 
 @pytest.mark.parametrize("uri", ["\ud800", "a?vendor.\ud800=1", "a?targetClient=\ud800"])
-def test_a_surrogate_in_a_destination_is_refused(uri):
+def test_surrogate_in_a_destination_is_refused(uri):
     with pytest.raises(InvalidDestinationError):
         parse_destination(uri)
 
 
 @pytest.mark.parametrize("arguments", [{"url": "amqp://127.0.0.1/\ud800"}, {"url": "embedded:", "password": "\ud800"}])
-def test_a_surrogate_in_a_url_is_refused(arguments):
+def test_surrogate_in_a_url_is_refused(arguments):
     with pytest.raises(ConfigurationError, match="surrogate"):
         connect(**arguments)
 
 
 @pytest.mark.parametrize("start", ["sqlite:", "redis://127.0.0.1/", "postgresql://127.0.0.1/"])
-def test_a_surrogate_in_a_history_url_is_refused(start):
+def test_surrogate_in_a_history_url_is_refused(start):
     with pytest.raises(ConfigurationError, match="surrogate"):
         open_history(start + "\ud800")
 
 
 @pytest.mark.parametrize("number", ["9" * 5000, "0x" + "f" * 5000], ids=["decimal", "hexadecimal"])
-def test_a_huge_number_in_the_settings_file_is_refused(number, tmp_path):
+def test_huge_number_in_the_settings_file_is_refused(number, tmp_path):
     (path := tmp_path / "jmsclient.toml").write_text(f"workers = {number}")
     with pytest.raises(ConfigurationError, match="too long"):
         read_file(path)

@@ -167,7 +167,7 @@ class Maker:
         return self.chance.choice(FLAGS)
 
 
-def test_generated_selectors_have_the_verdicts_of_artemis(artemis_says: Verdicts) -> None:
+def test_generated_selectors_evaluate_as_in_artemis(artemis_says: Verdicts) -> None:
     maker = Maker(SEED)
     cases = [maker.case() for _ in range(CASES)]
     differing = [
@@ -216,12 +216,12 @@ AGREED = (
 )
 
 
-def test_what_is_at_the_edge_of_the_language_is_taken_as_artemis_takes_it(artemis_says: Verdicts) -> None:
+def test_edge_case_selectors_evaluate_as_in_artemis(artemis_says: Verdicts) -> None:
     cases = [Case(text, MESSAGE) for text in AGREED]
     assert {case.selector: case.ours() for case in cases} == dict(zip(AGREED, artemis_says(cases), strict=True))
 
 
-def test_each_difference_is_known_and_has_a_reason(artemis_says: Verdicts) -> None:
+def test_documented_differences_from_artemis_still_hold(artemis_says: Verdicts) -> None:
     cases = [Case(text, MESSAGE) for text in DIFFERENCES]
     found = {case.selector: (theirs, case.ours()) for case, theirs in zip(cases, artemis_says(cases), strict=True)}
     assert found == {text: (theirs, ours) for text, (theirs, ours, _) in DIFFERENCES.items()}

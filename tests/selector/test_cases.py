@@ -34,7 +34,7 @@ class ForeignContent(Content):
 # ------------------------------------------------------------------------------------------------------------------
 
 
-def test_a_hyphen_in_a_selector_subtracts_and_never_names_an_odd_property() -> None:
+def test_hyphen_is_subtraction_not_part_of_property_name() -> None:
     by_difference, by_name = compile_selector("my-prop = 7 - 2"), compile_selector("my-prop = 6")
     assert by_difference is not None
     assert by_name is not None
@@ -44,7 +44,7 @@ def test_a_hyphen_in_a_selector_subtracts_and_never_names_an_odd_property() -> N
 
 
 @pytest.mark.parametrize("text", ["x-opt.y = 1", "1abc = 1", "a.b = 1", "NULL = 1", "and = 1", "Escape = 1", "JMSFoo = 1"])
-def test_odd_names_are_no_identifiers(text: str) -> None:
+def test_illegal_identifiers_are_refused(text: str) -> None:
     with pytest.raises(InvalidSelectorError, match="column"):
         compile_selector(text)
 
@@ -81,7 +81,7 @@ NULLS = {"t": True, "f": False, "x": 93, "z": None}
         "x NOT BETWEEN nope AND 100",
     ],
 )
-def test_unknown_is_no_match(text: str, selects: Selects) -> None:
+def test_unknown_result_does_not_match(text: str, selects: Selects) -> None:
     assert not selects(text, NULLS)
 
 
@@ -97,7 +97,7 @@ def test_unknown_is_no_match(text: str, selects: Selects) -> None:
         "x NOT BETWEEN nope AND 10",
     ],
 )
-def test_known_in_spite_of_an_unknown_part(text: str, selects: Selects) -> None:
+def test_condition_with_unknown_operand_can_still_be_true(text: str, selects: Selects) -> None:
     assert selects(text, NULLS)
 
 
@@ -126,24 +126,24 @@ ODD = "[ab]+(c|d)^{2}"
         ("abc", "'ABC'", False),
     ],
 )
-def test_like_and_its_opposite(value: str, pattern: str, matches: bool, selects: Selects) -> None:
+def test_like_and_not_like_give_opposite_results(value: str, pattern: str, matches: bool, selects: Selects) -> None:
     assert selects(f"s LIKE {pattern}", {"s": value}) is matches
     assert selects(f"s NOT LIKE {pattern}", {"s": value}) is not matches
 
 
-def test_a_number_is_like_nothing(selects: Selects) -> None:
+def test_like_does_not_match_numbers(selects: Selects) -> None:
     assert not selects("n LIKE '5'", {"n": 5})
 
 
 @pytest.mark.parametrize("escape", ["ab", ""])
-def test_an_escape_is_one_character(escape: str) -> None:
+def test_escape_is_one_character(escape: str) -> None:
     with pytest.raises(InvalidSelectorError, match=f"column 18: ESCAPE takes one character, not {len(escape)}"):
         compile_selector(f"s LIKE '' ESCAPE '{escape}'")
 
 
 @pytest.mark.parametrize("value", ["a" * 10_000, "a" * 9_999 + "b", "ab" * 4_999 + "aa"], ids=["as", "as and b", "pairs"])
 @pytest.mark.parametrize("pattern", ["%a%a%a%a%a%b", "%a_a%a_a%a_a%a_b", "%_a_a_a_a_a_a_a_b_%"])
-def test_a_pattern_goes_through_a_long_value_once(value: str, pattern: str, selects: Selects) -> None:
+def test_like_does_not_backtrack_on_long_values(value: str, pattern: str, selects: Selects) -> None:
     start = time.perf_counter()
     selects(f"s LIKE '{pattern}'", {"s": value})
     assert time.perf_counter() - start < 0.5
@@ -165,7 +165,7 @@ CITY = {"city": "Oslo", "load": 70, "unit": "kg"}
         "city='Oslo' and not load>70 or unit like 'x%'",
     ],
 )
-def test_not_before_and_before_or(text: str, selects: Selects) -> None:
+def test_operator_precedence_is_not_then_and_then_or(text: str, selects: Selects) -> None:
     assert selects(text, CITY)
 
 
@@ -179,7 +179,7 @@ def test_not_before_and_before_or(text: str, selects: Selects) -> None:
         "load = 70 -- note",
     ],
 )
-def test_no_match(text: str, selects: Selects) -> None:
+def test_false_conditions_do_not_match(text: str, selects: Selects) -> None:
     assert not selects(text, CITY)
 
 
@@ -198,11 +198,11 @@ BROKEN = [
 
 
 @pytest.mark.parametrize("text", BROKEN)
-def test_refused_when_presented(text: str) -> None:
+def test_malformed_selector_is_refused_at_compile_time(text: str) -> None:
     with pytest.raises(InvalidSelectorError, match=r"^selector, column \d+: .*; here: .*>>>"):
         compile_selector(text)
 
 
 @pytest.mark.parametrize("text", [None, "", " ", " \t\r\n\f"])
-def test_nothing_is_no_selector(text: str | None) -> None:
+def test_blank_selector_compiles_to_none(text: str | None) -> None:
     assert compile_selector(text) is None

@@ -57,13 +57,13 @@ AFTER_A_VALUE = "expected an arithmetic operator, AND, OR or the end of the sele
         ("a = 089", "column 5: a number that begins with 0 is octal"),
     ],
 )
-def test_the_column_what_was_found_and_what_was_expected(text: str, message: str) -> None:
+def test_error_reports_column_found_token_and_expected_token(text: str, message: str) -> None:
     with pytest.raises(InvalidSelectorError) as raised:
         compile_selector(text)
     assert str(raised.value).startswith(f"selector, {message}")
 
 
-def test_a_long_selector_is_shown_around_the_fault_in_one_line() -> None:
+def test_error_shows_one_line_excerpt_of_long_selector() -> None:
     text = "a = 1 AND\n" * 20 + "b ! 2 AND\tc = 3" + "\nAND d = 4" * 20
     with pytest.raises(InvalidSelectorError) as raised:
         compile_selector(text)
@@ -74,18 +74,18 @@ def test_a_long_selector_is_shown_around_the_fault_in_one_line() -> None:
 
 
 @pytest.mark.parametrize("opening", ["NOT (", "1 + (", "a AND ("])
-def test_what_is_nested_too_deep_is_refused(opening: str) -> None:
+def test_deeply_nested_selector_is_refused(opening: str) -> None:
     deep = opening * 5000 + "a" + ")" * 5000
     with pytest.raises(InvalidSelectorError, match="more than 100 nested conditions"):
         compile_selector(f"a = {deep}" if "+" in opening else deep)
 
 
-def test_what_is_long_but_flat_is_fine() -> None:
+def test_long_flat_selector_compiles() -> None:
     for text in (" AND ".join(["a"] * 5000), "a = 1" + " + 1" * 5000, "NOT " * 5000 + "a", "(" * 5000 + "a" + ")" * 5000):
         assert compile_selector(text) is not None
 
 
 @pytest.mark.parametrize("given", [5, b"a = 1", ["a = 1"], True])
-def test_what_is_no_text_is_no_selector(given: object) -> None:
+def test_non_string_selector_is_refused(given: object) -> None:
     with pytest.raises(InvalidSelectorError, match="expected a string or None"):
         compile_selector(given)  # type: ignore[arg-type]

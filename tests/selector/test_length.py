@@ -16,7 +16,7 @@ def test_one_character_over_the_limit_is_refused():
         compile_selector(LONGEST + " ")
 
 
-def test_a_subscription_stored_before_the_limit_keeps_its_messages(tmp_path, monkeypatch):
+def test_subscription_stored_before_the_limit_keeps_its_messages(tmp_path, monkeypatch):
     url, topic = f"embedded:?store={tmp_path}/store.db", "topic://news"
     with monkeypatch.context() as patch, jmsclient.connect(url, client_id="shop") as connection:
         for module in ("jmsclient.jms.receiving.consumer_factory", "jmsclient_embedded.local.receiver"):

@@ -203,7 +203,7 @@ def worth(tree: Any, properties: dict[str, Any]) -> Any:
 
 
 @given(CONDITIONS, PROPERTIES)
-def test_the_compiled_selector_agrees_with_the_interpreter(tree: Any, properties: dict[str, Any]) -> None:
+def test_compiled_selector_agrees_with_the_interpreter(tree: Any, properties: dict[str, Any]) -> None:
     content = PlainContent(kind=MessageKind.TEXT, body="", properties=properties)
     text, expected = written(tree), as_condition(worth(tree, properties))
     selector, unless, opposite = compile_selector(text), compile_selector(f"NOT ({text})"), compile_selector(f"({text}) OR TRUE")
@@ -215,7 +215,7 @@ def test_the_compiled_selector_agrees_with_the_interpreter(tree: Any, properties
 
 
 @given(st.text("ab\n", max_size=12), patterns())
-def test_like_agrees_with_trying_everything(value: str, how: tuple[str, str | None]) -> None:
+def test_like_agrees_with_brute_force_matcher(value: str, how: tuple[str, str | None]) -> None:
     pattern, escape = how
     selector = compile_selector(written(("like", ("name", "s"), how, False)))
     assert selector is not None
@@ -228,7 +228,7 @@ WORDS += " escape true FALSE JMSType JMSFoo x-y x.y ; # \x00 ß 🙂 '%' \ud800"
 
 
 @given(st.one_of(st.text(), st.lists(st.sampled_from(WORDS.split(" ")), max_size=14).map(" ".join)))
-def test_any_text_compiles_or_is_refused_and_what_compiles_never_raises(text: str) -> None:
+def test_arbitrary_text_is_refused_or_evaluates_without_error(text: str) -> None:
     refusal, selector = "", None
     try:
         selector = compile_selector(text)
@@ -243,7 +243,7 @@ def test_any_text_compiles_or_is_refused_and_what_compiles_never_raises(text: st
 
 
 @pytest.mark.parametrize("special", ["a LIKE '%'", "a = 1", "a BETWEEN 1 AND 2"])
-def test_the_interpreter_itself_sees_the_difference(special: str) -> None:
+def test_reference_interpreter_yields_true_false_and_unknown(special: str) -> None:
     """A guard of the guard: the values above make each of these true, false and unknown."""
     trees = {
         "a LIKE '%'": ("like", ("name", "a"), ("%", None), False),

@@ -51,7 +51,7 @@ LONG_MIN, LONG_MAX = -(2**63), 2**63 - 1
         ("(('a'))", "a"),
     ],
 )
-def test_a_literal_equals_its_value_and_nothing_near_it(literal: str, value: Any, selects: Selects) -> None:
+def test_literal_equals_only_its_exact_value(literal: str, value: Any, selects: Selects) -> None:
     assert selects(f"v = {literal}", {"v": value})
     assert selects(f"{literal} = v", {"v": value})
     assert not selects(f"v <> {literal}", {"v": value})
@@ -84,12 +84,12 @@ def test_a_literal_equals_its_value_and_nothing_near_it(literal: str, value: Any
         ("2147483647 + 1 = 2147483648", {}),  # an exact literal is a long
     ],
 )
-def test_arithmetic_as_java_does_it(text: str, properties: dict[str, Any], selects: Selects) -> None:
+def test_arithmetic_follows_java_semantics(text: str, properties: dict[str, Any], selects: Selects) -> None:
     assert selects(text, properties)
 
 
 @pytest.mark.parametrize("division", ["1 / 0", "1 / 0.0", "a / 0", "1. / zero", "a / (1 - 1)", "0 / 0"])
-def test_a_division_by_zero_is_unknown_never_an_exception(division: str, selects: Selects) -> None:
+def test_division_by_zero_is_unknown_never_an_exception(division: str, selects: Selects) -> None:
     properties = {"a": 5, "zero": 0}
     assert not selects(f"{division} = 0", properties)
     assert not selects(f"NOT ({division} = 0)", properties)
@@ -101,7 +101,7 @@ def test_a_division_by_zero_is_unknown_never_an_exception(division: str, selects
     "comparison",
     ["s = 5", "s <> 5", "n = '5'", "n <> '5'", "n = TRUE", "n <> TRUE", "s > 5", "t < 5", "t >= s", "s >= s", "'a' = 1"],
 )
-def test_a_comparison_of_unlike_types_is_false_not_unknown(comparison: str, selects: Selects) -> None:
+def test_comparison_of_unlike_types_is_false_not_unknown(comparison: str, selects: Selects) -> None:
     properties = {"s": "5", "n": 5, "t": True}
     assert not selects(comparison, properties)
     assert selects(f"NOT ({comparison})", properties)
@@ -141,7 +141,7 @@ def test_a_comparison_of_unlike_types_is_false_not_unknown(comparison: str, sele
         ("s NOT BETWEEN 1 AND 9", False),
     ],
 )
-def test_values_by_type(text: str, expected: bool, selects: Selects) -> None:
+def test_operators_respect_operand_types(text: str, expected: bool, selects: Selects) -> None:
     assert selects(text, {"s": "5", "n": 5, "d": 5.0, "t": True, "one": 1}) is expected
 
 
@@ -151,11 +151,11 @@ class Size(enum.IntEnum):
     LARGE = 3
 
 
-def test_a_number_of_a_type_of_its_own_is_a_number(selects: Selects) -> None:
+def test_int_subclass_is_treated_as_number(selects: Selects) -> None:
     assert selects("n = 3 AND n + 1 = 4 AND n > 2.5 AND n BETWEEN 1 AND 3", {"n": Size.LARGE})
 
 
-def test_keywords_in_any_case_and_any_white_space(selects: Selects) -> None:
+def test_keyword_case_and_whitespace_are_ignored(selects: Selects) -> None:
     assert selects("nOt a\tiS\r\nNull\fAnD\n a bEtWeEn 1 aNd 2 Or fAlSe", {"a": 1})
 
 
@@ -181,7 +181,7 @@ def test_header_fields_have_the_values_of_jms(selects: Selects) -> None:
 
 
 @pytest.mark.rule("IF-11")
-def test_the_delivery_count_comes_from_whoever_delivers_and_never_from_the_sender() -> None:
+def test_delivery_count_ignores_value_set_by_sender() -> None:
     selector = compile_selector("JMSXDeliveryCount > 1")
     assert selector is not None
     plain = PlainContent(kind=MessageKind.TEXT, body="")
@@ -209,14 +209,14 @@ def test_every_name_that_a_property_can_have_is_an_identifier(name: str) -> None
     assert selector.identifiers == {name}
 
 
-def test_a_selector_says_what_it_is() -> None:
+def test_selector_exposes_identifiers_and_repr() -> None:
     selector = compile_selector("a = 1 AND (b LIKE 'x' OR NOT -c + d * 2 BETWEEN e AND f) AND g IN ('h') AND JMSType IS NULL")
     assert selector is not None
     assert selector.identifiers == {"a", "b", "c", "d", "e", "f", "g", "JMSType"}
     assert repr(compile_selector("a = 1")) == "<Selector 'a = 1'>"
 
 
-def test_the_parser_is_loaded_with_the_first_selector_and_not_before() -> None:
+def test_parser_is_imported_lazily() -> None:
     program = (
         "import sys; from jmsclient.selector import compile_selector; compile_selector(None); compile_selector(' ');"
         "before = 'lark' in sys.modules; compile_selector('a = 1'); print(before, 'lark' in sys.modules)"
@@ -225,7 +225,7 @@ def test_the_parser_is_loaded_with_the_first_selector_and_not_before() -> None:
     assert answer.stdout.split() == ["False", "True"]
 
 
-def test_an_error_can_be_pickled() -> None:
+def test_error_can_be_pickled() -> None:
     with pytest.raises(InvalidSelectorError) as raised:
         compile_selector("a = ")
     assert str(pickle.loads(pickle.dumps(raised.value))) == str(raised.value)

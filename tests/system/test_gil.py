@@ -17,7 +17,7 @@ def stderr_of(program: str, **environment: str) -> str:
     return subprocess.run(command, env=os.environ | environment, capture_output=True, text=True, timeout=100, check=True).stderr
 
 
-def test_the_import_warns_once_and_names_the_remedy() -> None:
+def test_import_warns_once_and_names_the_remedy() -> None:
     if FREE_THREADED:
         stderr = stderr_of("import jmsclient, jmsclient.aio", PYTHON_GIL="0")
     else:
@@ -27,11 +27,11 @@ def test_the_import_warns_once_and_names_the_remedy() -> None:
     assert stderr.count("RuntimeWarning") == 1
 
 
-def test_the_remedy_ends_the_warning() -> None:
+def test_enabling_the_gil_silences_the_warning() -> None:
     assert stderr_of("import jmsclient", PYTHON_GIL="1") == ""
 
 
 @pytest.mark.filterwarnings("error")
-def test_a_python_that_cannot_disable_the_gil_gives_no_warning(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_python_that_cannot_disable_the_gil_gives_no_warning(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delattr(sys, "_is_gil_enabled", raising=False)
     warn_if_gil_disabled()

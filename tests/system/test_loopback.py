@@ -22,7 +22,7 @@ def connect_without_key(path):
 
 
 @pytest.mark.parametrize("key", [b"", b"x" * 5, bytes(loopback.KEY_BYTES)], ids=["none", "short", "wrong"])
-def test_a_client_without_the_key_is_not_served(path, key):
+def test_client_without_the_key_is_not_served(path, key):
     requests = []
     with ControlSocket(path, requests.append), connect_without_key(path) as client, suppress(OSError):
         client.sendall(key + b"{}\n")
@@ -31,7 +31,7 @@ def test_a_client_without_the_key_is_not_served(path, key):
     assert requests == []
 
 
-def test_silent_clients_are_limited_and_delay_no_other(path, monkeypatch):
+def test_idle_clients_are_limited_and_do_not_block_others(path, monkeypatch):
     monkeypatch.setattr(loopback, "MAX_PENDING", 3)
     with ControlSocket(path, dict), ExitStack() as stack:
         silent = [stack.enter_context(connect_without_key(path)) for _ in range(4)]
@@ -51,7 +51,7 @@ def test_another_program_on_the_port_is_refused(path):
                 connecting.result()
 
 
-def test_a_stale_file_is_replaced_and_a_live_one_is_not(path):
+def test_only_a_stale_address_file_is_replaced(path):
     loopback.listen(path, 1).close()
     with ControlSocket(path, dict):
         with pytest.raises(ConfigurationError, match="another worker"):
@@ -60,14 +60,14 @@ def test_a_stale_file_is_replaced_and_a_live_one_is_not(path):
 
 
 @pytest.mark.parametrize("content", ["", "my notes"])
-def test_another_kind_of_file_is_kept(path, content):
+def test_unrelated_file_at_socket_path_is_not_overwritten(path, content):
     path.write_text(content)
     with pytest.raises(ConfigurationError, match="move or remove it"):
         ControlSocket(path, dict).start()
     assert path.read_text() == content
 
 
-def test_the_address_file_must_belong_to_this_user(path, monkeypatch):
+def test_address_file_must_belong_to_this_user(path, monkeypatch):
     with closing(loopback.listen(path, 1)):
         monkeypatch.setattr(loopback, "has_trusted_owner", lambda *_: False)
         with pytest.raises(PermissionError, match="another user"):

@@ -61,6 +61,6 @@ print("elsewhere", is_dead(owner))
         pytest.param(LIVENESS, ["running False", "zombie True", "exited True", "elsewhere False"], id="dead worker"),
     ],
 )
-def test_simulated_macos(tmp_path, program, expected):
+def test_fullfsync_and_dead_worker_detection_work_on_simulated_macos(tmp_path, program, expected):
     done = subprocess.run([sys.executable, "-c", MACOS + program], cwd=tmp_path, capture_output=True, text=True, timeout=100)
     assert done.stdout.splitlines() == expected, done.stderr

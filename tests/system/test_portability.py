@@ -90,7 +90,7 @@ def test_reload_restarts_the_worker_gracefully(project):
 
 
 @pytest.mark.slow
-def test_a_killed_worker_is_seen_dead_and_frees_its_store(project):
+def test_killed_worker_is_detected_as_dead_and_frees_its_store(project):
     send(project, "first")
     running = project.start("run", "app:worker")
     running.wait_for("booked first")
@@ -112,7 +112,7 @@ def tls_url(request):
 
 @pytest.mark.real
 @pytest.mark.parametrize("fixture", ["artemis_url", "tls_url"])
-def test_amqp_with_threads_and_asyncio(request, fixture):
+def test_amqp_sends_from_thread_and_receives_with_asyncio(request, fixture):
     url, queue = request.getfixturevalue(fixture), uuid.uuid4().hex
     bodies = [b"\r\n\x1a", bytes(range(256)) * 20_000]  # the second fills the socket's buffer
     with connect(url) as connection:
@@ -129,7 +129,7 @@ def test_amqp_with_threads_and_asyncio(request, fixture):
 
 
 @pytest.mark.parametrize("replaceable", [True, False])
-def test_the_delivery_journal_rotates_without_replacing_an_open_file(tmp_path, monkeypatch, replaceable):
+def test_delivery_journal_rotates_without_replacing_an_open_file(tmp_path, monkeypatch, replaceable):
     monkeypatch.setattr(delivery_journal, "CAN_REMOVE_OPEN_FILES", False)
     journal = delivery_journal.DeliveryJournal(tmp_path / "shop.db", bytes(16), rotate_at=1)
     journal.start()
@@ -146,7 +146,7 @@ def test_the_delivery_journal_rotates_without_replacing_an_open_file(tmp_path, m
     assert journal.read() == {10: 1, 26: 2} | ({} if replaceable else {11: 1})
 
 
-def test_a_log_is_shared_binary_and_can_be_renamed_while_open(tmp_path):
+def test_log_file_supports_shared_append_and_rename_while_open(tmp_path):
     log = tmp_path / "log"
     with open(open_for_append(log), "wb", 0) as one, open(open_for_append(log), "wb", 0) as other:
         for file in (one, other, one):
@@ -165,7 +165,7 @@ def test_two_servers_cannot_share_a_port():
             second.bind(first.getsockname())
 
 
-def test_a_classpath_takes_native_paths(tmp_path):
+def test_classpath_takes_native_paths(tmp_path):
     jars = [tmp_path / "Program Files" / "a.jar", tmp_path / "b.jar"]
     jars[0].parent.mkdir()
     for jar in jars:

@@ -53,7 +53,7 @@ def open_to_all() -> Iterator[None]:
 
 @pytest.mark.usefixtures("open_to_all")
 @pytest.mark.parametrize("kind", KINDS)
-def test_new_files_are_their_users_only(tmp_path: Path, kind: Callable[[Path], Callable[[], None]]) -> None:
+def test_new_files_are_accessible_only_to_owner(tmp_path: Path, kind: Callable[[Path], Callable[[], None]]) -> None:
     close = kind(tmp_path / "new")
     modes = {path.name: stat.S_IMODE(path.stat().st_mode) for path in tmp_path.iterdir()}
     close()
@@ -62,9 +62,7 @@ def test_new_files_are_their_users_only(tmp_path: Path, kind: Callable[[Path], C
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_an_open_file_keeps_its_mode_and_the_command_that_closes_it_is_told_once(
-    tmp_path: Path, kind: Callable[[Path], Callable[[], None]]
-) -> None:
+def test_world_readable_file_keeps_its_mode_and_warns_once(tmp_path: Path, kind: Callable[[Path], Callable[[], None]]) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
     file = tmp_path / "it's open"
@@ -84,7 +82,7 @@ def test_an_open_file_keeps_its_mode_and_the_command_that_closes_it_is_told_once
 
 
 @pytest.mark.parametrize("beside", [".lock", ".handed-over", ".handed-over.new"])
-def test_no_link_beside_a_store_is_followed(tmp_path: Path, beside: str) -> None:
+def test_symlinks_next_to_store_are_not_followed(tmp_path: Path, beside: str) -> None:
     """Who may write to the directory must not have a file of ours written over."""
     precious = tmp_path / "precious"
     precious.write_text("not to be touched")
@@ -98,7 +96,7 @@ def test_no_link_beside_a_store_is_followed(tmp_path: Path, beside: str) -> None
     assert precious.read_text() == "not to be touched"
 
 
-def test_whatever_is_no_file_is_refused_without_waiting_for_it(tmp_path: Path) -> None:
+def test_fifo_is_refused_without_blocking(tmp_path: Path) -> None:
     os.mkfifo(tmp_path / "pipe")
     with pytest.raises(OSError, match="not a regular file"):
         open_privately(tmp_path / "pipe", os.O_RDWR)

@@ -71,7 +71,7 @@ def a_thousand_files() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("a_thousand_files")
-def test_more_open_files_than_select_knows_are_no_hindrance(path: Path, listen: Callable[..., list[Exception]]) -> None:
+def test_listener_works_with_more_than_1024_open_files(path: Path, listen: Callable[..., list[Exception]]) -> None:
     assert listen() == []
     assert ask(path) == b"here"
 
@@ -92,7 +92,7 @@ class NoDescriptors:
         return getattr(self._ears, name)
 
 
-def test_without_descriptors_it_waits_between_two_tries_and_says_so_once(
+def test_listener_backs_off_and_reports_once_when_out_of_descriptors(
     path: Path, listen: Callable[..., list[Exception]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     waits: list[tuple[float | None, int]] = []
@@ -111,7 +111,7 @@ def test_without_descriptors_it_waits_between_two_tries_and_says_so_once(
 
 
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns of a fork beside threads
-def test_a_forked_child_does_not_seem_to_listen_after_its_parent(path: Path) -> None:
+def test_forked_child_does_not_keep_parents_socket_listening(path: Path) -> None:
     """Else a worker that was killed could not be started again while a process of its handlers' lives."""
     listener = PrivateListener(path, 8, lambda _: None)
     ours, childs = socket.socketpair()
@@ -130,7 +130,7 @@ def test_a_forked_child_does_not_seem_to_listen_after_its_parent(path: Path) -> 
     assert os.waitpid(child, 0)[1] == 0
 
 
-def test_the_socket_of_another_user_is_not_trusted(
+def test_socket_of_another_user_is_not_trusted(
     path: Path, listen: Callable[..., list[Exception]], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     listen()

@@ -30,13 +30,13 @@ def wait_for_readiness(worker, text):
         (b"hush", "got bytes"),
     ],
 )
-def test_invalid_passwords(password, text):
+def test_invalid_password_is_refused_without_revealing_its_value(password, text):
     with pytest.raises(ConfigurationError, match=text) as caught:
         jmsclient.connect("embedded:", username="app", password=password)
     assert "hush" not in str(caught.value)
 
 
-def test_a_password_function_that_hangs():
+def test_hanging_password_function_times_out():
     release = threading.Event()
     with pytest.raises(RequestTimeoutError, match="password function"):
         jmsclient.connect("embedded:", username="app", password=release.wait, request_timeout=0.02)
@@ -56,7 +56,7 @@ def test_network_errors_are_logged_once_after_the_quiet_period(monkeypatch, capl
 @pytest.mark.real
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("source", ["function", "file"])
-def test_a_worker_follows_a_changed_password(source, artemis, tmp_path, monkeypatch, caplog):
+def test_worker_reconnects_with_rotated_password(source, artemis, tmp_path, monkeypatch, caplog):
     file = tmp_path / "password"
     file.write_text(artemis.password)
     if source == "file":

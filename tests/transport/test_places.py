@@ -13,7 +13,7 @@ from jmsclient.transport.registry import parse_failover_urls
 SECRET = "p%40s%3As%2Fw%23r%25d%2B%20x%2541"
 
 
-def test_two_places_with_passwords() -> None:
+def test_failover_url_parses_two_endpoints_and_hides_passwords() -> None:
     url = f"failover:(amqp://us%3Aer:{SECRET}@[::1]:5672,amqps://us%3Aer:{SECRET}@two/topic://t)?max_reconnect_attempts=3"
     places = parse_failover_urls(url, client_id="me")
     one, two = places.endpoints
@@ -43,7 +43,7 @@ def test_two_places_with_passwords() -> None:
         ("failover://(amqp://h, amqp://i)?initial_reconnect_delay=9", ReconnectPolicy(initial_delay=9.0, max_delay=9.0)),
     ],
 )
-def test_how_hard_it_is_tried(url: str, tries: ReconnectPolicy | None) -> None:
+def test_url_parameters_set_reconnect_policy(url: str, tries: ReconnectPolicy | None) -> None:
     places = parse_failover_urls(url)
     assert places.policy == tries
     for endpoint in places.endpoints:
@@ -70,22 +70,22 @@ def test_how_hard_it_is_tried(url: str, tries: ReconnectPolicy | None) -> None:
         ("amqp://u:hush@a?initial_reconnect_delay=nan", "seconds"),
     ],
 )
-def test_what_is_no_list_is_refused_without_a_word_of_a_password(url: str, says: str) -> None:
+def test_invalid_failover_url_is_refused_without_revealing_password(url: str, says: str) -> None:
     with pytest.raises(ConfigurationError, match=says) as raised:
         parse_failover_urls(url)
     assert "hush" not in "".join(traceback.format_exception(raised.value))
 
 
-def test_the_beginning_of_a_list_is_not_looked_at_twice() -> None:
+def test_split_failover_returns_urls_and_query() -> None:
     assert split_failover("failover:(a:,b:)?x=1") == (["a:", "b:"], "x=1")
 
 
-def test_delays_double_up_to_the_longest_and_are_spread() -> None:
+def test_delays_double_up_to_maximum_with_jitter() -> None:
     tries = ReconnectPolicy(attempts=6, initial_delay=1.0, max_delay=10.0)
     assert list(tries.delays(lambda: 1.0)) == [1.0, 2.0, 4.0, 8.0, 10.0, 10.0]
     assert list(tries.delays(lambda: 0.0)) == [0.5, 1.0, 2.0, 4.0, 5.0, 5.0]
 
 
-def test_as_it_stands_an_hour_is_tried() -> None:
+def test_default_policy_retries_for_up_to_an_hour() -> None:
     """TR-54: the outage that a history is kept for."""
     assert 1700 < sum(ReconnectPolicy().delays(lambda: 0.0)) < sum(ReconnectPolicy().delays(lambda: 1.0)) < 3700

@@ -68,7 +68,7 @@ def test_no_secret_is_shown(form, monkeypatch):
         assert not [text for text in shown if "hush" in text], url
 
 
-def test_a_driver_does_not_repeat_an_invalid_connection_string():
+def test_driver_error_does_not_reveal_connection_string():
     with SqlHistory(lambda: psycopg.conninfo.conninfo_to_dict("shop/hush")) as history:
         shown = output_of(history.statistics)
     assert "check the connection string" in shown

@@ -33,20 +33,20 @@ def test_user_and_password_are_decoded_once(scheme: str) -> None:
     "secret", [PASSWORD, "hu/sh", "hu@sh", "hu?sh", "hu#sh", "hu sh", "hu%sh", "hu%FFsh", "a@b/c", "a?b=c", "[hush"], ids=repr
 )
 @pytest.mark.parametrize("user", ["user", "us:er"])
-def test_a_raw_password_is_refused_with_a_hint_that_does_not_show_it(user: str, secret: str) -> None:
+def test_unencoded_password_is_refused_without_being_revealed(user: str, secret: str) -> None:
     with pytest.raises(ConfigurationError, match="percent-encode") as caught:
         parse_url(f"amqp://{user}:{secret}@broker:5672")
     assert secret not in "".join(traceback.format_exception(caught.value))
 
 
-def test_a_wrong_parameter_does_not_show_its_value() -> None:
+def test_wrong_parameter_does_not_show_its_value() -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_url("embedded:?store=x&hush")
     assert "hush" not in "".join(str(one) for one in (caught.value, caught.value.__cause__, caught.value.__context__))
     assert "hush" not in repr(parse_url("amqps://h?keyPassword=hush"))
 
 
-def test_a_colon_in_the_password_belongs_to_it() -> None:
+def test_password_may_contain_a_colon() -> None:
     assert parse_url("redis://:a:b+c@h").password == "a:b+c"
     assert parse_url("redis://:a:b+c@h").username is None
 
@@ -69,7 +69,7 @@ def test_arguments_win_over_the_url() -> None:
         ("stomp+ssl://h?a=&b=1%3D2", "stomp+ssl", "//h", {"a": "", "b": "1=2"}),
     ],
 )
-def test_urls_are_taken_apart(url: str, scheme: str, address: str, parameters: dict[str, str]) -> None:
+def test_url_is_split_into_scheme_address_and_parameters(url: str, scheme: str, address: str, parameters: dict[str, str]) -> None:
     endpoint = parse_url(url)
     assert (endpoint.scheme, endpoint.address, dict(endpoint.parameters)) == (scheme, address, parameters)
     assert str(endpoint) == f"{scheme}:{address}"
@@ -90,13 +90,13 @@ def test_urls_are_taken_apart(url: str, scheme: str, address: str, parameters: d
         ("embedded:?store=a&store=b", "'store' twice"),
     ],
 )
-def test_malformed_urls_say_what_to_write(url: Any, what: str) -> None:
+def test_malformed_url_error_explains_expected_form(url: Any, what: str) -> None:
     with pytest.raises(ConfigurationError, match=what) as caught:
         parse_url(url)
     assert "hush" not in str(caught.value)
 
 
-def test_a_registered_backend_is_found_until_it_is_unregistered() -> None:
+def test_registered_backend_is_found_until_it_is_unregistered() -> None:
     backend: Any = object()
     register("mine-x", backend)
     assert find_backend("mine-x") is backend
@@ -106,17 +106,17 @@ def test_a_registered_backend_is_found_until_it_is_unregistered() -> None:
         find_backend("mine-x")
 
 
-def test_a_misspelt_scheme_gets_the_vendor_schemes_and_a_suggestion() -> None:
+def test_misspelt_scheme_gets_the_vendor_schemes_and_a_suggestion() -> None:
     with pytest.raises(ConfigurationError, match=r"available schemes: amqp, amqps, .*, t3, t3s.*; did you mean ibmmq\?"):
         find_backend("ibmq")
 
 
-def test_a_known_scheme_without_a_backend_says_so() -> None:
+def test_known_scheme_without_backend_raises_specific_error() -> None:
     with pytest.raises(ConfigurationError, match=r"no backend for stomp\+ssl: yet; available schemes: .*embedded"):
         find_backend("stomp+ssl")
 
 
-def test_a_backend_that_cannot_be_imported_says_why(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backend_import_failure_reports_its_cause(monkeypatch: pytest.MonkeyPatch) -> None:
     broken = EntryPoint("amqp", "no_such_module_of_ours:Backend", "jmsclient.backends")
     monkeypatch.setattr(registry, "entry_points", lambda *, group: [broken])
     monkeypatch.setattr(registry, "_registered", {})
@@ -124,7 +124,7 @@ def test_a_backend_that_cannot_be_imported_says_why(monkeypatch: pytest.MonkeyPa
         find_backend("amqps")
 
 
-def test_a_backend_serves_all_its_schemes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_backend_serves_all_its_schemes(monkeypatch: pytest.MonkeyPatch) -> None:
     point = EntryPoint("amqp", f"{__name__}:TwoSchemes", "jmsclient.backends")
     monkeypatch.setattr(EntryPoint, "load", lambda self: TwoSchemes)
     monkeypatch.setattr(registry, "entry_points", lambda *, group: [point])

@@ -25,13 +25,13 @@ KEY = "SharedAccessKeyName=Root;SharedAccessKey=a+b/c="
         (f"Endpoint=sb://localhost;{KEY};UseDevelopmentEmulator=true;", {"tls": False, "port": 5672}),
     ],
 )
-def test_accepted_forms(url, expected):
+def test_hosted_broker_url_forms_are_parsed(url, expected):
     settings = parse_endpoint(parse_url(url))
     assert {name: getattr(settings, name) for name in expected} == expected
 
 
 @pytest.mark.parametrize("query", ["", "?randomize=true"])
-def test_amazon_mq_failover(query):
+def test_amazon_mq_failover_url_is_parsed(query):
     url = f"failover:(amqp+ssl://b-1.invalid:5671,amqp+ssl://b-2.invalid:5671){query}"
     assert sorted(map(str, parse_failover_urls(url).endpoints)) == ["amqps://b-1.invalid:5671", "amqps://b-2.invalid:5671"]
     assert redact(url) == url
@@ -49,13 +49,13 @@ def test_amazon_mq_failover(query):
         ("valkey://h.invalid", "history="),
     ],
 )
-def test_other_forms_get_advice(url, advice):
+def test_unsupported_url_form_error_suggests_alternative(url, advice):
     with pytest.raises(ConfigurationError, match=advice):
         find_backend(parse_url(url).scheme)
 
 
 @pytest.mark.parametrize(("scheme", "kind"), [("postgresql+psycopg", "Sql"), ("valkey", "Redis"), ("valkeys", "Redis")])
-def test_history_aliases(scheme, kind):
+def test_history_scheme_aliases_select_the_right_store(scheme, kind):
     with open_history(f"{scheme}://127.0.0.1:1/0") as history:  # opening does not connect
         assert type(history).__name__ == f"{kind}History"
 
@@ -63,7 +63,7 @@ def test_history_aliases(scheme, kind):
 @pytest.mark.real
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("name", ["rabbitmq", "rabbitmq42"])
-def test_rabbitmq_virtual_hosts(name, request):
+def test_rabbitmq_virtual_host_is_selected_by_path_or_parameter(name, request):
     broker = request.getfixturevalue(name)
     broker.evaluate(
         'rabbit_vhost:add(<<"staging">>,<<"t">>), rabbit_auth_backend_internal:add_user(<<"stager">>,<<"pw">>,<<"t">>),'
@@ -85,6 +85,6 @@ def test_rabbitmq_virtual_hosts(name, request):
 
 @pytest.mark.real
 @pytest.mark.timeout(300)
-def test_other_brokers_refuse_a_path(artemis):
+def test_brokers_without_virtual_hosts_refuse_url_path(artemis):
     with pytest.raises(ConfigurationError, match="only on RabbitMQ"):
         jmsclient.connect(f"{artemis.url}/orders")
