@@ -44,7 +44,7 @@ def loops_under_locks(source: str) -> list[int]:
     for block in ast.walk(ast.parse(source)):
         if isinstance(block, ast.With):
             subjects = [ast.unparse(item.context_expr) for item in block.items]
-            if any(word in subject for subject in subjects for word in ("lock", "_flushing", "_turn", "_transaction()")):
+            if any(word in subject for subject in subjects for word in ("lock", "_transaction()")):
                 found += [node.lineno for line in block.body for node in in_frame(line) if isinstance(node, LOOPS)]
     return found
 

@@ -125,8 +125,10 @@ def test_idle_trigger_yields_sessions_to_busy_trigger_at_limit(manager, monkeypa
 
 def test_new_consumer_leaves_sending_session_for_handlers_at_limit(manager, heard, monkeypatch):
     monkeypatch.setattr(session_supply, "WAIT_TIMEOUT", 50)
-    worker, refused, make_room = Worker(URL), threading.Event(), session_supply.SessionSupply._make_room
-    monkeypatch.setattr(session_supply.SessionSupply, "_make_room", lambda *arguments: (make_room(*arguments), refused.set())[0])
+    worker, refused, free_capacity = Worker(URL), threading.Event(), session_supply.SessionSupply._free_capacity
+    monkeypatch.setattr(
+        session_supply.SessionSupply, "_free_capacity", lambda *arguments: (free_capacity(*arguments), refused.set())[0]
+    )
     manager.maxSessions.set(manager.openSessions.get() + 5)
 
     @worker.trigger("LATE", name="late")

@@ -87,7 +87,7 @@ def test_heartbeat(unpack):
     ((posted_at,),) = query("history.db", "SELECT posted_at FROM jmsclient_notices")
     clock = SimpleNamespace(boot_id="another", now=lambda: 0.0, wall=lambda: posted_at)
     with SqliteHistory("history.db", clock=clock) as history:
-        (process,) = WorkerProcesses(Deployment("default", connect, {"history": history})).beating().values()
+        (process,) = WorkerProcesses(Deployment("default", connect, {"history": history})).from_heartbeats().values()
     assert process.runs("queue:///orders")
 
 
@@ -95,7 +95,7 @@ def test_probe_file(unpack):
     unpack("probe")
     written, measured = json.loads(Path("capabilities.json").read_bytes()), read_measurements("capabilities.json")
     assert (measured.broker.version, measured.capabilities["selectors"]) == ("2.40.0", True)
-    assert (measured.capabilities, measured.habits) == (written["capabilities"], written["habits"])
+    assert (measured.capabilities, measured.quirks) == (written["capabilities"], written["habits"])
 
 
 def test_journal(unpack):
