@@ -1,4 +1,4 @@
-"""What the tests of the embedded broker share: transports on brokers of their own, a sink that records, short words."""
+"""Fixtures for the embedded broker's tests: a separate broker per test, clients, a manual clock and recorded events."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ from tests.support.embedded.shutdown import close_broker
 
 @pytest.fixture
 def url() -> str:
-    """A broker of this test's own, in memory."""
+    """Return the URL of an in-memory broker that only this test uses."""
     return f"embedded:test-{secrets.token_hex(6)}"
 
 
 @pytest.fixture
 def connect(url: str) -> Iterator[Connect]:
-    """Makes clients; closes their brokers, whose books must balance then."""
+    """Yield a client factory. At teardown, check the invariants of each broker and close it."""
     clients: list[Client] = []
 
     def make(target: str = url, clock: Clock = SYSTEM_CLOCK, **settings: Any) -> Client:
@@ -47,7 +47,7 @@ def client(connect: Connect) -> Client:
 
 @pytest.fixture
 def connection(url: str, client: Client) -> Iterator[Connection]:
-    """A connection of the public API to the broker of `client`."""
+    """Yield a connection of the public API to the broker of `client`."""
     with connect_public(url) as connection:
         yield connection
 
@@ -59,13 +59,13 @@ def clock() -> ManualClock:
 
 @pytest.fixture
 def timed(connect: Connect, clock: ManualClock, url: str) -> Client:
-    """A client of a broker whose time is moved by hand."""
+    """Return a client of a broker that runs on the manual `clock`."""
     return connect(url, clock)
 
 
 @pytest.fixture
 def events() -> Iterator[list[Event]]:
-    """Every event of the embedded broker while the test runs."""
+    """Yield a list that collects the embedded broker's events during the test."""
     heard: list[Event] = []
     end = subscribe(lambda event: heard.append(event) if event.area == "embedded" else None)
     yield heard

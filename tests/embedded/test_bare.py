@@ -1,8 +1,10 @@
-"""Plain messages wait as bare contents (`MessageQueue.put`), texts that came together as one (`MessageQueue.put_texts`), and both
-are held as deliveries (`MessageQueue.take_unwrapped`): nobody can tell them from those that were entries from the start.
+"""Tests that the queue's fast paths behave like ordinary queue entries.
 
-Four queues are driven alike, and only what comes out is compared: the checker walks over everything, and whoever looks at a message
-makes an entry of it.
+`MessageQueue.put` keeps plain messages without an entry, `MessageQueue.put_texts` keeps a batch of texts as one object, and
+`MessageQueue.take_unwrapped` delivers both without creating entries.
+
+Four queues are driven identically, and only their results are compared. The invariants are checked last, because inspecting a
+message creates its entry.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ from tests.support.embedded.invariants import check_queue
 from tests.support.random_cases import tries
 
 NOW, WALL = 50.0, 1000.0
-RECEIVER: Receiver = None  # type: ignore[assignment]  # nobody asks it for anything
+RECEIVER: Receiver = None  # type: ignore[assignment]  # the tests never call the receiver
 
 
 def texts(*bodies: str, **headers: Any) -> Texts:
@@ -39,7 +41,7 @@ def content(body: str = "x", **headers: Any) -> PlainContent:
 
 
 class Side:
-    """A queue with two owners; what is done to it is named by sequence numbers."""
+    """A queue with two owners. Its methods identify messages by sequence number."""
 
     def __init__(self, how: str) -> None:
         self.queue = MessageQueue("q", QueueSettings())
@@ -98,7 +100,7 @@ class Side:
         found = list(self.queue.browse())
         gone = found[index % len(found)]
         self.queue.remove([gone])
-        self.queue.stats.deleted += 1  # the part of the caller
+        self.queue.stats.deleted += 1  # the caller of `remove` counts the deletion
         return gone.sequence
 
 
@@ -165,7 +167,7 @@ def test_fast_put_is_disabled_by_units_and_thresholds(how: dict[str, Any]) -> No
 
 
 def test_expanded_text_batch_is_not_enqueued_as_batch() -> None:
-    """They are made, so whoever made them may hold them: the queue has to have those, not others like them."""
+    """Iterating over a batch creates its messages. The caller may keep references, so the queue must enqueue those same objects."""
     queue = MessageQueue("q", QueueSettings())
     seen = texts("a", "b")
     assert [one.body() for one in seen] == ["a", "b"]

@@ -1,4 +1,4 @@
-"""The bells that threads of the broker ring for each other: nothing rung is lost, whatever is rung for something else."""
+"""Tests the wakeups between the broker's threads: no wakeup is lost, and unrelated wakeups do not complete a future."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ ROUNDS = 3_000
 
 
 def on_a_thread(call: Callable[[], object]) -> None:
-    """Has `call` done on a thread that is not the main one."""
+    """Run `call` on a thread other than the main thread."""
     done = []
 
     def run() -> None:
@@ -109,7 +109,7 @@ def test_thread_wakeup_is_per_thread_and_closed_afterwards(monkeypatch: pytest.M
     assert isinstance(first, EventfdWakeup)
     file = first._file
     os.fstat(file)
-    closed: list[int] = []  # whether the number is in use again nobody knows
+    closed: list[int] = []  # records the closes, because the descriptor number may be reused
     close = os.close
     monkeypatch.setattr(os, "close", lambda number: (closed.append(number), close(number)))
     del first, again
@@ -145,7 +145,7 @@ def test_future_ignores_wakeups_for_other_futures() -> None:
         with pytest.raises(RequestTimeoutError):
             late.wait(SYSTEM_CLOCK.deadline(0.001))
         one: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
-        late.set_result(1)  # rings for nobody any more
+        late.set_result(1)  # no thread waits for this future any more
         threading.Timer(0.02, lambda: one.set_result(2)).start()
         assert one.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
         both = one.another()

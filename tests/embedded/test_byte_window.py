@@ -1,4 +1,4 @@
-"""A window in bytes holds whatever the mix of sizes: in memory, with a store, and for an attached process (RA-9)."""
+"""Tests the prefetch limit in bytes with mixed message sizes, in memory, with a store and through the socket (RA-9)."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def session(request: pytest.FixtureRequest, connect: Connect, tmp_path: Path) ->
 
 @pytest.fixture
 def consume(session: TransportSession) -> Callable[..., Intake]:
-    """An intake on the queue `q`, as a consumer or a trigger has it."""
+    """Return a factory for an `Intake` on the queue `q`, as a consumer or trigger would create it."""
 
     def make(**settings: Any) -> Intake:
         intake = Intake(window=100, window_bytes=WINDOW, clock=SYSTEM_CLOCK, on_arrival=lambda: None, **settings)
@@ -78,8 +78,9 @@ def fits(intake: Intake) -> bool:
 def test_buffered_bytes_never_exceed_window(
     session: TransportSession, consume: Callable[..., Intake], sizes: list[int], takes: bool, where: str
 ) -> None:
-    """Of large messages behind small ones, 200 MiB came where 1 MiB was allowed: as many as there would be room for if they were
-    small. One may always be larger, where nothing else waits."""
+    """Large messages behind small messages must not be fetched as if they were small. A single message may exceed the window if the
+    buffer is otherwise empty.
+    """
     send(session, sizes, where=where, persistent=not takes)
     intake = consume(take_on_arrival=takes)
     intake.start()

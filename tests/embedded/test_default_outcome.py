@@ -1,4 +1,4 @@
-"""Deliveries that are sent settled, and what becomes of them by the consumer's default outcome (DO-1, DO-3, IF-25)."""
+"""Tests how a consumer's default outcome applies to pre-settled deliveries (DO-1, DO-3, IF-25)."""
 
 from __future__ import annotations
 
@@ -38,7 +38,9 @@ TABLE: list[tuple[str | None, object]] = [
     ("accepted(failed)", InvalidFieldError),
     ("", InvalidFieldError),
 ]
-"""DO-3: every outcome symbol of AMQP 1.0, delivery states that are none, and unknown ones."""
+"""Every AMQP 1.0 outcome symbol, the delivery states that are not outcomes, and unknown symbols, with the expected
+result (DO-3).
+"""
 
 
 @pytest.mark.rule("DO-1", "DO-3")
@@ -56,13 +58,13 @@ def test_each_default_outcome_symbol_is_applied_or_rejected(
         assert sink.arrivals == []
         assert client.shown() == [("visible", 0)] * 2
         assert client.stats().consumers_current == 0
-        receiver.request(5)  # dead: nothing comes, and it is not told again
+        receiver.request(5)  # the receiver is closed, so it gets no messages and no second error
         client.session.flush(None)
         assert client.shown() == [("visible", 0)] * 2
         assert len(sink.errors) == 1
     else:
         sink.wait(2)
-        assert sink.bodies == ["a", "b"]  # each once, although it went back
+        assert sink.bodies == ["a", "b"]  # each message arrives once, even if it was requeued
         assert all(arrival.settled for arrival in sink.arrivals)
         left = {REMOVED: [], BACK: [("visible", 0)] * 2, COUNTED: [("visible", 1)] * 2}[expected]
         assert client.shown() == left
@@ -92,7 +94,7 @@ def test_default_outcome_is_ignored_without_pre_settled(client: Client, symbol: 
 
 @pytest.mark.rule("DO-1")
 def test_modified_failed_counts_towards_redelivery_limit(client: Client) -> None:
-    """T14: the redelivery limit is checked."""
+    """The broker checks the redelivery limit when it requeues the message (T14)."""
     client.admin.create_queue("q", redelivery_limit=0)
     client.send("a")
     _, sink = client.receiver(demand=1, pre_settled=True, default_outcome="modified(failed)")
@@ -117,7 +119,7 @@ def test_released_message_reaches_another_waiting_consumer(client: Client, conne
 
 @pytest.mark.rule("DO-1")
 def test_invalid_default_outcome_does_not_block_other_consumers(client: Client, connect: Connect) -> None:
-    """Nothing stays in `receive`: the message goes to whoever else waits."""
+    """No message stays in the `receive` state for the rejected consumer, so the other consumer gets a message."""
     _, waiting = connect().receiver(demand=1)
     _, refused = client.receiver(demand=10, pre_settled=True, default_outcome="received", may_close=True)
     client.send("a", "b", "c")
@@ -140,7 +142,7 @@ def test_invalid_default_outcome_is_reported_once(client: Client) -> None:
 
 @pytest.mark.rule("DO-1")
 def test_settling_pre_settled_delivery_has_no_effect(client: Client) -> None:
-    """IF-25: no disposition for them; the session's end changes nothing."""
+    """Settling a pre-settled delivery and closing its session both leave the queue unchanged (IF-25)."""
     client.send("a", "b")
     receiver, sink = client.receiver(demand=2, pre_settled=True, default_outcome="released")
     sink.wait(2)

@@ -1,4 +1,4 @@
-"""A delivery that nobody has asked for its entry is settled, given back and shown as any other (IF-8, IF-9, IF-11, T12, T14)."""
+"""Tests that a delivery without a queue entry is settled, requeued and listed like any other (IF-8, IF-9, IF-11, T12, T14)."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from tests.support.embedded.client import Client, Connect, hand
 
 @pytest.fixture(autouse=True)
 def _made(client: Client) -> None:
-    """The queue is there: the send that makes one goes the long way."""
+    """Create the queue in advance, because a send that creates its queue does not use the fast path."""
     client.admin.create_queue("q")
 
 
 def bare(arrivals: list[Arrival]) -> list[bool]:
-    """Which of them have no entry."""
+    """Return for each arrival whether it has no queue entry."""
     return [isinstance(one, UnwrappedDelivery) and one.entry is None for one in arrivals]
 
 
@@ -51,7 +51,7 @@ def test_requeued_delivery_keeps_position_and_ignores_stale_accept(client: Clien
     receiver.settle(arrivals[:1], outcome)
     assert client.shown() == [("visible", count), ("visible", 0), ("receive", 1)]
     arrivals[0].settled = False
-    receiver.accept(arrivals[0])  # too late: it is another delivery's
+    receiver.accept(arrivals[0])  # stale, because the message was requeued
     assert client.shown() == [("visible", count), ("visible", 0), ("receive", 1)]
     assert client.broker.settler.stale == 1
     again, (next_one,) = client.take(1)

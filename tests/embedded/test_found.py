@@ -1,4 +1,4 @@
-"""Examples that the reference model and the random calls failed on once, each as a plain test."""
+"""Regression tests for bugs that the reference model and the random administration calls found."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_expired_messages_are_redirected_in_send_order(connect: Connect, url: st
     client.admin.create_queue("q", expiration_policy="redirect")
     client.send(*(content(str(number), message_id=f"ID:{number}", expiration=clock.wall() + 5.0) for number in range(6)))
     receiver, arrivals = client.take(5)
-    for arrival in reversed(arrivals):  # they wait beside the others, not in order, when they are back
+    for arrival in reversed(arrivals):  # requeue the messages out of order
         receiver.settle([arrival], RELEASE)
     receiver.drain(None)
     client.admin.pause_consumption("q")
@@ -83,7 +83,7 @@ def test_calls_on_closed_store_fail_without_blocking(connect: Connect, stored_ur
     sender = transacted.open_sender(Queue("q"), None)
     sender.send([content("b")], room_deadline=None, confirm_timeout=None)
     close_broker(client.broker)
-    in_thread(lambda: client.session.flush(None))  # nothing has been given to it since
+    in_thread(lambda: client.session.flush(None))  # nothing was submitted after the close
     receiver.settle(arrivals, ACCEPT)
 
     def after() -> None:
@@ -115,7 +115,7 @@ def test_commit_racing_session_end_raises_rolled_back(
     hand(receiver, sink.wait(1))
     receiver.settle(sink.arrivals, ACCEPT)
 
-    def ends_now() -> None:  # after the look whether it is open, before the commit is carried out
+    def ends_now() -> None:  # runs in place of the open check, just before the commit
         monkeypatch.undo()
         if end == "lost":
             simulate_connection_loss(other.transport)

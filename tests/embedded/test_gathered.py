@@ -1,4 +1,4 @@
-"""What is accepted with an append (AUTO) is seen as accepted by every step, and what nobody waits for is not waited for (IF-39)."""
+"""Tests that batched accepts (IF-39) and asynchronous sends from the main thread take effect before any later call."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_batched_accept_is_applied_before_connection_loss(connect: Connect) -> N
     receiver.accept(arrivals[0])
     simulate_connection_loss(client.transport)
     assert other.shown() == [("visible", 1)]
-    receiver.accept(arrivals[1])  # of a dead receiver: it does nothing
+    receiver.accept(arrivals[1])  # ignored, because the receiver's connection is lost
     assert other.shown() == [("visible", 1)]
     assert other.broker.settler.stale == 1
 
@@ -47,7 +47,7 @@ def test_interrupted_and_repeated_accept_counts_once(client: Client) -> None:
     receiver, arrivals = client.take(2, hand_over=True)
     for _ in range(2):
         receiver.accept(arrivals[0])
-        arrivals[0].settled = False  # struck between the append and the mark
+        arrivals[0].settled = False  # simulates an interrupt between batching the accept and marking it settled
     receiver.settle(arrivals[:1], ACCEPT)
     assert client.shown() == [("receive", 1)]
     assert client.stats().messages_acknowledged == 1
@@ -100,9 +100,9 @@ def test_accept_of_stored_message_is_not_batched(connect: Connect, tmp_path: Pat
 
 
 def test_main_thread_sends_keep_order_with_later_calls(client: Client) -> None:
-    """Nobody waits for them one by one (decision 3), and nobody can tell."""
+    """The main thread does not wait for each send, but later calls still see all of the messages."""
     assert threading.current_thread() is threading.main_thread()
-    client.send("made")  # the queue is made by a send that is waited for
+    client.send("made")  # the first send creates the queue and is synchronous
     for number in range(50):
         client.send(str(number))
     in_thread(lambda: client.send("other"))
@@ -142,5 +142,6 @@ def test_main_thread_send_blocks_when_backlog_is_full(client: Client, monkeypatc
     monkeypatch.setattr("jmsclient_embedded.broker.core.MAX_PENDING_PUTS", 0)
     for number in range(20):
         client.send(str(number))
-        assert client.broker.executor.backlog <= 1  # its own, which is taken off after it was answered
+        # The finished send may still be counted, because it is removed after its response.
+        assert client.broker.executor.backlog <= 1
     assert client.bodies() == ["made", *map(str, range(20))]

@@ -1,4 +1,4 @@
-"""What is put while another thread has the lock is left to that one: nobody waits, and nobody can tell (RA-6, IF-31)."""
+"""Tests deferred puts: a send that finds the broker's lock taken leaves its messages to the lock holder (RA-6, IF-31)."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.waiting import wait_until
 
 
 class Holder:
-    """A thread inside a step, until `leave` is called; then the step ends with `error`, if one was given."""
+    """A thread that holds the broker's lock until `release` is called. The thread then runs `step` and raises `error`, if given."""
 
     def __init__(self, client: Client, step: Callable[[], object] = bool, error: Exception | None = None) -> None:
         inside, self._go = threading.Event(), threading.Event()
@@ -35,7 +35,7 @@ class Holder:
 
 
 def put(client: Client, *bodies: str, queue: str = "q") -> None:
-    """Send from another thread than the main one, whose sends are carried out by the broker's."""
+    """Send from a worker thread, because the broker's thread performs the sends of the main thread."""
     in_thread(lambda: client.send(*bodies, queue=queue))
 
 
@@ -46,7 +46,8 @@ def test_put_does_not_block_and_is_run_by_lock_holder(client: Client) -> None:
     put(client, "c")
     assert client.broker.dispatcher.queues["q"].queue.stats.visible == 1
     holder.leave()
-    assert client.broker.dispatcher.queues["q"].queue.stats.visible == 4  # no further step was made
+    # The lock holder enqueued the messages without a further broker call.
+    assert client.broker.dispatcher.queues["q"].queue.stats.visible == 4
     assert client.bodies() == ["made", "a", "b", "c"]
     assert client.stats().messages_received == 4
 
@@ -77,7 +78,7 @@ def test_deferred_put_reaches_waiting_receiver(client: Client) -> None:
 
 
 def test_deferred_put_is_delivered_when_step_fails(client: Client) -> None:
-    """The step that begins with what was left, and the one that ends with it."""
+    """Covers a put that is run at the end of a failing step, and a put that is run at the start of a failing step."""
     put(client, "made")
     _, sink = client.receiver(demand=5)
     holder = Holder(client, error=InvalidDestinationError("no such thing"))
@@ -110,7 +111,10 @@ def test_sender_sees_its_own_deferred_put(client: Client) -> None:
 
 @pytest.mark.rule("IF-31")
 def test_put_is_rejected_once_pause_has_returned(client: Client) -> None:
-    """What is put while a pause begins is there when that returns; what comes after it is refused, though somebody is inside."""
+    """A put that is deferred while the pause begins is enqueued.
+
+    A later put is rejected, even while another thread holds the lock.
+    """
     put(client, "made")
     line = client.broker.dispatcher.queues["q"]
     pausing = Holder(

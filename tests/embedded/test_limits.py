@@ -1,5 +1,4 @@
-"""How often a message comes again where nobody said so: ten times, but not from an error destination, nor in a store that was made
-before there was a limit (IF-13, T15)."""
+"""Tests the default redelivery limit of ten, which excludes error destinations and stores of older formats (IF-13, T15)."""
 
 from __future__ import annotations
 
@@ -14,11 +13,11 @@ from jmsclient_embedded.store.lock import APPLICATION_ID
 from tests.support.embedded.client import Client, Connect
 
 NONE = 25
-"""Attempts after which a message is taken to have no limit."""
+"""The number of attempts after which a queue is assumed to have no limit."""
 
 
 def attempts(client: Client, queue: str = "q") -> int:
-    """How often one message fails before it leaves; `NONE` where it does not."""
+    """Fail one message until it leaves the queue and return the number of attempts, or `UNLIMITED` if it stays."""
     client.send("poison", queue=queue)
     for attempt in range(1, NONE + 1):
         receiver, arrivals = client.take(1, queue, hand_over=True)
@@ -33,7 +32,6 @@ def attempts(client: Client, queue: str = "q") -> int:
 
 @pytest.mark.rule("IF-13")
 def test_default_redelivery_limit_is_ten(client: Client) -> None:
-    """In memory, and in a store that is made now."""
     client.admin.create_queue("made", priority_override=5)
     client.admin.create_queue("without", redelivery_limit=-1)
     client.admin.create_queue("two", redelivery_limit=2)
@@ -54,7 +52,7 @@ def test_error_destination_has_no_limit_by_default(client: Client) -> None:
 
 @pytest.mark.parametrize("outcome", [RETRY, Outcome(verb=Verb.DEAD_LETTER)], ids=["fails", "is rejected"])
 def test_queue_as_own_error_destination_keeps_message(client: Client, outcome: Outcome) -> None:
-    """It fed itself for ever: each copy began to count anew."""
+    """Redirecting the message to the same queue would loop forever, because each copy starts with a new delivery count."""
     client.admin.create_queue("q", redelivery_limit=1, error_destination="q")
     client.send("a", "b")
     for attempt in range(1, 6):
@@ -68,7 +66,7 @@ def test_queue_as_own_error_destination_keeps_message(client: Client, outcome: O
 
 
 def made_before(file: Path, **queues: str) -> None:
-    """A store of format 3, which knew no default limit."""
+    """Create a store of format 3, which predates the default limit."""
     connection = sqlite3.connect(file)
     connection.executescript(
         f"""
@@ -92,7 +90,7 @@ def made_before(file: Path, **queues: str) -> None:
 
 @pytest.mark.rule("IF-13")
 def test_format_3_store_keeps_unlimited_redelivery(tmp_path: Path, connect: Connect) -> None:
-    """Those that are there, those that are made or first used later, and also when it is opened again."""
+    """Applies to existing queues and to queues that are created later, also after the store is reopened."""
     file = tmp_path / "old.db"
     made_before(file, there="{}", two='{"redelivery_limit": 2}')
     for later in ("a", "b"):
@@ -114,5 +112,6 @@ def test_new_store_keeps_default_limit_after_restart(tmp_path: Path, connect: Co
         client = connect(f"embedded:?store={file}")
         assert attempts(client, queue) == 11
         client.transport.close(None)
-    client = connect(f"embedded:?store={file}&redelivery_limit=1")  # what the URL says is for queues made on first use
+    # The URL's limit applies to queues that are created on first use.
+    client = connect(f"embedded:?store={file}&redelivery_limit=1")
     assert [attempts(client, queue) for queue in ("c", "DLQ")] == [2, NONE]

@@ -1,4 +1,4 @@
-"""Everything that a sender can enlarge counts towards a byte quota."""
+"""Tests that every part of a message that a sender can enlarge counts towards a byte quota."""
 
 import pytest
 

@@ -1,9 +1,10 @@
-"""The broker in full against a reference model, with the conservation checker after each step (IF-7, IF-8; J-1 to J-13).
+"""Tests the whole broker against a reference model, checking the invariants J-1 to J-14 after each step.
 
-IF-1 to IF-15, IF-18, IF-20, IF-28, IF-31 to IF-35; T1 to T17; the pause table; the settlement table. With a store also what is
-there again after the end of a process, clean or not (IF-11). The short profile is the same run each time.
-JMSCLIENT_MODEL_EXAMPLES=N runs N examples of each machine, new ones each time; where one fails, Hypothesis prints the steps that
-lead there and a blob that repeats them.
+Covers IF-1 to IF-15, IF-18, IF-20, IF-28, IF-31 to IF-35 and the tables in docs/reference/in-flight.md. With a store, the tests
+also cover restarts after a clean shutdown and after a crash (IF-11).
+
+By default every run uses the same examples. JMSCLIENT_MODEL_EXAMPLES=N runs N new random examples per state machine. If an example
+fails, Hypothesis prints its steps and a blob that reproduces them.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Whatever leaves the embedded broker unhandled is named: its id, its queue, and why (T15, T16, T17)."""
+"""Tests that the broker reports the id, queue and reason of every message that it removes unprocessed (T15, T16, T17)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a destination changes of what producers say; priorities; thresholds and their events."""
+"""Tests destination overrides of message headers, priority order, and threshold events."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ def consume(client: Client, number: int) -> None:
 
 @pytest.mark.parametrize("what", ["messages", "bytes"])
 def test_threshold_event_is_emitted_once_per_crossing(client: Client, events: list[Event], what: str) -> None:
-    """Armed and disarmed: high at 4, low at 2; nothing in between is told again."""
+    """The high threshold is 4 and the low threshold is 2. Changes between the two emit no further events."""
     scale = 1 if what == "messages" else 10
     limits: dict[str, Any] = {f"{what}_threshold_high": 4 * scale, f"{what}_threshold_low": 2 * scale}
     client.admin.create_queue("q", **limits)
@@ -154,7 +154,7 @@ def test_setting_exceeded_threshold_emits_event(client: Client, events: list[Eve
 
 
 def test_thresholds_track_every_change_of_current_messages(timed: Client, connect: Connect, url: str, events: list[Event]) -> None:
-    """Commit, due time, resumed insertion, release, expiry, delete: current is what counts."""
+    """Commit, delivery time, release, expiry and drain all change the number of current messages, which the thresholds measure."""
     timed.admin.create_queue("q", messages_threshold_high=1)
     clock = timed.clock
     assert isinstance(clock, ManualClock)

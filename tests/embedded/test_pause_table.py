@@ -1,4 +1,4 @@
-"""Every cell of the pause table, for one queue and for the whole broker (rules, "The three pauses")."""
+"""Tests every cell of the pause table, for one queue and for the whole broker (docs/reference/in-flight.md, "Pauses")."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.waiting import wait_until
 
 @dataclass
 class World:
-    """A broker, two clients of it (one transacted), and the pause under test, which a scenario sets when it likes."""
+    """A broker with a plain and a transacted client, and the pause under test. Each scenario calls `pause` at its own point."""
 
     connect: Connect
     url: str
@@ -82,7 +82,7 @@ def quota_waiter(world: World) -> str:
     receiver.settle(arrivals, ACCEPT)
     world.client.session.flush(None)
     if world.client.stats().blocked_senders:
-        world.clock.advance(5.1)  # its own timeout still runs
+        world.clock.advance(5.1)  # the send's timeout keeps running during the pause
         assert refused(sending.result, ResourceAllocationError)
         assert world.client.numbers() == (0, 0)
         return "keeps waiting"
@@ -144,7 +144,7 @@ def receive(world: World) -> str:
         check(world.client.broker)
         if got == [None, None]:
             assert world.client.shown() == [("visible", 0)] * 3
-            waiting = Background(consumer.receive)  # blocks until it is resumed
+            waiting = Background(consumer.receive)  # blocks until consumption is resumed
             wait_until(lambda: session._core.guard.active_thread)
             assert waiting.running
             world.client.admin.resume_consumption(None if world.everywhere else "q")
@@ -222,7 +222,7 @@ def redirect(world: World) -> str:
     receiver, arrivals = world.client.take(1, "failing", hand_over=True)
     world.pause()
     receiver.settle(arrivals, RETRY)
-    world.clock.advance(31)  # the scan of IF-33
+    world.clock.advance(31)  # triggers the expiry scan (IF-33)
     wait_until(lambda: len(world.client.shown("q")) == 2)
     (state,) = world.states()
     return state
@@ -244,7 +244,7 @@ SCENARIOS: dict[str, Callable[[World], str]] = {
     "redirect from another destination": redirect,
 }
 PUBLIC = (receive, listener)
-"""They use the public API, which waits for real."""
+"""The scenarios that use the public API and therefore need the system clock."""
 
 
 def test_every_pause_table_row_has_a_scenario() -> None:
@@ -257,7 +257,6 @@ def test_every_pause_table_row_has_a_scenario() -> None:
 def test_broker_behaviour_matches_pause_table(
     connect: Connect, url: str, clock: ManualClock, row: Effect, which: PauseKind, everywhere: bool
 ) -> None:
-    """Rules, "The three pauses": what the table says is what happens."""
     scenario = SCENARIOS[row.event]
     world = World(connect, url, clock, scenario in PUBLIC, which, everywhere)
     assert scenario(world) == getattr(row, which.value)

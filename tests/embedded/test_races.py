@@ -1,4 +1,4 @@
-"""Threads against each other: no message is lost, doubled or stranded (IF-6, IF-7, IF-9), signals included (IF-40)."""
+"""Tests that racing threads and signals neither lose, duplicate nor strand messages (IF-6, IF-7, IF-9, IF-40)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def url(request: pytest.FixtureRequest, url: str, tmp_path: object) -> str:
 
 
 class Books:
-    """What was sent and what was accepted."""
+    """A record of the sent and the accepted message ids."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
@@ -60,7 +60,7 @@ def send_some(client: Client, books: Books, number: int, chance: random.Random) 
 
 
 def receive_some(connect: Connect, books: Books, done: threading.Event, chance: random.Random) -> None:
-    """Open, take, settle in all ways, drain, close, cut the link, start again, until everything was accepted."""
+    """Connect, receive, settle, and close or drop the connection, repeatedly until all messages are accepted."""
     while not done.is_set():
         client = connect()
         for _ in range(chance.randint(1, 4)):
@@ -105,7 +105,7 @@ def settle_some(receiver: EmbeddedReceiver, arrivals: list[Arrival], books: Book
 @pytest.mark.rule("IF-6", "IF-7")
 def test_every_message_is_accepted_exactly_once(connect: Connect) -> None:
     seed = random.randrange(1 << 30)
-    keep = connect()  # so that a store stays open
+    keep = connect()  # keeps the store open
     books, done = Books(), threading.Event()
     threads = [
         threading.Thread(target=send_some, args=(connect(), books, number, random.Random(f"{seed}s{number}")))
@@ -155,7 +155,7 @@ def test_drain_racing_senders_loses_no_messages(client: Client) -> None:
 @IGNORE_UNRAISABLE
 def test_signal_handler_exceptions_strand_no_messages(client: Client) -> None:
     dice = random.Random(random.randrange(1 << 30))
-    client.admin.create_queue("q", redelivery_limit=-1)  # else some end as dead letters
+    client.admin.create_queue("q", redelivery_limit=-1)  # otherwise some messages would be dead-lettered
     sender = client.session.open_sender(Queue("q"), None)
     sink = RecordingSink()
     receiver = client.session.open_receiver(ReceiverSpec(destination=Queue("q")), sink, None)

@@ -1,5 +1,7 @@
-"""Ten thousand calls of administration with random arguments, traffic between them: only documented errors, the books balance after
-each, and a call that is refused changes nothing ("Bad input"; IF-7, IF-8, IF-35; T17)."""
+"""Runs ten thousand administration calls with random arguments, mixed with traffic (IF-7, IF-8, IF-35, T17).
+
+A call may raise only documented errors, a rejected call must change nothing, and the invariants must hold after each call.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +34,7 @@ from tests.support.embedded.shutdown import close_broker
 pytestmark = pytest.mark.slow
 
 CALLS = 50
-"""In one example."""
+"""The number of steps in one example."""
 DOCUMENTED = (ConfigurationError, IllegalStateError, UnsupportedFeatureError, DestinationPausedError)
 REFUSALS = (
     DestinationPausedError,
@@ -42,7 +44,7 @@ REFUSALS = (
     SendError,
     TransactionRolledBackError,
 )
-"""What the traffic may meet, whatever administration did before."""
+"""The errors that sends and receives may raise after arbitrary administration calls."""
 
 STRANGE = st.one_of(
     st.none(),
@@ -62,7 +64,7 @@ WRONG_NAMES = ["queue:///%00", "queue://q?x=1", "q\x1ft", "  ", "", "\ud800", "j
 
 
 def mostly(*right: Any, wrong: Any = STRANGE) -> Any:
-    """One of the right values; once in eight times something strange."""
+    """Return a strategy that draws a valid value, or an invalid value one time in eight."""
     return st.integers(0, 7).flatmap(lambda dice: st.sampled_from(right) if dice else wrong)
 
 
@@ -115,7 +117,7 @@ FEW = {"max_size": 3}
 
 
 def some_of(options: dict[str, Any]) -> Any:
-    """A few keywords of a call."""
+    """Return a strategy that draws up to three keyword arguments from `options`."""
     if not options:
         return st.just({})
     return st.lists(st.sampled_from(sorted(options)), max_size=3, unique=True).flatmap(
@@ -153,7 +155,7 @@ TRAFFIC = st.tuples(st.just(""), st.lists(st.tuples(st.integers(0, 10), st.integ
 
 
 class Traffic:
-    """Sends and receives that leave something in many states, whatever administration did before."""
+    """Sends and receives that leave messages in many different states between the administration calls."""
 
     def __init__(self, url: str) -> None:
         self.client = Client(url)
@@ -170,7 +172,7 @@ class Traffic:
             try:
                 self._step(what, number)
             except REFUSALS:
-                pass  # what administration made of its place does not let it
+                pass  # an earlier administration call made this step invalid
 
     def _step(self, what: int, number: int) -> None:
         client = self.client
@@ -234,7 +236,7 @@ class Traffic:
 
 
 def everything(broker: Broker) -> object:
-    """All that can be seen of a broker, and what cannot, as values to compare."""
+    """Return a comparable snapshot of the broker's visible and internal state."""
     return broker.executor.call(lambda: _everything(broker))
 
 
@@ -323,7 +325,7 @@ STEPS = st.lists(st.integers(0, 4).flatmap(lambda dice: CALL if dice < 3 else TR
 @settings(PROFILE, max_examples=340)
 @given(steps=STEPS)
 def test_random_calls_raise_only_documented_errors_without_side_effects(steps: list[Any]) -> None:
-    """340 times 50 steps, three of five of them calls: ten thousand."""
+    """340 examples of 50 steps, three fifths of which are administration calls, give about ten thousand calls."""
     run(f"embedded:random-{secrets.token_hex(6)}", steps)
 
 
@@ -331,7 +333,6 @@ def test_random_calls_raise_only_documented_errors_without_side_effects(steps: l
 @settings(PROFILE, max_examples=20)
 @given(steps=STEPS)
 def test_store_reopens_after_random_calls(steps: list[Any], tmp_path_factory: pytest.TempPathFactory) -> None:
-    """The same with a store: whatever was done, the store is sound."""
     url = f"embedded:random-{secrets.token_hex(6)}?store={tmp_path_factory.mktemp('random')}/random.db"
     run(url, steps)
     again = Client(url)

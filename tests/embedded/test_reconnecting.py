@@ -1,4 +1,4 @@
-"""The holder of a store is killed: who is attached and is tried again goes on, as the next holder or with it. IF-11."""
+"""Tests that an attached client with `reconnect=yes` continues after the store's holder is killed (IF-11)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def store(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def holder(store: Path) -> Iterator[subprocess.Popen[str]]:
-    """A process that holds the store, in which thirty messages wait."""
+    """Yield a process that holds a store with thirty queued messages."""
     process = subprocess.Popen(
         [sys.executable, "-W", "error", "-c", HOLDER, f"embedded:?store={store}"],
         stdin=subprocess.PIPE,
@@ -73,15 +73,15 @@ def test_consumer_continues_after_holder_is_killed(mode: AcknowledgeMode, store:
         link: Any = connection._core.transport
         first = link.present
         kill(holder)
-        wait_until(lambda: link.present not in (None, first))  # before that, what is in the buffer may still be handed over
+        wait_until(lambda: link.present not in (None, first))  # until the reconnect, buffered messages can still be delivered
         while {text for text, _ in seen} != {str(number) for number in range(30)} or len(seen) < 30:
             message = consumer.receive(10.0)
             assert message is not None, seen
             seen.append((message.text, message.delivery_count))
         again = seen[3:]
-        assert all(count == 1 for text, count in again if int(text or "") >= 3)  # nobody had seen them
+        assert all(count == 1 for text, count in again if int(text or "") >= 3)  # these messages were only prefetched
         if mode is AcknowledgeMode.CLIENT:
-            assert again[:3] == [("0", 2), ("1", 2), ("2", 2)]  # the store knows that they were handed over (IF-11)
+            assert again[:3] == [("0", 2), ("1", 2), ("2", 2)]  # the store recorded their hand-over (IF-11)
             session.acknowledge()
         session.close()
         with connection.create_session() as other:
@@ -92,7 +92,7 @@ def test_listener_continues_after_holder_is_killed(store: Path, holder: subproce
     with attached(store) as one, attached(store) as two:
         seen: list[str | None] = []
         other = two.create_session().create_consumer("q", prefetch=3)
-        assert other.receive(10.0) is not None  # first: the listener may be done with all of them in no time
+        assert other.receive(10.0) is not None  # receive first, because the listener could consume all messages
         one.create_session().create_consumer("q", listener=lambda message: seen.append(message.text), prefetch=3)
         wait_until(lambda: len(seen) >= 3)
         kill(holder)
@@ -109,7 +109,7 @@ def test_transaction_rolls_back_after_holder_is_killed(store: Path, holder: subp
         link: Any = connection._core.transport
         first = link.present
         kill(holder)
-        wait_until(lambda: link.present is not first)  # before that, a commit is in doubt
+        wait_until(lambda: link.present is not first)  # until the loss is detected, a commit would be in doubt
         with pytest.raises(TransactionRolledBackError):
             session.commit()
         message = consumer.receive(10.0)

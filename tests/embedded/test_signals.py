@@ -1,4 +1,4 @@
-"""Exceptions of signal handlers while a send waits for room, a transaction ends, an operator asks (IF-40, IF-31, IF-28)."""
+"""Tests exceptions from signal handlers during blocked sends, transactions and administration (IF-40, IF-31, IF-28)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ pytestmark = [THREAD_TIMEOUT, IGNORE_UNRAISABLE]
 
 
 def struck_for_a_while(calls: list[Callable[[], object]]) -> int:
-    """Have them called in turn, each struck at some point; how many strikes hit."""
+    """Run `calls` repeatedly while a signal handler raises at random points, and return the number of interruptions."""
     hits, period = 0, InjectionPeriod(SECONDS)
     with inject_signals(0.0005, 0.01) as injector:
         while period.is_running(hits, MIN_INTERRUPTS):
@@ -35,7 +35,7 @@ def struck_for_a_while(calls: list[Callable[[], object]]) -> int:
 
 @pytest.mark.rule("IF-40")
 def test_interrupted_send_is_atomic_and_leaves_no_blocked_sender(client: Client, connection: Connection, url: str) -> None:
-    """A struck send is there or not, wholly; nobody stands in the queue of senders; the room that is free can be used."""
+    """An interrupted send is enqueued completely or not at all, no sender stays blocked, and the free capacity is usable."""
     client.admin.create_queue("q", messages_maximum=5)
     over = threading.Event()
 
@@ -63,7 +63,7 @@ def test_interrupted_send_is_atomic_and_leaves_no_blocked_sender(client: Client,
 @pytest.mark.rule("IF-40")
 @pytest.mark.parametrize("stored", [False, True], ids=["memory", "store"])
 def test_interrupted_transactions_are_atomic(tmp_path_factory: pytest.TempPathFactory, connect: Connect, stored: bool) -> None:
-    """IF-28: what was received in a struck transaction comes again, or its answer is there; never both, never neither."""
+    """After an interruption, either the received message is redelivered or its reply is committed, but never both (IF-28)."""
     url = f"embedded:?store={tmp_path_factory.mktemp('store') / 'shop.db'}" if stored else f"embedded:struck-{random.random()}"
     client = connect(url)
     number = 40

@@ -1,4 +1,4 @@
-"""The tables of states.py: what counts where, and that each verb has its row."""
+"""Tests the consistency of the state, transition and settlement tables in `jmsclient_embedded.states`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`send_many` of texts, wherever they go: what waits together is what was sent one by one (IF-7, IF-15, IF-31, T4, T7, T10)."""
+"""Tests that a `send_many` batch of texts behaves like individually sent messages (IF-7, IF-15, IF-31, T4, T7, T10)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def _made(client: Client) -> None:
 
 
 def send_many(connection: Connection, bodies: list[Any], where: str = "queue:///q", **how: Any) -> list[str]:
-    """From another thread than the main one, whose sends are carried out by the broker's."""
+    """Send from a worker thread and return the ids. The broker's thread would perform a send of the main thread."""
     ids: list[str] = []
 
     def send() -> None:
@@ -34,7 +34,7 @@ def send_many(connection: Connection, bodies: list[Any], where: str = "queue:///
 
 
 def opened(connection: Connection) -> MessageProducer:
-    """A producer whose sender is there."""
+    """Return a producer that has already opened its sender."""
     producer = connection.create_session().create_producer("q", persistent=False)
     in_thread(lambda: producer.send("opened"))
     return producer
@@ -50,7 +50,7 @@ def bodies(consumer: MessageConsumer, number: int) -> list[object]:
 
 
 def together(client: Client) -> int:
-    """How many batches wait as they came."""
+    """Return the number of queued batches that have not been expanded into messages."""
     return sum(isinstance(one, Texts) for new in client.broker.dispatcher.queues["q"].queue._ready._new for one in new)
 
 
@@ -180,7 +180,7 @@ def test_only_persistent_text_batch_survives_restart(tmp_path: Path, persistent:
 
 
 def test_deferred_text_batches_are_enqueued_in_order(client: Client, connection: Connection) -> None:
-    """Between others that are put meanwhile, and where production is being paused: see test_left.py."""
+    """The batches are sent while another thread holds the broker's lock and pauses production. See test_deferred_puts.py."""
     line, producer = client.broker.dispatcher.queues["q"], opened(connection)
     batches: list[list[str | bytes]] = [["a", "b"], [b"c", "d"], [b"e"], ["f"]]
     with client.broker.executor.lock:

@@ -1,4 +1,4 @@
-"""The transition table of states.py against the broker: every move of a message is one of its rows, and every rule moves one."""
+"""Tests that every state change of a message is in the transition table, and that every rule of the table is used."""
 
 from __future__ import annotations
 
@@ -19,15 +19,15 @@ Move = tuple[MessageState | None, MessageState]
 
 @pytest.fixture
 def moves(monkeypatch: pytest.MonkeyPatch) -> set[Move]:
-    """Every change of a message's state while the test runs."""
+    """Return a set that collects every state change of a message during the test."""
     slot, seen = QueueEntry.__dict__["state"], set[Move]()
 
     def change(entry: QueueEntry, state: MessageState | None) -> None:
         try:
             before = slot.__get__(entry)
-        except AttributeError:  # it is being made
+        except AttributeError:  # the entry is being initialized
             before = None
-        if before is None and state is MessageState.RECEIVE:  # a plain message gets its entry when it is taken
+        if before is None and state is MessageState.RECEIVE:  # a plain message has no entry until it is taken
             seen.update({(None, MessageState.VISIBLE), (MessageState.VISIBLE, state)})
         elif state is not None and state is not before:
             seen.add((before, state))
@@ -50,7 +50,7 @@ def empty(client: Client) -> None:
 def test_observed_transitions_match_transition_table(
     timed: Client, connect: Connect, url: str, clock: ManualClock, moves: set[Move]
 ) -> None:
-    """T4 to T17, IF-34."""
+    """Covers T4 to T17 and IF-34."""
     admin = timed.admin
     admin.create_queue("q", unit_of_order="unit", redelivery_limit=2)
     admin.create_queue("elsewhere")
@@ -62,7 +62,7 @@ def test_observed_transitions_match_transition_table(
     def later(body: str) -> PlainContent:
         return one(body, delivery_time=clock.wall() + 5)
 
-    # T4 to T6: transactions, into each state
+    # T4 to T6: commit into each state, and roll back.
     tx.send("rolled back")
     tx.rollback()
     tx.send("visible", later("delayed"), one("unit head"), one("unit ordered"))
@@ -70,11 +70,11 @@ def test_observed_transitions_match_transition_table(
     tx.send("paused")
     admin.pause_insertion("q")
     tx.commit()
-    # T8, T9: due while paused and while not
+    # T8, T9: a message becomes due during an insertion pause, and insertion resumes.
     clock.advance(6)
     wait_until(lambda: {state for state, _ in timed.shown()} == {"visible", "ordered", "paused"})
     admin.resume_insertion("q")
-    # IF-34, T10, T12: the head finishes
+    # IF-34, T10, T12: the head of a unit is received and accepted.
     receiver, sink = timed.receiver(demand=10)
     for number in range(4, 6):
         sink.wait(number)
@@ -82,7 +82,7 @@ def test_observed_transitions_match_transition_table(
     timed.session.flush(None)
     receiver.close(None)
     assert timed.numbers() == (0, 0)
-    # T7: plain sends into each state, T8 into an order, T16 out of each
+    # T7, T8, T16: send into each state, then expire the messages.
     timed.send(soon("visible"), one("unit head", expiration=clock.wall() + 5), soon("unit ordered"), later("unit delayed"))
     timed.send(one("delayed", delivery_time=clock.wall() + 500, expiration=clock.wall() + 5))
     tx.send(soon("paused"))
@@ -93,7 +93,7 @@ def test_observed_transitions_match_transition_table(
     wait_until(lambda: timed.stats().messages_expired == 5)
     admin.resume_insertion("q")
     empty(timed)
-    # T13 and T14 into each state, T15, T17 out of each
+    # T13 to T15, T17: requeue into each state, then delete, move or dead-letter the messages.
     for outcome in (RELEASE, RETRY, Outcome(verb=Verb.RELEASE, delay=5.0), Outcome(verb=Verb.RETRY, delay=5.0)):
         for paused in (False, True):
             timed.send("back")
@@ -114,14 +114,14 @@ def test_observed_transitions_match_transition_table(
     receiver.settle(arrivals, Outcome(verb=Verb.DEAD_LETTER))
     timed.session.flush(None)
 
-    # T16 out of a consumer's hands
+    # T16: a consumer settles a message as expired.
     timed.send(soon("late"))
     receiver, arrivals = timed.take(1)
     clock.advance(6)
     receiver.settle(arrivals, EXPIRE)
     timed.session.flush(None)
 
-    # T8 and T9 behind a head
+    # T8, T9: a due or resumed message waits behind the head of its unit.
     timed.send("unit of no one", one("unit head"), later("unit due"), later("due"))
     tx.send(one("unit paused"))
     admin.pause_insertion("q")
@@ -129,7 +129,7 @@ def test_observed_transitions_match_transition_table(
     admin.resume_insertion("q")
     clock.advance(6)
     wait_until(lambda: timed.numbers()[1] == 0)
-    # a transfer into a queue that is paused, which is then removed
+    # A dead letter enters a paused queue, which is then deleted.
     admin.create_queue("failing", redelivery_limit=0, error_destination="q")
     timed.send("a", queue="failing")
     receiver, arrivals = timed.take(1, "failing", hand_over=True)
@@ -139,9 +139,9 @@ def test_observed_transitions_match_transition_table(
     timed.session.close(None)
     admin.delete_destination("q")
 
-    rows = [row for row in TRANSITIONS if row.source is not row.target]  # T11, the hand-over, changes the count only
+    rows = [row for row in TRANSITIONS if row.source is not row.target]  # the hand-over (T11) changes only the count
     table = {(row.source, row.target) for row in rows}
     assert {move for move in moves if not allowed(*move)} == set()
     for rule in {row.rule for row in rows}:
         assert moves & {(row.source, row.target) for row in rows if row.rule == rule}, f"{rule} moved nothing"
-    assert table - moves == {(MessageState.RECEIVE, MessageState.ORDERED)}  # one that was received is its unit's head
+    assert table - moves == {(MessageState.RECEIVE, MessageState.ORDERED)}  # a received message is always the head of its unit

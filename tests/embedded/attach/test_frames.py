@@ -1,4 +1,4 @@
-"""Frames and values: what is said is what is heard, and whatever else comes is a ProtocolError, never another."""
+"""Tests the frame and value encoding of the attach protocol: round trips, and `ProtocolError` for all malformed input."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""FILE.sock: who may come, what the two sides say to each other, and what becomes of everything when one of them goes."""
+"""Tests the socket of a store (FILE.sock): permissions, the handshake, and shutdown of the server or a client."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def url(store: Path, name: str) -> str:
 
 @pytest.fixture
 def holder(connect: Connect) -> Client:
-    """The connection of the process that holds the store; the books must balance when it is closed."""
+    """Return a client in the process that holds the store. The broker's invariants are checked at teardown."""
     return connect()
 
 
@@ -53,7 +53,7 @@ def socket_of(store: Path) -> Path:
     return store.with_name(store.name + ".sock")
 
 
-# -- the file --------------------------------------------------------------------------------------------------------------
+# -- the socket file -------------------------------------------------------------------------------------------------
 
 
 def test_socket_is_private_regardless_of_umask(connect: Connect, store: Path) -> None:
@@ -146,7 +146,7 @@ def test_same_process_can_reopen_store_immediately(connect: Connect, store: Path
     assert connect().shown() == [("visible", 0)] * 5
 
 
-# -- its end ---------------------------------------------------------------------------------------------------------------
+# -- shutdown of the store's holder ----------------------------------------------------------------------------------
 
 
 def test_holder_close_reports_reason_and_requeues_messages(connect: Connect, store: Path) -> None:
@@ -185,7 +185,7 @@ def test_attach_opens_store_that_is_not_in_use(url: str, store: Path) -> None:
 
 
 def test_simultaneous_clients_beyond_backlog_all_attach(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """More than the system lets wait at a socket."""
+    """More clients connect at once than the listen backlog can hold."""
     monkeypatch.setattr(server, "_BACKLOG", 1)
     connect()
     gate = threading.Barrier(30)
@@ -207,7 +207,7 @@ def test_simultaneous_clients_beyond_backlog_all_attach(connect: Connect, store:
 
 
 def test_symlink_resolves_to_same_store(connect: Connect, store: Path, tmp_path: Path) -> None:
-    """Its lock and its socket are found, whichever way leads to it."""
+    """The lock file and the socket of the store are found through any path to the store."""
     connect()
     (tmp_path / "elsewhere").mkdir()
     link = tmp_path / "elsewhere" / "link.db"
@@ -261,7 +261,7 @@ def test_protocol_version_mismatch_is_rejected_with_advice(holder: Client, store
 
 
 def test_socket_works_with_high_file_descriptors(connect: Connect, store: Path) -> None:
-    """`select` would refuse what has a number of 1,024 or more."""
+    """`select` would reject file descriptors of 1,024 and above."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(hard, max(soft, 2048)), hard))
     files = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]

@@ -1,4 +1,4 @@
-"""Administration through the socket of a store: the same answers, the same errors (IF-15, IF-35)."""
+"""Tests that administration through a store's socket has the same results and errors as local administration (IF-15, IF-35)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The contract through the socket of a store, where it is more than the conformance checks: who saw what, whose end means what."""
+"""Tests the transport contract through a store's socket, beyond the conformance checks: delivery counts and disconnects."""
 
 from __future__ import annotations
 
@@ -63,7 +63,9 @@ def test_non_persistent_hand_over_is_counted_after_disconnect(holder: Client, st
 
 @pytest.mark.rule("IF-11")
 def test_interrupted_hand_over_is_not_counted(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """IF-40: an exception from a signal handler while the holder is asked; the application never sees the message."""
+    """A signal handler raises while the client waits for the holder's response, so the application never sees the
+    message (IF-40).
+    """
     attached = Attached(store)
     attached.send("a")
     receiver, arrivals = attached.take(1)
@@ -84,7 +86,7 @@ def test_close_times_out_when_holder_is_unresponsive(holder: Client, store: Path
     attached = Attached(store)
     attached.send("a")
     attached.take(1)
-    with holder.broker.executor.lock, pytest.raises(RequestTimeoutError):  # nothing is done there meanwhile
+    with holder.broker.executor.lock, pytest.raises(RequestTimeoutError):  # the lock blocks the broker
         attached.transport.close(attached.transport.connection.clock.deadline(0.02))
     wait_until(lambda: holder.shown() == [("visible", 0)])
     wait_until(lambda: not threads_named("embedded-attached"))
@@ -146,7 +148,7 @@ def test_send_during_disconnect_is_in_doubt(holder: Client, store: Path) -> None
 
 
 def test_attached_send_waits_for_quota_or_times_out(holder: Client, store: Path) -> None:
-    """IF-31."""
+    """A send to a full queue waits for capacity, and raises the same error as a local send (IF-31)."""
     holder.admin.create_queue("q", messages_maximum=1)
     attached = Attached(store)
     attached.send("a")
@@ -157,7 +159,7 @@ def test_attached_send_waits_for_quota_or_times_out(holder: Client, store: Path)
     waiting = threading.Thread(target=lambda: attached.send("c"))
     waiting.start()
     wait_until(lambda: holder.admin.statistics("q").blocked_senders == 1)
-    receiver, arrivals = attached.take(1)  # another call of the same client is not held up
+    receiver, arrivals = attached.take(1)  # the blocked send does not delay the client's other calls
     receiver.settle(arrivals, ACCEPT)
     waiting.join(TIMEOUT)
     assert not waiting.is_alive()
@@ -219,7 +221,7 @@ def test_oversized_message_is_not_sent(holder: Client, store: Path, monkeypatch:
 
 
 def test_oversized_delivery_closes_only_its_receiver(holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It does not come again and again, and the others of the client go on."""
+    """The message is not redelivered in a loop, and the client's other receivers keep working."""
     attached = Attached(store)
     holder.send("x" * 100_000)
     errors: list[Exception | None] = []
@@ -243,7 +245,7 @@ def test_oversized_delivery_closes_only_its_receiver(holder: Client, store: Path
 
 
 def test_consumption_pause_recalls_messages_through_socket(holder: Client, store: Path) -> None:
-    """IF-20: a consumption pause takes back what the application has not seen."""
+    """A consumption pause recalls the messages that the application has not seen (IF-20)."""
     attached = Attached(store)
     attached.send("a", "b")
     receiver, sink = attached.receiver(demand=2)
@@ -341,7 +343,7 @@ def test_drain_timeout_leaves_connection_usable(holder: Client, store: Path) -> 
 
 
 def test_concurrent_clients_receive_every_message_once(holder: Client, store: Path) -> None:
-    """IF-7: six clients send and take, two of them are cut now and then."""
+    """Two threads send and two threads receive. The receivers disconnect abruptly in every second round (IF-7)."""
     total, lock = 300, threading.Lock()
     taken: list[str] = []
 

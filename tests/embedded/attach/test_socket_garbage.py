@@ -1,4 +1,4 @@
-"""Whatever comes in at the socket ends that one link, with one line in the log, and nothing else."""
+"""Tests that invalid input on a store's socket closes only that connection and logs one line."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def holder(store: Path) -> Iterator[Client]:
 
 
 def assert_sound(holder: Client, store: Path) -> None:
-    """The books balance, and whoever comes next is served."""
+    """Assert that the broker's invariants hold and that a new client can send and receive."""
     check(holder.broker)
     attached = Attached(store)
     (sent,) = attached.send("a", queue="sound")
@@ -144,7 +144,7 @@ def test_extreme_demand_values_are_handled(holder: Client, store: Path, count: i
     ids=str,
 )
 def test_message_with_invalid_header_is_rejected(holder: Client, store: Path, header: dict[str, Any]) -> None:
-    """The broker reckons with times and priorities for everybody: one that is none would stop it, and the store with it."""
+    """The broker orders all messages by time and priority, so an invalid value would stop the broker and its store."""
     with Raw(store) as raw:
         ask(raw, "open_session", session=1, transacted=False)
         ask(raw, "open_sender", session=1, sender=2, destination={"destination": "queue:///q"})
@@ -202,7 +202,7 @@ PIECE = encode_message(content("piece", message_id="ID:piece"))
 @FUZZ
 @given(said=st.lists(st.tuples(FRAMES, st.sampled_from([(), (PIECE,), (PIECE[:9],)])), max_size=6), opened=st.booleans())
 def test_well_formed_invalid_requests_leave_broker_consistent(holder: Client, store: Path, said: list[Any], opened: bool) -> None:
-    """Every question is answered or ends the link; nothing that the client held stays anywhere."""
+    """Every request gets a response or closes the connection, and the client owns no messages afterwards."""
     with Raw(store) as raw, contextlib.suppress(OSError):
         for header in OPENED if opened else ():
             raw.say(header)

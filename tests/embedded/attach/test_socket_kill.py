@@ -1,4 +1,4 @@
-"""kill -9 of who is attached, kill -9 of who holds the store, and forks of both: nothing is lost, and counts say what was seen."""
+"""Tests SIGKILL and fork of an attached process and of the store's holder: no message is lost, and delivery counts are exact."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ _started: list[subprocess.Popen[str]] = []
 
 @pytest.fixture(autouse=True)
 def _ended() -> Iterator[None]:
-    """No process outlives its test, nor does a child that it left behind."""
+    """Kill every process that the test started, including its children."""
     yield
     for process in _started:
         with contextlib.suppress(ProcessLookupError):
@@ -98,7 +98,7 @@ def _ended() -> Iterator[None]:
 
 
 def heard(process: subprocess.Popen[str], text: str) -> str:
-    """The line that begins with `text`."""
+    """Read the process's output and return the first line that begins with `text`."""
     assert process.stdout is not None
     for line in process.stdout:
         if line.startswith(text):
@@ -122,7 +122,7 @@ session.flush(None)
 
 @pytest.mark.rule("IF-10", "IF-11")
 def test_killed_attached_process_has_its_messages_requeued(holder: Client, store: Path) -> None:
-    """What it had seen is counted, what it had settled is gone, the rest is as before; within a second."""
+    """Handed-over messages are counted, accepted messages are removed, and the other messages are unchanged."""
     holder.send("seen", "accepted", "windowed", "windowed too", "waiting")
     process = start(store, TAKE_FOUR + "killed()", attach=True)
     assert finish(process) == -signal.SIGKILL
@@ -133,7 +133,7 @@ def test_killed_attached_process_has_its_messages_requeued(holder: Client, store
 
 @pytest.mark.rule("IF-11")
 def test_hand_over_just_before_kill_is_counted(holder: Client, store: Path) -> None:
-    """A hand-over that returned counts, though the process is killed in the very next step; again and again."""
+    """A hand-over counts as soon as the call returns, even if the process is killed immediately afterwards."""
     holder.send("a", "b", "c", "d")
     for deliveries in range(1, 4):
         process = start(
@@ -189,7 +189,7 @@ def test_holder_exit_requeues_messages_and_removes_auxiliary_files(store: Path) 
 
 
 def test_processes_started_together_share_the_store(store: Path) -> None:
-    """One holds it, the other attaches, whoever was first; when both have ended, all that was sent is there."""
+    """The first process holds the store and the others attach. After all have exited, the store has every message."""
     program = "for number in range(20): send(f'{os.getpid()}-{number}')\nsay('sent')\nsys.stdin.readline()\ntransport.close(None)"
     processes = [start(store, program, attach=True) for _ in range(3)]
     for process in processes:
@@ -212,7 +212,7 @@ if child == 0:
 
 @pytest.mark.rule("IF-40")
 def test_forked_child_does_not_keep_killed_parents_messages(holder: Client, store: Path) -> None:
-    """The child has a copy of the socket, which would hide the death of its parent."""
+    """The child inherits a copy of the socket, which would hide the parent's death from the holder if it stayed open."""
     holder.send("a", "b", "c", "d")
     program = f"receiver.request(4)\nsink.full.wait(60)\nhand(sink.got[0])\n{FORK}\nsay(f'parent of {{child}}')\nkilled()"
     process = start(store, program, attach=True)

@@ -1,4 +1,4 @@
-"""IF-40 through the socket: exceptions from signal handlers at random points of an attached consumer strand and hang nothing."""
+"""Tests that exceptions from signal handlers neither strand messages nor hang an attached consumer (IF-40)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ MESSAGES = 5000
 
 
 class ThroughTheSocket(Backend):
-    """Attaches, although the store is held by this very process."""
+    """A backend that attaches through the socket even though the current process holds the store."""
 
     def __init__(self, store: Path) -> None:
         self._store = store

@@ -1,7 +1,4 @@
-"""The broker through its transport, in memory: owners, counts, error destination, times, turns, threads.
-
-Among others: IF-5, IF-10, IF-13.
-"""
+"""Tests the in-memory broker through its transport: message owners, delivery counts, error destinations, delays and dispatch."""
 
 from __future__ import annotations
 
@@ -42,10 +39,10 @@ def test_closed_consumer_passes_unsettled_messages_to_session(client: Client) ->
     receiver, arrivals = client.take(2, hand_over=True)
     receiver.close(None)
     assert {one.owner for one in client.admin.messages("q")} == {None, client.session.broker_session.name}
-    receiver.settle(arrivals[:1], ACCEPT)  # the session still may
+    receiver.settle(arrivals[:1], ACCEPT)  # the session can still settle the message
     client.session.close(None)
     assert client.shown() == [("visible", 1), ("visible", 0)]
-    receiver.settle(arrivals[1:], ACCEPT)  # and after its end no more
+    receiver.settle(arrivals[1:], ACCEPT)  # ignored, because the session is closed
     assert client.shown() == [("visible", 1), ("visible", 0)]
 
 
@@ -60,10 +57,10 @@ def test_close_requeues_messages_not_yet_pushed_to_sink(client: Client) -> None:
     receiver, sink = client.receiver(on_batch=block)
     pusher = threading.Thread(target=lambda: receiver.request(9))
     client.send("first")
-    client.shown()  # the main thread's send is carried out: the pusher pushes itself
+    client.shown()  # waits for the send, so that the pusher thread delivers the message itself
     pusher.start()
     assert inside.wait(TIMEOUT)
-    in_thread(lambda: client.send("second", "third"))  # granted, waits behind the batch that is being pushed
+    in_thread(lambda: client.send("second", "third"))  # dispatched, but queued behind the batch that is in the sink
     closer = threading.Thread(target=lambda: receiver.close(None))
     closer.start()
     wait_until(lambda: [one.state for one in client.admin.messages("q")] == ["visible", "visible", "receive"])
@@ -129,7 +126,7 @@ def test_stale_settlements_are_counted_and_reported(client: Client) -> None:
     client.send("a")
     receiver, arrivals = client.take(1)
     client.session.close(None)
-    arrivals[0].settled = False  # as if it had been on its way
+    arrivals[0].settled = False  # simulates a settlement that raced with the close
     receiver.settle(arrivals, ACCEPT)
     check(client.broker)
     unsubscribe()
@@ -221,7 +218,7 @@ def test_retry_elsewhere_delivers_to_another_consumer(client: Client) -> None:
     assert [one.content.body() for one in sink.wait(2)] == ["a", "b"]
 
 
-# -- times -----------------------------------------------------------------------------------------------------------------
+# -- delays and expiry -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.rule("TR-67")
@@ -281,7 +278,7 @@ def test_messages_expire_at_dispatch_and_during_scan(connect: Connect) -> None:
     wait_until(lambda: client.admin.statistics("q").messages_expired == 2)
 
 
-# -- turns, drain, re-entry --------------------------------------------------------------------------------------------------
+# -- dispatch, drain and calls from a sink ---------------------------------------------------------------------------
 
 
 def test_consumers_are_served_round_robin(client: Client) -> None:
@@ -376,7 +373,7 @@ def test_session_close_from_sink_does_not_hang(client: Client) -> None:
     assert client.shown() == [("visible", 0)]
 
 
-# -- what it says of itself, and refuses -----------------------------------------------------------------------------------
+# -- settings, errors and broker lifetime ----------------------------------------------------------------------------
 
 
 @pytest.mark.rule("RA-1")

@@ -1,4 +1,4 @@
-"""Expiry and delivery time (IF-3, IF-32, IF-33, T8, T16)."""
+"""Tests message expiry and delivery time (IF-3, IF-32, IF-33, T8, T16)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def names(events: list[Event]) -> list[str]:
     return [event.name for event in events]
 
 
-# -- the policies --------------------------------------------------------------------------------------------------------
+# -- expiration policies ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.rule("IF-33")
@@ -124,13 +124,13 @@ def test_redirect_to_same_queue_keeps_message_without_expiration(timed: Client, 
     assert sink.arrivals == []
 
 
-# -- when ----------------------------------------------------------------------------------------------------------------
+# -- when messages expire --------------------------------------------------------------------------------------------
 
 
 def test_waiting_messages_expire_but_received_messages_do_not(
     timed: Client, connect: Connect, url: str, clock: ManualClock
 ) -> None:
-    """T16: visible, delayed, un-born, ordered, paused expire; what is received is simply acknowledged."""
+    """Visible, delayed, scheduled, ordered and paused messages expire. A received message can still be acknowledged (T16)."""
     timed.admin.create_queue("q", unit_of_order="unit")
     transacted = connect(url, clock, transacted=True)
     timed.send(lasting(timed, 10, "received"))
@@ -158,7 +158,7 @@ def test_waiting_messages_expire_but_received_messages_do_not(
 @pytest.mark.parametrize("policy", POLICIES)
 @pytest.mark.parametrize("demand", [1, 5])
 def test_expire_outcome_applies_expiration_policy(timed: Client, clock: ManualClock, policy: Any, demand: int) -> None:
-    """The settlement table, "expired locally": it does not come again, and counts as expired whoever found it."""
+    """A message that the consumer settles as expired is not redelivered, and the broker counts it as expired."""
     timed.admin.create_queue("q", expiration_policy=policy)
     timed.send(lasting(timed, 5, "a"), lasting(timed, 5, "b"))
     receiver, arrivals = timed.take(2)
@@ -174,7 +174,7 @@ def test_expire_outcome_applies_expiration_policy(timed: Client, clock: ManualCl
 
 
 def test_premature_expire_outcome_leaves_message_for_other_consumers(timed: Client) -> None:
-    """By the broker's clock its time is not over: it is neither lost nor offered to the same consumer in a circle, nor counted."""
+    """The message has not expired by the broker's clock, so it is requeued uncounted and not offered to the same consumer again."""
     timed.send(lasting(timed, 500, "a"), "b")
     receiver, sink = timed.receiver(demand=1)
     receiver.settle(sink.wait(1), EXPIRE)
@@ -228,7 +228,7 @@ def test_browser_skips_expired_messages(timed: Client, clock: ManualClock) -> No
 
 @pytest.mark.rule("IF-32")
 def test_message_expiring_before_delivery_time_is_never_delivered(timed: Client, clock: ManualClock) -> None:
-    """The send succeeds, the message expires unseen, the policy is applied."""
+    """The send succeeds, the message expires without being delivered, and the expiration policy is applied."""
     timed.admin.create_queue("q", expiration_policy="redirect")
     wall = clock.wall()
     timed.send(lasting(timed, 5, "shorter", delivery_time=wall + 10), lasting(timed, 10, "equal", delivery_time=wall + 10))
@@ -322,7 +322,7 @@ def test_expiration_scan_runs_at_configured_interval(connect: Connect, url: str,
         clock.advance(1e6)
         client.session.flush(None)
         assert client.numbers() == (1, 0)
-        _, sink = client.receiver(demand=1)  # it is found at the hand-over all the same
+        _, sink = client.receiver(demand=1)  # the message still expires at dispatch
         client.session.flush(None)
         assert sink.arrivals == []
         assert client.numbers() == (0, 0)

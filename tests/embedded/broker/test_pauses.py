@@ -1,4 +1,4 @@
-"""The three pauses: idempotence, events, independence, start-up precedence, order."""
+"""Tests production, insertion and consumption pauses: idempotence, events, independence, startup precedence and order."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 @pytest.mark.parametrize("which", PauseKind, ids=lambda pause: pause.value)
 @pytest.mark.parametrize("where", ["q", None], ids=["one queue", "whole broker"])
 def test_pause_and_resume_are_idempotent(client: Client, events: list[Event], which: PauseKind, where: str | None) -> None:
-    """Rules, "The three pauses": a no-op returns False; each real change is one event and one log line."""
+    """A call that changes nothing returns False. Each change emits one event."""
     client.send("a")
     pause, resume = (getattr(client.admin, f"{word}_{which.value}") for word in ("pause", "resume"))
     assert resume(where) is False
@@ -45,7 +45,7 @@ def test_repeated_pause_is_logged_once(client: Client, caplog: pytest.LogCapture
 
 
 def test_destination_and_broker_pauses_are_independent(client: Client) -> None:
-    """Rules, "The three pauses": resuming one never clears another; the server's flag and the destination's are OR-ed."""
+    """Resuming one kind of pause never clears another. A destination is paused if it or the whole broker is paused."""
     client.send("a")
     admin = client.admin
     admin.pause_production("q")
@@ -78,7 +78,7 @@ def test_destination_and_broker_pauses_are_independent(client: Client) -> None:
     ],
 )
 def test_send_error_names_active_pauses(client: Client, place: str, here: str | None, everywhere: str | None, said: str) -> None:
-    """Rules, "The three pauses": both keep senders out, and only the one that was paused can be resumed."""
+    """Production and insertion pauses both reject sends, so the error must name the pause that needs to be resumed."""
     client.send("a", queue=place)
     if here is not None:
         getattr(client.admin, f"pause_{here}")(place)
@@ -102,7 +102,6 @@ def test_broker_wide_resume_leaves_paused_queue_paused(client: Client, connect: 
 
 
 def test_pause_survives_connection_stop_and_start(client: Client, url: str) -> None:
-    """Rules, "The three pauses": connection start and stop never change a flag."""
     client.send("a")
     client.admin.pause_consumption("q")
     with connect(url) as connection, connection.create_session() as session:
@@ -129,7 +128,7 @@ def test_resume_delivers_paused_messages_in_send_order(timed: Client, clock: Man
     assert sink.bodies == ["a", "b", "c"]
 
 
-# -- at the start --------------------------------------------------------------------------------------------------------
+# -- pauses at startup -----------------------------------------------------------------------------------------------
 
 THREE = (True, False, None)
 
@@ -141,7 +140,7 @@ THREE = (True, False, None)
 def test_startup_pause_precedence_is_broker_destination_template(
     tmp_path: Path, connect: Connect, server: bool | None, destination: bool | None, template: bool | None, which: PauseKind
 ) -> None:
-    """Rules, "The three pauses": the server's true or false wins; default asks the destination, then the template; then false."""
+    """The broker's setting wins. If it is `default`, the destination's setting applies, then the template's, and finally false."""
     words = {True: "true", False: "false", None: "default"}
     file = tmp_path / "shop.db"
     setting = f"{which.value}_paused_at_startup"
@@ -182,13 +181,13 @@ def test_updating_queue_settings_keeps_pause(client: Client) -> None:
     assert client.stats().consumption_paused is True
 
 
-# --------------------------------------------------------------------------------------------------------------------
+# -- messages in flight ----------------------------------------------------------------------------------------------
 
 
 def test_insertion_pause_withholds_committed_and_rolled_back_messages(
     timed: Client, connect: Connect, url: str, clock: ManualClock
 ) -> None:
-    """In-flight work is held back, counted once, and is there in order after the resume."""
+    """The messages in flight are withheld, counted once, and visible in order after the resume."""
     t1, t2 = connect(url, clock, transacted=True), connect(url, clock, transacted=True)
     timed.send("m4")
     receiver, arrivals = t2.take(1, hand_over=True)
@@ -212,7 +211,7 @@ def test_insertion_pause_withholds_committed_and_rolled_back_messages(
 
 
 def test_pauses_block_receive_and_reject_send(client: Client, url: str) -> None:
-    """Through the public API."""
+    """Uses the public API."""
     with connect(url) as connection, connection.create_session() as session:
         session.create_producer("q").send("a")
         admin, consumer = connection.administration, session.create_consumer("q")
@@ -231,7 +230,7 @@ def test_pauses_block_receive_and_reject_send(client: Client, url: str) -> None:
 
 
 def test_blocked_receive_returns_after_resume(client: Client, url: str) -> None:
-    """Pause table: receive() blocks; it is woken by the resume, not by its caller."""
+    """`receive()` blocks during a consumption pause, and the resume wakes it."""
     client.admin.create_queue("q")
     client.admin.pause_consumption("q")
     client.send("a")
@@ -248,13 +247,13 @@ def test_blocked_receive_returns_after_resume(client: Client, url: str) -> None:
 
 
 def test_send_racing_insertion_pause_is_withheld(client: Client) -> None:
-    """T7: it looked before the pause and is put after it; then it is paused as any in-flight work, and no consumer gets it."""
+    """The send passes the pause check before the pause begins and is enqueued afterwards, so the message becomes `paused` (T7)."""
     client.send("a")
     line = client.broker.dispatcher.queues["q"]
     _, sink = client.receiver(demand=5)
     sink.wait(1)
     client.admin.pause_insertion("q")
-    assert client.broker.put(line, [content("b")])  # from the main thread: nobody waits for it
+    assert client.broker.put(line, [content("b")])  # on the main thread, `put` returns without waiting
     client.session.flush(None)
     assert client.shown() == [("paused", 0), ("receive", 0)]
     client.admin.resume_insertion("q")

@@ -1,4 +1,4 @@
-"""IF-20: a consumption pause calls unread windows back, through the Session and the trigger that hold them."""
+"""Tests that a consumption pause recalls prefetched messages from sessions and triggers (IF-20)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def texts_of(messages: list[Message | None]) -> list[tuple[str | None, int]]:
 def test_pause_recalls_prefetched_messages_uncounted(
     client: Client, connection: Connection, mode: AcknowledgeMode, everywhere: bool
 ) -> None:
-    """IF-20, pause table: nothing lost, counts unchanged, order kept; what was handed over stays with its session."""
+    """Delivery counts and order are unchanged. Messages that were already handed over stay with their session."""
     sent = send(connection)
     where = None if everywhere else "q"
     with connection.create_session(mode) as session:
@@ -45,7 +45,7 @@ def test_pause_recalls_prefetched_messages_uncounted(
         wait_until(lambda: client.numbers()[0] == NUMBER - 3)
         assert consumer.receive_no_wait() is None
         assert client.stats().pending_by_kind.unacknowledged + client.stats().pending_by_kind.uncommitted_received <= 3
-        assert client.numbers()[1] in (held, 3)  # DUPS_OK gathers its acknowledges
+        assert client.numbers()[1] in (held, 3)  # DUPS_OK batches its acknowledgements
         assert client.bodies() == sent[3:]
         client.admin.resume_consumption(where)
         got += [consumer.receive(5) for _ in range(NUMBER - 3)]
@@ -73,7 +73,7 @@ def test_pause_recalls_prefetched_messages_from_listener(client: Client, connect
         session.create_consumer("q", prefetch=10, listener=listen)
         assert inside.wait(30)
         client.admin.pause_consumption("q")
-        assert client.numbers() == (NUMBER - 1, 1)  # it is back when the call returns
+        assert client.numbers() == (NUMBER - 1, 1)  # the messages are requeued before the call returns
         go_on.set()
         wait_until(lambda: client.numbers() == (NUMBER - 1, 0))
         assert len(heard) == 1
@@ -84,11 +84,11 @@ def test_pause_recalls_prefetched_messages_from_listener(client: Client, connect
 
 @pytest.mark.rule("IF-20")
 def test_pause_does_not_recall_taken_messages(client: Client, connection: Connection) -> None:
-    """IF-20 with RA-5: only what is kept can go back."""
+    """Only kept messages can be recalled, because read ahead has already acknowledged the taken messages (RA-5)."""
     sent = send(connection, persistent=False)
     with connection.create_session() as session:
         consumer = session.create_consumer("queue:///q?readAheadAllowed=YES")
-        consumer._core.intake.request_window()  # as whoever receives does
+        consumer._core.intake.request_window()  # as `receive` does
         wait_until(lambda: consumer.read_ahead.buffered_taken == NUMBER)
         client.admin.pause_consumption("q")
         assert consumer.read_ahead.buffered_taken == NUMBER
@@ -97,7 +97,7 @@ def test_pause_does_not_recall_taken_messages(client: Client, connection: Connec
 
 @pytest.mark.rule("IF-20")
 def test_repeated_pauses_under_load_preserve_messages_and_order(client: Client, connection: Connection) -> None:
-    """IF-20: pausing and resuming while batches are pushed and taken loses and repeats nothing, and keeps the order."""
+    """Pausing and resuming while messages are delivered neither loses, duplicates nor reorders them."""
     number = 6000
     got: list[tuple[str | None, int]] = []
 
@@ -126,7 +126,7 @@ def test_repeated_pauses_under_load_preserve_messages_and_order(client: Client, 
 @pytest.mark.rule("IF-20")
 @pytest.mark.parametrize("concurrency", [1, 4])
 def test_pause_recalls_prefetched_messages_from_trigger(concurrency: int) -> None:
-    """IF-20 through a real Pipeline: running ones end, the rest goes back, and it goes on by itself after the resume."""
+    """Running handlers finish, the prefetched messages are requeued, and the trigger continues after the resume."""
     handled: list[tuple[str | None, int]] = []
     started = threading.Semaphore(0)
     go_on = threading.Event()
@@ -165,7 +165,7 @@ def test_pause_recalls_prefetched_messages_from_trigger(concurrency: int) -> Non
 
 @pytest.mark.rule("IF-20")
 def test_pause_requeues_unpushed_messages_while_sink_is_busy(client: Client) -> None:
-    """IF-20 while a sink is busy: what it was not pushed yet is back when the pause returns; it is told to give back the rest."""
+    """Messages that were not pushed yet are requeued before the pause returns. The sink gets the recall after its batch ends."""
     inside, go_on = threading.Event(), threading.Event()
 
     def busy(batch: list[Arrival]) -> None:
@@ -173,14 +173,14 @@ def test_pause_requeues_unpushed_messages_while_sink_is_busy(client: Client) -> 
         assert go_on.wait(60)
 
     receiver, sink = client.receiver(demand=10, on_batch=busy)
-    wait_until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes, not the broker's
+    wait_until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes the batch, not the broker's thread
     sending = Background(lambda: client.send("a"))
     assert inside.wait(30)
     client.send("b", "c")
     assert client.numbers() == (0, 3)
     client.admin.pause_consumption("q")
     assert client.numbers() == (2, 1)
-    assert sink.recalls == 0  # never while it is pushed to
+    assert sink.recalls == 0  # the broker never recalls during a push
     go_on.set()
     sending.result()
     wait_until(lambda: sink.recalls == 1)
@@ -193,7 +193,7 @@ def test_pause_requeues_unpushed_messages_while_sink_is_busy(client: Client) -> 
 
 @pytest.mark.rule("IF-20")
 def test_pause_does_not_recall_pre_settled_messages(client: Client) -> None:
-    """IF-20, IF-25: a message that is gone from the queue is pushed still; a pause loses nothing."""
+    """A pre-settled message is already removed from the queue, so the broker still pushes it during a pause (IF-25)."""
     inside, go_on = threading.Event(), threading.Event()
 
     def busy(batch: list[Arrival]) -> None:
@@ -201,7 +201,7 @@ def test_pause_does_not_recall_pre_settled_messages(client: Client) -> None:
         assert go_on.wait(60)
 
     _, sink = client.receiver(demand=10, on_batch=busy, pre_settled=True)
-    wait_until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes, not the broker's
+    wait_until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes the batch, not the broker's thread
     sending = Background(lambda: client.send("a"))
     assert inside.wait(30)
     client.send("b", "c")
@@ -215,7 +215,7 @@ def test_pause_does_not_recall_pre_settled_messages(client: Client) -> None:
 
 @pytest.mark.rule("IF-20")
 def test_listener_can_pause_its_own_queue(client: Client, connection: Connection) -> None:
-    """From inside the call: it gets nothing more until the resume, and its own message is acknowledged."""
+    """The listener's current message is acknowledged, and no further message arrives until the resume."""
     sent = send(connection)
     heard: list[str | None] = []
 

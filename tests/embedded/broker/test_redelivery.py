@@ -1,4 +1,4 @@
-"""Redelivery: limits (IF-13), delays and back-off (IF-14), what error destinations are told (T15)."""
+"""Tests redelivery limits (IF-13), delays and backoff (IF-14), and the failure properties of dead letters (T15)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def timed_connection(url: str, clock: ManualClock) -> Connection:
 
 
 def fail(client: Client, *, delay: float = 0.0, number: int = 1, queue: str = "q") -> list[int]:
-    """One attempt at each of `number` messages that fails; the delivery counts that were seen."""
+    """Receive `number` messages, settle them with RETRY, and return their delivery counts."""
     receiver, arrivals = client.take(number, queue, hand_over=True)
     receiver.settle(arrivals, Outcome(verb=Verb.RETRY, delay=delay))
     receiver.close(None)
@@ -33,7 +33,7 @@ def fail(client: Client, *, delay: float = 0.0, number: int = 1, queue: str = "q
 
 
 def wait_visible(client: Client, clock: ManualClock, after: float, number: int = 1) -> None:
-    """Not before `after` seconds, and then."""
+    """Advance the clock and assert that the messages become visible after exactly `after` seconds."""
     clock.advance(after - 0.001)
     client.session.flush(None)
     assert client.numbers() == (0, number)
@@ -151,7 +151,7 @@ def test_changed_delay_affects_only_later_failures(timed: Client, clock: ManualC
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("how", ["close", "crash", "session of a connection"])
 def test_close_and_crash_skip_redelivery_delay(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
-    """IF-10: the delay belongs to rollback and recover."""
+    """The redelivery delay applies only to rollback and recover (IF-10)."""
     timed.admin.create_queue("q", redelivery_delay=100.0)
     timed.send("a")
     other = connect(url, clock)
@@ -170,7 +170,7 @@ def test_close_and_crash_skip_redelivery_delay(timed: Client, connect: Connect, 
 def test_public_session_close_skips_redelivery_delay(
     timed: Client, url: str, clock: ManualClock, mode: AcknowledgeMode, what: str
 ) -> None:
-    """IF-14."""
+    """The redelivery delay applies only to rollback and recover (IF-14)."""
     timed.admin.create_queue("q", redelivery_delay=100.0)
     timed.send("m4", "m5")
     connection = timed_connection(url, clock)
@@ -191,7 +191,7 @@ def test_public_session_close_skips_redelivery_delay(
 
 
 def test_redelivery_delay_blocks_message_but_not_consumer(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
-    """Through TRANSACTED sessions of the public API."""
+    """Uses transacted sessions of the public API."""
     timed.send("m1", "m2", "m3")
     with timed_connection(url, clock) as connection:
         session = connection.create_session(AcknowledgeMode.TRANSACTED, redelivery_delay=2.0)
@@ -252,7 +252,7 @@ def test_recover_uses_current_session_redelivery_delay(timed: Client, url: str, 
 
 
 def test_backoff_depends_on_each_messages_delivery_count(timed: Client, clock: ManualClock) -> None:
-    """Two messages that fail together wait each as its own count says."""
+    """Two messages that fail together wait for different times, because their delivery counts differ."""
     timed.admin.create_queue("q", redelivery_delay=0.1, redelivery_multiplier=2.0, redelivery_limit=4)
     timed.send("old")
     for gap in (0.1, 0.2):
@@ -312,11 +312,11 @@ def test_wall_clock_jump_does_not_change_redelivery_delay(timed: Client, clock: 
     wait_visible(timed, clock, 5.0)
 
 
-# -- why it is there -----------------------------------------------------------------------------------------------------
+# -- failure properties ----------------------------------------------------------------------------------------------
 
 
 def test_second_dead_lettering_replaces_failure_properties(timed: Client, clock: ManualClock) -> None:
-    """Moved back and failed again, it says the last reason once; all else is as it was sent."""
+    """A dead letter that is moved back and fails again carries only the latest reason. Its other content is unchanged."""
     timed.admin.create_queue("q", redelivery_limit=1)
     body = bytes(range(256)) * 4096
     sent = PlainContent(
@@ -377,7 +377,7 @@ def test_second_dead_lettering_replaces_failure_properties(timed: Client, clock:
 
 
 def test_failure_properties_are_replaced_across_restart(connect: Connect, tmp_path: Any) -> None:
-    """Across a restart between the two failures: still replaced."""
+    """The broker restarts between the two failures."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
     client.admin.create_queue("q", redelivery_limit=0)

@@ -1,4 +1,4 @@
-"""Temporary destinations (Jakarta Messaging 4.4.4): whose they are, and that they go with their connection."""
+"""Tests the ownership and lifetime of temporary destinations (Jakarta Messaging 4.4.4)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.waiting import wait_until
 
 
 def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[object]:
-    """Have `number` arrive and acknowledge them."""
+    """Receive and acknowledge `number` messages, and return their bodies."""
     start = len(sink.arrivals)
     receiver.request(number)
     arrivals = sink.wait(start + number)[start:]
@@ -72,7 +72,7 @@ def test_temporary_topic_rejects_durable_subscriptions(client: Client, kind: str
 @pytest.mark.parametrize("how", ["close", "lose"])
 @pytest.mark.parametrize("state", ["waiting", "uncommitted", "received", "blocked"])
 def test_temporary_destination_is_deleted_with_its_connection(client: Client, connect: Connect, how: str, state: str) -> None:
-    """Whatever others do with it at that moment."""
+    """The destination is deleted even if it has queued, uncommitted or received messages, or a blocked sender."""
     owner = connect()
     place: Destination = owner.session.create_temporary("queue", None)
     tx = connect(transacted=True)

@@ -1,4 +1,4 @@
-"""Topics: who gets a copy, durable and shared subscriptions (Jakarta Messaging 4.11, 8.3)."""
+"""Tests topics with non-durable, durable and shared subscriptions (Jakarta Messaging 4.11, 8.3)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def subscribe(client: Client, kind: str, name: str | None = "s", *, demand: int 
 
 
 def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[object]:
-    """Have `number` arrive and acknowledge them."""
+    """Receive and acknowledge `number` messages, and return their bodies."""
     start = len(sink.arrivals)
     receiver.request(number)
     arrivals = sink.wait(start + number)[start:]
@@ -42,7 +42,7 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "shop.db"
 
 
-# -- who gets a copy -----------------------------------------------------------------------------------------------------
+# -- delivery to subscriptions ---------------------------------------------------------------------------------------
 
 
 def test_each_subscription_receives_messages_sent_after_subscribing(client: Client) -> None:
@@ -134,7 +134,7 @@ def test_no_local_excludes_messages_from_same_connection(connect: Connect, clien
 
 
 def test_durable_no_local_applies_after_reconnect(connect: Connect, file: Path) -> None:
-    """It is the client identifier that counts then."""
+    """For a durable subscription, `no_local` compares client identifiers instead of connections."""
     url = f"embedded:?store={file}"
     own = connect(url, client_id="c1")
     subscribe(own, "durable", no_local=True)[0].close(None)
@@ -171,7 +171,7 @@ def test_durable_subscription_rejects_second_consumer(connect: Connect) -> None:
 
 @pytest.mark.parametrize("change", ["selector", "topic", "no_local"])
 def test_changed_selector_topic_or_no_local_recreates_subscription(connect: Connect, change: str) -> None:
-    """JM 4.11.3: as if it had been unsubscribed."""
+    """The old subscription is deleted as if by `unsubscribe` (Jakarta Messaging 4.11.3)."""
     client = connect(client_id="c1")
     subscribe(client, "durable")[0].close(None)
     client.send("old", queue=T)

@@ -1,4 +1,7 @@
-"""Messages of subscriptions are in-flight work too (T4 to T17, IF-9, IF-31, IF-35), and what becomes of them when one ends."""
+"""Tests redelivery, quotas, pauses and management for subscriptions, and ending a subscription with messages in flight.
+
+Covers T4 to T17, IF-9, IF-31 and IF-35.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ def subscribe(client: Client, kind: str, name: str | None = "s", *, demand: int 
 
 
 def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[object]:
-    """Have `number` arrive and acknowledge them."""
+    """Receive and acknowledge `number` messages, and return their bodies."""
     start = len(sink.arrivals)
     receiver.request(number)
     arrivals = sink.wait(start + number)[start:]
@@ -42,7 +45,7 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "shop.db"
 
 
-# -- messages of subscriptions are in-flight work too --------------------------------------------------------------------
+# -- messages in flight on subscriptions -----------------------------------------------------------------------------
 
 
 def test_topic_redelivery_limit_dead_letters_message(client: Client, connect: Connect) -> None:
@@ -63,7 +66,7 @@ def test_topic_redelivery_limit_dead_letters_message(client: Client, connect: Co
 
 @pytest.mark.rule("IF-9")
 def test_ended_subscription_is_removed_with_its_session(connect: Connect) -> None:
-    """Nothing of a subscription that ended stays behind: no line, no quota, no owner."""
+    """An ended subscription leaves no dispatch queue, quota usage or message owner behind."""
     client, other = connect(), connect()
     client.admin.create_topic("t", messages_maximum=3)
     for end in ("session", "acknowledge", "lose"):
@@ -110,7 +113,6 @@ def test_topic_delivers_only_committed_messages(client: Client, connect: Connect
 
 @pytest.mark.rule("IF-31")
 def test_topic_quota_counts_each_copy(client: Client, connect: Connect) -> None:
-    """Each copy counts."""
     client.admin.create_topic("t", messages_maximum=4)
     first, one = subscribe(client, "durable", "d1")
     second, two = subscribe(client, "durable", "d2")
@@ -121,7 +123,7 @@ def test_topic_quota_counts_each_copy(client: Client, connect: Connect) -> None:
     wait_until(lambda: client.stats(T).blocked_senders == 1)
     assert take(one, first, 1) == ["a"]
     client.session.flush(None)
-    assert client.stats(T).blocked_senders == 1  # room for one copy, and two are needed
+    assert client.stats(T).blocked_senders == 1  # the quota has space for one copy, but the send needs two
     assert take(two, second, 1) == ["a"]
     sending.result()
     assert client.stats(T).messages_current == 4
@@ -202,11 +204,13 @@ def test_deleting_topic_removes_its_idle_subscriptions(client: Client, file: Pat
     check(client.broker)
 
 
-# -- subscriptions that end while something of them is held ----------------------------------------------------------------
+# -- subscriptions that end with unacknowledged messages -------------------------------------------------------------
 
 
 def test_durable_subscription_with_unacknowledged_messages_cannot_be_recreated(connect: Connect) -> None:
-    """JM 4.11.3 with 8.7: as `unsubscribe`, it is refused while a session has messages of it."""
+    """Like `unsubscribe`, recreating is rejected while a session holds messages of the subscription (Jakarta Messaging 4.11.3,
+    8.7).
+    """
     client = connect(client_id="c1")
     receiver, sink = subscribe(client, "durable", demand=1)
     client.send("a", "b", queue=T)
@@ -223,7 +227,7 @@ def test_durable_subscription_with_unacknowledged_messages_cannot_be_recreated(c
 
 @pytest.mark.parametrize("end", ["accept", "close", "lose"])
 def test_reused_shared_subscription_name_starts_empty(connect: Connect, end: str) -> None:
-    """What a session holds of the old one does not come into the new one."""
+    """Unacknowledged messages of the old subscription do not enter the new subscription."""
     client, other = connect(), connect()
     receiver, sink = subscribe(client, "shared", demand=1)
     other.send("a", "b", queue=T)

@@ -1,4 +1,4 @@
-"""Transactions of the embedded broker (IF-28, T4 to T6, T12, T14): what they do, and how their sessions end."""
+"""Tests commit, rollback and session close for transactions of the embedded broker (IF-28, T4 to T6, T12, T14)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from tests.support.embedded.invariants import check
 
 @pytest.fixture
 def tx(connect: Connect, client: Client) -> Client:
-    """A transacted client of the same broker."""
+    """Return a transacted client of the same broker."""
     return connect(transacted=True)
 
 
@@ -29,7 +29,7 @@ def accept(client: Client, number: int, queue: str = "q") -> None:
     receiver.settle(arrivals, ACCEPT)
 
 
-# -- what a commit and a rollback do -------------------------------------------------------------------------------------
+# -- commit and rollback ---------------------------------------------------------------------------------------------
 
 
 def test_sent_messages_are_invisible_until_commit(client: Client, tx: Client) -> None:
@@ -158,7 +158,7 @@ def test_rollback_and_close_free_quota(client: Client, connect: Connect) -> None
         assert client.numbers() == (0, 0)
 
 
-# -- how a session ends --------------------------------------------------------------------------------------------------
+# -- closing a session -----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.rule("IF-14")
@@ -195,7 +195,7 @@ def test_closed_consumers_messages_stay_in_transaction(client: Client, tx: Clien
 
 
 def test_closed_session_rejects_sends(client: Client, tx: Client) -> None:
-    """T4: a send that meets the close must not stay in `send` for ever."""
+    """A send that races with the close must not leave its message in the `send` state forever (T4)."""
     sender = tx.session.open_sender(Queue("q"), None)
     tx.broker.executor.call(lambda: tx.broker.lifecycle.close_session(tx.session.broker_session, lambda: None))
     with pytest.raises(IllegalStateError):
@@ -221,7 +221,7 @@ def test_transacted_session_rejects_pre_settled_receiver(tx: Client) -> None:
 
 
 def test_repeated_settlement_in_transaction_counts_once(client: Client, tx: Client) -> None:
-    """IF-40: an exception between handing a settlement over and marking it leads to a second one."""
+    """An exception between submitting a settlement and marking the message as settled causes a second settlement (IF-40)."""
     client.send("a")
     receiver, arrivals = tx.take(1, hand_over=True)
     receiver.settle(arrivals, ACCEPT)
@@ -234,13 +234,13 @@ def test_repeated_settlement_in_transaction_counts_once(client: Client, tx: Clie
     assert (found.messages_acknowledged, found.messages_current, found.messages_pending) == (1, 0, 0)
 
 
-# -- when an operator comes in between -----------------------------------------------------------------------------------
+# -- operator actions during a transaction ---------------------------------------------------------------------------
 
 
 @pytest.mark.rule("IF-35")
 @pytest.mark.parametrize("outcome", ["retry", "release", "dead_letter"])
 def test_commit_rolls_back_after_operator_removes_message(client: Client, tx: Client, outcome: str) -> None:
-    """IF-28: all of it or nothing; the message may be at work elsewhere by now."""
+    """The commit must be atomic, and another consumer may already be processing the removed message (IF-28)."""
     client.send("a", "b")
     accept(tx, 2)
     tx.send("out", queue="out")
@@ -259,7 +259,7 @@ def test_commit_rolls_back_after_operator_removes_message(client: Client, tx: Cl
         assert client.bodies("DLQ") == ["a"]
     assert client.bodies() == ["b"]
     assert owner is not None
-    tx.commit()  # the next one starts empty
+    tx.commit()  # the next transaction starts empty
 
 
 @pytest.mark.rule("IF-35")
@@ -289,11 +289,11 @@ def test_rollback_skips_message_removed_by_operator(client: Client, tx: Client) 
 
 @pytest.mark.rule("IF-28")
 def test_commit_racing_close_raises_rolled_back(client: Client, tx: Client) -> None:
-    """The session was open when the commit looked. Its transaction is undone by then, and an empty one would be committed."""
+    """The session closes after the commit's open check. The close rolls back, so the commit must not report an empty success."""
     client.send("a")
     accept(tx, 1)
     tx.session.close(None)
-    tx.session._closed = False  # as that look found it
+    tx.session._closed = False  # simulates an open check that ran before the close
     with pytest.raises(TransactionRolledBackError):
         tx.session.commit(None)
     assert client.bodies() == ["a"]

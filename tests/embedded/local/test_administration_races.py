@@ -1,4 +1,4 @@
-"""Administration while messages travel (IF-7, IF-8, IF-20, IF-31, IF-35): nothing is lost or comes twice, the books balance."""
+"""Tests that administration during traffic neither loses nor duplicates messages (IF-7, IF-8, IF-20, IF-31, IF-35)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ EXPECTED = (DestinationPausedError, ResourceAllocationError)
 
 
 class Traffic:
-    """Senders and consumers of one queue; what each did is written down."""
+    """Senders and consumers of one queue, with a record of the sent and received messages."""
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -40,7 +40,7 @@ class Traffic:
         self.over = threading.Event()
 
     def send(self, name: str, mode: AcknowledgeMode) -> None:
-        """Again until it is taken: what raised was not sent."""
+        """Send messages until stopped. Retry a message whose send raised, because it was not enqueued."""
         with connect(self.url) as connection, connection.create_session(mode) as session:
             producer = session.create_producer("q", send_timeout=0.05)
             while not self.enough.is_set():
@@ -118,7 +118,10 @@ def actions(client: Client, chance: random.Random, *, recovers: bool) -> list[Ca
 def test_concurrent_administration_loses_no_messages(
     tmp_path_factory: pytest.TempPathFactory, connect: object, recovers: bool, stored: bool, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """Without `recover_stuck` each message comes exactly once; with it, one that is at work may come again, and none is lost."""
+    """Without `recover_stuck`, each message arrives exactly once.
+
+    With `recover_stuck`, duplicates are allowed but losses are not.
+    """
     seed = random.randrange(1 << 30)
     chance = random.Random(seed)
     url = f"embedded:?store={tmp_path_factory.mktemp('store') / 'shop.db'}" if stored else f"embedded:race-{seed}"

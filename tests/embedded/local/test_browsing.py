@@ -1,4 +1,4 @@
-"""Browsing: only what is visible, and nothing changes by it (IF-11, the pause table)."""
+"""Tests that a browser lists only visible messages and changes nothing (IF-11)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def subscribe(client: Client, kind: str, name: str | None = "s", *, demand: int 
 
 
 def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[object]:
-    """Have `number` arrive and acknowledge them."""
+    """Receive and acknowledge `number` messages, and return their bodies."""
     start = len(sink.arrivals)
     receiver.request(number)
     arrivals = sink.wait(start + number)[start:]
@@ -57,7 +57,7 @@ def test_browse_lists_visible_messages_without_side_effects(timed: Client, conne
 
 
 def test_browser_delivers_only_requested_number_of_messages(client: Client) -> None:
-    """When a drain returns, all that was visible when it began has arrived, as far as it was asked for."""
+    """When `drain` returns, the browser has delivered the messages that were visible at its start, up to the requested number."""
     client.send(*map(str, range(10)))
     slow: list[int] = []
 
@@ -99,7 +99,7 @@ def test_receiver_kind_must_match_destination_type(client: Client, place: str, k
 
 @pytest.mark.parametrize("how", ["failed", "moved"])
 def test_persistent_message_leaving_non_durable_subscription_is_stored(connect: Connect, file: Path, how: str) -> None:
-    """A subscription that is not durable stores nothing; the queue where its persistent message goes then does (T15, T17)."""
+    """A non-durable subscription stores no messages, so the target queue must store a persistent message on arrival (T15, T17)."""
     url = f"embedded:?store={file}"
     client = connect(url)
     client.admin.create_topic("t", redelivery_limit=0)

@@ -1,4 +1,4 @@
-"""Management (IF-35, T17): move, delete, drain, recover_stuck, delete_destination."""
+"""Tests the management calls `move`, `delete`, `drain`, `recover_stuck` and `delete_destination` (IF-35, T17)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def named(body: str, **settings: Any) -> Any:
 
 @pytest.fixture
 def every_state(timed: Client, connect: Connect, url: str, clock: ManualClock) -> Client:
-    """A queue with a message in each state that management may meet, consumption paused."""
+    """Return a client whose queue has a message in each state that management can encounter. Consumption is paused."""
     timed.admin.create_queue("q", unit_of_order="unit", bytes_maximum=10_000)
     timed.admin.create_queue("target")
     timed.send(named("received"))
@@ -78,7 +78,10 @@ REFUSED = {
 def test_management_skips_held_and_uncommitted_messages(
     every_state: Client, call: Callable[[EmbeddedAdministration], ManagementResult]
 ) -> None:
-    """Visible, ordered, delayed and un-born ones are done; what somebody holds or has not sent yet is refused, with its state."""
+    """Visible, ordered, delayed and scheduled messages are processed.
+
+    Held and uncommitted messages are refused with their state.
+    """
     result = call(every_state.admin)
     assert sorted(map(str, result.done)) == sorted(FREE)
     assert set(result.refused) == REFUSED
@@ -143,7 +146,7 @@ def test_move_delete_and_drain_require_consumption_pause(client: Client) -> None
         with pytest.raises(IllegalStateError, match="pause_consumption"):
             call()
     assert client.stats() == before
-    client.admin.pause_consumption()  # of the whole broker counts too
+    client.admin.pause_consumption()  # a broker-wide pause is also sufficient
     assert client.admin.drain("q").done == ("ID:a",)
 
 
@@ -162,7 +165,6 @@ def test_move_to_paused_target_is_rejected(client: Client, which: str, everywher
 
 @pytest.mark.rule("IF-35")
 def test_management_changes_survive_restart(connect: Connect, tmp_path: Any) -> None:
-    """What management did is true after a restart."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
     client.admin.create_queue("target")
@@ -205,7 +207,7 @@ def test_recover_stuck_settles_all_messages_of_owner(
     assert client.shown() == left
     assert len(client.bodies("DLQ")) == dead
     before = client.stats()
-    receiver.settle(arrivals, ACCEPT)  # too late: nothing but an event
+    receiver.settle(arrivals, ACCEPT)  # a stale settlement only emits an event
     client.session.flush(None)
     assert client.stats() == before
     wait_until(lambda: sum(event.fields["count"] for event in events if event.name == "stale_settlement") == 2)
@@ -224,7 +226,7 @@ def test_recover_stuck_settles_single_message_by_id(client: Client) -> None:
 
 @pytest.mark.rule("IF-35")
 def test_recover_stuck_accepts_session_as_owner(client: Client) -> None:
-    """IF-9: the owner's name is then the session's."""
+    """After the consumer closes, its session owns the unsettled messages (IF-9)."""
     client.send(named("a"))
     receiver, _ = client.take(1, hand_over=True)
     receiver.close(None)
@@ -282,7 +284,7 @@ def test_recover_stuck_applies_outcome_delay(timed: Client, clock: ManualClock) 
     wait_until(lambda: timed.shown() == [("visible", 0)])
 
 
-# -- making and removing destinations ------------------------------------------------------------------------------------
+# -- creating and deleting destinations ------------------------------------------------------------------------------
 
 
 def test_delete_destination_removes_all_messages(timed: Client, clock: ManualClock) -> None:
@@ -339,7 +341,7 @@ def test_messages_are_filtered_by_state_and_selector(every_state: Client) -> Non
 
 @pytest.mark.parametrize("thread", ["main", "another"])
 def test_send_racing_queue_deletion_is_not_lost(client: Client, thread: str) -> None:
-    """It found the queue before it went; what is confirmed is in the new queue of that name."""
+    """The sender looked up the queue before the deletion. A confirmed message must end up in a new queue with the same name."""
     client.send("old")
     line = client.broker.dispatcher.queues["q"]
     client.admin.delete_destination("q")
@@ -354,7 +356,7 @@ def test_send_racing_queue_deletion_is_not_lost(client: Client, thread: str) -> 
 
 
 def _refused(client: Client, line: Any, message: Any) -> None:
-    assert client.broker.put(line, [message]) is False  # and it goes the long way
+    assert client.broker.put(line, [message]) is False  # the sender then falls back to the slow path
 
 
 def test_send_racing_deletion_does_not_recreate_temporary_queue(client: Client) -> None:

@@ -1,4 +1,4 @@
-"""Administration of a missing destination, in a wrong state, with an impossible value: a named error, nothing changed."""
+"""Tests that administration rejects missing destinations, wrong states and invalid values without changing anything."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ def _create(name: str, value: object) -> Call:
 
 for _name in NUMBERS:
     for _value in (-2, 1.5, "1", True, None, math.nan):
-        if (_name, _value) != ("redelivery_limit", None):  # nobody says how many
+        if (_name, _value) != ("redelivery_limit", None):  # None is valid and selects the default limit
             WRONG[f"{_name}={_value!r}"] = _create(_name, _value)
 for _name in TIMES:
     for _value in (-0.5, -2, "1", True, None, math.nan, math.inf, 1e300):
@@ -166,7 +166,7 @@ def _snapshot(client: Client) -> list[object]:
 
 
 def test_call_in_wrong_state_is_rejected_without_side_effects(client: Client) -> None:
-    """Each of these is refused because of what there is, not of what is asked; nothing changes."""
+    """The arguments are valid, but the state of the queue does not allow the calls."""
     client.admin.create_queue("target")
     before = _prepared(client)
     calls: list[Call] = [

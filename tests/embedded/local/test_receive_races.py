@@ -1,5 +1,9 @@
-"""Ten thousand receives against sends, time-outs and closes (IF-6); transactions, pauses, quotas, closes and cut links at once
-(IF-5, IF-7, IF-9, IF-10, IF-28, IF-31); whatever raises inside a receive leaves no waiter behind (IF-4)."""
+"""Stress tests for receiving under concurrency.
+
+- Ten thousand receives race with sends, timeouts and closes (IF-6).
+- Transactions, pauses, quotas, closes and disconnects run at once (IF-5, IF-7, IF-9, IF-10, IF-28, IF-31).
+- An exception inside `receive` leaves no demand behind (IF-4).
+"""
 
 from __future__ import annotations
 
@@ -39,7 +43,7 @@ TIMEOUTS = (0, 0, 0.0001, 0.0005, 0.002)
 
 
 class Races:
-    """One queue; who receives, who sends, who closes."""
+    """The receiving, sending and closing threads that race on one queue."""
 
     def __init__(self, url: str) -> None:
         self.url = url
@@ -75,7 +79,7 @@ class Races:
         with connect_publicly(self.url) as connection, connection.create_session() as session:
             producer = session.create_producer("q")
             while not self.over.is_set():
-                if len(self.sent) - len(self.got) < 10:  # mostly somebody waits for the next one
+                if len(self.sent) - len(self.got) < 10:  # keeps the queue short, so that a receiver is usually waiting
                     self.sent.append(f"{len(self.sent)}")
                     producer.send(self.sent[-1])
                 else:
@@ -119,23 +123,23 @@ def test_receives_racing_sends_and_closes_conserve_messages(url: str, client: Cl
     assert (numbers.messages_current, numbers.messages_pending) == (0, 0), f"seed {seed}"
 
 
-# -- everything at once ----------------------------------------------------------------------------------------------------
+# -- all operations at once ------------------------------------------------------------------------------------------
 
 
 class Books:
-    """What is true after all: a send or a commit that returned, and an accept that was committed."""
+    """A record of the confirmed sends and accepts."""
 
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.sent: list[str] = []
         self.in_doubt: set[str] = set()
-        """Their link was cut while they were sent or committed."""
+        """The ids of messages whose connection may have been lost during the send or commit."""
         self.accepted: list[str] = []
         self.accepted_in_doubt: set[str] = set()
 
 
 class Crowd:
-    """Threads that do everything to one queue, each with a connection of its own."""
+    """The threads that run all kinds of operations on one queue, each with its own connection."""
 
     def __init__(self, connect: Connect, url: str, seed: int, rounds: int) -> None:
         self.connect, self.url, self.seed, self.rounds = connect, url, seed, rounds
@@ -145,7 +149,7 @@ class Crowd:
         return random.Random(f"{self.seed}{who}")
 
     def transact(self, name: str) -> None:
-        """Receives and sends in one transaction; commits, rolls back, closes, or is cut off by another thread in the midst."""
+        """Receive and send in transactions that commit, roll back, close, or are disconnected by another thread."""
         chance = self.dice(name)
         for number in range(self.rounds):
             client = self.connect(self.url)
@@ -154,7 +158,7 @@ class Crowd:
             try:
                 self._transaction(session, f"{name}-{number}", chance, risky=cut is not None)
             except (ConnectionLostError, IllegalStateError, TransactionRolledBackError, DestinationPausedError, SendError):
-                pass  # none of it is true
+                pass  # the transaction had no confirmed effect
             except ResourceAllocationError:
                 pass
             finally:
@@ -221,7 +225,7 @@ class Crowd:
                 self.books.sent.append(str(one.message_id))
 
     def receive(self, name: str) -> None:
-        """A plain session; settles in all ways, and leaves the rest to its close."""
+        """Receive in non-transacted sessions, accept or retry some messages, and close with the other messages unsettled."""
         chance = self.dice(name)
         for _ in range(self.rounds):
             client = self.connect(self.url)
@@ -286,18 +290,20 @@ def test_concurrent_transactions_pauses_and_disconnects_conserve_messages(
     assert numbers.blocked_senders == numbers.consumers_current == 0, f"seed {seed}: {numbers}"
 
 
-# -- whatever raises inside a receive ------------------------------------------------------------------------------------
+# -- exceptions inside receive ---------------------------------------------------------------------------------------
 
 
 class Struck(Exception):  # noqa: N818  it is no error
-    """Raised where nobody expects it."""
+    """An exception that a test raises at an unexpected point."""
 
 
 Strike = Callable[[Any, pytest.MonkeyPatch], None]
 
 
 def on_receiver(name: str, *, first: bool) -> Strike:
-    """That call of the receiver raises, before or after it did what it does."""
+    """Return an injector that makes the receiver's method `name` raise, before it runs if `first` is true and
+    otherwise afterwards.
+    """
 
     def strike(consumer: Any, patch: pytest.MonkeyPatch) -> None:
         receiver = consumer._core.intake._receiver
@@ -315,7 +321,7 @@ def on_receiver(name: str, *, first: bool) -> Strike:
 
 
 def on_wakeup(consumer: Any, patch: pytest.MonkeyPatch) -> None:
-    """The wait itself raises."""
+    """Make the consumer's wait raise."""
 
     class InterruptedWakeup(SystemWakeup):
         def wait(self, timeout: float | None = None) -> bool:
@@ -326,7 +332,7 @@ def on_wakeup(consumer: Any, patch: pytest.MonkeyPatch) -> None:
 
 
 def on_timer(consumer: Any, patch: pytest.MonkeyPatch) -> None:
-    """Arming the time-out raises."""
+    """Make the calculation of the remaining timeout raise."""
 
     def struck(*given: object) -> float:
         patch.undo()
@@ -344,7 +350,10 @@ STRIKES: dict[str, Strike] = {
     "after the drain": on_receiver("drain", first=False),
 }
 STRUCK = [pytest.param(strike, 0.001 if "drain" in name else TIMEOUT, id=name) for name, strike in STRIKES.items()]
-"""With how long the struck `receive` may wait: demand is drained when that is over, and all else comes before."""
+"""Each injector with its `receive` timeout.
+
+The drain cases need a short timeout, because `receive` drains only after it expires.
+"""
 
 
 @pytest.mark.rule("IF-4")
@@ -352,7 +361,7 @@ STRUCK = [pytest.param(strike, 0.001 if "drain" in name else TIMEOUT, id=name) f
 def test_interrupted_receive_leaves_no_demand(
     client: Client, url: str, strike: Strike, timeout: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The next message goes to another consumer, and nothing keeps it from there (the WebLogic case)."""
+    """Another consumer must get the next message. Demand left by the interrupted `receive` would strand that message."""
     with connect_publicly(url) as connection, connection.create_session() as session:
         consumer = session.create_consumer("q", prefetch=0)
         strike(consumer, monkeypatch)
@@ -372,7 +381,7 @@ def test_interrupted_receive_leaves_no_demand(
 @pytest.mark.rule("IF-4")
 @pytest.mark.parametrize(("strike", "timeout"), STRUCK)
 def test_receive_after_interruption_gets_next_message(client: Client, url: str, strike: Strike, timeout: float) -> None:
-    """What is undone of the first wait takes nothing from the second."""
+    """Cleaning up the interrupted `receive` must not cancel the demand of the next `receive`."""
     with connect_publicly(url) as connection, connection.create_session() as session:
         consumer = session.create_consumer("q", prefetch=0)
         for number in range(10):
@@ -395,7 +404,7 @@ def test_receive_after_interruption_gets_next_message(client: Client, url: str, 
 
 @pytest.mark.rule("IF-4")
 def test_sink_exception_strands_no_messages(client: Client, caplog: pytest.LogCaptureFixture) -> None:
-    """What it was given is its own until it closes; the broker goes on, for it and for the others."""
+    """The receiver owns the delivered messages until it closes, and the broker keeps serving all receivers."""
 
     def raises(batch: list[Arrival]) -> None:
         raise Struck

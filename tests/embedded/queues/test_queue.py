@@ -1,4 +1,4 @@
-"""One queue, call by call: order, positions, counts, limits, times (T7 to T16)."""
+"""Tests `MessageQueue` directly: order, requeue positions, delivery counts, limits and delays (T7 to T16)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ WALL = 1_000_000.0
 
 
 class Bench:
-    """A queue with two owners; each step is followed by the checker."""
+    """A queue with two owners whose invariants are checked after each step."""
 
     def __init__(self, **settings: Any) -> None:
         self.queue = MessageQueue("q", QueueSettings(**settings))
@@ -49,7 +49,7 @@ class Bench:
     def back(self, *entries: QueueEntry, counted: bool = False, **how: Any) -> list[QueueEntry]:
         limit = self.queue.settings.redelivery_limit
         exceeded = self.queue.requeue(entries, counted=counted, now=NOW, limit=-1 if limit is None else limit, **how)
-        self.queue.stats.moved += len(exceeded)  # the caller's part: it says what becomes of them
+        self.queue.stats.moved += len(exceeded)  # the caller of `requeue` counts the removed messages
         self.check()
         return exceeded
 
@@ -136,7 +136,7 @@ def test_limit_n_allows_n_plus_one_deliveries(limit: int, deliveries: int) -> No
     bench.add("a")
     for delivery in range(1, deliveries + 1):
         (entry,) = bench.take(1)
-        assert bench.back(entry) == []  # a release is no delivery, however often
+        assert bench.back(entry) == []  # a release never counts as a delivery
         (entry,) = bench.take(1)
         exceeded = bench.back(entry, counted=True)
         assert exceeded == ([entry] if delivery == deliveries else [])
@@ -185,7 +185,7 @@ def test_expired_messages_are_never_taken(bench: Bench) -> None:
 
 def test_expiry_scan_skips_received_messages(bench: Bench) -> None:
     bench.add("received", "delayed", "visible", expiration=WALL + 1)
-    bench.add("unborn", expiration=WALL + 1, delivery_time=WALL + 5)  # IF-32: it expires unseen
+    bench.add("unborn", expiration=WALL + 1, delivery_time=WALL + 5)  # expires before its delivery time (IF-32)
     bench.add("stays")
     taken = bench.take(2)
     bench.back(taken[1], delay=9.0)

@@ -1,4 +1,4 @@
-"""The queue against a small reference model, with the conservation checker after each step (IF-7, IF-8)."""
+"""Tests `MessageQueue` against a small reference model, checking the invariants after each step (IF-7, IF-8)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ OWNERS = (1, 2, 3)
 
 @dataclass
 class Model:
-    """A message as anyone would write it down."""
+    """The expected state of one message."""
 
     sequence: int
     priority: int
@@ -35,7 +35,7 @@ class Model:
 
 
 class QueueMachine(RuleBasedStateMachine):
-    """Sends, takes, settles, lets time pass; compares everything that can be seen."""
+    """A state machine that sends, takes, settles and advances time, and compares the queue with the model."""
 
     @initialize(limit=st.integers(-1, 2))
     def begin(self, limit: int) -> None:
@@ -104,7 +104,7 @@ class QueueMachine(RuleBasedStateMachine):
         for one in visible:
             if len(expect) == most:
                 break
-            if one.expires_at is not None and one.expires_at <= self.wall:  # whoever finds it
+            if one.expires_at is not None and one.expires_at <= self.wall:  # expires even for an excluded owner
                 del self.model[one.sequence]
                 self.gone += 1
                 continue

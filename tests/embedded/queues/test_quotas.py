@@ -1,4 +1,4 @@
-"""Quotas (IF-31): what counts, what changes them, what they do not bind."""
+"""Tests quotas: which messages count, changes to a quota, and exemptions (IF-31)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ KINDS = {"messages": {"messages_maximum": 5}, "bytes": {"bytes_maximum": 500}}
 
 @pytest.fixture(params=KINDS)
 def maximum(request: pytest.FixtureRequest) -> dict[str, int]:
-    """Room for five messages of 100 bytes, in each of the two measures."""
+    """Return quota settings for five messages of 100 bytes, as a message limit or as a byte limit."""
     return KINDS[request.param]
 
 
@@ -71,7 +71,7 @@ def test_send_to_full_queue_times_out_without_enqueuing(client: Client, connecti
         assert (found.messages_current, found.messages_pending, found.messages_received) == (5, 0, 5)
         with pytest.raises(ResourceAllocationError):
             sending.result()
-        assert 0.25 < time.monotonic() - start < 5  # T3 has it by the clock
+        assert 0.25 < time.monotonic() - start < 5  # a test with a manual clock checks the exact timeout (T3)
     consume(client)
     assert names(client) == ["m2", "m3", "m4", "m5"]
     assert client.stats().blocked_senders == 0
@@ -157,7 +157,7 @@ def test_default_send_timeout_fails_quickly_on_full_queue(client: Client, connec
             assert time.monotonic() - start < 5
 
 
-# -- what counts ---------------------------------------------------------------------------------------------------------
+# -- messages that count towards a quota -----------------------------------------------------------------------------
 
 
 @pytest.mark.rule("IF-31")
@@ -197,7 +197,7 @@ def _failed(client: Client) -> None:
 @pytest.mark.rule("IF-31")
 @pytest.mark.parametrize("how", LEAVES)
 def test_any_message_removal_admits_blocked_sender(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
-    """T2: and the sender that waited gets it at once."""
+    """The blocked sender is admitted immediately (T2)."""
     timed.admin.create_queue("q", messages_maximum=1, redelivery_limit=0)
     timed.admin.create_queue("elsewhere")
     timed.send(content("a", expiration=clock.wall() + 20))
@@ -213,7 +213,7 @@ def test_any_message_removal_admits_blocked_sender(timed: Client, connect: Conne
 
 @pytest.mark.rule("IF-31")
 def test_rollback_admits_blocked_sender(client: Client, connect: Connect) -> None:
-    """T6."""
+    """A rollback frees the capacity that the transaction's sends reserved (T6)."""
     client.admin.create_queue("q", messages_maximum=1)
     transacted = connect(transacted=True)
     transacted.send("a")
@@ -235,7 +235,7 @@ def test_byte_quota_can_be_filled_exactly(client: Client) -> None:
     assert client.stats().bytes_current == 10
 
 
-# -- changing it ---------------------------------------------------------------------------------------------------------
+# -- changing a quota ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.rule("IF-31")
@@ -288,7 +288,7 @@ def test_switching_quota_fails_blocked_senders(client: Client, connect: Connect,
         admin.delete_destination("q")
     with pytest.raises(ResourceAllocationError):
         sending.result()
-    assert others.running  # it waits for the same quota at another queue still
+    assert others.running  # the sender to the other queue still waits for the first quota
     consume(client, queue="other")
     others.result()
     assert client.bodies("other") == ["c"]
@@ -322,7 +322,7 @@ def test_url_quota_applies_to_each_queue_separately(connect: Connect, url: str) 
             client.send("b", queue=queue, room=0)
 
 
-# -- what a quota does not bind ------------------------------------------------------------------------------------------
+# -- exemptions from a quota -----------------------------------------------------------------------------------------
 
 
 @pytest.mark.rule("IF-31")

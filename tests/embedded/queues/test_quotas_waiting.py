@@ -1,4 +1,4 @@
-"""Senders that wait for room (IF-31, T1 to T3): in which order they are served, and what ends a wait."""
+"""Tests senders that a quota blocks: the order of admission and the ways a wait ends (IF-31, T1 to T3)."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def consume(client: Client, number: int = 1, queue: str = "q") -> None:
     client.session.flush(None)
 
 
-# -- in which order ------------------------------------------------------------------------------------------------------
+# -- order of admission ----------------------------------------------------------------------------------------------
 
 
 @pytest.mark.rule("IF-31")
@@ -57,7 +57,7 @@ def test_fifo_policy_keeps_small_sends_behind_large_send(client: Client, connect
     small = Background(lambda: connect().send(sized("small")))
     waiting(client, 2)
     with pytest.raises(ResourceAllocationError):
-        client.send("", room=0)  # fits, and stands behind them
+        client.send("", room=0)  # the message fits, but FIFO puts it behind the blocked senders
     consume(client)
     assert client.stats().blocked_senders == 2
     consume(client)
@@ -80,7 +80,7 @@ def test_preemptive_policy_admits_any_send_that_fits(client: Client, connect: Co
     small.result()
     assert large.running
     consume(client)
-    client.send("", room=0)  # a newcomer that fits as well
+    client.send("", room=0)  # a new send that fits is admitted too
     consume(client)
     large.result()
     assert names(client) == ["m4", "m5", "small", "", "L" * 200]
@@ -102,7 +102,7 @@ def test_shared_quota_limits_total_of_its_queues(client: Client, connect: Connec
 
 
 def test_capacity_freed_during_admission_is_reused(client: Client, connect: Connect) -> None:
-    """T2: a consumer of settled messages empties the queue while a sender of ten is admitted; all ten get through."""
+    """A pre-settled consumer empties the queue while a batch of ten is being admitted, so all ten messages are enqueued (T2)."""
     client.admin.create_queue("q", messages_maximum=2)
     client.send("a", "b")
     sending = Background(lambda: connect().send(*map(str, range(10))))
@@ -113,7 +113,7 @@ def test_capacity_freed_during_admission_is_reused(client: Client, connect: Conn
     assert sink.bodies == ["a", "b", *map(str, range(10))]
 
 
-# -- what ends a wait ----------------------------------------------------------------------------------------------------
+# -- ending a wait ---------------------------------------------------------------------------------------------------
 
 
 def test_timed_out_send_is_not_enqueued_later(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
@@ -134,7 +134,7 @@ def test_timed_out_send_is_not_enqueued_later(timed: Client, connect: Connect, u
 
 @pytest.mark.parametrize("way", ["time", "close", "lost"])
 def test_aborted_send_unblocks_next_sender(timed: Client, connect: Connect, url: str, clock: ManualClock, way: str) -> None:
-    """FIFO: a large one at the head that goes away holds nobody up any more."""
+    """Under the FIFO policy, a large send that is aborted no longer blocks the sends behind it."""
     timed.admin.create_queue("q", bytes_maximum=500)
     timed.send(sized("a"))
     first, second = connect(url, clock), connect(url, clock)
@@ -171,7 +171,7 @@ def test_partly_admitted_batch_reports_confirmed_and_unsent_ids(
     waiting(timed, 1)
     consume(timed, 2)
     wait_until(lambda: timed.numbers() == (3, 0))
-    assert timed.stats().blocked_senders == 1  # two of its four wait still
+    assert timed.stats().blocked_senders == 1  # two of the four messages are still blocked
     clock.advance(3)
     with pytest.raises(SendError) as raised:
         sending.result()
@@ -192,7 +192,7 @@ def test_send_many_reports_confirmed_and_unsent_messages(client: Client, connect
 @THREAD_TIMEOUT
 @IGNORE_UNRAISABLE
 def test_interrupt_cancels_blocked_send_on_main_thread(client: Client, connection: Connection) -> None:
-    """IF-31 with IF-40: the exception leaves at once, the message is never stored, the next sender is served."""
+    """The exception propagates immediately, the message is never enqueued, and the next send succeeds (IF-31, IF-40)."""
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
     with connection.create_session() as session:
@@ -231,7 +231,7 @@ def test_blocked_persistent_send_is_stored_when_admitted(connect: Connect, tmp_p
 
 @pytest.mark.rule("IF-31")
 def test_store_failure_aborts_rest_of_blocked_send(connect: Connect, tmp_path: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What waits for room is not sent when what stood before it could not be stored; what was stored is confirmed."""
+    """If one part of a batch cannot be stored, the blocked remainder is not sent. The parts stored earlier are confirmed."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client, other = connect(url), connect(url)
     client.admin.create_queue("q", messages_maximum=2)
@@ -318,7 +318,6 @@ def test_shared_and_topic_quotas_survive_restart(connect: Connect, tmp_path: Any
 
 @pytest.mark.rule("IF-31")
 def test_transacted_accept_frees_quota_only_at_commit(client: Client, connect: Connect) -> None:
-    """What a transaction received frees its room when it commits, not when it is acknowledged."""
     client.admin.create_queue("q", messages_maximum=2)
     client.send("a", "b")
     transacted = connect(transacted=True)

@@ -1,4 +1,4 @@
-"""Receivers with a selector: they get what they select, in order, and the rest keeps its place (on the broker, RA-8)."""
+"""Tests selectors on the broker: a receiver gets its matches in order, and other messages keep their position (RA-8)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def coloured(body: str, colour: str, **headers: Any) -> PlainContent:
 
 
 def got(sink: Any, count: int) -> list[str]:
-    """The bodies of all that arrived, once `count` have."""
+    """Wait for `count` messages and return the bodies of all messages that have arrived."""
     return [str(arrival.content.body()) for arrival in sink.wait(count)]
 
 
@@ -148,7 +148,7 @@ def test_selector_is_evaluated_once_per_message(client: Client) -> None:
         blue.request(1)
         client.send(coloured(f"b{number}", "blue"))
     assert len(sink.wait(1_000)) == 1_000
-    assert time.thread_time() - start < 10  # judged anew each time, it would be 20,000,000 judgements
+    assert time.thread_time() - start < 10  # evaluating on every request would take 20,000,000 evaluations
     blue.settle(sink.arrivals, ACCEPT)
     _, arrivals = client.take(20_000)
     assert [arrival.content.body() for arrival in arrivals] == [str(number) for number in range(20_000)]
@@ -173,14 +173,14 @@ def test_invalid_selector_is_rejected_and_blank_selector_ignored(client: Client)
     assert got(sink, 1) == ["1"]
 
 
-# -- one queue against a list ------------------------------------------------------------------------------------------------
+# -- the queue compared with a plain list ----------------------------------------------------------------------------
 
 SELECTORS = (None, "colour = 'blue'", "colour <> 'red' AND JMSPriority > 4", "JMSXDeliveryCount > 1", "nope = 1")
 WALL = 1_000.0
 
 
 class SelectionMachine(RuleBasedStateMachine):
-    """Owners with and without selectors take from one queue; a list that is searched from its head says what each must get."""
+    """A state machine in which owners with and without selectors take from one queue. A linear search gives the expected result."""
 
     @initialize()
     def open(self) -> None:

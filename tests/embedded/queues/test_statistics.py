@@ -1,4 +1,4 @@
-"""Numbers (IF-7, IF-8, IF-9, IF-10, IF-11, IF-15): each kind of in-flight work, consumers, high-water marks, conservation."""
+"""Tests destination statistics: pending kinds, consumers, high-water marks and conservation (IF-7 to IF-11, IF-15)."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from tests.support.waiting import wait_until
 
 
 def kinds(client: Client, queue: str = "q") -> dict[str, int]:
-    """Those that are not 0."""
+    """Return the queue's pending counts by kind, omitting zeros."""
     found = client.stats(queue).pending_by_kind
     return {one.name: value for one in fields(PendingByKind) if (value := getattr(found, one.name))}
 
 
-# -- each kind of in-flight work -----------------------------------------------------------------------------------------
+# -- pending messages by kind ----------------------------------------------------------------------------------------
 
 
 def test_pending_messages_are_counted_by_kind(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
-    """Un-born, un-committed (sent, received), un-acknowledged, redelivery delay, paused; blocked sends are in none."""
+    """Scheduled, uncommitted, unacknowledged, delayed and paused messages are counted separately. Blocked sends are not counted."""
     transacted = connect(url, clock, transacted=True)
     timed.admin.create_queue("q", messages_maximum=6)
     timed.send(content("unborn", delivery_time=clock.wall() + 100))
@@ -276,7 +276,7 @@ def test_lost_connection_requeues_messages_without_delay(
 
 @pytest.mark.rule("IF-11")
 def test_delivery_count_rises_only_on_hand_over(client: Client) -> None:
-    """Prefetch, recall, browse and drain leave them alone."""
+    """Prefetch, recall, browse and drain do not change the delivery count."""
     client.send("a")
     for _ in range(3):
         assert client.bodies() == ["a"]
@@ -312,7 +312,7 @@ def test_statistics_after_restart_count_stored_messages(connect: Connect, tmp_pa
 
 
 def test_message_age_is_measured_from_send_time(connect: Connect, tmp_path: Any, clock: ManualClock) -> None:
-    """Across a restart and a step of the wall clock, and never negative."""
+    """The age is kept across a restart and is never negative."""
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url, clock)
     client.send(content("a", timestamp=clock.wall()), content("b", timestamp=clock.wall() + 100))

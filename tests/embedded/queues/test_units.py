@@ -1,4 +1,4 @@
-"""Units of order (IF-34): the head must finish before the next of its unit is visible."""
+"""Tests units of order: the head of a unit must finish before the next message becomes visible (IF-34)."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ def test_next_message_is_visible_after_unit_head_finishes(
 ) -> None:
     ordered.send(one("head", expiration=clock.wall() + 100, type="head"), one("second"))
     assert ordered.bodies() == ["head"]
-    if waits:  # it selects the second only, so that it waits for it while the head is at work
+    if waits:  # this receiver selects only the second message, so it waits while the head is processed
         _, sink = connect(url, clock).receiver(demand=1, selector="JMSType is null")
         FINISHES[how](ordered, clock, connect, url) if how != "expired, found at the hand-over" else clock.advance(200)
         sink.wait(1)
@@ -160,7 +160,7 @@ def test_unit_messages_are_delivered_one_at_a_time(ordered: Client) -> None:
 
 @pytest.mark.rule("IF-34")
 def test_expired_unit_heads_do_not_block_consumer(ordered: Client, clock: ManualClock) -> None:
-    """IF-33 with IF-34: many expired heads one behind the other, then one that lives."""
+    """Ten consecutive heads have expired, and the message behind them has not (IF-33)."""
     ordered.send(*(one(str(number), expiration=clock.wall() + 5) for number in range(10)), one("alive"))
     clock.jump_wall(6)
     _, sink = ordered.receiver(demand=1)
@@ -197,14 +197,14 @@ def test_requeued_message_remains_unit_head(ordered: Client, clock: ManualClock,
         receiver.settle(arrivals, Outcome(verb=Verb.RETRY, delay=5.0))
         ordered.session.flush(None)
         assert ordered.bodies() == []
-        assert ordered.numbers() == (1, 1)  # its redelivery delay blocks its unit
+        assert ordered.numbers() == (1, 1)  # the head's redelivery delay blocks the unit
         clock.advance(6)
     wait_until(lambda: ordered.bodies() == ["head"])
 
 
 @pytest.mark.rule("IF-34")
 def test_scheduled_message_does_not_block_its_unit(ordered: Client, clock: ManualClock) -> None:
-    """It is no head before it would be visible."""
+    """A message cannot become the head of its unit before its delivery time."""
     ordered.send(one("unborn", delivery_time=clock.wall() + 5), one("second"))
     assert ordered.bodies() == ["second"]
     clock.advance(6)
@@ -317,7 +317,7 @@ def test_unit_order_survives_restart(connect: Connect, tmp_path: Any) -> None:
 
 @pytest.mark.rule("IF-34")
 def test_unit_order_holds_across_sessions(client: Client, url: str) -> None:
-    """Two consumers with windows: a unit is at one of them at a time, in order."""
+    """Two consumers prefetch, but only one of them holds a message of a given unit at a time."""
     client.admin.create_queue("q", unit_of_order="unit")
     number = 40
     client.send(*(one(f"{unit}{each:02}", unit) for each in range(number) for unit in "ab"))
@@ -354,7 +354,7 @@ def test_transaction_holds_unit_head_until_it_ends(client: Client, url: str, end
 
 @pytest.mark.rule("IF-34")
 def test_existing_units_keep_order_after_setting_is_removed(ordered: Client) -> None:
-    """What waits behind a head when the setting goes still comes, in order, and without being asked for again."""
+    """Messages that wait behind a head when `unit_of_order` is removed are still delivered in order, without a new request."""
     ordered.send(*(one(str(number)) for number in range(3)))
     receiver, sink = ordered.receiver(demand=10)
     sink.wait(1)
@@ -368,7 +368,7 @@ def test_existing_units_keep_order_after_setting_is_removed(ordered: Client) -> 
     assert sink.bodies == ["0", "new", "1", "2"]
     ordered.admin.create_queue("q", unit_of_order="unit")
     ordered.send(one("x"), one("y"))
-    receiver.accept(sink.arrivals[-1])  # the new setting knows the old head still
+    receiver.accept(sink.arrivals[-1])  # the earlier head still blocks its unit after the setting is restored
     sink.wait(5)
     assert sink.bodies[-1] == "x"
 

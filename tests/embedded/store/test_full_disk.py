@@ -1,4 +1,4 @@
-"""A disk that is full: what ends although nothing can be written, and what is written later (IF-9, IF-14, IF-28)."""
+"""Tests a full disk: rollback and close still complete, and writes resume afterwards (IF-9, IF-14, IF-28)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def url(tmp_path: Path) -> str:
 
 @pytest.fixture
 def disk(client: Client, monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.MonkeyPatch]:
-    """`full(disk)` makes every write of the store fail until `disk.undo()`."""
+    """Yield a monkeypatch context. After `fill_disk(disk)`, every store write fails until `disk.undo()`."""
     with monkeypatch.context() as disk:
         yield disk
     client.session.flush(None)
@@ -92,12 +92,12 @@ def test_connection_closes_on_full_disk(client: Client, connect: Connect, disk: 
 def test_connection_closes_all_sessions_before_raising_store_error(
     client: Client, connect: Connect, disk: pytest.MonkeyPatch
 ) -> None:
-    """The first session that could not write kept the others open, and the store held."""
+    """A write failure in the first session must not leave the other sessions open or the store locked."""
     client.send("a", "b")
     other = connect()
     second = other.transport.open_session(transacted=False, deadline=None)
     other.take(1, hand_over=True)
-    other.session = second  # type: ignore[assignment]  # an embedded one
+    other.session = second  # type: ignore[assignment]  # the session is an EmbeddedSession
     other.take(1, hand_over=True)
     full(disk)
     with pytest.raises(StoreError):
@@ -121,7 +121,7 @@ def test_send_can_be_retried_after_disk_recovers(client: Client, disk: pytest.Mo
 
 
 def test_unexpected_error_fails_batch_but_store_keeps_running(client: Client, disk: pytest.MonkeyPatch) -> None:
-    """It ended the store's thread, and whoever sent waited for the whole confirmation time-out: so it was with `-W error`."""
+    """An unexpected error, such as a warning under `-W error`, must not stop the store's thread and leave senders waiting."""
 
     def statements(changes: Changes) -> list[Statement]:
         raise DeprecationWarning("as with -W error")

@@ -1,4 +1,4 @@
-"""The hand-over journal (IF-11): what it keeps, torn and foreign files, growth, rotation, a full disk, a fork, an older format."""
+"""Tests the delivery journal: torn and foreign files, growth, rotation, a full disk, fork and the older format (IF-11)."""
 
 from __future__ import annotations
 
@@ -13,9 +13,9 @@ from jmsclient.errors import StoreError
 from jmsclient_embedded.store.delivery_journal import DeliveryJournal
 
 OURS, ANOTHERS = b"a" * 16, b"b" * 16
-FIRST, STEP = 24, 16  # where the first record begins, and how long each is
+FIRST, STEP = 24, 16  # the offset of the first record, and the size of each record
 MANY = 10_000
-"""Records that do not fit into the room that a journal begins with."""
+"""A number of records that exceeds the initial size of a journal."""
 
 
 def journal(folder: Path, identity: bytes = OURS, *, rotate_at: int = 1 << 20) -> DeliveryJournal:
@@ -55,7 +55,7 @@ def test_torn_record_is_ignored_and_earlier_records_survive(tmp_path: Path, file
     first.mark([(1, 1), (2, 1)])
     os.truncate(file, FIRST + 2 * STEP - cut)
     assert journal(tmp_path).read() == {1: 1}
-    os.truncate(file, 0)  # for the map below it
+    os.truncate(file, 0)  # because the file is still memory-mapped
     first.disown()
 
 
@@ -106,14 +106,15 @@ def test_rotation_keeps_counts_not_yet_in_database(tmp_path: Path, file: Path) -
         first.mark([(number, 1)])
     full = file.stat().st_size
     first.forget({}, range(98))
-    first.forget({98: 0, 99: 1, MANY: 1}, [])  # an older count than 98's mark; the same as 99's; one that was never marked
+    # 98 has an older count than its record, 99 has the same count, and the last has no record.
+    first.forget({98: 0, 99: 1, MANY: 1}, [])
     first.forget({}, range(100, MANY))
     first.rotate()
     assert file.stat().st_size < full
     first.mark([(500, 4)])
     assert journal(tmp_path).read() == {98: 1, 500: 4}
     first.close()
-    assert file.exists()  # 98 is not in its row: kept for the next start
+    assert file.exists()  # the count of 98 is not in the database, so the journal is kept
 
 
 def test_close_removes_journal_without_pending_records(tmp_path: Path, file: Path) -> None:
@@ -146,7 +147,7 @@ def test_full_disk_fails_hand_over_without_torn_record(tmp_path: Path, monkeypat
         patch.setattr(os, "pwrite", full)
         with pytest.raises(StoreError, match="No space left"):
             first.mark((number, 1) for number in numbers)
-    marked = next(numbers) - 2  # the one before it was refused
+    marked = next(numbers) - 2  # the record before the failed write
     assert 0 < marked < MANY
     assert journal(tmp_path).read() == dict.fromkeys(range(1, marked + 1), 1)
     first.mark([(MANY, 1)])
@@ -178,7 +179,7 @@ def test_forked_child_cannot_write_to_parent_journal(tmp_path: Path) -> None:
     first.start()
     first.mark([(1, 1)])
     child = os.fork()
-    if child == 0:  # nothing of pytest may run here
+    if child == 0:  # the child must not return into pytest
         code = 1
         try:
             first.disown()

@@ -1,4 +1,4 @@
-"""What of a message is in its row: everything comes back, whatever it is, plain ones in columns; stores of the formats before."""
+"""Tests the store's row format: round trips, columns for plain messages, batched statements and migration of older formats."""
 
 from __future__ import annotations
 
@@ -41,14 +41,14 @@ def everything(content: Content) -> object:
 
 
 def stored(content: PlainContent) -> Columns:
-    """What is stored of it."""
+    """Return the columns that the store writes for `content`."""
     (row,) = columns([content])
     assert row is not None
     return row
 
 
 def through_sqlite(row: Columns) -> tuple[object, object, object, object, object]:
-    """(content, id, destination, priority, timestamp) as SQLite gives them back, from a table as the store's."""
+    """Write the row to a table like the store's and return (content, id, destination, priority, timestamp) as SQLite reads them."""
     content, id_, timestamp, head = row
     connection = sqlite3.connect(":memory:")
     try:
@@ -168,7 +168,7 @@ def test_batch_can_mix_row_formats() -> None:
     assert [everything(read(*through_sqlite(row))) for row in rows if row] == [everything(one) for one in sent if one.persistent]
 
 
-# -- what goes in --------------------------------------------------------------------------------------------------------------
+# -- inserts ---------------------------------------------------------------------------------------------------------
 
 
 def changed(number: int, place: InsertKey = ("q", 0, "queue:///q", 4)) -> Changes:
@@ -199,7 +199,9 @@ def test_changes_produce_minimal_statements_in_fixed_order() -> None:
 
 
 def test_statements_use_only_anonymous_placeholders() -> None:
-    """Python 3.12.0 to 3.12.3 warn of each where a sequence is given: six times the cost of the row."""
+    """Python 3.12.0 to 3.12.3 warn about each numbered placeholder that is bound from a sequence, which makes a row six times
+    slower.
+    """
     both = changed(73)
     both.deletes, both.counts, both.definitions = [5, 9], {7: 1}, {"q": {"a": 1}, "r": None}
     for sql, values in both.statements():
@@ -212,7 +214,7 @@ def test_failed_batch_stores_no_rows(tmp_path: Path, number: int) -> None:
     store = Store(tmp_path / "shop.db")
     store.write(changed(1, ("r", 0, None, None)))
     with pytest.raises(StoreError, match="nothing of the batch is stored"):
-        store.write(changed(number))  # whose first has the number of the one that is there
+        store.write(changed(number))  # the first row duplicates an existing sequence number
     again = Changes(inserts={("q", 0, None, None): [(number + 1, b"x", None, None), (1, b"x", None, None)]})
     with pytest.raises(StoreError, match="nothing of the batch is stored"):
         store.write(again)
@@ -276,7 +278,7 @@ def test_older_store_format_is_migrated(tmp_path: Path, connect: Connect, versio
     client.transport.close(None)
 
 
-# -- what leaves ---------------------------------------------------------------------------------------------------------------
+# -- deletes ---------------------------------------------------------------------------------------------------------
 
 
 def test_runs_groups_consecutive_sequence_numbers() -> None:

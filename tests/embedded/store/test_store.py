@@ -1,4 +1,4 @@
-"""The durable broker: what survives, what is refused, what a full disk does."""
+"""Tests the broker with a store: restarts, SIGKILL, invalid store files and write failures."""
 
 from __future__ import annotations
 
@@ -35,17 +35,17 @@ def url(file: Path) -> str:
 
 
 def rows(file: Path) -> list[tuple[str, int]]:
-    """(queue, count) of what is in the file."""
+    """Return (queue, delivery count) for each message in the store file."""
     return stored(file, "SELECT queue, count FROM messages ORDER BY sequence")
 
 
 def end(client: Client) -> None:
-    """Close it; with its last connection the store is closed."""
+    """Close the broker's last connection and assert that the broker has stopped."""
     client.transport.close(None)
     assert client.broker.ended
 
 
-# -- what survives ---------------------------------------------------------------------------------------------------------
+# -- restarts --------------------------------------------------------------------------------------------------------
 
 
 def test_restart_keeps_persistent_messages_with_counts_and_order(connect: Connect, file: Path) -> None:
@@ -54,7 +54,7 @@ def test_restart_keeps_persistent_messages_with_counts_and_order(connect: Connec
     receiver, sink = client.receiver(demand=3)
     arrivals = sink.wait(3)
     hand(receiver, arrivals)
-    receiver.settle(arrivals[:1], ACCEPT)  # the one with priority
+    receiver.settle(arrivals[:1], ACCEPT)  # the high-priority message
     receiver.settle(arrivals[1:2], RETRY)
     end(client)
     assert rows(file) == [("q", 1), ("q", 0), ("q", 0)]
@@ -205,7 +205,7 @@ _TAKE_FOUR_SEE_ONE = "\nreceiver.request(4)\nsink.full.wait(10)\nhand(sink.got[0
 
 
 def killed(url: str, program: str) -> None:
-    """Run `program` after the prologue in a process of its own that ends itself by SIGKILL."""
+    """Run the prologue and `program` in a subprocess that then kills itself with SIGKILL."""
     text = _PROGRAM + textwrap.dedent(program) + "\nos.kill(os.getpid(), 9)\n"
     done = run_python("-c", text, url)
     assert done.returncode == -signal.SIGKILL, done.stderr
@@ -394,11 +394,11 @@ def test_second_process_is_rejected_with_holder_pid(connect: Connect, url: str) 
     assert client.shown() == [("visible", 0)]
 
 
-# -- trouble ---------------------------------------------------------------------------------------------------------------
+# -- write failures and concurrency ----------------------------------------------------------------------------------
 
 
 def fill(store: Store | None, pages: int = 0) -> None:
-    """Make the disk full (SQLite's own limit); `pages` more than now may be used."""
+    """Simulate a full disk by limiting the database to `pages` more pages than it uses now."""
     assert store is not None
     used = store._connection.execute("PRAGMA page_count").fetchone()[0]
     store._connection.execute(f"PRAGMA max_page_count = {used + pages}")
@@ -442,7 +442,7 @@ def test_failed_settlement_writes_are_retried_later(connect: Connect, file: Path
         with pytest.raises(SendError, match="disk full"):
             client.send("fails")
         assert client.shown("DLQ") == [("send", 0)]
-    client.send("d")  # takes the waiting settlements along
+    client.send("d")  # this write includes the settlements that failed earlier
     assert client.shown("DLQ") == [("visible", 0)]
     assert rows(file) == [("q", 0), ("DLQ", 0), ("q", 0)]
 
@@ -524,7 +524,7 @@ def test_fork_disables_store_in_child_but_not_parent(connect: Connect, url: str,
     client.send("a")
     receiver, arrivals = client.take(1)
     child = os.fork()
-    if child == 0:  # nothing of pytest may run here
+    if child == 0:  # the child must not return into pytest
         code = 1
         try:
             receiver.close(None)

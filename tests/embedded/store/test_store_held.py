@@ -1,4 +1,4 @@
-"""One process holds a store, whatever name it comes by and whatever becomes of the files: what is confirmed is there afterwards."""
+"""Tests that only one process holds a store, and that confirmed messages survive links, renames and removed files."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_second_store_in_same_process_is_rejected(file: Path) -> None:
     try:
         with pytest.raises(StoreInUseError):
             Store(by_a_hard_link(file))
-        assert run(_COME, file.with_name("link.db")).returncode == 1  # that took no lock away
+        assert run(_COME, file.with_name("link.db")).returncode == 1  # the failed open did not release the lock
     finally:
         store.close()
 
@@ -136,7 +136,7 @@ def test_store_recovers_when_file_is_restored(connect: Connect, file: Path) -> N
 
 @pytest.mark.parametrize("renamed", [False, True])
 def test_opening_by_another_name_does_not_lose_wal_writes(connect: Connect, file: Path, renamed: bool) -> None:
-    """SQLite finds the log of what was written last by the name of the file."""
+    """SQLite locates the write-ahead log by the name of the database file."""
     assert run(_SEND_AND_DIE, file).returncode == -signal.SIGKILL
     other = by_a_hard_link(file)
     if renamed:
@@ -161,7 +161,7 @@ def test_copied_store_ignores_wal_of_original(connect: Connect, file: Path) -> N
 
 
 def test_forked_child_exit_leaves_parent_broker_store_intact(file: Path) -> None:
-    """SQLite's copy in the child takes itself for the holder: closed there, it would remove the log under the parent."""
+    """The child inherits the SQLite connection. Closing it in the child would delete the write-ahead log that the parent uses."""
     program = """
 import os, sys, jmsclient
 connection = jmsclient.connect(f"embedded:?store={sys.argv[1]}")
@@ -179,7 +179,7 @@ os.kill(os.getpid(), 9)
 
 
 def test_forked_child_exit_leaves_standalone_store_intact(file: Path) -> None:
-    """Where no thread of the parent's was inside the store, which would keep it from being collected."""
+    """Without a broker, no thread of the parent keeps the store alive, so the child could garbage-collect it."""
     program = """
 import os, pathlib, sys
 from jmsclient_embedded.store.changes import Changes
@@ -199,7 +199,7 @@ os.kill(os.getpid(), 9)
 
 
 def test_attached_send_fails_after_store_file_is_removed(connect: Connect, file: Path) -> None:
-    """An attached process's send is the holder's."""
+    """The holder performs the send of an attached process, so the attached process gets the same error."""
     client: Client = connect(f"embedded:?store={file}")
     client.send("a")
     file.unlink()

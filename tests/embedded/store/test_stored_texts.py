@@ -1,7 +1,7 @@
-"""Texts that were sent at once stay one object while they are stored, and after: nobody can tell (T4 to T6, IF-7, IF-11).
+"""Tests that a `Texts` batch, which stays one object while it is stored, behaves like individual messages.
 
-Two queues are driven alike, one by texts, one by entries, and what comes out is compared; then the same through the broker, with
-whatever may happen between a send and the moment when it is stored.
+The first tests drive two queues identically, one with batches and one with entries, and compare the results. The other tests use
+the broker and vary the events between a send and its write (T4 to T6, IF-7, IF-11).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from tests.support.waiting import TIMEOUT
 
 NOW, WALL = 50.0, 1000.0
 HOW: tuple[dict[str, Any], ...] = ({}, {}, {}, {"unit_of_order": "u"}, {"bytes_threshold_high": 10, "bytes_threshold_low": 5})
-"""Settings of a queue: most need no look at each message."""
+"""Queue settings to draw from. Most of them do not require the queue to inspect each message."""
 
 
 def texts(*bodies: str, **headers: Any) -> Texts:
@@ -97,7 +97,7 @@ class Side:
         self.queue.pause_insertion(paused)
 
     def look(self) -> list[tuple[int, str, bool, int]]:
-        """Whatever is there and not held."""
+        """Return a summary of every message that no owner holds."""
         return sorted((one.sequence, one.state_name, one.stored, one.size) for one in self.queue.unheld())
 
     def check(self) -> None:
@@ -152,7 +152,7 @@ def test_stored_text_batch_is_not_expanded_until_taken() -> None:
 
 
 class Disk:
-    """`held` writes wait until `go_on`, and fail where `error` is set."""
+    """Blocks the store's writes until `unblock` is called, and fails them if `error` is set."""
 
     def __init__(self, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
         store = client.broker.store
@@ -193,7 +193,7 @@ def disk(client: Client, monkeypatch: pytest.MonkeyPatch) -> Iterator[Disk]:
 
 
 def sending(client: Client, *bodies: str) -> tuple[threading.Thread, list[JmsClientError]]:
-    """A send on a thread of its own, and why it failed."""
+    """Start a send on a new thread. Return the thread and a list that receives the send's error."""
     errors: list[JmsClientError] = []
 
     def send() -> None:

@@ -1,4 +1,4 @@
-"""Transactions on a store when the process is killed, or the disk is full: all of a commit or nothing (IF-28, T5, T6, T12)."""
+"""Tests that a stored commit is atomic when the process is killed or the disk is full (IF-28, T5, T6, T12)."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ PROGRAM = """
 
 
 def run(file: Path, point: str | int, end: str) -> tuple[bool, int]:
-    """Whether the end of the transaction was confirmed, and how the process ended."""
+    """Run the program, and return whether the commit or rollback was confirmed and the exit code."""
     program = textwrap.dedent(PROGRAM).format(path=sys.path, point=point, file=file, end=end)
     done = run_python("-c", program)
     assert done.returncode in (0, -signal.SIGKILL), done.stderr
@@ -89,7 +89,7 @@ def test_commit_is_atomic_when_process_is_killed(connect: Connect, tmp_path: Pat
     if isinstance(point, str):
         assert (found == ALL) is (point == "after the end")
     counts = [count for _, count in client.shown("in")]
-    assert counts == ([0, 0] if found == ALL else [1, 1, 0, 0])  # IF-11: what was only in the window does not count
+    assert counts == ([0, 0] if found == ALL else [1, 1, 0, 0])  # prefetched messages are not counted (IF-11)
 
 
 @pytest.mark.rule("IF-28")
@@ -103,7 +103,7 @@ def test_kill_during_rollback_loses_no_messages(connect: Connect, tmp_path: Path
 
 
 def test_numbered_kill_points_fall_inside_commit(tmp_path: Path) -> None:
-    """The numbered points above are statements of the commit's one store transaction; the last lie behind it."""
+    """The numbered kill points are SQL statements of the commit's store transaction. The highest numbers lie after the commit."""
     results = [run(tmp_path / f"{point}.db", point, "commit") for point in (1, 4, 100)]
     assert results == [(False, -signal.SIGKILL), (False, -signal.SIGKILL), (True, 0)]
 

@@ -1,4 +1,4 @@
-"""Transactions with a store, and through sessions of the public API (IF-28)."""
+"""Tests transactions with a store and through sessions of the public API (IF-28)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 
 @pytest.fixture
 def tx(connect: Connect, client: Client) -> Client:
-    """A transacted client of the same broker."""
+    """Return a transacted client of the same broker."""
     return connect(transacted=True)
 
 
@@ -97,7 +97,7 @@ def test_full_disk_fails_commit_and_requeues_messages(connect: Connect, file: Pa
 
 @pytest.mark.rule("IF-28")
 def test_commit_being_written_survives_connection_loss(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever becomes of the session meanwhile: its close does not give back what is being committed."""
+    """Closing the session must not requeue messages whose commit is being written."""
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
     client.send("in")
@@ -128,7 +128,7 @@ def test_commit_being_written_survives_connection_loss(connect: Connect, file: P
 
 
 def test_commit_timeout_is_in_doubt(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """IF-28: neither success nor rolled back; the next transaction starts empty."""
+    """The commit reports neither success nor rollback, and the next transaction starts empty (IF-28)."""
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
     tx.send("out", queue="out")
@@ -214,7 +214,9 @@ def test_higher_priority_message_overtakes_redelivered_messages(client: Client, 
 
 
 def test_insertion_pause_withholds_messages_of_transacted_sessions(client: Client, connection: Connection) -> None:
-    """With the public API: both calls succeed, the receive finds nothing, after the resume all four are there once."""
+    """Commit and rollback succeed during the pause, `receive` returns nothing, and all four messages are visible
+    after the resume.
+    """
     admin = connection.administration
     client.send("m4")
     t1, t2 = (connection.create_session(AcknowledgeMode.TRANSACTED) for _ in range(2))

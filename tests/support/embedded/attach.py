@@ -1,4 +1,4 @@
-"""What the tests of a store's socket share: a holder in this process, and clients attached to it through the socket."""
+"""Helpers for testing a store's socket: a holder in the test process, and clients that attach to it."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ _numbers = itertools.count(1)
 
 
 class Attached:
-    """A connection through the socket with one session, in short words."""
+    """A connection through the store's socket, with one session and shortcuts for sending and receiving."""
 
     def __init__(self, store: Path, parameters: str = "", *, client_id: str | None = None, transacted: bool = False) -> None:
         self.listener = Listener()
@@ -55,13 +55,13 @@ class Attached:
         return receiver, list(sink.wait(count))
 
     def cut(self) -> None:
-        """Pull the cable."""
+        """Drop the connection without a clean close."""
         self.transport.connection.wire.abort()
 
 
 @contextmanager
 def holding(store: Path) -> Iterator[Client]:
-    """A client whose process, this one, holds the store; the books must balance in the end."""
+    """Open the store in this process and yield a client. On exit, check the broker's invariants and close it."""
     client = Client(f"embedded:{fresh_name()}?store={store}")
     yield client
     if not client.broker.ended:
@@ -70,13 +70,13 @@ def holding(store: Path) -> Iterator[Client]:
 
 
 def end(client: Client) -> None:
-    """Close the holder's connection, and with it the store."""
+    """Close the holder's connection, which also closes the store."""
     client.session.close(None)
     client.transport.close(None)
 
 
 class Raw:
-    """A bare socket at the holder's, to say whatever one likes."""
+    """A plain socket connected to the store's holder, for sending arbitrary frames and bytes."""
 
     def __init__(self, store: Path, *, greet: bool = True) -> None:
         self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
@@ -91,7 +91,7 @@ class Raw:
         self.socket.sendall(encode(header, pieces))
 
     def hear(self) -> Frame:
-        """The next frame. Raises EOFError where the other side has closed."""
+        """Return the next frame. Raise EOFError if the peer has closed the socket."""
         while True:
             data = self.socket.recv(65536)
             if not data:
@@ -101,7 +101,7 @@ class Raw:
                 return frame
 
     def closed_by_peer(self) -> bool:
-        """Reads on until the other side closes."""
+        """Read until the peer closes the socket, then return True."""
         try:
             while self.socket.recv(65536):
                 pass
@@ -120,7 +120,7 @@ class Raw:
 
 
 class Heard:
-    """The events of a while, by name."""
+    """A context manager that records the events emitted inside its block."""
 
     def __init__(self) -> None:
         self.events: list[events.Event] = []

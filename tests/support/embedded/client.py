@@ -32,7 +32,7 @@ _numbers = itertools.count(1)
 
 
 def content(body: str = "", **settings: Any) -> PlainContent:
-    """A message with an id of its own, and what every message has that a producer made."""
+    """Return a text message with a unique id and the headers that a producer always sets."""
     settings.setdefault("message_id", f"ID:{body}-{next(_numbers)}")
     settings.setdefault("destination", "queue:///q")
     settings.setdefault("timestamp", 1.0)
@@ -40,11 +40,14 @@ def content(body: str = "", **settings: Any) -> PlainContent:
 
 
 def stored(store: Path, select: str) -> list[tuple[Any, ...]]:
-    """What a store has on disk, also while it is open. A program of its own copies it: whoever has it lets nobody else read it,
-    and a file that this process opened and closed would end that."""
+    """Run the query `select` on a copy of the store and return the rows. The store may be open.
+
+    The holder locks the database, so the query needs a copy. A subprocess makes the copy, because closing the file in this process
+    would release the holder's lock.
+    """
     files = [path for path in (store, store.with_name(f"{store.name}-wal")) if path.exists()]
     with TemporaryDirectory() as folder:
-        if sys.platform == "win32":  # closing a file releases no other handle's locks there
+        if sys.platform == "win32":  # on Windows, closing a file keeps the locks of other handles
             for one in files:
                 shutil.copyfile(one, Path(folder, one.name))
         else:
@@ -54,7 +57,7 @@ def stored(store: Path, select: str) -> list[tuple[Any, ...]]:
 
 
 class RecordingSink:
-    """Keeps what arrives; `wait(n)` waits until n arrived. `errors`: why the broker closed it, which only `may_close` allows."""
+    """A sink that records its deliveries. If `may_close` is true, the broker may close it, and `errors` records the reason."""
 
     def __init__(self, on_batch: Callable[[list[Arrival]], None] | None = None, *, may_close: bool = False) -> None:
         self.arrivals: list[Arrival] = []
@@ -74,7 +77,7 @@ class RecordingSink:
             self._on_batch(batch)
 
     def recall(self) -> None:
-        """What this sink holds, it settles by itself."""
+        """Count the recall. The test settles the delivered messages itself."""
         self.recalls += 1
 
     def closed(self, error: Exception | None) -> None:
@@ -93,7 +96,7 @@ class RecordingSink:
 
 
 class Listener:
-    """Waits for the end of a link."""
+    """A transport listener that records the loss of its connection."""
 
     def __init__(self) -> None:
         self.errors: list[Exception] = []
@@ -105,7 +108,7 @@ class Listener:
 
 
 class Client:
-    """One connection with one session, transacted or not, in short words. Destinations are bare queue names or URIs."""
+    """A connection with one session and shortcuts for sending and receiving. Destinations are queue names or URIs."""
 
     def __init__(self, url: str, clock: Clock = SYSTEM_CLOCK, *, transacted: bool = False, client_id: str | None = None) -> None:
         self.listener = Listener()
@@ -128,7 +131,10 @@ class Client:
         return self.broker.clock
 
     def send(self, *messages: str | PlainContent, queue: str | Destination = "q", room: float | None = None) -> None:
-        """Send; waits up to `room` seconds for room (None: for ever). Texts that are alike go together, as `send_many` has them."""
+        """Send messages, waiting up to `room` seconds for quota (None: forever).
+
+        Strings are sent as one batch, like `send_many`.
+        """
         ready: Sequence[PlainContent] = [one if isinstance(one, PlainContent) else content(one) for one in messages]
         if all(isinstance(one, str) for one in messages):
             bodies, ids = [str(one) for one in messages], [str(one.message_id) for one in ready]
@@ -143,12 +149,12 @@ class Client:
         self.session.rollback(redelivery_delay=delay, deadline=None)
 
     def stats(self, queue: str | Destination = "q") -> DestinationStatistics:
-        """The numbers; the books are checked on the way."""
+        """Check the broker's invariants and return the destination's statistics."""
         check(self.broker)
         return self.admin.statistics(queue)
 
     def numbers(self, queue: str | Destination = "q") -> tuple[int, int]:
-        """Current and pending messages."""
+        """Return the numbers of current and pending messages."""
         found = self.stats(queue)
         return found.messages_current, found.messages_pending
 
@@ -170,7 +176,7 @@ class Client:
     def take(
         self, count: int, queue: str | Destination = "q", *, hand_over: bool = False
     ) -> tuple[EmbeddedReceiver, list[Arrival]]:
-        """Open a receiver and have `count` messages arrive there."""
+        """Open a receiver, wait for `count` messages, and return the receiver and the messages."""
         receiver, sink = self.receiver(queue, demand=count)
         arrivals = list(sink.wait(count))
         if hand_over:
@@ -178,20 +184,20 @@ class Client:
         return receiver, arrivals
 
     def bodies(self, queue: str | Destination = "q") -> list[object]:
-        """What a consumer could take now, in order."""
+        """Return the bodies of the visible messages in delivery order."""
         browser, sink = self.receiver(queue, kind="browse", demand=100_000)
         browser.drain(None)
         browser.close(None)
         return sink.bodies
 
     def shown(self, queue: str | Destination = "q") -> list[tuple[str, int]]:
-        """(state, hand-overs so far) of each message; the books are checked on the way."""
+        """Check the broker's invariants and return (state, delivery count) for each message."""
         check(self.broker)
         return [(one.state, one.delivery_count) for one in self.admin.messages(queue)]
 
 
 def hand(receiver: EmbeddedReceiver, arrivals: Sequence[Arrival]) -> None:
-    """What the core does before application code sees messages."""
+    """Mark messages as handed over, as the client does before it passes them to the application."""
     receiver.handing_over([arrival for arrival in arrivals if arrival.persistent])
     for arrival in arrivals:
         arrival.handed_over = True
@@ -201,7 +207,7 @@ Connect = Callable[..., Client]
 
 
 class Background:
-    """A call on a thread of its own; `result()` waits for its end and raises what it raised."""
+    """Runs a call on a new thread. `result()` waits for the call and returns its value or raises its exception."""
 
     def __init__(self, call: Callable[[], Any]) -> None:
         self._call = call
@@ -229,7 +235,7 @@ class Background:
 
 
 def in_thread(call: Callable[[], object]) -> None:
-    """Run it on another thread and re-raise what it raised."""
+    """Run `call` on another thread, wait for it, and re-raise its exception."""
     failed: list[BaseException] = []
 
     def run() -> None:

@@ -1,21 +1,21 @@
-"""Checks the broker's invariants: `check(broker)` raises AssertionError naming the queue and what does not add up.
+"""Checks the broker's invariants. `check(broker)` raises an AssertionError that names the queue and the violated invariant.
 
-These hold whenever the broker is idle:
+The following invariants hold whenever the broker is idle:
 
-- J-1 accepted = current + pending + removed, in messages and bytes (IF-7; what is still being stored is not accepted yet)
-- J-2 the counters equal what a walk over the messages finds
-- J-3 every message in `receive` names a live owner, which lists it, and an owner lists nothing else (IF-8)
-- J-4 every message is in the state of the place where it is, and in one place only
-- J-5 visible messages of one priority wait in the order in which they were sent
-- J-6 the high-water mark is at least the current value (IF-15)
-- J-7 a receiver that is closed wants nothing and stands in no turn (IF-5)
-- J-8 what waits for a receiver with a selector is what is visible and selected, and nothing else
-- J-9 what is ordered waits behind another message of its unit, which is the head of that unit and still there (IF-34)
-- J-10 nothing is in the state `paused` while insertion is not paused
-- J-11 pending by kind adds up to pending; what a transacted session holds counts as uncommitted
-- J-12 the members of a quota are the queues that name it; a send waits only where there is no room for it (IF-31)
-- J-13 nobody who wants a message is left without one that it may have, unless consumption is paused (T10)
-- J-14 whoever looks at the clock knows of each queue that holds something delayed or something that expires (IF-3, IF-33)
+- J-1 Received = current + pending + removed, in messages and bytes. Messages still being stored are excluded (IF-7).
+- J-2 The counters match a count of the actual messages.
+- J-3 Every message in `receive` has a live owner that lists it, and an owner lists no other messages (IF-8).
+- J-4 Every message is in exactly one container, and its state matches that container.
+- J-5 Visible messages of the same priority are in send order.
+- J-6 The high-water mark is at least the current value (IF-15).
+- J-7 Only open receivers with demand are in the list of ready consumers (IF-5).
+- J-8 A selection contains exactly the visible messages that match its selector.
+- J-9 An `ordered` message waits behind the head of its unit, which is still on the queue (IF-34).
+- J-10 Messages are in the `paused` state only while insertion is paused.
+- J-11 The pending counts by kind add up to pending. Messages held by a transacted session count as uncommitted.
+- J-12 The members of a quota are the queues that use it. A send waits only if it does not fit (IF-31).
+- J-13 No receiver has demand while a message is available to it, unless consumption is paused (T10).
+- J-14 Every queue with delayed or expiring messages is registered with the broker's timer (IF-3, IF-33).
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ def check(broker: Broker) -> None:
     """Check every queue of a broker. Raises AssertionError. Thread-safe."""
 
     def look() -> None:
-        broker.admission.serve()  # room that steps before this one freed, under the same hold of the lock, is given at its end
+        broker.admission.serve()  # blocked senders are otherwise admitted only when the lock is released
         _check_broker(broker)
 
     broker.executor.call(look)

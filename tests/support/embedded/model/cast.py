@@ -1,4 +1,4 @@
-"""Who acts in the state machine: sinks, and receivers, sessions and waiting senders, each with its part of the model."""
+"""The participants of the state machine: sinks, and pairs of a real object and its counterpart in the reference model."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from tests.support.embedded.reference.place import Message, Session, Taker
 
 
 class ModelSink:
-    """Keeps what arrives, and gives back what no application has seen when it is asked to, as the core does (IF-20)."""
+    """A sink that records its deliveries.
+
+    On a recall it releases the messages that were not handed over, like the client (IF-20).
+    """
 
     def __init__(self) -> None:
         self.arrivals: list[Arrival] = []
@@ -35,14 +38,14 @@ class ModelSink:
 
 @dataclass(eq=False)
 class Reader:
-    """One receiver, real and in the model."""
+    """A real receiver and its counterpart in the model."""
 
     real: EmbeddedReceiver
     sink: ModelSink
     taker: Taker
 
     def held(self) -> list[Message]:
-        """What it was given and nobody settled, as it came."""
+        """Return the receiver's unsettled messages in order of arrival."""
         mine = [one for one in self.taker.place.in_state("receive") if one.owner is self.taker]
         accepted = self.taker.session.accepted
         return sorted((one for one in mine if one not in accepted), key=lambda one: self.sink.arrivals.index(one.arrival))  # type: ignore[arg-type]
@@ -50,7 +53,7 @@ class Reader:
 
 @dataclass(eq=False)
 class Actor:
-    """One session, real and in the model. `busy`: one of its sends waits for room."""
+    """A real session and its counterpart in the model. `busy` is true while one of its sends is blocked by a quota."""
 
     real: EmbeddedSession
     model: Session
@@ -59,7 +62,7 @@ class Actor:
 
 @dataclass(eq=False)
 class Blocked:
-    """A send that waits for room, on a thread of its own."""
+    """A send that is blocked by a quota and runs on its own thread."""
 
     waiter: Waiter
     actor: Actor
@@ -68,7 +71,7 @@ class Blocked:
 
 @dataclass(eq=False)
 class Cast:
-    """Who is there until the process ends."""
+    """The connections, sessions, receivers and blocked sends that exist until the next restart."""
 
     transports: list[EmbeddedTransport] = field(default_factory=list)
     actors: list[Actor] = field(default_factory=list)
@@ -77,7 +80,7 @@ class Cast:
 
 
 class LookingSink:
-    """Of a receiver that only looks, or is refused."""
+    """A sink that records only message ids, for browsers and for receivers that are expected to be rejected."""
 
     def __init__(self) -> None:
         self.ids: list[str | None] = []

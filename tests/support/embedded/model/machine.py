@@ -1,7 +1,7 @@
-"""The state machine that drives a real embedded broker and the reference model through the same calls, and compares all that shows.
+"""A state machine that makes the same calls on a real embedded broker and on the reference model, and compares the results.
 
-What the broker does by itself (its thread, the store's, senders that wait) is waited for after each step; then the model is told
-of the step, and reads off the sinks which receiver got what. Rules are named in what each step calls; the comparison is `books`.
+After each step, the machine waits until the broker, the store and the blocked senders are idle. It then applies the step to the
+model, which reads from the sinks which receiver got each message. `compare_with_model` does the comparison.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ _ENDED = {
     "lost": "ConnectionLostError",
     "repointed": "ResourceAllocationError",
 }
-"""What a send that waited raises."""
+"""The exception that a blocked send raises for each way its wait can end."""
 
 
 class BrokerMachine(RuleBasedStateMachine):
-    """The stage: a broker, the model, and how a step is done on both. The steps are in the classes made from it."""
+    """Runs a step on the broker and on the model. Subclasses define the steps."""
 
     stored = False
 
@@ -66,7 +66,7 @@ class BrokerMachine(RuleBasedStateMachine):
         self.connect()
 
     def connect(self) -> None:
-        """Two connections, the first with a client identifier."""
+        """Open two connections, the first with a client identifier."""
         for client_id in ("one", None):
             self.connect_one(client_id)
         self.scanned_at = self.broker._next_scan
@@ -98,11 +98,11 @@ class BrokerMachine(RuleBasedStateMachine):
     # -- one step -------------------------------------------------------------------------------------------------------
 
     def do(self, call: Callable[[], T], *, elsewhere: bool = False) -> T:
-        """Make a call, by the main thread (whose steps the broker's thread does) or by another (which does them itself)."""
+        """Run `call` on the main thread, which delegates to the broker's thread, or on a worker thread if `on_worker` is true."""
         return self.pool.submit(call).result(TIMEOUT) if elsewhere else call()
 
     def refused(self, call: Callable[[], object], expect: type[Exception], why: str) -> None:
-        """The call raises this, and changes nothing (which `books` shows)."""
+        """Assert that `call` raises exactly `expect`. The next comparison checks that the call changed nothing."""
         error: Exception | None = None
         try:
             call()
@@ -111,7 +111,7 @@ class BrokerMachine(RuleBasedStateMachine):
         assert type(error) is expect, f"{why}: {error!r}, not {expect.__name__}"
 
     def quiet(self) -> bool:
-        """Wait until nothing is on its way any more; whether there was a scan for expired messages since the last time."""
+        """Wait until the broker is idle, and return whether an expiry scan has run since the previous call."""
         end = time.monotonic() + TIMEOUT
         while True:
             self.broker.flush(None)
@@ -133,7 +133,7 @@ class BrokerMachine(RuleBasedStateMachine):
         return not any(consumer.is_pushing or consumer.idle_callbacks for consumer in consumers)
 
     def then(self, change: Callable[[], T]) -> T:
-        """The step is done: once all is quiet, the model does it too."""
+        """Wait until the broker is idle, then apply `change` to the model and return its result."""
         scanned = self.quiet()
         result = change()
         self.model.settle_down()
@@ -143,10 +143,10 @@ class BrokerMachine(RuleBasedStateMachine):
         self.finish_blocked()
         return result
 
-    # -- senders that wait --------------------------------------------------------------------------------------------------
+    # -- blocked senders -------------------------------------------------------------------------------------------------
 
     def block(self, call: Callable[[], None]) -> Future[None]:
-        """Start a send that will wait, and wait until it does."""
+        """Start a send that is expected to block, and wait until it is blocked."""
         expected = sum(not one.waiter.ended for one in self.cast.blocked) + 1
         result = self.senders.submit(call)
         end = time.monotonic() + TIMEOUT
@@ -156,7 +156,7 @@ class BrokerMachine(RuleBasedStateMachine):
         return result
 
     def finish_blocked(self) -> None:
-        """Senders whose wait is over, by the model, return, with what the model says."""
+        """Assert that the sends whose wait has ended in the model have returned with the expected result."""
         for one in [one for one in self.cast.blocked if one.waiter.ended]:
             self.cast.blocked.remove(one)
             one.actor.busy = False
@@ -168,10 +168,10 @@ class BrokerMachine(RuleBasedStateMachine):
             assert found == expect, f"T2, T3: a send of which {one.waiter.entered} entered ended with {error!r}, not {expect}"
         assert not [one for one in self.cast.blocked if one.result.done()], "T1: a send returned that should still wait for room"
 
-    # -- things to act with -------------------------------------------------------------------------------------------------
+    # -- sessions, receivers and messages --------------------------------------------------------------------------------
 
     def actor(self, number: int, *, transacted: bool) -> Actor:
-        """A session of one of the connections; made where there is none of the kind."""
+        """Return an idle session of the requested kind on the connection that `number` selects, creating it if necessary."""
         connection = number % 2
         free = [
             one
@@ -217,7 +217,7 @@ class BrokerMachine(RuleBasedStateMachine):
         )
 
     def message(self, content: PlainContent, settings: QueueSettings) -> Message:
-        """What the model knows of it, changed as its destination says."""
+        """Return the model's message for `content`, with the destination's overrides applied."""
         wall = self.clock.wall()
         persistent, priority, expires_at, birth = content.persistent, content.priority, content.expiration, content.delivery_time
         if settings.time_to_deliver_override >= 0:
@@ -248,7 +248,7 @@ class BrokerMachine(RuleBasedStateMachine):
         return list(self.topic().subscriptions) if isinstance(where, Topic) else [self.model.places[where.name]]
 
     def flags(self, where: Destination | None) -> set[str]:
-        """The pauses of a place itself."""
+        """Return the pauses set directly on a destination, or on the broker if `destination` is None."""
         if where is None:
             return self.model.server
         return self.topic().flags if isinstance(where, Topic) else self.model.places[where.name].flags
@@ -256,7 +256,7 @@ class BrokerMachine(RuleBasedStateMachine):
     # -- the comparison -------------------------------------------------------------------------------------------------------
 
     def books(self) -> None:
-        """Everything that shows, at any quiet point: IF-7 and IF-8 by the checker, and that it is as the model says."""
+        """Check the invariants (IF-7, IF-8) and assert that the broker's observable state matches the model."""
         self.do(self._compare, elsewhere=True)
 
     def _compare(self) -> None:

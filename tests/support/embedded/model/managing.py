@@ -1,6 +1,6 @@
-"""The steps of the state machine that an operator takes, and those of the clock.
+"""The state machine's steps for pauses, time and administration.
 
-Source: T3, T8, T9, T16, T17, the pause table, IF-2, IF-3, IF-15, IF-20, IF-31 to IF-35.
+Covers T3, T8, T9, T16, T17, IF-2, IF-3, IF-15, IF-20 and IF-31 to IF-35.
 """
 
 from __future__ import annotations
@@ -27,13 +27,13 @@ from tests.support.waiting import TIMEOUT
 
 
 class ManagingSteps(ReceivingSteps):
-    """See the module."""
+    """Adds the steps for pauses, time and administration."""
 
     # -- pauses and time --------------------------------------------------------------------------------------------------------
 
     @rule(what=PAUSES, where=WHERE, again=SOMETIMES, elsewhere=st.booleans())
     def pause(self, what: str, where: Destination | None, again: bool, elsewhere: bool) -> None:
-        """The pause table; T9, T13, IF-20. `again`: what is paused is paused, what is not is resumed; nothing changes."""
+        """Toggle a pause (T9, T13, IF-20). If `again` is true, repeat its current setting instead, which must change nothing."""
         self.set_pause(what, where, (what in self.flags(where)) is again, elsewhere=elsewhere)
 
     def set_pause(self, what: str, where: Destination | None, paused: bool, *, elsewhere: bool = False) -> None:
@@ -49,7 +49,7 @@ class ManagingSteps(ReceivingSteps):
         number=NUMBER,
     )
     def time(self, seconds: float, jump: float, number: int) -> None:
-        """T3, T8, T16; IF-2, IF-3, IF-33."""
+        """Advance the clock and possibly move the wall clock (T3, T8, T16, IF-2, IF-3, IF-33)."""
         if number > 4:
             parts = [{"persistent": number > 5, "life": 1.5}, {"persistent": number > 5, "delay": 1.0}]
             self.put(number, DEFINED[number % 3], parts, transacted=False, wait=0.0, elsewhere=False)
@@ -58,7 +58,7 @@ class ManagingSteps(ReceivingSteps):
         if over and (
             len(over) > 1 or any(one.expires_at is not None for place in self.model.everywhere() for one in place.messages)
         ):
-            return  # which comes first, its end or the room that something expired leaves, is left open
+            return  # the order of a send timeout and another timeout or an expiry is unspecified
         self.clock.jump_wall(jump)
         self.clock.advance(seconds)
         for one in over:
@@ -81,7 +81,7 @@ class ManagingSteps(ReceivingSteps):
         ready=st.booleans(),
     )
     def manage(self, what: str, where: Destination, colour: str | None, by_id: bool, ready: bool) -> None:
-        """T17, IF-35."""
+        """Move, delete or drain messages (T17, IF-35)."""
         places = self.places_of(where)
         everything = [one for place in places for one in place.messages]
         wanted = ids_of(everything[::2]) if by_id or (what == "delete" and colour is None) else None
@@ -120,7 +120,7 @@ class ManagingSteps(ReceivingSteps):
         one=st.booleans(),
     )
     def recover_stuck(self, number: int, verb: Verb, one: bool) -> None:
-        """Administration settles in the owner's place; what the owner does later is stale."""
+        """Settle held messages through administration. A later settlement by their owner is stale."""
         if one:
             self.holding(number)
         ended = dict.fromkeys(taker.place for actor in self.cast.actors for taker in actor.model.takers if taker.place.gone)
@@ -146,7 +146,7 @@ class ManagingSteps(ReceivingSteps):
 
     @rule(queue=QUEUES, colour=st.sampled_from([None, "red"]))
     def browse(self, queue: str, colour: str | None) -> None:
-        """All that is visible, in order; nothing changes by it (IF-11)."""
+        """Browse a queue, which must list the visible messages in order and change nothing (IF-11)."""
         actor = self.actor(1, transacted=False)
         selector = None if colour is None else f"colour = '{colour}'"
         sink = LookingSink()
@@ -162,7 +162,7 @@ class ManagingSteps(ReceivingSteps):
 
     @rule(queue=QUEUES)
     def reset_statistics(self, queue: str) -> None:
-        """IF-15."""
+        """Reset the high-water marks of a queue (IF-15)."""
         self.admin.reset_statistics(queue)
         place = self.model.places[queue]
         place.numbers["messages_high"] = len(place.current)
@@ -172,7 +172,7 @@ class ManagingSteps(ReceivingSteps):
 
     @rule(queue=QUEUES, settings=SETTINGS, quota=st.sampled_from(["room", "room", "own", None]), messages=MAXIMA)
     def change_settings(self, queue: str, settings: dict[str, object], quota: str | None, messages: int) -> None:
-        """What is there keeps what it has; turning to another quota fails who waits (IF-31)."""
+        """Change a queue's settings. Existing messages are unaffected, and switching the quota fails blocked senders (IF-31)."""
         if self.stored and self.cast.blocked:
             return
         place = self.model.places[queue]
@@ -190,7 +190,7 @@ class ManagingSteps(ReceivingSteps):
 
     @rule(messages=MAXIMA, size=st.sampled_from([-1, 90]), fifo=st.booleans())
     def change_quota(self, messages: int, size: int, fifo: bool) -> None:
-        """IF-31: lowering it denies new sends only; who waits and fits now is admitted."""
+        """Change the shared quota. A lower limit affects only new sends, and a higher limit admits blocked senders (IF-31)."""
         if self.stored and self.cast.blocked:
             return
         self.admin.create_quota("room", messages_maximum=messages, bytes_maximum=size, policy="fifo" if fifo else "preemptive")

@@ -1,4 +1,4 @@
-"""The steps of the state machine that receive, settle and end what receives (T8 to T15, IF-5, IF-9 to IF-14, IF-18, IF-28)."""
+"""The state machine's steps that receive, settle and close (T8 to T15, IF-5, IF-9 to IF-14, IF-18, IF-28)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from tests.support.embedded.reference.place import Place
 
 
 class ReceivingSteps(SendingSteps):
-    """See the module."""
+    """Adds the steps that receive, settle and close."""
 
     # -- receiving ----------------------------------------------------------------------------------------------------------
 
@@ -39,7 +39,7 @@ class ReceivingSteps(SendingSteps):
     def open_receiver(
         self, number: int, queue: str, transacted: bool, colour: str | None, demand: int, pre_settled: bool = False
     ) -> None:
-        """IF-5, RA-8; DO-1 where it is sent settled."""
+        """Open a receiver on a queue, optionally with a selector or pre-settled (IF-5, RA-8, DO-1)."""
         actor = self.actor(number, transacted=transacted)
         spec = ReceiverSpec(
             destination=Queue(queue),
@@ -53,7 +53,10 @@ class ReceivingSteps(SendingSteps):
 
     @rule(number=NUMBER, durable=st.booleans(), colour=st.sampled_from([None, "blue"]), demand=st.integers(0, 3))
     def subscribe(self, number: int, durable: bool, colour: str | None, demand: int) -> None:
-        """A subscription; a durable one belongs to the first connection, and one with another selector is made anew (JM 8.3.3)."""
+        """Subscribe to the topic.
+
+        A durable subscription belongs to the first connection. A different selector recreates it (Jakarta Messaging 8.3.3).
+        """
         actor = self.actor(number & ~1 if durable else number, transacted=False)
         selector = None if colour is None else f"colour = '{colour}'"
         spec = ReceiverSpec(
@@ -85,7 +88,7 @@ class ReceivingSteps(SendingSteps):
 
     @rule()
     def unsubscribe(self) -> None:
-        """A durable subscription goes with all that waits in it, unless it is in use."""
+        """Delete the durable subscription and its messages, which must fail while the subscription is in use."""
         actor = self.actor(0, transacted=False)
         place = next((one for one in self.topic().subscriptions if one.stored), None)
         if place is None:
@@ -115,7 +118,7 @@ class ReceivingSteps(SendingSteps):
 
     @rule(number=NUMBER)
     def drain(self, number: int) -> None:
-        """IF-18: no demand is left."""
+        """Drain a receiver, which clears its demand (IF-18)."""
         reader = self.reader(number)
         if reader is not None:
             reader.real.drain(None)
@@ -123,7 +126,7 @@ class ReceivingSteps(SendingSteps):
             self.then(nothing)
 
     def holding(self, number: int) -> Reader | None:
-        """A receiver that holds something; where there is none, one gets something, unless that is paused."""
+        """Return a receiver that holds messages. If none does, open a receiver and send to it first, which a pause may prevent."""
         if not any(reader.held() for reader in self.cast.readers):
             queue = DEFINED[number % 3]
             self.open_receiver(number, queue, transacted=number > 4, colour=None, demand=3)
@@ -135,7 +138,7 @@ class ReceivingSteps(SendingSteps):
 
     @rule(number=NUMBER, how_many=st.integers(1, 3))
     def hand_over(self, number: int, how_many: int) -> None:
-        """T11, IF-11: the application sees them."""
+        """Hand some held messages over to the application (T11, IF-11)."""
         reader = self.holding(number)
         if reader is not None:
             unseen = [one.arrival for one in reader.held() if not one.handed_over]
@@ -152,7 +155,7 @@ class ReceivingSteps(SendingSteps):
         elsewhere=st.booleans(),
     )
     def settle(self, number: int, verb: Verb, which: int, delay: float, seen: bool, twice: bool, elsewhere: bool) -> None:
-        """The settlement table; what is settled twice is settled once."""
+        """Settle some held messages. A message that is listed twice must be settled only once."""
         reader = self.holding(number)
         if reader is None:
             return
@@ -165,14 +168,14 @@ class ReceivingSteps(SendingSteps):
         self.do(lambda: real.settle(arrivals + arrivals[:twice], Outcome(verb=verb, delay=delay)), elsewhere=elsewhere)
         self.then(lambda: self.model.settle(chosen, verb, delay))
 
-    # -- ends -----------------------------------------------------------------------------------------------------------------
+    # -- ending transactions, receivers and sessions ---------------------------------------------------------------------
 
     @rule(number=NUMBER, commit=st.booleans(), delay=st.sampled_from([0.0, 3.0]))
     def end_transaction(self, number: int, commit: bool, delay: float) -> None:
-        """T5, T6, T12, T14, IF-28."""
+        """Commit or roll back a transaction (T5, T6, T12, T14, IF-28)."""
         if number > 3:
             self.holding(number)
-        else:  # something sent in it, and something sent beside it, which it comes behind
+        else:  # send inside and then outside the transaction, to check the order after the commit
             for transacted in (True, False):
                 part = {"persistent": number > 1}
                 self.put(number, DEFINED[number % 3], [part, part], transacted=transacted, wait=0.0, elsewhere=False)
@@ -189,7 +192,7 @@ class ReceivingSteps(SendingSteps):
 
     @rule(number=NUMBER)
     def close_receiver(self, number: int) -> None:
-        """IF-9."""
+        """Close a receiver, whose unsettled messages pass to its session (IF-9)."""
         reader = self.holding(number) if number > 3 else self.reader(number)
         if reader is not None:
             reader.real.close(None)
@@ -198,14 +201,14 @@ class ReceivingSteps(SendingSteps):
 
     @rule(number=NUMBER, elsewhere=st.booleans())
     def close_session(self, number: int, elsewhere: bool) -> None:
-        """IF-9, IF-14; a send that waits fails."""
+        """Close a session, which fails its blocked send (IF-9, IF-14)."""
         if self.cast.actors:
             actor = self.cast.actors[number % len(self.cast.actors)]
             self.do(lambda: actor.real.close(None), elsewhere=elsewhere)
             self.forget([actor])
 
     def forget(self, actors: Sequence[Actor], how: str = "closed") -> None:
-        """These sessions are gone."""
+        """Close the given sessions in the model and remove them and their receivers from the participants."""
 
         def gone() -> None:
             for actor in actors:
@@ -217,7 +220,7 @@ class ReceivingSteps(SendingSteps):
 
     @rule()
     def lose_connection(self) -> None:
-        """IF-10: the second connection dies; everything is back, at once."""
+        """Drop the second connection, which must requeue its messages immediately (IF-10)."""
         lost = self.cast.transports.pop()
         simulate_connection_loss(lost)
         self.connect_one(None)

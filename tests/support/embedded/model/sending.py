@@ -1,4 +1,4 @@
-"""What is there at the beginning, and the steps of the state machine that send (T1 to T7, IF-31)."""
+"""The state machine's initial setup and its steps that send (T1 to T7, IF-31)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ OVERRIDES = st.fixed_dictionaries(
 
 
 class SendingSteps(BrokerMachine):
-    """See the module."""
+    """Adds the initial setup and the steps that send."""
 
     @initialize(
         one=SETTINGS,
@@ -68,7 +68,7 @@ class SendingSteps(BrokerMachine):
         maxima: tuple[int, int],
         fifo: bool,
     ) -> None:
-        """q1 may have its expired ones redirected and sends overridden; q2 and q3 share a quota; t is a topic."""
+        """Create the destinations: q1 with overrides and an expiration policy, q2 and q3 with a shared quota, and the topic t."""
         messages, size = maxima
         self.admin.create_quota("room", messages_maximum=messages, bytes_maximum=size, policy="fifo" if fifo else "preemptive")
         given = {
@@ -118,7 +118,7 @@ class SendingSteps(BrokerMachine):
         wait: float | None,
         elsewhere: bool,
     ) -> None:
-        """T1 to T7, IF-31."""
+        """Send up to three messages to a queue (T1 to T7, IF-31)."""
         given = {"priority": priority, "life": life, "delay": delay, "colour": colour, "size": size}
         parts = [{**given, "persistent": persistent ^ (index == 1)} for index in range(how_many)]
         self.put(number, queue, parts, transacted=transacted, wait=wait, elsewhere=elsewhere)
@@ -133,7 +133,7 @@ class SendingSteps(BrokerMachine):
         messages = [self.message(one, place.settings) for one in contents]
         verdict = self.model.verdict(queue, messages, may_wait=wait != 0.0)
         if verdict == "waits" and len(self.cast.blocked) >= (1 if self.stored else 4):
-            return  # which of two is stored first is left open; and there are only so many threads
+            return  # the store order of two blocked sends is unspecified, and the thread pool is limited
         sender = actor.real.open_sender(Queue(queue), None)
         deadline = None if wait is None else self.clock.monotonic() + wait
 
@@ -169,7 +169,7 @@ class SendingSteps(BrokerMachine):
 
     @rule(number=NUMBER, transacted=SOMETIMES, how_many=st.integers(1, 3), persistent=st.booleans(), colour=COLOURS)
     def publish(self, number: int, transacted: bool, how_many: int, persistent: bool, colour: str) -> None:
-        """A copy for each subscription."""
+        """Publish to the topic, which copies each message to every matching subscription."""
         contents = [
             self.content(persistent=persistent, priority=4, life=None, delay=None, colour=colour, size=3) for _ in range(how_many)
         ]

@@ -1,7 +1,7 @@
-"""The state machines whole: all steps in memory; with a store also the end of the process.
+"""The complete state machines: one for an in-memory broker, and one with a store that adds restarts.
 
-Each step does something to the broker and then the same to the model (machine.py compares them). A step for which there is
-nothing to do it with does nothing, or makes something first.
+Each step acts on the broker and then on the model, and machine.py compares them. A step that lacks a suitable session, receiver or
+message either creates it or does nothing.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from tests.support.waiting import TIMEOUT
 
 
 class Steps(ManagingSteps):
-    """Sends, receives, settlements, ends, pauses, clock steps and management."""
+    """The state machine with all steps for an in-memory broker."""
 
     @invariant()
     def all_is_as_the_model_says(self) -> None:
@@ -31,13 +31,13 @@ class Steps(ManagingSteps):
 
 
 class StoredSteps(Steps):
-    """With a store: the process ends, cleanly or not, and another one begins."""
+    """The state machine for a broker with a store, which adds clean restarts and crashes."""
 
     stored = True
 
     @rule()
     def close_and_open(self) -> None:
-        """All connections are closed; what is stored is there again."""
+        """Close all connections and reopen the store."""
         for transport in self.cast.transports:
             transport.close(None)
         self.model_sessions_end()
@@ -45,7 +45,7 @@ class StoredSteps(Steps):
 
     @rule(number=NUMBER, seen=st.booleans(), released=st.booleans())
     def crash(self, number: int, seen: bool, released: bool) -> None:
-        """kill -9: the files are as they are (IF-11). Before it something may be handed over, and given back all the same."""
+        """Simulate SIGKILL by reopening a copy of the store's files. Messages may be handed over and released first (IF-11)."""
         reader = self.holding(number)
         if reader is not None and seen:
             held = reader.held()

@@ -1,7 +1,7 @@
-"""A reference model of the embedded broker: what each call does to plain lists, written down beside the rules.
+"""A reference model of the embedded broker, built on plain lists and independent of the broker's implementation.
 
-It knows nothing of how the broker works. This half: how transactions, receivers and sessions end, pauses, time, management, and the
-end of a process. Source: rules.md, T5 to T17, the pause table, IF-5 to IF-15, IF-28, IF-31 to IF-35.
+This module adds transactions, closing, pauses, time, management and restarts to delivery.py. It follows docs/reference/in-flight.md
+(T5 to T17, "Pauses") and the rules IF-5 to IF-15, IF-28 and IF-31 to IF-35.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ __all__ = ["DEFINED", "Reference", "Room", "TopicModel", "Waiter", "settings_of"
 
 
 class Reference(Delivery):
-    """See the module."""
+    """The complete reference model of the broker."""
 
-    # -- ends -------------------------------------------------------------------------------------------------------------
+    # -- transactions, receivers and sessions ----------------------------------------------------------------------------
 
     def commit(self, session: Session) -> bool:
-        """T5 and T12, in the order in which they were sent; False: it could only be rolled back."""
+        """Commit in send order (T5, T12). Return False if the transaction had to be rolled back instead."""
         if session.broken:
             self.rollback(session, 0.0, planned=False)
             return False
@@ -42,7 +42,7 @@ class Reference(Delivery):
         return True
 
     def rollback(self, session: Session, delay: float, *, planned: bool = True) -> None:
-        """T6 and T14: all are back before the first is granted again."""
+        """Roll back, requeueing all accepted messages before any is dispatched again (T6, T14)."""
         for place, messages in session.sent:
             self._unhide(place, messages)
         accepted = self._by_place(session.accepted)
@@ -67,7 +67,7 @@ class Reference(Delivery):
         place.numbers["consumers_high"] = max(place.numbers.get("consumers_high", 0), len(place.takers))
 
     def close(self, taker: Taker) -> None:
-        """What it holds passes to its session (IF-9); a subscription that is not durable ends."""
+        """Close a receiver. Its messages pass to its session (IF-9), and a non-durable subscription ends."""
         if taker.open:
             taker.open = False
             taker.demand = 0
@@ -76,7 +76,7 @@ class Reference(Delivery):
                 self.end_subscription(taker.place)
 
     def end_subscription(self, place: Place) -> None:
-        """What nobody holds is gone; the rest when it is settled. Nothing can be seen of it any more."""
+        """Remove a subscription and delete its unheld messages. Held messages are deleted when they are settled."""
         for topic in self.topics.values():
             if place in topic.subscriptions:
                 topic.subscriptions.remove(place)
@@ -84,7 +84,7 @@ class Reference(Delivery):
         place.gone = True
 
     def close_session(self, session: Session, how: str = "closed") -> None:
-        """Handed over ones go back counted, others not, none delayed (IF-9, IF-14); a transaction is rolled back."""
+        """Roll back and requeue the session's messages without delay, counting only those handed over (IF-9, IF-14)."""
         for room in set(self.rooms.values()):
             for waiter in [one for one in room.waiters if one.session is session]:
                 waiter.ended = how
@@ -108,7 +108,7 @@ class Reference(Delivery):
     # -- pauses and time ----------------------------------------------------------------------------------------------------
 
     def pause(self, flags: set[str], places: Sequence[Place], what: str, *, paused: bool) -> bool:
-        """Set or clear one flag that counts for `places`; False where it was so already."""
+        """Set or clear a pause that applies to `queues`, and return whether it changed."""
         if (what in flags) is paused:
             return False
         before = {place: place.paused("consumption") for place in places}
@@ -123,7 +123,7 @@ class Reference(Delivery):
         return True
 
     def _recall(self, place: Place) -> None:
-        """T13: what no application has seen is back in its place, and still asked for (IF-20)."""
+        """Requeue the messages that were not handed over and restore the receivers' demand (T13, IF-20)."""
         for taker in place.takers:
             unseen = [
                 one
@@ -134,7 +134,7 @@ class Reference(Delivery):
             self.give_back(place, unseen, counted=False, delay=0.0, planned=False)
 
     def scan(self) -> None:
-        """T16 for all that nobody holds."""
+        """Expire every unheld message whose expiration has passed (T16)."""
         wall = self.clock.wall()
         for place in self.everywhere():
             gone = [one for one in place.in_state(*UNHELD) if one.expires_at is not None and one.expires_at <= wall]
@@ -143,7 +143,7 @@ class Reference(Delivery):
                 self.grant(place)
 
     def fall_due(self) -> None:
-        """T8, soonest first."""
+        """Make the delayed messages that are due visible, earliest first (T8)."""
         now, wall = self.clock.monotonic(), self.clock.wall()
         for place in self.everywhere():
             delayed = place.in_state("delayed")
@@ -155,7 +155,7 @@ class Reference(Delivery):
                 self.grant(place)
 
     def time_out(self) -> list[Waiter]:
-        """T3."""
+        """Fail and return the blocked sends whose deadline has passed (T3)."""
         now = self.clock.monotonic()
         over = [
             one for room in set(self.rooms.values()) for one in room.waiters if one.deadline is not None and one.deadline <= now
@@ -168,7 +168,7 @@ class Reference(Delivery):
     # -- management -----------------------------------------------------------------------------------------------------------
 
     def take_away(self, places: Sequence[Place], chosen: Callable[[Message], bool], target: Place | None) -> list[Message]:
-        """T17: those that nobody holds are deleted, or moved as they are."""
+        """Delete the chosen unheld messages, or move them unchanged to `target`, and return them (T17)."""
         everything: list[Message] = []
         for place in places:
             done = [one for one in place.in_state(*UNHELD) if chosen(one)]
@@ -184,11 +184,14 @@ class Reference(Delivery):
             everything += done
         return everything
 
-    # -- the end of a process ---------------------------------------------------------------------------------------------------
+    # -- restart ---------------------------------------------------------------------------------------------------------
 
     def restart(self) -> None:
-        """What the store has is there again, in its order: what had been handed over counts one delivery more (IF-11), what was
-        only in a window does not; pauses, delays, owners and what was not stored are gone."""
+        """Reload the stored messages in order.
+
+        A handed-over message counts one more delivery, and a prefetched message does not (IF-11). Pauses, redelivery delays, owners
+        and unstored messages are lost.
+        """
         self.server.clear()
         self.unwritten = []
         exceeded: dict[Place, list[Message]] = {}

@@ -1,7 +1,7 @@
-"""A reference model of the embedded broker, the first half: how messages enter their places, are granted, settled and redirected.
+"""The part of the reference model that enqueues, dispatches, settles and redirects messages.
 
-What is stored becomes visible when a step is over (`settle_down`), as the store writes it. Source: rules.md, T1 to T17, the
-settlement table, IF-11 to IF-14, IF-31, IF-33.
+A stored message becomes visible at the end of a step (`run_until_idle`), as if the store had written it. The model follows
+docs/reference/in-flight.md (T1 to T17, "Settlements") and the rules IF-11 to IF-14, IF-31 and IF-33.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.support.embedded.reference.place import Message, Place, Session, Take
 from tests.support.embedded.reference.room import Room, TopicModel, Waiter
 
 DEFINED = ("q1", "q2", "q3")
-"""The queues that administration makes; any other is there while it is used."""
+"""The queues that administration creates. Any other queue exists only while it is used."""
 
 
 def settings_of(**given: object) -> QueueSettings:
@@ -28,7 +28,7 @@ def settings_of(**given: object) -> QueueSettings:
 
 
 class Delivery:
-    """See the module."""
+    """The model's destinations, with sending, dispatch and settlement."""
 
     def __init__(self, clock: Clock, *, stored: bool) -> None:
         self.clock = clock
@@ -43,7 +43,7 @@ class Delivery:
     # -- destinations ---------------------------------------------------------------------------------------------------
 
     def place(self, name: str, settings: QueueSettings | None = None) -> Place:
-        """A queue, made on first use."""
+        """Return the queue with this name, creating it on first use."""
         if name not in self.places:
             self.places[name] = Place(name, settings or QueueSettings(), above=(self.server,))
         return self.places[name]
@@ -52,7 +52,7 @@ class Delivery:
         return [*self.places.values(), *(one for topic in self.topics.values() for one in topic.subscriptions)]
 
     def define(self, place: Place, settings: QueueSettings, room: Room | None) -> None:
-        """Other settings; with another quota, those that wait for room in the old one fail (IF-31)."""
+        """Change a queue's settings. If its quota changes, the senders blocked on the old quota fail (IF-31)."""
         place.settings = settings
         old = self.rooms.get(place)
         if old is not room:
@@ -67,10 +67,10 @@ class Delivery:
                 room.members.append(place)
         self.grant(place)
 
-    # -- granting -------------------------------------------------------------------------------------------------------
+    # -- dispatch --------------------------------------------------------------------------------------------------------
 
     def grant(self, place: Place) -> None:
-        """T10 as long as somebody can be served; then nobody who wants something may be left without it."""
+        """Dispatch as many messages as possible (T10), then assert that no receiver with demand has a message available."""
         if place.paused("consumption") or place.gone:
             return
         while any(self._take_some(place, taker) for taker in place.takers):
@@ -82,7 +82,7 @@ class Delivery:
             )
 
     def _take_some(self, place: Place, taker: Taker) -> bool:
-        """As many as came to it one after the other; whether there was one."""
+        """Dispatch the consecutive messages that the real receiver got, and return whether anything changed."""
         before = taker.seen
         expired = place.numbers.copy()
         while taker.demand and self._take_one(place, taker):
@@ -112,7 +112,7 @@ class Delivery:
     # -- sending --------------------------------------------------------------------------------------------------------
 
     def verdict(self, name: str, messages: Sequence[Message], *, may_wait: bool) -> str:
-        """What becomes of a send: `paused`, `never` (it cannot fit), `waits`, `full`, `part` or `enters`."""
+        """Return the expected result of a send: `paused`, `never` (too large), `waits`, `full`, `part` or `enters`."""
         place = self.place(name)
         if place.paused("production") or place.paused("insertion"):
             return "paused"
@@ -127,7 +127,7 @@ class Delivery:
         return "waits" if may_wait else "part" if fitting else "full"
 
     def send(self, name: str, messages: Sequence[Message], session: Session, deadline: float | None, *, may_wait: bool) -> Waiter:
-        """A send that is not refused; what it returns says how many entered."""
+        """Perform a send that is not rejected, and return its progress, including the number of enqueued messages."""
         place = self.place(name)
         room = self.rooms.get(place)
         waiter = Waiter(place, session, list(messages), deadline)
@@ -148,7 +148,7 @@ class Delivery:
             self.put(waiter.place, some, waiter.session)
 
     def publish(self, name: str, messages: Sequence[Message], session: Session) -> None:
-        """A send to a topic that is not paused: a copy for each subscription that selects it."""
+        """Copy the messages to each subscription that selects them. The topic must not be paused."""
         topic = self.topics[name]
         for place in topic.subscriptions:
             wanted = topic.wants[place]
@@ -183,7 +183,7 @@ class Delivery:
             one.state = "gone"
 
     def settle_down(self) -> None:
-        """What waits for the store is written; then whoever waits for room is served, as long as somebody can be."""
+        """Complete the pending store writes and admit blocked senders, until neither makes progress."""
         while True:
             parts, self.unwritten = self.unwritten, []
             for place, messages in parts:
@@ -212,7 +212,7 @@ class Delivery:
     # -- settling ---------------------------------------------------------------------------------------------------------
 
     def settle(self, messages: list[Message], verb: Verb, delay: float = 0.0, *, forced: bool = False) -> None:
-        """One outcome for messages of one place that somebody holds. `forced`: by administration, in its owner's place."""
+        """Apply one outcome to held messages of one queue. `forced` means that administration settles instead of the owner."""
         if not messages:
             return
         owner = messages[0].owner
@@ -253,7 +253,7 @@ class Delivery:
             self.grant(place)
 
     def limit(self, place: Place) -> int:
-        """IF-13: ten where nobody said so, none on an error destination; and none where there is no other place."""
+        """Return the redelivery limit: ten by default, and none for an error destination or a queue that is its own (IF-13)."""
         if place.settings.error_destination == place.name:
             return -1
         if place.settings.redelivery_limit is not None:
@@ -264,7 +264,7 @@ class Delivery:
     def give_back(
         self, place: Place, messages: Sequence[Message], *, counted: bool, delay: float, planned: bool, barred: bool = False
     ) -> None:
-        """T13, T14, T15, without granting it again."""
+        """Requeue messages, or redirect them at the redelivery limit, without dispatching them (T13 to T15)."""
         exceeded = []
         for one in messages:
             if barred and one.owner is not None:
@@ -289,7 +289,10 @@ class Delivery:
         return grown if longest is None else min(grown, longest)
 
     def redirect(self, place: Place, messages: Sequence[Message], reason: str, *, unwanted: str) -> None:
-        """To the error destination, without expiry and birth; where there is none they are `unwanted`."""
+        """Move messages to the error destination without expiration and delivery time.
+
+        If there is none, count them as `counter`.
+        """
         target = place.settings.error_destination
         copies = []
         for one in messages:
@@ -314,7 +317,7 @@ class Delivery:
         self.grant(target)
 
     def expire(self, place: Place, messages: Sequence[Message]) -> None:
-        """T16."""
+        """Apply the queue's expiration policy to the messages (T16)."""
         if place.settings.expiration_policy == "redirect":
             self.redirect(place, messages, EXPIRED_REASON, unwanted="messages_expired")
         else:

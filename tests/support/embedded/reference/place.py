@@ -1,8 +1,9 @@
-"""A reference model of one destination (or subscription): what a patient person with a notebook would write down.
+"""A reference model of one queue or subscription, using plain lists without indexes, batches or threads.
 
-Plain lists, walked from the beginning each time; no indexes, no batches, no threads. Which receiver gets a message is the broker's
-choice, so it is read from what arrived; that it may have it, that it is the first it may have, and that nothing waits which
-somebody wants, is checked. Source: rules.md, "States of a message", T4 to T17; IF-7, IF-13 to IF-15, IF-33, IF-34.
+The broker chooses which receiver gets a message, so the model reads that choice from the real deliveries. It then checks that the
+receiver was eligible, that the message was its first eligible message, and that no receiver with demand is left waiting.
+
+The model follows docs/reference/in-flight.md ("States", T4 to T17) and the rules IF-7, IF-13 to IF-15, IF-33 and IF-34.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ UNHELD = ("visible", "ordered", "delayed", "paused")
 
 @dataclass(eq=False)
 class Message:
-    """One message on one place."""
+    """A message on one queue of the model."""
 
     id: str
     priority: int
@@ -32,16 +33,16 @@ class Message:
     birth: float | None
     sequence: int = 0
     stored: bool = False
-    """It has a row in the store: it outlives the process."""
+    """Whether the message has a row in the store and survives a restart."""
     unit: str | None = None
     count: int = 0
     state: str = "new"
     due: float | None = None
-    """When its redelivery delay ends, by the monotonic clock."""
+    """The monotonic time at which the redelivery delay ends."""
     why: int = 0
-    """Bytes of the properties that say why it is on an error destination; part of `size`."""
+    """The size in bytes of the failure properties of a dead letter, which is included in `size`."""
     in_transaction: bool = False
-    """Sent in one that has not ended."""
+    """Whether the message was sent in a transaction that is still open."""
     owner: Taker | None = None
     arrival: Arrival | None = None
     barred: list[Taker] = field(default_factory=list)
@@ -63,7 +64,7 @@ class Message:
 
 @dataclass(eq=False)
 class Session:
-    """One session: what it received and accepted, and what it sent, in a transaction that has not ended."""
+    """A session of the model, with the messages that its open transaction has sent and accepted."""
 
     name: str
     transacted: bool
@@ -72,12 +73,12 @@ class Session:
     sent: list[tuple[Place, list[Message]]] = field(default_factory=list)
     accepted: list[Message] = field(default_factory=list)
     broken: bool = False
-    """Somebody else settled what it had accepted: it cannot be committed any more."""
+    """Whether an operator has settled a message of the transaction, so that it can only roll back."""
 
 
 @dataclass(eq=False)
 class Taker:
-    """One receiver. `arrived` gives everything that its sink was given."""
+    """A receiver of the model. `arrived` returns all deliveries to the sink of the real receiver."""
 
     name: str
     place: Place
@@ -85,13 +86,13 @@ class Taker:
     colour: str | None
     arrived: Callable[[], Sequence[Arrival]]
     pre_settled: bool = False
-    """At most once: what it is sent is gone (DO-1)."""
+    """Whether messages are removed when they are delivered (at most once, DO-1)."""
     demand: int = 0
     seen: int = 0
     open: bool = True
 
     def next_id(self) -> str | None:
-        """The message that arrived next and is not in the books yet."""
+        """Return the id of the next real delivery that the model has not recorded yet, or None."""
         arrived = self.arrived()
         return None if self.seen >= len(arrived) else str(arrived[self.seen].content.message_id)
 
@@ -100,7 +101,7 @@ class Taker:
 
     @property
     def shown_as(self) -> str:
-        """The owner of what it holds: the session, when it is closed (IF-9)."""
+        """The owner name of the receiver's messages, which is the session's name after the receiver closes (IF-9)."""
         return self.name if self.open else self.session.name
 
 
@@ -119,7 +120,7 @@ class Place:
     numbers: dict[str, int] = field(default_factory=dict)
     gone: bool = False
     destination: str | None = None
-    """The URI of its topic, where it is a subscription."""
+    """The URI of the topic, if this queue is a subscription."""
 
     @property
     def address(self) -> str:
@@ -131,10 +132,10 @@ class Place:
     def add_to(self, what: str, number: int) -> None:
         self.numbers[what] = self.numbers.get(what, 0) + number
 
-    # -- in and out ---------------------------------------------------------------------------------------------------
+    # -- adding and removing messages ------------------------------------------------------------------------------------
 
     def enter(self, messages: Sequence[Message], wall: float) -> None:
-        """T5, T7: they are the place's from now on."""
+        """Add messages to the queue and count them as received (T5, T7)."""
         for one in messages:
             self.messages.append(one)
             self.add_to("messages_received", 1)
@@ -147,7 +148,7 @@ class Place:
                 self.show(one)
 
     def show(self, message: Message) -> None:
-        """Nothing but a pause or its unit of order keeps it from being visible."""
+        """Make a message visible, unless an insertion pause or its unit of order withholds it."""
         message.due = None
         if self.paused("insertion"):
             message.state = "paused"
@@ -159,7 +160,7 @@ class Place:
         self.numbers["bytes_high"] = max(self.numbers.get("bytes_high", 0), sum(one.size for one in self.current))
 
     def leave(self, messages: Sequence[Message], how: str) -> None:
-        """They are gone; whoever waited behind them may come (IF-34)."""
+        """Remove messages and make the next message of each affected unit visible (IF-34)."""
         for one in messages:
             self.messages.remove(one)
             one.state, one.owner, one.arrival = "gone", None, None
@@ -174,7 +175,7 @@ class Place:
                     first.state = "visible"
                     self.heads[one.unit] = first
 
-    # -- what there is --------------------------------------------------------------------------------------------------
+    # -- queries ---------------------------------------------------------------------------------------------------------
 
     def in_state(self, *states: str) -> list[Message]:
         return [one for one in self.messages if one.state in states]
@@ -185,11 +186,11 @@ class Place:
 
     @property
     def visible(self) -> list[Message]:
-        """In the order in which they are taken: by priority, then as they were sent."""
+        """The visible messages in delivery order: by priority, then in send order."""
         return sorted(self.in_state("visible"), key=lambda one: (-one.priority, one.sequence))
 
     def described(self) -> list[tuple[object, ...]]:
-        """Each message as administration shows it: the visible ones in order, then the others."""
+        """Return each message as administration lists it, with the visible messages first and in order."""
         others = [one for one in self.messages if one.state != "visible"]
         return [
             (

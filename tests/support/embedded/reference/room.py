@@ -1,4 +1,4 @@
-"""A reference model of quotas and topics: who waits for room, and who gets a copy. Source: IF-31, T1 to T3."""
+"""Reference models of quotas, blocked sends and topics (IF-31, T1 to T3)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.support.embedded.reference.place import Message, Place, Session
 
 @dataclass(eq=False)
 class Room:
-    """A quota: how much the places that share it may hold, and who waits, first come first."""
+    """A quota, with its limits, its member queues and its blocked sends in order of arrival."""
 
     messages_maximum: int
     bytes_maximum: int
@@ -25,7 +25,7 @@ class Room:
         return self.fifo and not all(one.held_back for one in self.waiters)
 
     def fitting(self, messages: Sequence[Message]) -> int:
-        """How many of these, from the first on, fit now."""
+        """Return how many of the leading `messages` fit into the quota now."""
         there = [one for place in self.members for one in place.messages]
         number, size = len(there), sum(one.size for one in there)
         for index, message in enumerate(messages):
@@ -37,7 +37,7 @@ class Room:
 
 @dataclass(eq=False)
 class Waiter:
-    """A send that waits for room."""
+    """A send that may be blocked by a quota."""
 
     place: Place
     session: Session
@@ -45,11 +45,11 @@ class Waiter:
     deadline: float | None
     entered: int = 0
     ended: str = ""
-    """`entered`, `timeout`, `closed`, `lost` or `repointed`; empty: it waits."""
+    """How the wait ended: `entered`, `timeout`, `closed`, `lost` or `repointed`. Empty while the send is blocked."""
 
     @property
     def held_back(self) -> bool:
-        """It may not enter whatever room there is: nobody stands behind it."""
+        """Whether an insertion pause blocks this send. Such a send does not block the sends behind it."""
         return self.place.paused("insertion")
 
 
@@ -58,4 +58,4 @@ class TopicModel:
     flags: set[str] = field(default_factory=set)
     subscriptions: list[Place] = field(default_factory=list)
     wants: dict[Place, str | None] = field(default_factory=dict)
-    """The colour that a subscription selects."""
+    """The colour that each subscription selects."""
