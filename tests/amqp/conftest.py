@@ -1,4 +1,4 @@
-"""A scripted peer, transports to it that are closed at the end, and sinks that remember."""
+"""Fixtures for the AMQP tests: a scripted peer, real brokers, proxies and transport clients."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.brokers.proxy import Proxy
 
 @pytest.fixture
 def heard() -> Iterator[list[events.Event]]:
-    """Every event of the test."""
+    """The events emitted during the test."""
     found: list[events.Event] = []
     end = events.subscribe(found.append)
     yield found
@@ -26,7 +26,7 @@ def heard() -> Iterator[list[events.Event]]:
 
 @pytest.fixture(params=["artemis", "broker_j", "classic", "rabbitmq", "rabbitmq4"], scope="module")
 def url(request: pytest.FixtureRequest) -> str:
-    """Of each real broker."""
+    """The URL of each real broker in turn."""
     return str(request.getfixturevalue(f"{request.param}_url"))
 
 
@@ -39,27 +39,27 @@ def connection(url: str) -> Iterator[jmsclient.Connection]:
 @pytest.fixture
 def peer() -> Iterator[Peer]:
     with Peer() as one:
-        one.product = "apache-activemq-artemis"  # the peer that can do most
+        one.product = "apache-activemq-artemis"  # the profile with the most features
         one.offers = ("DELAYED_DELIVERY", "SHARED-SUBS")
         yield one
 
 
 @pytest.fixture
 def behind() -> Iterator[Callable[[str], Proxy]]:
-    """`behind(url)`: a proxy before the broker of that URL."""
+    """A function that starts a proxy in front of the broker with the given URL."""
     with contextlib.ExitStack() as stack:
         yield lambda url: stack.enter_context(Proxy(url))
 
 
 @pytest.fixture
 def connect_to(connect: Callable[..., Client]) -> Callable[..., Client]:
-    """As `connect`, where that word is taken."""
+    """An alias of the `connect` fixture, for tests that use that name for something else."""
     return connect
 
 
 @pytest.fixture
 def connect() -> Iterator[Callable[..., Client]]:
-    """`connect(url, transacted=False)`: a client that is closed at the end."""
+    """A function that creates a `Client`. Each client is closed after the test."""
     clients: list[Client] = []
 
     def make(url: str, **options: Any) -> Client:

@@ -1,4 +1,4 @@
-"""Seeded arbitrary sections, headers and bodies go through a whole worker: none stops it, and each one is accounted for."""
+"""Tests that a worker survives messages with random sections, headers and bodies, and accounts for every message."""
 
 import random
 import struct

@@ -1,4 +1,4 @@
-"""What real brokers do with it: one table of tests, asked by capability, over every broker (IF-29)."""
+"""Runs the same JMS tests on every real broker. The broker's capabilities decide the expected result (IF-29)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ from tests.support.amqp.transport import Client, wait_for
 from tests.support.signals import inject_signals
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 BROKERS = ["artemis", "broker_j", "classic", "rabbitmq", "rabbitmq4"]
 
@@ -57,13 +57,13 @@ def queue() -> str:
 
 @pytest.fixture
 def topic(connection: Connection) -> str:
-    """One that exists where topics have to."""
+    """A topic that also exists on brokers that do not create topics on demand."""
     number = secrets.randbelow(20)
     return f"topic:///topic.{number}"
 
 
 def needs(connection: Connection, *capabilities: str) -> bool:
-    """Whether it has them all; a test then goes on, or checks that the lack is named."""
+    """Return whether the broker has all these capabilities."""
     return all(getattr(connection.capabilities, one) for one in capabilities)
 
 
@@ -76,7 +76,7 @@ def bodies(consumer: Any, count: int) -> list[Any]:
     return found
 
 
-# -- who is there -------------------------------------------------------------------------------------------------------
+# -- product detection and login ---------------------------------------------------------------------------------------
 
 
 def test_if_29_capabilities_match_broker_product(connection: Connection) -> None:
@@ -114,11 +114,11 @@ SENT: list[tuple[Any, MessageKind]] = [
     (None, MessageKind.MESSAGE),
 ]
 JSON: list[Any] = [{"id": 1, "lines": [{"article": "größe", "price": None}]}, [1, {"a": []}], {}, []]
-"""What goes as JSON text, and is read as what it was."""
+"""Bodies that are sent as JSON text and decoded to the original value."""
 
 
 def widths(values: Any) -> Any:
-    """The types of what is in a map or stream."""
+    """Return the types of the values in a map or stream body."""
     if isinstance(values, dict):
         return {name: type(value) for name, value in values.items()}
     return [type(value) for value in values] if isinstance(values, list) else None
@@ -158,7 +158,7 @@ def test_each_message_kind_round_trips(connection: Connection, queue: str) -> No
 
 
 def test_json_body_survives_round_trip_and_forwarding(connection: Connection, queue: str) -> None:
-    """A message that was received and is sent on is read as the first one was; and each is a text to whoever wants that."""
+    """A forwarded message decodes to the same body, and `text` still returns its JSON text."""
     session = connection.create_session()
     producer = session.create_producer(queue)
     consumer = session.create_consumer(queue)
@@ -201,7 +201,7 @@ def test_expired_message_is_not_delivered(connection: Connection, queue: str) ->
     producer = session.create_producer(queue)
     producer.send("dead", time_to_live=0.2)
     message_id = producer.send("alive", time_to_live=60)
-    time.sleep(0.3)  # the life of a message is what passes here
+    time.sleep(0.3)  # lets the first message expire
     message = session.create_consumer(queue).receive(TIMEOUT)
     assert message is not None
     assert (message.body, message.message_id) == ("alive", message_id)
@@ -234,7 +234,7 @@ def test_repeated_recover_reaches_broker_delivery_limit(url: str) -> None:
     queue = f"queue:///max3.{secrets.token_hex(6)}"
     with jmsclient.connect(url) as connection:
         if connection.metadata.provider_name not in ("apache-activemq-artemis", "Apache Qpid Broker-J Core"):
-            return  # the others have no limit of their own over this protocol
+            return  # the other brokers have no delivery limit over AMQP 1.0
         session = connection.create_session(AcknowledgeMode.CLIENT)
         sent = session.create_producer(queue).send("poison")
         consumer = session.create_consumer(queue)
@@ -272,7 +272,7 @@ def test_at_most_once_delivers_all_and_rejects_client_mode(connection: Connectio
         connection.create_session(AcknowledgeMode.CLIENT).create_consumer(queue, at_most_once=True)
 
 
-# -- what not every broker can ------------------------------------------------------------------------------------------
+# -- optional features -------------------------------------------------------------------------------------------------
 
 
 def test_selector_filters_messages_if_supported(connection: Connection, queue: str) -> None:
@@ -407,7 +407,7 @@ def test_shared_subscription_delivers_each_message_once(connection: Connection, 
 
 
 def test_unsubscribe_ignores_non_durable_subscription_with_same_name(connection: Connection, topic: str) -> None:
-    """JM 4.11: a shared subscription that is not durable is another one, whatever it is called."""
+    """A shared non-durable subscription is distinct from a durable subscription of the same name (Jakarta Messaging 4.11)."""
     session = connection.create_session()
     name = f"sub-{secrets.token_hex(4)}"
     if not needs(connection, "shared_subscriptions", "durable_subscriptions"):
@@ -423,7 +423,7 @@ def test_unsubscribe_ignores_non_durable_subscription_with_same_name(connection:
 
 @pytest.mark.parametrize("client_id", [True, False], ids=["client id", "no client id"])
 def test_shared_durable_subscription_persists_until_unsubscribe(url: str, topic: str, client_id: bool) -> None:
-    """JM 4.11.4: with or without a client id; in use it cannot be deleted, by whomever; what waits in it goes with it."""
+    """Unsubscribe fails while any consumer is open, and otherwise deletes the pending messages (Jakarta Messaging 4.11.4)."""
     name = f"shared-{secrets.token_hex(4)}"
     identity = f"live-{secrets.token_hex(4)}" if client_id else None
     with jmsclient.connect(url, client_id=identity) as first:
@@ -443,7 +443,7 @@ def test_shared_durable_subscription_persists_until_unsubscribe(url: str, topic:
             assert bodies(consumer, 1) == ["kept"]
             with pytest.raises(jmsclient.errors.IllegalStateError):
                 session.unsubscribe(name)
-            if not client_id:  # a client id is of one connection at a time
+            if not client_id:  # a client id is exclusive to one connection
                 with jmsclient.connect(url) as other, pytest.raises(jmsclient.errors.IllegalStateError):
                     other.create_session().unsubscribe(name)
         session.create_producer(topic).send("waits")
@@ -487,7 +487,7 @@ def test_delivery_delay_is_applied_if_supported(connection: Connection, queue: s
 
 def test_concurrent_sessions_share_one_io_thread(connection: Connection, queue: str) -> None:
     """Sessions of one connection work at the same time and share its one I/O thread."""
-    before = set(threading.enumerate())  # with that of the connection, and those of tests before this one
+    before = set(threading.enumerate())  # includes the I/O threads of this connection and of earlier tests
     found: list[list[Any]] = [[], []]
 
     def take(number: int) -> None:
@@ -508,7 +508,7 @@ def test_concurrent_sessions_share_one_io_thread(connection: Connection, queue: 
     assert not [thread for thread in set(threading.enumerate()) - before if thread.name.startswith("jmsclient-amqp-io")]
 
 
-# -- refusals and faults, on Artemis ------------------------------------------------------------------------------------
+# -- refusals and failures ---------------------------------------------------------------------------------------------
 
 
 def test_missing_or_forbidden_queue_raises_and_keeps_session_usable(artemis_url: str) -> None:
@@ -524,7 +524,7 @@ def test_missing_or_forbidden_queue_raises_and_keeps_session_usable(artemis_url:
 
 
 def test_missing_queue_or_exchange_raises_on_broker_j(broker_j_url: str) -> None:
-    """It makes none of that name by itself; the error says what to do, and the session goes on."""
+    """Broker-J does not create these destinations on demand. The error suggests a fix, and the session stays usable."""
     with jmsclient.connect(broker_j_url) as connection:
         session = connection.create_session()
         for wrong in ("queue:///nosuch.queue", "topic:///nosuch.topic"):
@@ -569,7 +569,7 @@ def test_unacknowledged_messages_survive_broker_kill(artemis: Any, connect_to: C
     receiver.request(10)
     wait_for(sink, 7)
     receiver.drain(again.deadline())
-    # What was accepted may come again: this broker writes an acknowledge to its journal a moment later.
+    # Accepted messages may be redelivered, because Artemis writes acknowledgements to its journal with a delay.
     assert sink.bodies[-7:] == ["3", "4", "5", "6", "7", "8", "9"]
 
 
@@ -601,7 +601,7 @@ def test_connection_loss_before_commit_rolls_back(artemis: Any, connect_to: Call
     assert sink.arrivals == []
 
 
-@pytest.mark.timeout(300, method="thread")  # see `inject_signals`
+@pytest.mark.timeout(300, method="thread")  # the test raises from its own signal handler
 def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis_url: str, queue: str) -> None:
     count = 4000
     found: list[int] = []
@@ -609,7 +609,7 @@ def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis
     ended = False
 
     def note() -> None:
-        """Repeating it does no harm, for it may be struck as well."""
+        """Record the current message. This is idempotent, because a signal may interrupt it too."""
         nonlocal message
         if message is not None:
             number = int(str(message.body))
@@ -630,7 +630,7 @@ def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis
         end = time.monotonic() + 60
         interrupts = 0
         while not ended and time.monotonic() < end:
-            if len(found) < count - 2:  # under fire until the last wait
+            if len(found) < count - 2:  # inject signals until the final wait
                 interrupts += injector.interrupts_call(take)
             else:
                 take()
@@ -645,7 +645,7 @@ def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis
 
 
 def lost(client: Client) -> Exception:
-    """What the connection ended with."""
+    """Wait until the connection is lost, and return the error."""
     end = time.monotonic() + TIMEOUT
     while not client.listener.losses:
         assert time.monotonic() < end, "nobody was told"
@@ -661,7 +661,7 @@ def test_trigger_handles_each_message_once(url: str, queue: str, tmp_path: Path)
     worker = jmsclient.Worker(url, history=f"sqlite:{tmp_path / 'history.db'}")
     with jmsclient.connect(url) as connection:
         producer = connection.create_session().create_producer(queue)
-        for number in [*range(40), *range(0, 40, 4)]:  # some are sent twice
+        for number in [*range(40), *range(0, 40, 4)]:  # some messages are sent twice
             producer.send({"n": number}, properties={"uuid": f"order-{number}"})
 
     @worker.trigger(queue, concurrency=2)

@@ -1,4 +1,4 @@
-"""The messages of one handler call arrive in order on the brokers where they share a transaction."""
+"""Tests that the messages sent by one handler call arrive in order, on brokers on which they share a transaction."""
 
 import uuid
 

@@ -1,4 +1,4 @@
-"""Clocks that are wrong: how long a message lives, and waits, is counted from when it arrives, on every broker. RA-11, IF-3."""
+"""Tests on every real broker that clock skew does not affect time to live or delivery delay (RA-11, IF-3)."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from jmsclient.options import ConnectionOptions
 from jmsclient.transport.registry import parse_url
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 HOUR = 3600.0
 
 
 class WrongClock(SystemClock):
-    """A wall clock that is so many seconds ahead."""
+    """A clock whose wall time is `ahead` seconds fast."""
 
     def __init__(self, ahead: float) -> None:
         self._ahead = ahead
@@ -33,7 +33,7 @@ class WrongClock(SystemClock):
 
 @pytest.fixture
 def connect_ahead(url: str) -> Callable[[float], Connection]:
-    """A connection of a machine whose wall clock is so many seconds ahead."""
+    """A function that opens a connection whose wall clock is the given number of seconds fast."""
 
     def connect(ahead: float) -> Connection:
         endpoint = parse_url(url, clock=WrongClock(ahead))
@@ -52,7 +52,7 @@ def test_ra_11_time_to_live_is_unaffected_by_clock_skew(
         producer = ours.create_session().create_producer(queue)
         producer.send("dead", time_to_live=0.1)
         producer.send("alive", time_to_live=60.0)
-        time.sleep(0.3)  # the life of a message is what passes here
+        time.sleep(0.3)  # lets the first message expire
         message = theirs.create_session().create_consumer(queue).receive(TIMEOUT)
         now = time.time() + receiver
         assert message is not None
@@ -85,7 +85,7 @@ def test_ra_11_time_on_queue_does_not_extend_expiration(connect_ahead: Callable[
         session = connection.create_session()
         session.create_producer(queue).send("x", time_to_live=60.0)
         sent = time.time()
-        time.sleep(1.5)  # what some brokers take off its time to live, and some do not
+        time.sleep(1.5)  # only some brokers subtract this wait from the time to live
         message = session.create_consumer(queue).receive(TIMEOUT)
         assert message is not None
         assert message.expiration == pytest.approx(sent + 60.0, abs=0.7)

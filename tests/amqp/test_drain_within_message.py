@@ -17,6 +17,6 @@ def test_multi_frame_message_does_not_block_dead_letter_queue(artemis_url, body,
         connection.send(queue, "first")
         connection.send(queue, body, properties={"note": note})
         connection.send(queue, "last")
-        for _ in range(8):  # the answer overtakes the message about half of the time
+        for _ in range(8):  # the drain response overtakes the message about half of the time
             with DeadLetterQueue(connection, queue) as dead_letters:
                 assert [message.body for message in dead_letters.find(lambda _: True, None)] == ["first", body, "last"]

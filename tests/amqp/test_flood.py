@@ -1,4 +1,4 @@
-"""RA-9: large messages cannot flood a client that asked for many small ones. A peer that sends all it may, and real brokers."""
+"""Tests that large messages cannot flood a client that granted credit for many small messages (RA-9)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.amqp.peer import BEGIN, FALSE, FLOW, TRANSFER, TRUE, Conversa
 from tests.support.amqp.peer import answer as plain_answer
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]  # the first test may have to download the broker
 MIB = 1 << 20
 FRAME = 16384
 WINDOW_BYTES = 8 * MIB
@@ -28,7 +28,7 @@ TAKEN = "?readAheadAllowed=yes"
 
 
 class Flood:
-    """Sends all that link and session allow before it listens again, as a broker does that has much in hand already."""
+    """Makes the peer send as much as link credit and session window allow before it reads the next frame."""
 
     def __init__(self, peer: Peer, sizes: list[int]) -> None:
         self._sizes = sizes
@@ -36,7 +36,7 @@ class Flood:
         self._frames = 0
         self.sent = 0
         self.on_its_way: list[int] = []
-        """Bytes that were sent at a stretch."""
+        """The number of bytes sent in each burst."""
         peer.on[BEGIN] = self._begin
         peer.on[FLOW] = self._flow
 
@@ -55,11 +55,11 @@ class Flood:
         while link.credit > 0 and self._room > 0 and self.sent < len(self._sizes):
             self._send(conversation, link, self._sizes[self.sent])
         self.on_its_way.append(sum(self._sizes[: self.sent]) - bytes_before)
-        if not frame[8] or not link.credit or self.sent == len(self._sizes):  # else the drain is not over yet
+        if not frame[8] or not link.credit or self.sent == len(self._sizes):  # otherwise the drain is not complete yet
             plain_answer(conversation, frame)
 
     def _send(self, conversation: Conversation, link: Link, size: int) -> None:
-        """One message in as many frames as it needs; the last of a stretch may overdraw the window of the session by a message."""
+        """Send one message in as many frames as it needs. The last message of a burst may exceed the session window."""
         number, self.sent = self.sent, self.sent + 1
         link.sent += 1
         body = described(0x77, text(f"{number}:" + "x" * size))
@@ -77,7 +77,7 @@ class Flood:
 
 
 def receive_all(consumer: MessageConsumer, count: int) -> int:
-    """In order; the most bytes that ever waited."""
+    """Receive `count` messages, assert their order, and return the peak number of buffered bytes."""
     most = 0
     for number in range(count):
         most = max(most, consumer.read_ahead.buffered_bytes)
@@ -88,7 +88,7 @@ def receive_all(consumer: MessageConsumer, count: int) -> int:
 
 
 def settled_down(consumer: MessageConsumer) -> int:
-    """It asks for its window, as whoever receives does: the bytes that wait when nothing more comes for a while."""
+    """Request the prefetch window, wait until no more messages arrive, and return the number of buffered bytes."""
     consumer._core.intake.request_window()
     end, last, since = time.monotonic() + TIMEOUT, -1, time.monotonic()
     while time.monotonic() < end:
@@ -120,7 +120,7 @@ SMALL_PAGES = [100] * (FIRST_PAGE_SIZE + 2 * MAX_PAGE_SIZE)
 
 
 def most_held(browser: jmsclient.QueueBrowser, count: int) -> int:
-    """It shows all of them, in order; the most bytes that were in its page."""
+    """Browse `count` messages, assert their order, and return the peak number of bytes in the browser's page."""
     loop: Any = iter(browser)
     page = loop._page
     most, number = 0, 0
@@ -138,7 +138,7 @@ def most_held(browser: jmsclient.QueueBrowser, count: int) -> int:
     ids=["large", "small first", "small again"],
 )
 def test_ra_9_browser_page_stays_bounded_under_flood(peer: Peer, sizes: list[int]) -> None:
-    """A page is asked for by the size of those before; where larger ones come, what is not on its way is taken back."""
+    """The browser sizes a page from earlier messages. If larger messages arrive, it withdraws the remaining credit."""
     flood = Flood(peer, sizes)
     with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
         browser = connection.create_session().create_browser("flood")
@@ -155,7 +155,7 @@ def connection(url: str) -> Iterator[Connection]:
 @pytest.mark.real
 @pytest.mark.parametrize("taken", [True, False], ids=["taken", "kept"])
 def test_ra_9_consumer_buffer_stays_bounded_when_message_size_grows(connection: Connection, taken: bool) -> None:
-    """Demand is taken back on the wire and asked for anew: nothing is lost, nothing comes twice, nothing stands still."""
+    """The client withdraws credit and grants it again without losing or duplicating a message, and without stalling."""
     queue = f"queue:///live.flood.{secrets.token_hex(4)}"
     session = connection.create_session()
     bodies: list[Any] = [f"{number}:" for number in range(20)]
@@ -184,7 +184,7 @@ def test_ra_9_consumer_buffer_stays_bounded_when_message_size_grows(connection: 
 
 @pytest.mark.real
 def test_ra_9_browser_page_stays_bounded_when_message_size_grows(connection: Connection) -> None:
-    """Each message is shown once, in order, whatever was taken back on the way."""
+    """The browser returns each message once and in order, although it withdraws credit."""
     if not connection.capabilities.browse:
         return
     queue = f"queue:///live.flood.{secrets.token_hex(4)}"

@@ -1,4 +1,4 @@
-"""IF-10: a worker that is killed is gone for the broker, also while a process that it forked lives, such as one of a pool's."""
+"""Tests that a killed worker's connection closes even while a forked child, such as a pool process, still runs (IF-10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A signal handler raises while a send waits for credit: it is left at once, and what was not sent is not sent later. IF-4."""
+"""Tests that an exception from a signal handler ends a send that waits for credit, and cancels its messages (IF-4)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def test_signal_interrupts_send_waiting_for_credit(peer: Peer, many: bool) -> No
             start = time.monotonic()
             assert injector.interrupts_call(lambda: producer.send_many(["a", "b"]) if many else producer.send("a"))
             assert time.monotonic() - start < 20.0, "it was left when the signal came"
-        connection.create_session()  # so the I/O thread has come to what it was told before
+        connection.create_session()  # waits until the I/O thread has run its earlier calls
         grant(peer.last, sending_link(peer), 5)
         producer.send("later")
         assert len(peer.last.heard(TRANSFER)) == 1, "what was not on its way then never goes"

@@ -1,4 +1,4 @@
-"""Both ways between this client and the JMS client of Apache Qpid: every kind, property width, header and id type."""
+"""Tests interoperability with Qpid JMS in both directions, for every message kind, property type, header and id type."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from jmsclient.message import Message, MessageKind
 from jmsclient.transport.registry import parse_url
 from tests.support.amqp.transport import compiled_java
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 JAVA = Path(__file__).parents[1] / "support" / "brokers" / "java"
 Peer = Callable[..., list[str]]
@@ -30,7 +30,7 @@ def url(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture(scope="module")
 def peer(url: str, java: None) -> Peer:
-    """`peer("send", queue)` or `peer("receive", queue, 3)`: what it printed, line by line."""
+    """A function that runs the Java peer and returns its output lines: `peer("send", queue)` or `peer("receive", queue, 3)`."""
     classpath = compiled_java(JAVA / "pom-jms.xml", JAVA / "JmsPeer.java", "jms-peer-2.10.0")
     endpoint = parse_url(url)
 
@@ -81,7 +81,7 @@ PROPERTIES = {
 
 
 def widths(values: Any) -> Any:
-    """The types of what is in a map or stream."""
+    """Return the types of the values in a map or stream body."""
     if isinstance(values, dict):
         return {name: type(value) for name, value in values.items()}
     return [type(value) for value in values] if isinstance(values, list) else None

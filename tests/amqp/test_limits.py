@@ -1,4 +1,4 @@
-"""What a broker allows a connection: one session for all, some sessions, some links, messages of some size (IF-19)."""
+"""Tests a broker's limits on the number of sessions and links (IF-19)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Connect = Callable[..., Client]
 
 @pytest.fixture(params=["channel-max", "ibm-mq", "universal-messaging"])
 def single(peer: Peer, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Peer:
-    """As brokers that allow one session: a second one ends the connection. Some say so when they open; others the URL names."""
+    """A peer that allows only one session. Its open frame announces the limit, or the provider in the URL implies it."""
 
     def begin(conversation: Conversation, frame: Frame) -> None:
         assert len(conversation.heard(BEGIN)) == 1, "a second session"
@@ -32,9 +32,7 @@ def single(peer: Peer, request: pytest.FixtureRequest, monkeypatch: pytest.Monke
         peer.product = "named by the URL"
         peer.parameters = f"?provider={request.param}"
     peer.on[BEGIN] = begin
-    monkeypatch.setattr(
-        "jmsclient_amqp.connection.engine_sessions.ECHO_TIMEOUT", 0.05
-    )  # this peer never tells the state of its session
+    monkeypatch.setattr("jmsclient_amqp.connection.engine_sessions.ECHO_TIMEOUT", 0.05)  # this peer never answers an echo request
     return peer
 
 
@@ -45,7 +43,7 @@ def test_jms_sessions_share_single_allowed_amqp_session(single: Peer) -> None:
         for session in sessions:
             session.create_producer("queue:///out").send("a")
         for number, consumer in enumerate(consumers):
-            consumer._core.intake.request_window()  # as whoever receives does
+            consumer._core.intake.request_window()  # as `receive` would
             link = single.last.wait_for(lambda name=f"q{number}": link_from(single.last, name), "no credit")
             single.last.transfer(link, described(0x77, text(str(number))))
             message = consumer.receive(TIMEOUT)
@@ -63,13 +61,13 @@ def test_jms_sessions_share_single_allowed_amqp_session(single: Peer) -> None:
 
 
 def link_from(conversation: Conversation, name: str) -> Any:
-    """The link that the client receives on from there, once it has given credit."""
+    """Return the client's receiving link for this address once it has credit, or None."""
     wanted = [(frame.channel, frame[1]) for frame in conversation.heard(ATTACH) if frame[2] and frame[5].value[0] == name]
     return next((conversation.links[key] for key in wanted if conversation.links[key].credit > 0), None)
 
 
 def test_flush_completes_when_broker_ignores_echo(single: Peer, connect: Connect) -> None:
-    """It should, and need not (2.7.4)."""
+    """A broker should answer an echo request, but is not required to (AMQP 1.0 section 2.7.4)."""
     client = connect(single.url)
     single.on[FLOW] = lambda conversation, frame: None
     client.session.flush(client.deadline())

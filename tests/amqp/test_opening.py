@@ -1,6 +1,6 @@
-"""Why a connection is not opened although the log in went well: a client id in use, no such virtual host, nobody let in.
+"""Tests connections that the broker refuses after SASL: a client id in use, an unknown virtual host, or an anonymous user.
 
-Each error comes at once and names the cause and what to do.
+Each error is raised immediately and names the cause and a fix.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ def test_close_during_open_raises_with_reason_and_fix(
 
 
 def test_second_sasl_header_raises_credentials_error(peer: Peer) -> None:
-    """As one does that lets in who it then finds to be nobody."""
+    """Some brokers complete SASL for an anonymous user and then send the SASL header again."""
     peer.header = SASL
     error = refused(peer.url)
     assert isinstance(error, ConfigurationError)
@@ -69,7 +69,7 @@ def test_anonymous_login_is_refused(url: str) -> None:
 def test_client_id_is_exclusive_to_one_connection(url: str) -> None:
     client_id = f"mine-{secrets.token_hex(4)}"
     with jmsclient.connect(url, client_id=client_id) as first:
-        if first.metadata.provider_name == "RabbitMQ":  # it does not look
+        if first.metadata.provider_name == "RabbitMQ":  # RabbitMQ does not check client ids
             jmsclient.connect(url, client_id=client_id).close()
         else:
             error = refused(url, client_id=client_id)

@@ -1,5 +1,4 @@
-"""Order on real brokers, over and over: what comes again comes before what nobody has seen, and closing waits for nobody (IF-20,
-IF-27)."""
+"""Tests on real brokers that redelivered messages come before new messages, and that close does not stall (IF-20, IF-27)."""
 
 from __future__ import annotations
 
@@ -14,12 +13,12 @@ import jmsclient
 from jmsclient import AcknowledgeMode, ConsumerOptions, TransactionRolledBackError
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 ROUNDS = 60
 
 
 def test_if_20_repeated_recover_keeps_order(artemis_url: str) -> None:
-    """One round of ten had later messages first: the broker had the new credit before the outcomes."""
+    """If the broker gets new credit before the outcomes, about one round in ten delivers later messages first."""
     queue = f"queue:///live.order.{secrets.token_hex(6)}"
     texts = [str(number) for number in range(20)]
     with jmsclient.connect(artemis_url) as connection:
@@ -37,7 +36,7 @@ def test_if_20_repeated_recover_keeps_order(artemis_url: str) -> None:
 
 
 def test_if_27_session_close_does_not_stall(artemis_url: str) -> None:
-    """Now and then the broker has the end of a session and looks at it only when something more comes, or two seconds later."""
+    """Artemis sometimes processes an end frame only when more data arrives, or after two seconds."""
     took: list[float] = []
     with jmsclient.connect(artemis_url) as connection:
         for _ in range(200):
@@ -45,11 +44,11 @@ def test_if_27_session_close_does_not_stall(artemis_url: str) -> None:
             start = time.monotonic()
             session.close()
             took.append(time.monotonic() - start)
-    assert max(took) < max(1.9, 100 * statistics.median(took))  # two seconds, where the broker does not look
+    assert max(took) < max(1.9, 100 * statistics.median(took))  # a stall takes two seconds
 
 
 def test_if_14_rollback_keeps_order_for_non_durable_subscriber(classic_url: str) -> None:
-    """The broker brought again what was in the transaction after what the client had given back."""
+    """ActiveMQ Classic would redeliver the transaction's messages after the prefetched messages that the client released."""
     topic = f"topic:///live.order.{secrets.token_hex(6)}"
     texts = [str(number) for number in range(20)]
     with jmsclient.connect(classic_url) as connection:
@@ -67,7 +66,7 @@ def test_if_14_rollback_keeps_order_for_non_durable_subscriber(classic_url: str)
 
 
 def test_if_28_idle_release_does_not_undo_open_transaction(classic_url: str) -> None:
-    """The broker keeps that one; closing the link for a moment undid the transaction, and no commit said so."""
+    """ActiveMQ Classic keeps a released message for its link. Reopening the link would silently undo the transaction."""
     queue = f"queue:///live.order.{secrets.token_hex(6)}"
     with jmsclient.connect(classic_url) as connection:
         connection.create_session().create_producer(queue).send_many(["a", "b"])
@@ -89,12 +88,12 @@ def test_if_28_idle_release_does_not_undo_open_transaction(classic_url: str) -> 
 
 
 def test_if_28_commit_racing_with_close_raises_rolled_back(artemis_url: str) -> None:
-    """The session was open when the commit looked. Its transaction is undone by then, and an empty one would be committed."""
+    """The session closes after `commit` has checked that it is open. The commit must not succeed on an empty transaction."""
     with jmsclient.connect(artemis_url) as connection:
         session: Any = connection.create_session(AcknowledgeMode.TRANSACTED)
         session.create_producer(f"queue:///live.order.{secrets.token_hex(6)}").send("a")
         transport_session = session._core.transport_session.inner
         transport_session.close(TIMEOUT + time.monotonic())
-        transport_session._closed = False  # as that look found it
+        transport_session._closed = False  # simulates the earlier check
         with pytest.raises(TransactionRolledBackError):
             transport_session.commit(TIMEOUT + time.monotonic())

@@ -1,4 +1,4 @@
-"""The order of a key on real brokers: what fails comes again before what is behind it in its key (TR-71)."""
+"""Tests on real brokers that a failed message is redelivered before later messages with the same key (TR-71)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 from jmsclient import Message, Retry, Worker, connect
 from jmsclient.history.memory import MemoryHistory
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 KEYS, EACH = "abcde", 30
 
 
@@ -21,7 +21,7 @@ KEYS, EACH = "abcde", 30
     ("broker", "failing"),
     [
         *((broker, {"on_error": "redeliver"}) for broker in ("artemis_url", "broker_j_url", "rabbitmq_url", "rabbitmq4_url")),
-        ("classic_url", {"retry": Retry(1, on=(ValueError,), first=0.01)}),  # it brings what went back in an order of its own
+        ("classic_url", {"retry": Retry(1, on=(ValueError,), first=0.01)}),  # Classic reorders redelivered messages
     ],
     ids=str,
 )
@@ -46,7 +46,7 @@ def test_each_key_stays_in_order_when_handlers_fail(
 
     with connect(url) as connection:
         session = connection.create_session()
-        session.create_consumer(queue).close()  # where a broker makes the queue for whoever receives
+        session.create_consumer(queue).close()  # some brokers create the queue only for a consumer
         texts = [f"{key}{number}" for number in range(EACH) for key in KEYS]
         session.create_producer(queue).send_many(Message(text, properties={"customer": text[0]}) for text in texts)
         with worker:
@@ -58,7 +58,7 @@ def test_each_key_stays_in_order_when_handlers_fail(
 @pytest.mark.rule("TR-71")
 @pytest.mark.parametrize("broker", ["artemis_url", "classic_url"])
 def test_message_group_is_handled_by_one_worker(broker: str, request: pytest.FixtureRequest) -> None:
-    """So here the order of `order_by=True` holds across workers too."""
+    """On these brokers, `order_by=True` therefore keeps the order across workers too."""
     url: str = request.getfixturevalue(broker)
     queue = f"queue:///live.groups.{secrets.token_hex(6)}"
     ran: list[tuple[str, int]] = []

@@ -1,4 +1,4 @@
-"""The AMQP type system: what is written is read back, and no bytes of a peer's do more than raise MessageFormatError."""
+"""Tests encoding and decoding of AMQP primitive types. Malformed input may raise only MessageFormatError."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""RabbitMQ 3.10 beyond what every broker is asked: queues that are there already and of another kind, limits, rights."""
+"""Tests behavior that is specific to RabbitMQ 3.10: existing quorum queues, delivery limits and permissions."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 @pytest.fixture
 def connection(rabbitmq: Any) -> Iterator[Connection]:
-    """One whose link is never lost."""
+    """A connection that fails the test if it is ever lost."""
     lost: list[str] = []
     end = events.subscribe(lambda event: lost.append(event.text) if event.name == "link_lost" else None)
     with jmsclient.connect(rabbitmq.url) as one:
@@ -37,7 +37,7 @@ def queue(request: pytest.FixtureRequest, rabbitmq: Any) -> str:
 
 
 def test_recover_marks_redelivery_on_each_queue_type(connection: Connection, queue: str) -> None:
-    """A quorum queue counts, but over AMQP 1.0 this version tells only "again"; a classic queue has no more to tell."""
+    """Over AMQP 1.0, this version reports only a redelivered flag, even though a quorum queue counts deliveries."""
     session = connection.create_session(AcknowledgeMode.CLIENT)
     session.create_producer(queue).send("again")
     consumer = session.create_consumer(queue)
@@ -72,10 +72,10 @@ def test_released_unread_message_is_flagged_as_redelivered(connection: Connectio
 
 
 def test_repeated_recover_reaches_quorum_queue_delivery_limit(connection: Connection, rabbitmq: Any) -> None:
-    """(b): the broker counts by itself, what the client shows is 1, then 2 each time; (d): rejected goes there at once."""
+    """The broker counts the deliveries itself, while the client reports 1 and then 2 for every redelivery."""
     queue, dead = f"max3.{secrets.token_hex(6)}", f"dead.{secrets.token_hex(6)}"
     session = connection.create_session(AcknowledgeMode.CLIENT)
-    dead_letters = session.create_consumer(dead)  # this makes the queue
+    dead_letters = session.create_consumer(dead)  # creates the queue
     rabbitmq.declare_quorum_queue(queue, x_delivery_limit=2, x_dead_letter_exchange="", x_dead_letter_routing_key=dead)
     producer = session.create_producer(queue)
     producer.send("poison")
@@ -98,7 +98,7 @@ SECRET = "secret-of-the-poor"
 
 
 def make_user(rabbitmq: Any, configure: str, write: str, read: str) -> str:
-    """With these rights, by the names of queues and exchanges."""
+    """Create a user with these permission patterns, and return its name."""
     user = f"poor-{secrets.token_hex(4)}"
     name = f'<<"{user}">>'
     rabbitmq.evaluate(
@@ -109,7 +109,7 @@ def make_user(rabbitmq: Any, configure: str, write: str, read: str) -> str:
 
 
 def test_unauthorized_send_raises_and_consumers_continue(connection: Connection, rabbitmq: Any) -> None:
-    """It ends the session at the first message: an error at once, each time, and consumers of the connection go on."""
+    """The broker ends the AMQP session at the first message. Every send fails immediately, and the consumers continue."""
     user, queue = make_user(rabbitmq, ".*", "^$", ".*"), f"live.{secrets.token_hex(4)}"
     lost: list[str] = []
     end = events.subscribe(lambda event: lost.append(event.text) if event.name.endswith("_lost") else None)
@@ -128,7 +128,7 @@ def test_unauthorized_send_raises_and_consumers_continue(connection: Connection,
 
 
 def test_unauthorized_link_raises_and_keeps_session_usable(connection: Connection, rabbitmq: Any) -> None:
-    """It ends the session of a link that is not allowed; the error comes at once, says so, and the connection lives."""
+    """The broker ends the AMQP session of a forbidden link. The error names the permissions, and the connection stays open."""
     user, queue = make_user(rabbitmq, "^mine.*", ".*", "^mine.*"), f"mine.{secrets.token_hex(4)}"
     with jmsclient.connect(rabbitmq.url, username=user, password=SECRET) as poor:
         session = poor.create_session()

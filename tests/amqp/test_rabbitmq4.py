@@ -1,4 +1,4 @@
-"""RabbitMQ 4 beyond what every broker is asked: it makes no queue by itself, so the client looks and declares. TR-45."""
+"""Tests behavior that is specific to RabbitMQ 4, which creates no queues on demand, so the client declares them (TR-45)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from jmsclient.operations.dead_letters import peek_messages
 from jmsclient_amqp.links.rabbitmq.link_pair import LinkPair, RefusedError
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
 @pytest.fixture
@@ -40,7 +40,7 @@ def name() -> str:
 
 
 def pair_of(connection: Connection) -> LinkPair:
-    """Questions of the test's own, over the same connection."""
+    """Return a new management link pair on the same connection."""
     return LinkPair(connection._core.transport.present.context)  # type: ignore[attr-defined]
 
 
@@ -60,7 +60,7 @@ def receive(connection: Connection, queue: str) -> jmsclient.Message:
 
 
 def test_repeated_connect_send_receive_always_delivers(rabbitmq4_url: str, name: str) -> None:
-    """A channel number that is used again at once, and credit before the peer's attach, made most such runs fail."""
+    """Most runs fail if the client reuses a channel number immediately or grants credit before the peer's attach."""
     for number in range(20):
         with jmsclient.connect(rabbitmq4_url) as one:
             one.create_session().create_producer(jmsclient.Queue(name)).send(str(number))
@@ -81,7 +81,7 @@ def test_missing_queue_is_declared_with_dead_letter_routing(rabbitmq4_url: str, 
 
 
 def test_concurrent_declarations_of_missing_queue_all_succeed(rabbitmq4_url: str, name: str) -> None:
-    """So workers start side by side. The broker refused the second declaration, and a consumer of a queue without a leader."""
+    """Workers that start together race like this. The broker may refuse a second declaration, or a queue without a leader."""
     together = threading.Barrier(4, timeout=TIMEOUT)
 
     def use_new_queues(sends: bool) -> None:
@@ -121,7 +121,7 @@ def test_peek_is_refused_if_delivery_limit_could_delete_messages(connection: Con
     ask(pair_of(connection), "PUT", path(name), {"durable": True, "arguments": arguments})
     assert list(peek_messages(connection, queue, 10)) == []
     connection.create_session().create_producer(queue).send("a")
-    for _ in range(70):  # more than the sessions that a connection may have
+    for _ in range(70):  # more than the session limit of a connection
         with pytest.raises(UnsupportedFeatureError, match="delivery limit"):
             list(peek_messages(connection, queue, 10))
     assert receive(connection, name).text == "a"
@@ -132,7 +132,7 @@ def test_peek_is_refused_if_delivery_limit_could_delete_messages(connection: Con
 def test_dead_letter_action_does_not_delete_other_messages(
     connection: Connection, rabbitmq4_url: str, capsys: pytest.CaptureFixture[str], act: list[str]
 ) -> None:
-    """What was passed over went back counted, and the broker deleted it. The way out that the refusal names keeps both."""
+    """Releasing a skipped message would exceed its delivery limit and delete it. The suggested move keeps both messages."""
     limited, safe = secrets.token_hex(6), secrets.token_hex(6)
     ask(
         pair_of(connection), "PUT", path(limited), {"durable": True, "arguments": {"x-queue-type": "quorum", "x-delivery-limit": 0}}
@@ -183,7 +183,7 @@ def test_declare_no_creates_nothing_and_suggests_command(rabbitmq4_url: str, nam
 
 
 def test_unauthorized_declare_suggests_command(rabbitmq4: Any, name: str) -> None:
-    """And the session lives on: the broker ends only that of the question."""
+    """The JMS session stays usable, because the broker ends only the AMQP session of the management request."""
     for expression in (
         'rabbit_auth_backend_internal:add_user(<<"reader">>,<<"secret">>,<<"tests">>)',
         'rabbit_auth_backend_internal:set_permissions(<<"reader">>,<<"/">>,<<"^$">>,<<".*">>,<<"^may.*">>,<<"tests">>)',
@@ -244,7 +244,7 @@ def test_durable_subscription_is_replaced_when_topic_changes(connection: Connect
 
 
 def test_message_above_broker_size_limit_is_refused_locally(connection: Connection, name: str) -> None:
-    """Sent, it would end the session, and what else was on its way would be in doubt."""
+    """Sending the message would end the AMQP session and leave the other unconfirmed messages in doubt."""
     producer = connection.create_session().create_producer(jmsclient.Queue(name))
     with pytest.raises(ResourceAllocationError, match="16777216"):
         producer.send(b"x" * (16 << 20))
@@ -254,7 +254,7 @@ def test_message_above_broker_size_limit_is_refused_locally(connection: Connecti
 
 @pytest.mark.rule("TR-45")
 def test_failed_message_goes_to_default_dead_letter_queue(rabbitmq4_url: str, name: str) -> None:
-    """With nothing configured but the URL."""
+    """Only the URL is configured."""
     worker = Worker(rabbitmq4_url)
 
     @worker.trigger(jmsclient.Queue(name))
@@ -265,6 +265,6 @@ def test_failed_message_goes_to_default_dead_letter_queue(rabbitmq4_url: str, na
         one.create_session().create_producer(jmsclient.Queue(name)).send(name)
         consumer = one.create_session().create_consumer("DLQ")
         while (message := consumer.receive(TIMEOUT)) is not None and message.text != name:
-            pass  # another test's
+            pass  # another test's dead letter
     assert message is not None
     assert message.properties["JMS_jmsclient_reason"] == "handler_failed"

@@ -1,4 +1,4 @@
-"""RabbitMQ as someone else has set it up, here with pika: exchanges, streams, alarms and restricted users."""
+"""Tests RabbitMQ with a topology that pika has declared: exchanges, streams, alarms and restricted users."""
 
 import secrets
 from concurrent.futures import ThreadPoolExecutor

@@ -1,4 +1,4 @@
-"""A real broker is killed and started again under consumers that go on. IF-27, IF-28."""
+"""Tests that consumers continue after a real broker is killed and restarted (IF-27, IF-28)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def restart(artemis: Any, times: int) -> None:
         artemis.kill()
         artemis.start()
         if left > 1:
-            threading.Event().wait(1.0)  # as the case has it: restarts one second apart
+            threading.Event().wait(1.0)  # the restarts are one second apart
 
 
 def left_over(url: str, *queues: str) -> list[str | None]:
@@ -83,7 +83,7 @@ def test_client_mode_listener_resumes_after_broker_restart(
     names = Counter(event.name for event in heard)
     assert names["link_back"] == names["link_lost"] >= 1
     twice = {one for one, count in Counter(seen).items() if count > 1}
-    # This broker writes an acknowledge to its journal a moment later, so one or two that were acknowledged may come again too.
+    # Artemis writes acknowledgements to its journal with a delay, so one or two acknowledged messages may be redelivered too.
     assert len(twice) <= 3 * restarts
     assert left_over(artemis.url, queue) == []
 
@@ -111,7 +111,7 @@ def test_trigger_with_history_runs_each_message_once_across_restarts(
         wait_until(lambda: set(ran) == set(sent))
         (trigger,) = worker.triggers.values()
         assert trigger.running
-    assert Counter(ran) == Counter(sent)  # each once: what came again was a Duplicate
+    assert Counter(ran) == Counter(sent)  # the history classified each redelivery as a Duplicate
     assert left_over(artemis.url, f"{queue}.dead") == []
     assert [event.name for event in heard if event.name == "in_doubt"] == []
 
@@ -130,7 +130,7 @@ def test_consumer_resumes_after_broker_freeze(artemis: Any, queue: str, heard: l
             assert time.monotonic() - start < 15.0
         finally:
             artemis.send_signal(signal.SIGCONT)
-        again = consumer.receive(TIMEOUT)  # the message that was not acknowledged comes back
+        again = consumer.receive(TIMEOUT)  # the unacknowledged message is redelivered
         seen = {again.message_id} if again is not None else set()
         while first.message_id not in seen:
             again = consumer.receive(TIMEOUT)
@@ -152,7 +152,7 @@ def test_broker_restart_rolls_back_open_transaction(artemis: Any, queue: str) ->
         producer.send("r1")
         artemis.kill()
         wait_until(lambda: connection._core.transport.present is None)  # type: ignore[attr-defined]
-        session.rollback()  # (c) locally
+        session.rollback()  # succeeds without a connection
         artemis.start()
         message = consumer.receive(TIMEOUT)
         assert message is not None
@@ -176,8 +176,11 @@ def test_broker_restart_rolls_back_open_transaction(artemis: Any, queue: str) ->
 def test_consumer_resumes_after_broker_stop_or_kill(
     broker: str, how: str, request: pytest.FixtureRequest, queue: str, heard: list[events.Event]
 ) -> None:
-    """A gentle stop detaches links first with some brokers: the consumer goes on all the same. What was confirmed is there after a
-    kill: on RabbitMQ once its queue is, which it writes later than it says."""
+    """Some brokers detach their links on a graceful stop, and the consumer must still resume.
+
+    Confirmed messages survive a kill. RabbitMQ stores a queue only after it has confirmed the declaration, so the test waits for
+    that.
+    """
     running = request.getfixturevalue(broker)
     with jmsclient.connect(running.url) as connection:
         session = connection.create_session(AcknowledgeMode.CLIENT)
@@ -212,7 +215,7 @@ def test_consumer_resumes_after_broker_stop_or_kill(
 
 @pytest.mark.timeout(90)
 def test_worker_waits_for_broker_to_start(artemis: Any, queue: str, heard: list[events.Event]) -> None:
-    """It waits, and says once that it does; a wrong password is not waited for."""
+    """The worker logs once that it is waiting. It does not wait if the password is wrong."""
     sent = fill(artemis.url, queue)
     artemis.kill()
     worker = jmsclient.Worker(artemis.url, history="memory:")

@@ -1,7 +1,7 @@
-"""A broker that ends the whole connection rather than attach one link: that attach is not repeated, all else goes on.
+"""Tests a broker that refuses a link by closing the whole connection (IF-26, IF-27).
 
-Artemis does so to a shared subscription that is in use with another selector (JM 4.11.2); before, the same attach ended one
-connection after the other. Rules IF-26, IF-27.
+The client must not repeat that attach, because each attempt would close another connection. Artemis behaves like this for a shared
+subscription that is in use with another selector (Jakarta Messaging 4.11.2).
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ def address(frame: Frame) -> str:
 
 
 def wanted(peer: Peer) -> Counter[str]:
-    """How often each address was to be attached, over all connections."""
+    """Return the number of attach frames for each address, over all connections."""
     return Counter(address(frame) for one in peer.conversations for frame in one.heard(ATTACH))
 
 
 def closing(name: str, *unwanted: str) -> Callable[[Conversation, Frame], None]:
-    """Ends the connection rather than attach one of these addresses."""
+    """Return an attach handler that closes the connection with the condition `name` for these addresses."""
 
     def answered(conversation: Conversation, frame: Frame) -> None:
         if address(frame) in unwanted:
@@ -67,7 +67,7 @@ def heard() -> Iterator[list[str]]:
     end()
 
 
-# -- what the backend says ----------------------------------------------------------------------------------------------
+# -- through the transport ---------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
@@ -101,7 +101,7 @@ def test_session_end_during_attach_raises_and_keeps_connection(peer: Peer, conne
     assert client.listener.losses == []
 
 
-# -- what people see ----------------------------------------------------------------------------------------------------
+# -- through the public API --------------------------------------------------------------------------------------------
 
 
 def test_refused_attach_is_not_retried_and_other_links_recover(peer: Peer, connection: Connection, heard: list[str]) -> None:
@@ -146,8 +146,8 @@ def test_concurrent_attaches_are_retried_individually_after_close(peer: Peer, co
     assert not isinstance(found["a"], Exception), found
     assert not isinstance(found["c"], Exception), found
     assert [found[name].receive(0) for name in ("a", "c")] == [None, None]
-    connection.create_session()  # waits for the link
-    assert wanted(peer)["bad"] == 2  # together with the others, and alone
+    connection.create_session()  # waits for the reconnect
+    assert wanted(peer)["bad"] == 2  # once with the other attaches, and once alone
     assert len(peer.conversations) == 3
     assert {address(frame) for frame in peer.last.heard(ATTACH)} == {"a", "c"}
 
@@ -182,7 +182,7 @@ def test_refusal_on_reconnect_fails_only_that_consumer(peer: Peer, connection: C
 
 
 def test_worker_stops_when_trigger_is_refused_on_reconnect(peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
-    """Rather than end one connection after the other beside its other triggers."""
+    """Otherwise the refused trigger would keep closing the connection that the other triggers use."""
     caplog.set_level(logging.INFO, "jmsclient.worker")
     worker = jmsclient.Worker(f"{peer.url}?{FAST}")
     for name in ("good", "bad"):
@@ -190,7 +190,7 @@ def test_worker_stops_when_trigger_is_refused_on_reconnect(peer: Peer, caplog: p
     reports: list[Any] = []
     running = threading.Thread(target=lambda: reports.append(worker.run()))
     running.start()
-    wait_until(lambda: wanted(peer) == {"good": 1, "bad": 1} and "runs queue:///good" in caplog.text)  # else it never began
+    wait_until(lambda: wanted(peer) == {"good": 1, "bad": 1} and "runs queue:///good" in caplog.text)  # the worker has started
     peer.on[ATTACH] = closing("amqp:internal-error", "bad")
     peer.last.socket.shutdown(2)
     running.join(TIMEOUT)
@@ -204,7 +204,7 @@ def test_refused_coordinator_raises_unsupported_feature(peer: Peer, connection: 
         connection.create_session(jmsclient.AcknowledgeMode.TRANSACTED)
 
 
-# -- a real one ---------------------------------------------------------------------------------------------------------
+# -- real brokers ------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.real

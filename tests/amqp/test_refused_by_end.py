@@ -1,6 +1,6 @@
-"""A broker that refuses a link by ending its session (RabbitMQ 3.10): only that link fails, and a queue of another kind is used.
+"""Tests a broker that refuses a link by ending its session, as RabbitMQ 3.10 does (IF-26).
 
-IF-26; the list "Bad input": no such queue, no rights.
+Only that link fails. If the queue exists with another type, the client uses the address for existing queues.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def address(frame: Frame) -> str:
 
 
 def refusing(name: str, *unwanted: str) -> Callable[[Conversation, Frame], None]:
-    """Ends the session of a link to one of these addresses with that condition."""
+    """Return an attach handler that ends the session with the condition `name` for these addresses."""
 
     def answer(conversation: Conversation, frame: Frame) -> None:
         if address(frame) in unwanted:
@@ -71,7 +71,7 @@ def test_sender_falls_back_to_existing_queue_address(peer: Peer, client: Client)
 def test_refused_sender_does_not_affect_other_links(
     peer: Peer, client: Client, name: str, destination: Queue, kind: type[Exception]
 ) -> None:
-    """At once, with the reason; what else the session has goes on, a sender by attaching again."""
+    """The error is immediate and gives the reason. The session's other links continue, and its senders reattach."""
     other = client.session.open_sender(Queue("other"), client.deadline())
     receiver, sink = client.receive(destination=Queue("third"))
     peer.on[ATTACH] = refusing(name, "/queue/q", "/topic/q", "/queue/both", "/amq/queue/both")
@@ -88,7 +88,7 @@ def test_refused_sender_does_not_affect_other_links(
 
 
 def test_refused_message_does_not_affect_other_links(peer: Peer, client: Client) -> None:
-    """Such as one without the right to send it: the error comes at once each time, and consumers hear nothing of it."""
+    """For example, the user may lack the permission to send. Every send fails immediately, and consumers are unaffected."""
     receiver, sink = client.receive(destination=Queue("third"))
     sender = client.session.open_sender(Queue("q"), client.deadline())
     peer.on[TRANSFER] = lambda conversation, frame: conversation.end(
@@ -108,7 +108,7 @@ def test_refused_message_does_not_affect_other_links(peer: Peer, client: Client)
 
 
 def test_ended_session_without_sender_is_not_reopened(peer: Peer, client: Client) -> None:
-    """It would go on for ever, where the broker allows none."""
+    """The client would loop forever if the broker allows no session."""
     client.receive()
     peer.last.end(
         peer.last.heard(BEGIN)[1].channel, described(0x1D, encode_list([symbol("amqp:resource-limit-exceeded"), text("none")]))

@@ -1,6 +1,6 @@
-"""A user without the right to what it asks for: an error at once that says so, on each broker that can be told; the rest goes on.
+"""Tests that a missing permission raises an immediate, clear error and leaves the session usable.
 
-The list "Bad input": no rights. RabbitMQ, which ends the session, is in `test_rabbitmq.py`; Artemis in `test_brokers.py`.
+`test_rabbitmq.py` covers RabbitMQ, and `test_brokers.py` covers Artemis.
 """
 
 from __future__ import annotations
@@ -17,9 +17,9 @@ from jmsclient import events
 from jmsclient.errors import ConfigurationError, SendError
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 POOR = "poor"
-"""A user of both, with the password of the other and rights to `live.` only."""
+"""A user on both brokers who has the default password and may use only the `live.` queues."""
 
 
 @pytest.mark.parametrize("broker", ["broker_j", "classic"])
@@ -33,7 +33,7 @@ def test_unauthorized_access_raises_promptly_and_keeps_session_usable(broker: st
         attempts: list[Callable[[], object]] = [
             lambda: session.create_consumer(others),
             lambda: list(session.create_browser(others)),
-            lambda: session.create_producer(others).send("x"),  # one broker says so only to the message
+            lambda: session.create_producer(others).send("x"),  # one broker refuses the message, not the link
         ]
         for forbidden in attempts:
             start = time.monotonic()

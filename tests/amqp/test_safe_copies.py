@@ -1,4 +1,4 @@
-"""An original is settled only when its copy is on a queue or parked, on real brokers (TR-45)."""
+"""Tests on real brokers that a message is settled only after its copy is on a queue or parked (TR-45)."""
 
 import json
 import secrets

@@ -1,4 +1,4 @@
-"""What is surprising about each broker, as docs/reference/brokers.md says it (IF-11, IF-18, IF-29)."""
+"""Tests the broker quirks that docs/reference/brokers.md lists (IF-11, IF-18, IF-29)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.amqp.faults import cut
 from tests.support.amqp.transport import Client, wait_for
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def provider(connection: Connection) -> str:
 def test_if_11_delivery_count_after_connection_loss_depends_on_broker(
     url: str, queue: Queue, connect_to: Callable[..., Client], connection: Connection
 ) -> None:
-    """Nobody saw these. One broker counts them, one cannot say, one does so now and then, one says only "again"."""
+    """The application never saw these messages. A broker may count them always or sometimes, flag them, or report no count."""
     first = connect_to(url)
     first.send("a", "b", to=queue, persistent=True)
     receiver, sink = first.receive(destination=queue)
@@ -51,7 +51,7 @@ def test_if_11_delivery_count_after_connection_loss_depends_on_broker(
 def test_rejected_message_follows_broker_reject_capability(
     url: str, connect_to: Callable[..., Client], connection: Connection
 ) -> None:
-    """At once to the dead letter address, or counted and offered again until the queue's limit, or dropped."""
+    """The broker dead-letters the message immediately, redelivers it up to the queue's limit, or drops it."""
     queue, name = Queue(f"max3.{secrets.token_hex(6)}"), f"dead-{secrets.token_hex(4)}"
     client = connect_to(url)
     client.send(name, to=queue, persistent=True)
@@ -111,7 +111,7 @@ def test_if_18_receive_0_queries_broker_if_drain_is_supported(connection: Connec
 
 
 def test_repeated_recover_uses_outcome_that_broker_supports(url: str, queue: Queue) -> None:
-    """Where it knows no "modified", which would end the session, it is released."""
+    """If the broker does not support `modified`, which would end the session, the client sends `released`."""
     with jmsclient.connect(url) as connection:
         connection.create_session().create_producer(queue).send("poor")
         session = connection.create_session(AcknowledgeMode.CLIENT)
@@ -127,7 +127,7 @@ def test_repeated_recover_uses_outcome_that_broker_supports(url: str, queue: Que
 
 
 def test_destination_names_map_to_broker_addresses(connection: Connection, queue: Queue) -> None:
-    """The name is the user's everywhere; what it becomes on the wire, and back in a reply-to, is the backend's."""
+    """The application uses the same name on every broker. The backend translates it to and from the broker's address."""
     session = connection.create_session()
     session.create_producer(queue).send("x", reply_to=Queue("live.back"))
     message = session.create_consumer(queue).receive(TIMEOUT)

@@ -1,4 +1,4 @@
-"""The contract on real AMQP brokers."""
+"""Runs the transport conformance suite on real AMQP brokers."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from jmsclient.transport.contract import Transport, TransportListener
 from jmsclient.transport.registry import find_backend, parse_url
 from tests.support.amqp.faults import cut
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 _numbers = count()
 
 
@@ -29,7 +29,7 @@ class AmqpHarness(Harness):
         cut(transport)
 
     def topic(self) -> Topic:
-        """One that exists where topics have to."""
+        """Return a topic that also exists on brokers that do not create topics on demand."""
         return Topic(f"topic.{next(_numbers) % 20}")
 
     def error_destination(self, queue: Destination) -> Destination | None:

@@ -1,4 +1,4 @@
-"""The contract through the socket of a store: the broker is another process's as far as this transport can tell."""
+"""Runs the transport conformance suite on an embedded broker through its attach socket, as another process would use it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The contract on the embedded broker, in memory and with a store."""
+"""Runs the transport conformance suite on the embedded broker, in memory and with a store."""
 
 from __future__ import annotations
 

@@ -1,7 +1,6 @@
-"""The contract through what outlives links: it has the face of a transport, so it has to keep the promises of one.
+"""Runs the transport conformance suite on `ReconnectingTransport`.
 
-When its link is lost it does not become dead, so the checks of losing one are not for it while it is tried again: here it is
-told not to come back.
+The connection loss checks expect the transport to fail, so the harness makes the backend refuse the reconnect.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The contract on a ScriptedBackend, with each answer a capability can give."""
+"""Runs the transport conformance suite on `ScriptedBackend`, with each value of each capability."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ class TestScriptedWithSessionCommits(ConformanceSuite):
 
 
 class TestScriptedAtItsWorst(ConformanceSuite):
-    """Like RabbitMQ: no drain, no count, nothing uncounted."""
+    """Behaves like RabbitMQ 3: unreliable drain, derived delivery counts, and no release without a count."""
 
     def make_harness(self) -> Harness:
         return ScriptedHarness(

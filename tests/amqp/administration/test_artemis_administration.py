@@ -1,4 +1,4 @@
-"""`connection.administration` on Artemis: what it shows, what it changes, and what it says that it did not (IF-35, T17)."""
+"""Tests `connection.administration` on Artemis: inspection, changes, and reports of refused changes (IF-35)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ from tests.support.amqp.faults import cut
 from tests.support.brokers.artemis import CLERK, VISITOR
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to fetch the broker
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
 @pytest.fixture
@@ -46,7 +46,7 @@ def admin(connection: Connection) -> Administration:
 
 @pytest.fixture
 def name(admin: Administration) -> str:
-    """A queue of the test's own."""
+    """The name of a new queue for this test."""
     made = f"live.{secrets.token_hex(6)}"
     admin.create_queue(made)
     return made
@@ -60,12 +60,12 @@ def target(admin: Administration) -> str:
 
 
 def send(connection: Connection, queue: str, count: int, **options: Any) -> list[str]:
-    """Messages whose property `n` counts them; their ids."""
+    """Send `count` messages, numbered by the property `n`, and return their ids."""
     producer = connection.create_session().create_producer(queue)
     return [producer.send(f"body {n}", properties={"n": n}, **options) for n in range(count)]
 
 
-# -- looking -------------------------------------------------------------------------------------------------------------
+# -- inspection --------------------------------------------------------------------------------------------------------
 
 
 def test_destinations_omit_temporary_and_internal_addresses(connection: Connection, admin: Administration, name: str) -> None:
@@ -81,7 +81,7 @@ def test_destinations_omit_temporary_and_internal_addresses(connection: Connecti
 def test_statistics_count_pending_kinds_and_report_unknown_values_as_none(
     connection: Connection, admin: Administration, name: str
 ) -> None:
-    """IF-15; a number that the broker does not tell is not 0."""
+    """A statistic that the broker does not report is None, not 0 (IF-15)."""
     send(connection, name, 5)
     send(connection, name, 1, delivery_delay=3600)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
@@ -121,7 +121,7 @@ def test_messages_are_listed_with_state_and_owner(connection: Connection, admin:
 
 
 def test_messages_are_listed_beyond_the_management_page_limit(connection: Connection, admin: Administration, name: str) -> None:
-    """Artemis lists 200; all are there."""
+    """Artemis lists at most 200 messages per call."""
     connection.create_session().create_producer(name).send_many([str(n) for n in range(450)])
     assert len(admin.messages(name)) == 450
 
@@ -130,7 +130,7 @@ def test_messages_are_listed_beyond_the_management_page_limit(connection: Connec
 
 
 def test_paused_queue_delivers_nothing(connection: Connection, admin: Administration, name: str) -> None:
-    """IF-20, but for the window, which stays with its consumer."""
+    """Unlike in IF-20, a consumer keeps the messages that it has already prefetched."""
     assert admin.pause_consumption(name)
     assert not admin.pause_consumption(name)
     assert admin.statistics(name).consumption_paused
@@ -202,7 +202,7 @@ def test_if_35_large_move_counts_every_message(connection: Connection, admin: Ad
 def test_delete_selector_supports_jms_header_fields(
     connection: Connection, admin: Administration, name: str, selector: str, chosen: list[int]
 ) -> None:
-    """Under their JMS names they match nothing in Artemis's management, without an error."""
+    """Artemis's management API silently matches nothing for the JMS header names, so the client translates them."""
     producer = connection.create_session().create_producer(name)
     ids = [
         producer.send("x", persistent=n % 2 == 0, priority=4 + n, properties={"colour": "green" if n == 2 else "red"})
@@ -228,7 +228,7 @@ def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connectio
 
 
 def test_move_to_target_with_drop_policy_is_refused(connection: Connection, admin: Administration, name: str, target: str) -> None:
-    """Artemis would count as moved what is gone for good."""
+    """Artemis would count the dropped messages as moved."""
     control = ArtemisControl(connection._core.transport.present.context)  # type: ignore[attr-defined]
     control.call(BROKER, "addAddressSettings", target, json.dumps({"maxSizeMessages": 1, "addressFullMessagePolicy": "DROP"}))
     send(connection, name, 3)
@@ -254,7 +254,7 @@ def test_drain_skips_messages_held_by_consumers(connection: Connection, admin: A
 def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, artemis_url: str
 ) -> None:
-    """Paused, moved and resumed while two consumers work: each message is worked or moved, once."""
+    """The queue is paused, moved and resumed while two consumers run. Each message is either consumed or moved, once."""
     worked: list[str | None] = []
     over = threading.Event()
 
@@ -281,13 +281,13 @@ def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
     assert sorted(map(str, [*worked, *moved])) == sorted(sent)
 
 
-# -- who holds what ------------------------------------------------------------------------------------------------------
+# -- message holders ---------------------------------------------------------------------------------------------------
 
 
 def test_holder_reports_host_and_pid_and_can_be_recovered(
     connection: Connection, admin: Administration, name: str, artemis_url: str
 ) -> None:
-    """All that it holds goes to others, uncounted, though it lives on."""
+    """Recovery releases the holder's messages without raising their delivery count, and its connection stays open."""
     ids = send(connection, name, 3)
     with jmsclient.connect(f"{artemis_url}?reconnect=no") as hung:
         session = hung.create_session(AcknowledgeMode.CLIENT)
@@ -316,7 +316,7 @@ def test_recover_stuck_rejects_unknown_owner(admin: Administration) -> None:
         admin.recover_stuck("consumer-999999999", "release")
 
 
-# -- making --------------------------------------------------------------------------------------------------------------
+# -- creating and deleting destinations --------------------------------------------------------------------------------
 
 
 def test_if_13_create_queue_applies_settings_to_existing_queue(connection: Connection, admin: Administration, name: str) -> None:
@@ -414,7 +414,7 @@ def test_unauthorized_administration_names_permission_and_keeps_connection_usabl
 
 
 def test_connection_loss_fails_all_concurrent_requests(connection: Connection, name: str) -> None:
-    """Nobody waits for an answer that cannot come."""
+    """No thread keeps waiting for a response after the connection is lost."""
     admin = connection.administration
     failures: list[Exception] = []
     asked = threading.Barrier(5)

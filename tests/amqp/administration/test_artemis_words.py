@@ -1,4 +1,4 @@
-"""Ids and selectors as Artemis's management has them; every pair was seen at the broker."""
+"""Tests the translation of ids, selectors, errors and settings for Artemis's management API. The pairs come from a real broker."""
 
 from __future__ import annotations
 
@@ -85,7 +85,7 @@ def test_address_settings_merge_with_existing_values() -> None:
     wishes = {"messages_maximum": 5, "redelivery_limit": 0, "error_destination": "D", "expiration_policy": "redirect"}
     assert address_settings(before, wishes) == {
         "maxSizeBytes": 20_000,
-        "pageSizeBytes": 20_000,  # no larger, or Artemis refuses it
+        "pageSizeBytes": 20_000,  # Artemis refuses a page size above maxSizeBytes
         "redeliveryDelay": 7,
         "maxSizeMessages": 5,
         "addressFullMessagePolicy": "FAIL",

@@ -1,4 +1,4 @@
-"""`connection.administration` on Qpid Broker-J: it cannot pause, so everything happens beside consumers (IF-35, T17)."""
+"""Tests `connection.administration` on Qpid Broker-J, which cannot pause a queue, so consumers stay active (IF-35)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ from jmsclient.transport.administration import Administration
 from tests.support.brokers.broker_j import CLERK
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to fetch the broker
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def admin(connection: Connection) -> Administration:
 
 @pytest.fixture
 def name(admin: Administration) -> str:
-    """A queue of the test's own."""
+    """The name of a new queue for this test."""
     made = f"live.{secrets.token_hex(6)}"
     admin.create_queue(made)
     return made
@@ -56,7 +56,7 @@ def target(admin: Administration) -> str:
 
 
 def send(connection: Connection, queue: str, count: int, **options: Any) -> list[str]:
-    """Messages whose property `n` counts them; their ids."""
+    """Send `count` messages, numbered by the property `n`, and return their ids."""
     producer = connection.create_session().create_producer(queue)
     return [producer.send(f"body {n}", properties={"n": n}, **options) for n in range(count)]
 
@@ -65,7 +65,7 @@ def ids(admin: Administration, queue: str) -> list[str | None]:
     return [one.message_id for one in admin.messages(queue)]
 
 
-# -- looking -------------------------------------------------------------------------------------------------------------
+# -- inspection --------------------------------------------------------------------------------------------------------
 
 
 def test_destinations_omit_temporary_and_internal_addresses(connection: Connection, admin: Administration, name: str) -> None:
@@ -78,7 +78,7 @@ def test_destinations_omit_temporary_and_internal_addresses(connection: Connecti
 
 
 def test_statistics_report_counts_and_reset_high_water_mark(connection: Connection, admin: Administration, name: str) -> None:
-    """IF-15; what the broker does not tell is None."""
+    """A statistic that the broker does not report is None (IF-15)."""
     send(connection, name, 5)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
     assert consumer.receive(TIMEOUT) is not None
@@ -137,7 +137,7 @@ def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connectio
     admin.create_queue(full := f"full.{name}", messages_maximum=2)
     sent = send(connection, name, 6)
     result = admin.move(name, full)
-    fits = len(result.done)  # one more than the limit
+    fits = len(result.done)  # the broker accepts one message more than the limit
     assert 0 < fits < 6
     assert (result.done, [one for one, _ in result.refused]) == (tuple(sent[:fits]), sent[fits:])
     assert all("no room" in why for _, why in result.refused)
@@ -145,7 +145,7 @@ def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connectio
 
 
 def test_delete_skips_held_messages_and_creates_no_dead_letters(connection: Connection, admin: Administration, name: str) -> None:
-    """The broker's own operations delete what consumers hold, whose accept then changes nothing."""
+    """The broker's own delete operations would also remove messages that consumers hold."""
     admin.create_queue(name, error_destination=f"dead.{name}")
     sent = send(connection, name, 5)
     session = connection.create_session(AcknowledgeMode.CLIENT)
@@ -192,13 +192,13 @@ def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
     assert set(result.done) <= set(moved)
 
 
-# -- who holds what ------------------------------------------------------------------------------------------------------
+# -- message holders ---------------------------------------------------------------------------------------------------
 
 
 def test_holder_reports_host_and_pid_and_can_be_recovered(
     connection: Connection, admin: Administration, name: str, broker_j_url: str
 ) -> None:
-    """T14: its whole connection ends, and what it held comes back counted."""
+    """Recovery closes the holder's whole connection, and its messages are redelivered with a raised delivery count."""
     sent = send(connection, name, 3)
     with jmsclient.connect(f"{broker_j_url}?reconnect=no") as hung:
         stuck = hung.create_session(AcknowledgeMode.CLIENT).create_consumer(name)
@@ -219,7 +219,7 @@ def test_holder_reports_host_and_pid_and_can_be_recovered(
         assert [(one.message_id, one.delivery_count) for one in found if one is not None] == [(one, 2) for one in sent]
 
 
-# -- making --------------------------------------------------------------------------------------------------------------
+# -- creating and deleting destinations --------------------------------------------------------------------------------
 
 
 def test_if_13_create_queue_applies_settings_to_existing_queue(connection: Connection, admin: Administration, name: str) -> None:

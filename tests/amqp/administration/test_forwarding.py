@@ -1,4 +1,4 @@
-"""What goes on to another queue is the message as its sender sent it, byte by byte, without the notes of the broker in between."""
+"""Tests that a forwarded message has the bytes that its sender sent, without the annotations that the broker added."""
 
 from __future__ import annotations
 

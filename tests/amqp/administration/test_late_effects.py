@@ -1,4 +1,4 @@
-"""A broker may answer a management request before the request has taken effect."""
+"""Tests `becomes_true`, which is needed because a broker may respond to a management request before it takes effect."""
 
 from jmsclient_amqp.administration.partial import becomes_true
 

@@ -1,4 +1,4 @@
-"""Requests to a management address, with a broker that answers late, wrongly, or not at all: nobody waits for what cannot come."""
+"""Tests management requests against a scripted broker that responds late, incorrectly or not at all."""
 
 from __future__ import annotations
 
@@ -21,12 +21,12 @@ REPLIES = "answers.1"
 
 
 class Manager:
-    """Artemis as far as `statistics` needs it: `answers` are its results by operation or attribute."""
+    """Fakes the Artemis management calls that `statistics` uses. `results` maps an operation or attribute to its result."""
 
     def __init__(self, peer: Peer) -> None:
         self.held: list[Callable[[], None]] = []
         self.holds: dict[str, int] = {}
-        """From this question on, so many answers are kept back, and then given in the opposite order."""
+        """The number of responses to hold back, starting at the named request. They are then sent in reverse order."""
         self._holding = 0
         self.answers: dict[str, Any] = {
             "listQueues": json.dumps({"data": [dict.fromkeys(NUMBERS, "0") | {"name": "q", "address": "q", "paused": "false"}]}),
@@ -36,7 +36,7 @@ class Manager:
         peer.on[TRANSFER] = self._asked
 
     def _attach(self, conversation: Conversation, frame: Frame) -> None:
-        """A receiver without an address gets one."""
+        """Answer an attach, and assign an address to a receiver with a dynamic source."""
         dynamic = frame[2] and frame[5].value[0] is None
         attach(conversation, frame, **({"source": described(0x28, encode_list([text(REPLIES)]))} if dynamic else {}))
 
@@ -55,7 +55,7 @@ class Manager:
             + described(APPLICATION, encode_map([text("_AMQ_OperationSucceeded"), TRUE]))
             + described(VALUE, body)
         )
-        link = [one for one in conversation.links.values() if one.is_receiver][-1]  # its credit is on its way
+        link = [one for one in conversation.links.values() if one.is_receiver][-1]  # the client's credit may not have arrived yet
         self.held.append(lambda: conversation.transfer(link, message))
         if len(self.held) > self._holding:
             held, self.held, self._holding = self.held, [], 0
@@ -81,7 +81,7 @@ def admin(peer: Peer, manager: Manager) -> Iterator[Administration]:
 
 
 def test_out_of_order_responses_are_matched_to_requests(admin: Administration, manager: Manager) -> None:
-    """The three sizes are asked for at once."""
+    """The client requests the three sizes concurrently."""
     manager.answers |= {"persistentSize": 70, "deliveringSize": 20, "scheduledSize": 5}
     manager.holds = {"persistentSize": 2}
     found = admin.statistics("q")

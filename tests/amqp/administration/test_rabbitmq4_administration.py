@@ -1,4 +1,4 @@
-"""`connection.administration` on RabbitMQ 4: what a queue of a known name tells, and moves from its head (IF-35, T17)."""
+"""Tests `connection.administration` on RabbitMQ 4: queue statistics, and moves from the head of a queue (IF-35)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDesti
 from jmsclient.transport.administration import Administration
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to fetch the broker
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def admin(connection: Connection) -> Administration:
 
 @pytest.fixture
 def name(admin: Administration) -> str:
-    """A queue of the test's own."""
+    """The name of a new queue for this test."""
     made = f"live/{secrets.token_hex(6)} ü"
     admin.create_queue(made)
     return made
@@ -57,7 +57,7 @@ def take(connection: Connection, queue: str, count: int) -> list[jmsclient.Messa
 
 
 def test_statistics_report_ready_messages_and_consumers(connection: Connection, admin: Administration, name: str) -> None:
-    """What the broker does not tell is None."""
+    """A statistic that the broker does not report is None."""
     send(connection, name, 3)
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(Queue(name), prefetch=0)
@@ -68,7 +68,7 @@ def test_statistics_report_ready_messages_and_consumers(connection: Connection, 
 
 
 def test_if_35_move_preserves_content_and_order(connection: Connection, admin: Administration, name: str, target: str) -> None:
-    """What a consumer holds stays (T17)."""
+    """A message that a consumer holds stays in the source queue."""
     sent = send(connection, name, 250, properties={"small": Byte(7), "text": "ü"}, persistent=False, priority=7, type="order")
     holding = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = holding.create_consumer(Queue(name), prefetch=0)
@@ -88,7 +88,7 @@ def test_if_35_move_preserves_content_and_order(connection: Connection, admin: A
 
 
 def test_requeued_dead_letter_can_be_dead_lettered_again(connection: Connection, admin: Administration, name: str) -> None:
-    """Without the notes of its first death, by which the broker would take it for one that goes in circles."""
+    """The move strips the dead letter annotations, because the broker would otherwise detect a dead letter cycle."""
     admin.create_queue(retried := f"retried.{secrets.token_hex(6)}", redelivery_limit=0, error_destination=f"dead.{retried}")
     (sent,) = send(connection, retried, 1)
     for _ in range(2):
@@ -104,7 +104,7 @@ def test_requeued_dead_letter_can_be_dead_lettered_again(connection: Connection,
 
 
 def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
-    """It takes somewhat more than its limit, for it counts late."""
+    """The target accepts a few messages above its limit, because the broker enforces the limit with a delay."""
     admin.create_queue(full := f"full.{secrets.token_hex(6)}", messages_maximum=2)
     sent = connection.create_session().create_producer(Queue(name)).send_many([str(n) for n in range(400)])
     result = admin.move(Queue(name), full)
@@ -195,7 +195,7 @@ def test_invalid_administration_call_raises_with_reason(
 
 
 def test_unauthorized_administration_raises_and_keeps_connection_usable(rabbitmq4: Any, admin: Administration, target: str) -> None:
-    """The broker ends the session of the question, and no other."""
+    """The broker ends only the AMQP session of the management request."""
     for expression in (
         'rabbit_auth_backend_internal:add_user(<<"clerk">>,<<"secret">>,<<"tests">>)',
         'rabbit_auth_backend_internal:set_permissions(<<"clerk">>,<<"/">>,<<"^$">>,<<".*">>,<<"^may.*">>,<<"tests">>)',

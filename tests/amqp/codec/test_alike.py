@@ -1,4 +1,4 @@
-"""What was found out about one message holds for the next that looks alike, and for no other (IF-19, RA-11)."""
+"""Tests that `LayoutCache` reuses a layout only for messages with the same structure (IF-19, RA-11)."""
 
 from __future__ import annotations
 
@@ -50,7 +50,10 @@ MESSAGES = st.builds(
 
 
 def looked_into(raw: bytes) -> Any:
-    """Found out anew; None where it is no message. What is wrong inside its properties is told now or when they are read."""
+    """Return the layout without using the cache, or None if `raw` is not a message.
+
+    Return the error if the properties are malformed, because the cache may raise it either now or when they are read.
+    """
     try:
         sections = scan(raw)
         header = HeaderCache().header_at(raw, sections.header)

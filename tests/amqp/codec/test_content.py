@@ -1,4 +1,4 @@
-"""Messages as bytes: what other clients send is read as JMS has it, what we send is what they read; golden bytes for both."""
+"""Tests decoding messages from other clients and encoding messages for them, against golden bytes."""
 
 from __future__ import annotations
 
@@ -187,7 +187,7 @@ def test_message_and_correlation_ids_round_trip(one: str) -> None:
 
 @pytest.mark.parametrize("encoded", [encoded for encoded, _ in IDS])
 def test_received_id_is_reencoded_to_identical_bytes(encoded: bytes) -> None:
-    """The id of a request becomes the correlation id of its answer, byte by byte."""
+    """The id of a request must become the correlation id of its reply, byte for byte."""
     assert correlation_id(content(properties(encoded)).message_id) == encoded
     assert correlation_id(content(properties(*(NULL,) * 5, encoded)).header("correlation_id")) == encoded
 
@@ -248,7 +248,7 @@ def test_destination_type_comes_from_annotation_or_prefix() -> None:
     assert content(prefixed, naming=naming).header("reply_to") == "queue:///back"
 
 
-# -- what we send -------------------------------------------------------------------------------------------------------
+# -- encoding ----------------------------------------------------------------------------------------------------------
 
 FULL = PlainContent(
     kind=MessageKind.TEXT,
@@ -274,7 +274,7 @@ def test_encoded_message_matches_golden_bytes() -> None:
     assert b"x-opt-jms-dest\x51\x01" in raw
     assert b"x-opt-jms-reply-to\x51\x00" in raw
     assert b"x-opt-delivery-delay" + long(1_500) in raw
-    assert b"x-opt-delivery-time" not in raw  # either date would decide, by our clock and not the broker's
+    assert b"x-opt-delivery-time" not in raw  # an absolute time would depend on the client's clock, not the broker's
     assert timestamp(1_050_500) not in raw
     assert raw.endswith(b"\x00\x53\x77\xa1\x07gr\xc3\xb6\xc3\x9fe")
     assert text("n") + b"\x55\x07" + text("x") + b"\x82" + b"\x3f\xe0" + b"\x00" * 6 + text("yes") + b"\x41" in raw
@@ -294,7 +294,7 @@ def test_all_headers_round_trip() -> None:
 
 
 def test_batch_encoding_equals_individual_encoding() -> None:
-    """What one has in common with the one before is made once; what differs must not be."""
+    """The encoder reuses the parts that a message shares with the previous message. It must not reuse parts that differ."""
 
     def one(**given: Any) -> PlainContent:
         usual = {"kind": MessageKind.BYTES, "body": b"x", "message_id": "ID:1", "destination": "queue:///q", "timestamp": 1.0}
@@ -321,7 +321,7 @@ def test_batch_encoding_equals_individual_encoding() -> None:
         -0.0,
         None,
         "1",
-    ]  # equal to others, and to be told from them
+    ]  # these values compare equal but have different encodings
     differences += [{"properties": {"n": value}} for value in alike]
     many = [one(**given) for difference in differences for given in (difference, difference, {})]
     made = [one if isinstance(one, bytes) else b"".join(one) for one in encode_all(many, "q", PLAIN)]
@@ -330,7 +330,7 @@ def test_batch_encoding_equals_individual_encoding() -> None:
 
 
 def test_large_body_is_encoded_without_copying() -> None:
-    """It goes from the application into the engine without a copy of it in between."""
+    """The body passes from the application to the engine without an intermediate copy."""
     body = b"z" * 10_000
     (made,) = encode_all([PlainContent(kind=MessageKind.BYTES, body=body, message_id="ID:1", destination="q")], "q", PLAIN)
     assert isinstance(made, tuple)
@@ -386,13 +386,13 @@ COUNT_CASES = [
 @pytest.mark.parametrize(("raw", "expected"), COUNT_CASES)
 def test_header_is_decoded_the_same_with_and_without_cache(raw: bytes, expected: Header) -> None:
     headers = HeaderCache()
-    for _ in range(2):  # read, then found
+    for _ in range(2):  # a cache miss, then a hit
         sections = scan(raw + value(NULL))
         assert headers.header_at(raw + value(NULL), sections.header) == expected
 
 
 def test_if_19_decoding_does_not_depend_on_previous_message() -> None:
-    """What begins as the one before is not walked again from its beginning: that must not show, in a good message or a bad one."""
+    """The cache skips a prefix shared with the previous message. Results and errors must be the same as without the cache."""
     durable, again = described(0x70, encode_list([b"\x41"])), described(0x70, encode_list([b"\x42", NULL, NULL, NULL, b"\x52\x02"]))
     said, other = (described(0x72, encode_map([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))])) for kind in (3, 5))
     delivery, fields = described(0x71, encode_map([symbol("d"), b"\x41"])), properties(text("ID:1"))
@@ -458,15 +458,16 @@ def test_ra_11_expiry_comes_from_ttl_or_absolute_time(
     assert LayoutCache().find(raw).expires_at(100.0) == expected
 
 
-EXPIRATIONS = [  # seconds: time to live, absolute time, creation time; whether the broker counts the first down; what is shown
+# Columns: time to live, absolute expiry, creation time (in seconds), whether the broker counts down, expected expiration.
+EXPIRATIONS = [
     (60, None, None, False, 1060.0),
-    (60, 1030, 970, False, 1030.0),  # it waited for half a minute
+    (60, 1030, 970, False, 1030.0),  # the message waited for 30 s
     (60, None, 970, False, 1030.0),
-    (60, None, 970, True, 1060.0),  # what is left counts from now, however long it waited
-    (60, 500, 440, False, 1060.0),  # the sender's clock is behind: it cannot have expired before it came
+    (60, None, 970, True, 1060.0),  # the remaining time counts from arrival
+    (60, 500, 440, False, 1060.0),  # the sender's clock is behind, so the times are ignored
     (60, None, 440, False, 1060.0),
     (60, 2000, 1940, False, 1060.0),  # the sender's clock is ahead
-    (0, 0, 970, False, None),  # what Artemis leaves in its queue of expired messages
+    (0, 0, 970, False, None),  # the values in Artemis's expiry queue
     (None, 1030, 970, False, 1030.0),
     (None, 500, None, False, 500.0),
     (None, None, 970, False, None),
@@ -484,7 +485,7 @@ def test_ra_11_expiration_header_tolerates_sender_clock_skew(
 
 
 def test_unreadable_message_id_is_none_and_raw_bytes_are_kept() -> None:
-    """Every event about a message asks for its id: one that raised would end whoever tells it (IF-19)."""
+    """Every event about a message reads its id, so an exception here would stop the thread that emits the event (IF-19)."""
     raw = described(0x73, encode_list([b"\xa1\x7fID"])) + data(b"x")
     message = content(raw)
     assert message.message_id is None

@@ -1,7 +1,7 @@
-"""Peers that say something wrong while a connection is made: fuzzed, cut short, too long. An error in time, nothing left behind.
+"""Tests connecting to peers that send a corrupt, truncated or oversized handshake.
 
-Whatever comes, the error names the peer, the cause and what to look at; no thread is left, and no password is in any text or log
-record.
+The error must come within the timeout and name the peer, the cause and a fix. No thread may remain, and no password may appear in a
+message or log record.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ PARTS = [
     frame(0, described(0x10, OPEN)),
 ]
 WHOLE = b"".join(PARTS)
-"""All that a broker says until a connection is open; then it says nothing more, so that no mutation of it can succeed."""
+"""The broker's side of the handshake. Nothing follows the open frame, so no mutation of these bytes can lead to success."""
 
 
 def cut(chance: random.Random) -> bytes:
@@ -60,14 +60,14 @@ def stuffed(chance: random.Random) -> bytes:
 
 
 def oversized(chance: random.Random) -> bytes:
-    """A frame that says it is longer than any may be, and goes on."""
+    """Return a handshake with a frame whose declared size exceeds the maximum."""
     number = chance.choice([1, 2, 4])
     part = struct.pack(">I", chance.choice([0x7FFFFFFF, 0xFFFFFFFF, 1 << 24, 70_000])) + PARTS[number][4:]
     return b"".join(PARTS[:number]) + part + b"\x00" * chance.choice([0, 100_000])
 
 
 def undersized(chance: random.Random) -> bytes:
-    """A frame that says it is shorter than its own header."""
+    """Return a handshake with a frame whose declared size is smaller than the frame header."""
     number = chance.choice([1, 2, 4])
     return b"".join(PARTS[:number]) + struct.pack(">I", chance.randrange(8)) + PARTS[number][4:]
 
@@ -99,7 +99,7 @@ def test_corrupt_handshake_raises_within_timeout(
 
 
 def piece_by_piece(data: bytes, at: int) -> Callable[[socket.socket], None]:
-    """All of it, with a pause of the network in between that TCP is free to make anywhere."""
+    """Return a server function that sends `data` in two parts, split at offset `at`."""
 
     def serve(connection: socket.socket) -> None:
         connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -114,7 +114,7 @@ def piece_by_piece(data: bytes, at: int) -> Callable[[socket.socket], None]:
 
 @pytest.mark.parametrize("at", range(1, len(PARTS[0]) + len(PARTS[1]), 3))
 def test_fragmented_handshake_is_parsed(at: int) -> None:
-    """However it is cut on its way, it is understood: what fails here is only that the peer says no more than its open."""
+    """The handshake is parsed at any split. The connection fails only because the peer sends nothing after its open frame."""
     with server(piece_by_piece(WHOLE, at)) as port:
         error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}", 0.4)
     assert isinstance(error, RequestTimeoutError), error
@@ -155,7 +155,7 @@ def silent_about_it(texts: list[str]) -> None:
 
 
 def failing(kind: str, peer: Peer) -> str:
-    """Where it fails like that; without user information."""
+    """Return a host and port at which connecting fails in the way that `kind` names."""
     if kind == "refused":
         with socket.create_server(("127.0.0.1", 0)) as one:
             return f"127.0.0.1:{one.getsockname()[1]}"

@@ -1,4 +1,4 @@
-"""A connection without a client id names its machine and process, so that whoever finds it stuck knows where to look."""
+"""Tests the default container id, which contains the host and process id so that an operator can find a stuck consumer."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TLS and SASL with real brokers: who gets in how, and that the certificate is looked at."""
+"""Tests TLS, certificate verification and SASL authentication on real brokers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import jmsclient
 from jmsclient import Connection
 from jmsclient.errors import ConfigurationError
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
 def exchange(connection: Connection) -> Any:

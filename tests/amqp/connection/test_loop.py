@@ -1,4 +1,4 @@
-"""The I/O thread's reading: what has come is read at once, up to a bound, and looked at once (IF-19)."""
+"""Tests that the I/O loop reads all available bytes, up to a limit, before it handles events (IF-19)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ ROOM = 1 << 14
 
 
 class Engine:
-    """What the loop asks of one: it swallows what comes, and chokes on a zero byte."""
+    """A fake engine that counts its input and fails on a zero byte."""
 
     def __init__(self) -> None:
         self.incoming = bytearray(ROOM)
@@ -40,7 +40,7 @@ class Engine:
 
 
 class Owner:
-    """How much the engine had at each look, and why the loop ended."""
+    """Records the engine's byte count at each `on_event` call, and the error that ended the loop."""
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
@@ -68,7 +68,7 @@ def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
 
 
 def run(ours: socket.socket) -> Owner:
-    """A loop on this socket, until it ends."""
+    """Run an I/O loop on the socket until it ends, and return its owner."""
     engine: Any = Engine()
     owner = Owner(engine)
     loop = IoLoop(ours, engine, SYSTEM_CLOCK, owner, "loop-under-test")
@@ -111,7 +111,7 @@ def test_data_before_framing_error_is_handled_and_error_is_reported(pair: tuple[
     "waiting", [SignalSafeFuture(SYSTEM_CLOCK), SendBatch(["1"], [b"x"], SYSTEM_CLOCK)], ids=["an answer", "a send"]
 )
 def test_request_posted_during_loop_shutdown_fails_immediately(pair: tuple[socket.socket, socket.socket], waiting: Any) -> None:
-    """Told after the thread's last look, and before it said why it ends: a send then waited for its whole time-out."""
+    """The request is posted after the loop's last iteration and before `on_loop_ended`. It must not wait for its timeout."""
     engine = Engine()
     owner = Owner(engine)
     loop = IoLoop(pair[0], engine, SYSTEM_CLOCK, owner, "test")  # type: ignore[arg-type]

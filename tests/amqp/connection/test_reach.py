@@ -1,4 +1,4 @@
-"""Whatever answers instead of a broker: an error within the time-out that names cause and fix, and nothing left behind."""
+"""Tests that a failed connection attempt raises within the timeout, names the cause and a fix, and leaves no thread."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_invalid_host_name_raises_configuration_error(host: str) -> None:
 
 
 def test_hanging_dns_lookup_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It knows no time-out, so that nobody waits for it who has one."""
+    """`getaddrinfo` has no timeout, so the client must call it on another thread."""
     over = threading.Event()
     asked: list[threading.Thread] = []
 
@@ -113,7 +113,7 @@ def test_hanging_dns_lookup_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_connect_timeout_is_divided_among_host_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else a host whose first address never answers would not be reached, and three that do not would take three times as long."""
+    """Otherwise an unresponsive first address would use up the timeout, or three such addresses would triple it."""
     shares: list[float] = []
     connect_to = connector._connect_address
 
@@ -173,14 +173,13 @@ def test_garbage_after_sasl_raises_connection_lost() -> None:
 
 
 KEY_PASSWORD = "k3y/+%41"
-SIGNS = ("-addext", "keyUsage=critical,keyCertSign,cRLSign")  # as Python 3.13 wants it of an authority
+SIGNS = ("-addext", "keyUsage=critical,keyCertSign,cRLSign")  # Python 3.13 requires this extension in a CA certificate
 SIGNED_BY = "authorityKeyIdentifier=keyid"
 
 
 @pytest.fixture(scope="module")
 def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """An authority, and certificates for localhost: a good one, one that has expired, one for another name, one that does not say
-    who signed it."""
+    """A folder with a CA and server certificates: valid, expired, for another host, and without an authority key identifier."""
     folder = tmp_path_factory.mktemp("tls")
 
     def openssl(*words: str) -> None:
@@ -208,7 +207,7 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def tls_server(
     certificates: Path, name: str, serve: Callable[[socket.socket], None], *, wants_ours: bool = False
 ) -> contextlib.AbstractContextManager[int]:
-    """One with that certificate; `wants_ours`: the client is to have one of the authority, too."""
+    """Start a TLS server with the named certificate. With `requires_client_cert`, the client needs a certificate from the CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificates / f"{name}.pem", certificates / f"{name}.key")
     if wants_ours:
@@ -221,7 +220,7 @@ def tls_server(
                 inside.do_handshake()
             except ssl.SSLError:
                 inside.settimeout(5)
-                while socket.socket.recv(inside, 4096):  # else it is reset, and what was said about it may be lost
+                while socket.socket.recv(inside, 4096):  # unread data would cause a reset, which may discard the TLS alert
                     pass
             else:
                 serve(inside)
@@ -246,7 +245,7 @@ def test_invalid_server_certificate_is_refused_with_reason(certificates: Path, h
 
 
 def test_certificate_failing_strict_checks_suggests_reissuing(certificates: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Python 3.13 and later check strictly: what it says helps nobody who has used the same authority for years."""
+    """Python 3.13 and later verify strictly, and their error does not explain why a long-used CA no longer works."""
     lenient = ssl.create_default_context
 
     def strict(**settings: Any) -> ssl.SSLContext:
@@ -265,14 +264,14 @@ def test_certificate_failing_strict_checks_suggests_reissuing(certificates: Path
 def test_valid_certificate_is_accepted_by_host_name_and_ip(certificates: Path, host: str) -> None:
     with tls_server(certificates, "good", says(b"HTTP/1.1 400\r\n")) as port:
         error = refused(f"amqps://user:{QUOTED}@{host}:{port}?ca_file={certificates / 'ca.pem'}", 5)
-    assert "HTTP" in str(error)  # so TLS was through
+    assert "HTTP" in str(error)  # the TLS handshake succeeded
 
 
 @pytest.mark.parametrize(("name", "text"), [("good", "HTTP"), ("other", "another address")])
 def test_certificate_is_verified_against_ipv6_address(
     certificates: Path, monkeypatch: pytest.MonkeyPatch, name: str, text: str
 ) -> None:
-    """By what is in the URL, wherever the connection goes: here to a socket of the other family, which every machine has."""
+    """The address in the URL is verified. The socket itself uses IPv4, because not every machine has IPv6."""
     with tls_server(certificates, name, says(b"HTTP/1.1 400\r\n")) as port:
         monkeypatch.setattr(connector, "_resolve", lambda settings: socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM))
         error = refused(f"amqps://user:{QUOTED}@[::1]:{port}?ca_file={certificates / 'ca.pem'}", 5)
@@ -283,7 +282,7 @@ def test_certificate_is_verified_against_ipv6_address(
 OURS = [
     ("", ConfigurationError, "requires a client certificate"),
     ("&cert_file={stranger.pem}&key_file={stranger.key}", ConfigurationError, "does not accept the client certificate"),
-    ("&cert_file={good.pem}&key_file={good.key}", ConfigurationError, "HTTP"),  # so TLS was through
+    ("&cert_file={good.pem}&key_file={good.key}", ConfigurationError, "HTTP"),  # the TLS handshake succeeded
     ("&cert_file={good.pem}&key_file={locked.key}&key_password=k3y%2F%2B%2541", ConfigurationError, "HTTP"),
     ("&cert_file={good.pem}&key_file={locked.key}&key_password=wr0ng-0ne", ConfigurationError, "cannot be used"),
     ("&cert_file={good.pem}&key_file={locked.key}", ConfigurationError, "cannot be used"),

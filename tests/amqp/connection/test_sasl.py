@@ -1,4 +1,4 @@
-"""Settings from URLs and the SASL conversations: the examples of the RFCs, and what a broker gets to see."""
+"""Tests SASL mechanisms, the choice of a mechanism, and connection settings from URLs."""
 
 from __future__ import annotations
 
@@ -86,7 +86,7 @@ def test_credentials_are_normalized_with_saslprep() -> None:
         saslprep("a\u0007b")
 
 
-# -- choosing -----------------------------------------------------------------------------------------------------------
+# -- choosing a mechanism ----------------------------------------------------------------------------------------------
 
 ALL = ("ANONYMOUS", "PLAIN", "SCRAM-SHA-256", "EXTERNAL", "GSSAPI")
 NOBODY: dict[str, Any] = {"username": None, "password": None}

@@ -1,4 +1,4 @@
-"""A broker that stays silent because it waits for TLS, or for none, is named long before it gives up."""
+"""Tests detecting a TLS mismatch before the timeout, when the broker sends nothing in response to the wrong protocol."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ SASL_HEADER = b"AMQP\x03\x01\x00\x00"
 
 @contextlib.contextmanager
 def waits_for(understood: bytes, answer: bytes) -> Iterator[int]:
-    """The port of a server that answers what it understands, and says nothing to anybody else."""
+    """Yield the port of a server that sends `answer` only if the client's first bytes start with `understood`."""
 
     def talk(one: socket.socket) -> None:
         with one, contextlib.suppress(OSError):

@@ -1,4 +1,4 @@
-"""Runs of frames alike are compared, not decoded: whatever comes, and wherever it is cut, the result is that of decoding each."""
+"""Tests that the engine's fast paths for runs of similar frames give the same result as decoding each frame."""
 
 from __future__ import annotations
 
@@ -21,14 +21,14 @@ TOLD = 100_000
 
 
 class Decodes(dict[bytes, Any]):
-    """Knows no frame again."""
+    """A fast path table that stores nothing, so that every frame is decoded."""
 
     def __setitem__(self, key: bytes, value: Any) -> None:
         pass
 
 
 class Client:
-    """Has said all that it has to say: two links to receive on, one that it has sent on."""
+    """A client engine with two receiving links, and a sending link that has already sent its messages."""
 
     def __init__(self, *, decodes: bool) -> None:
         self.engine = Engine(container="client", max_frame=1024)
@@ -43,7 +43,7 @@ class Client:
         self.first = self.sender.send([b"x"] * SENT)
 
     def result(self) -> object:
-        """All that it has made of what came."""
+        """Return the messages, outcomes and counters that the engine derived from its input."""
         taken = [one.take() for one in self.receivers]
         messages = [
             [(run.first + place, body, run.settled) for run in one.runs for place, body in enumerate(run.messages)] for one in taken
@@ -73,7 +73,7 @@ _MOVES = st.lists(
 
 
 def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
-    """What a server has to say to such a client."""
+    """Return the bytes that a server sends to a `Client` for these moves."""
     server = Engine(container="server", is_server=True, first_id=first_id)
     client = Client(decodes=False)
     server.open()
@@ -137,7 +137,7 @@ def test_fast_path_equals_full_decoding_for_any_fragmentation(first_id: int, mov
 
 
 def test_consecutive_transfers_use_fast_path() -> None:
-    """That it is faster shows in the bench; here, that it happens at all."""
+    """This test checks only that the fast path is used. The benchmarks measure its speed."""
     pair = Pair()
     link, other = pair.receiver(credit=1000)
     decoded: list[object] = []

@@ -1,4 +1,4 @@
-"""Performatives and termini by their table: what is written is read back, and what does not fit is said by name."""
+"""Tests encoding and decoding of performatives and termini, including the errors for malformed input."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ VALUES: dict[FieldType, st.SearchStrategy[Any]] = {
 
 
 def made(kind: type[Any]) -> st.SearchStrategy[Any]:
-    """Any performative or terminus of that kind, with some fields left out."""
+    """Return a strategy for performatives or termini of this type, with some fields omitted."""
     fields = []
     for name, expected in zip(kind._fields, COMPOSITE_TYPES[kind][2], strict=True):
         value = VALUES[expected] if expected is not TERMINUS else st.one_of(made(Source), made(Target), made(Coordinator))
@@ -114,7 +114,7 @@ def test_specialized_disposition_encoder_matches_generic_encoder(last: int, stat
 
 
 def test_attach_round_trips_filters_capabilities_and_dynamic_source() -> None:
-    """Link pairs, dynamic nodes, filters as described types, capabilities both ways."""
+    """Servers and management clients need link pairs, dynamic nodes, described filters and capabilities in both directions."""
     sql = {Symbol("sql"): Described(Symbol("amqp:sql-filter"), "priority > 4")}
     policy = {Symbol("lifetime-policy"): Described(0x2B, [])}
     attach = Attach(

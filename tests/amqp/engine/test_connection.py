@@ -1,4 +1,4 @@
-"""A connection between two engines: the header, what each side may say before it knows the other, heartbeats, and the end."""
+"""Tests a connection between two engines: protocol header, open, frame size limits, heartbeats and close."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_open_frames_exchange_properties_and_capabilities() -> None:
 
 
 def test_frames_are_limited_to_512_bytes_before_peer_opens() -> None:
-    """2.4.1: the peer may take no more yet; so all but the open waits until it has said how much it takes."""
+    """Every frame except open waits until the peer has announced its maximum frame size (AMQP 1.0 section 2.4.1)."""
     engine = Engine(container="client", properties={"padding": "x" * 600})
     engine.open()
     engine.session()
@@ -62,7 +62,7 @@ def test_server_sends_protocol_header_before_opening() -> None:
 
 
 def test_heartbeats_are_sent_and_idle_timeout_is_enforced() -> None:
-    """2.4.5: each says half of its patience, and gets a frame within half of what the other said."""
+    """Each side announces half of its idle timeout, and gets a frame within half of that value (AMQP 1.0 section 2.4.5)."""
     pair = Pair(client={"idle_timeout": 10.0}, server={"idle_timeout": 4.0})
     assert pair.server.remote is not None
     assert pair.server.remote.idle_time_out == 5000
@@ -155,7 +155,7 @@ def test_channels_respect_channel_max_and_are_not_reused_immediately() -> None:
 
 
 def test_client_rejects_sessions_and_links_initiated_by_peer() -> None:
-    """Nobody answers there, so a hostile peer could fill its memory with sessions and links."""
+    """A client never answers such requests, so a hostile peer could otherwise fill its memory with sessions and links."""
     pair = Pair()
     session, other = pair.session()
     other.receiver("uninvited", None, None)

@@ -1,5 +1,4 @@
-"""Messages and what becomes of them, between two engines: credit, drains, many frames, outcomes (AMQP 1.0 sections 2.6.7, 2.7.5,
-3.4, 4)."""
+"""Tests credit, drain, multi-frame transfers and outcomes between two engines (AMQP 1.0 sections 2.6.7, 2.7.5, 3.4 and 4)."""
 
 from __future__ import annotations
 
@@ -27,14 +26,14 @@ from tests.support.amqp.engine_pair import Pair, bodies, raw, settle_all
 
 
 def transfer(pair: Pair, link: object, payload: bytes, **fields: object) -> None:
-    """One frame of the server's, as it likes."""
+    """Feed the client one transfer frame with arbitrary fields, as if the server had sent it."""
     other = link.session  # type: ignore[attr-defined]
     one = Transfer(**({"handle": link.handle} | fields))  # type: ignore[arg-type, attr-defined]
     pair.client.receive(raw(one, payload, channel=other.channel))
 
 
 def test_credit_is_counted_per_message_not_per_frame() -> None:
-    """2.6.7."""
+    """See AMQP 1.0 section 2.6.7."""
     pair = Pair(client={"max_frame": 600})
     link, other = pair.receiver(credit=3)
     other.send([b"x" * 5000, b"y" * 5000])
@@ -49,7 +48,7 @@ def test_credit_is_counted_per_message_not_per_frame() -> None:
 
 
 def test_drain_advances_delivery_count_and_later_credit_is_unaffected() -> None:
-    """2.6.7: the sender uses up the credit that it has nothing for."""
+    """On a drain, the sender uses up the credit for which it has no messages (AMQP 1.0 section 2.6.7)."""
     pair = Pair()
     link, other = pair.receiver(credit=100)
     other.send([b"a"])
@@ -81,7 +80,7 @@ def test_withdrawn_credit_does_not_reduce_later_grants() -> None:
 
 
 def test_grants_are_merged_into_one_flow_after_dispositions() -> None:
-    """A broker that had the credit first would send what comes after the messages that are given back (IF-28)."""
+    """If the credit arrived first, the broker would send newer messages ahead of the released messages (IF-28)."""
     pair = Pair()
     link, other = pair.receiver(credit=5)
     other.send([b"a", b"b"])
@@ -96,7 +95,7 @@ def test_grants_are_merged_into_one_flow_after_dispositions() -> None:
 
 
 def test_continuation_frames_inherit_delivery_id_and_settled_flag() -> None:
-    """2.7.5."""
+    """See AMQP 1.0 section 2.7.5."""
     pair = Pair()
     link, other = pair.receiver(credit=5)
     transfer(pair, other, b"a", delivery_id=7, delivery_tag=b"t", message_format=0, settled=True, more=True)
@@ -158,7 +157,7 @@ def test_out_of_order_outcomes_are_each_reported_once() -> None:
 
 
 def test_sender_settles_terminal_outcome_and_ignores_received_state() -> None:
-    """3.4: `received` says how far a delivery has come. 2.6.12: a receiver that settles second waits for the sender."""
+    """`received` is not an outcome (AMQP 1.0 section 3.4). A receiver that settles second waits for the sender (2.6.12)."""
     pair = Pair()
     link, other = pair.sender(credit=100)
     link.send([b"x"] * 3)

@@ -1,4 +1,4 @@
-"""Peers that break the rules, by malice or by fault: each gets a clear end of what it broke, and nothing else happens."""
+"""Tests that a protocol violation by the peer closes only the affected link, session or connection, with a clear error."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ def test_link_level_violation_detaches_only_that_link(data: list[bytes], name: s
 
 
 def test_transfers_without_credit_use_bounded_memory() -> None:
-    """Taken apart by the run or one by one, it ends at the same bound."""
+    """The limit is the same for the fast path and for frames that are decoded individually."""
     pair = Pair()
     link, other = pair.receiver(credit=1)
     other.session._peer_window = 1 << 30
@@ -151,15 +151,15 @@ def test_transfers_without_credit_use_bounded_memory() -> None:
     assert sum(len(run.messages) for run in link.take().runs) <= MAX_EXCESS_FRAMES + 300
 
 
-# -- frames at random ---------------------------------------------------------------------------------------------------
+# -- random frames -----------------------------------------------------------------------------------------------------
 
 SEEDS = (1, 2, 3, 20, 47)
-"""What once found a fault is found again."""
+"""Fixed seeds, including those that have found bugs."""
 FRAMES_A_CONNECTION = 60
 
 
 class Dice:
-    """Frames that a peer of no manners might send, most of them nearly right."""
+    """Generates random frames, most of which are nearly valid."""
 
     def __init__(self, seed: int) -> None:
         self._random = random.Random(seed)
@@ -232,7 +232,7 @@ GREETING = b"".join(
 
 
 def conversations(seed: int) -> Iterator[int]:
-    """Clients that such a peer talks to, one after the other; how many frames each heard."""
+    """Feed random frames to one new client engine after another, and yield the number of frames that each received."""
     dice = Dice(seed)
     while True:
         engine = Engine(container="client", idle_timeout=30.0, max_frame=4096, max_message=2000)
@@ -279,7 +279,7 @@ def test_seeded_random_frames_raise_only_engine_error(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_long_fuzz_run_raises_only_engine_error() -> None:
-    """Others each time, so that a few runs make a million; JMSCLIENT_TEST_FRAMES=1000000 makes them at once."""
+    """Each run uses a new seed. Set JMSCLIENT_TEST_FRAMES to change the number of frames."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
     played(seed, int(os.environ.get("JMSCLIENT_TEST_FRAMES", "200000")))

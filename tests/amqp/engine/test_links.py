@@ -1,4 +1,4 @@
-"""Links: attached, refused, detached, all of it crossing, and names and handles used again (AMQP 1.0 sections 2.6.1 to 2.6.6)."""
+"""Tests attach, refusal, detach, and the reuse of link names and handles (AMQP 1.0 sections 2.6.1 to 2.6.6)."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_refused_link_gets_null_terminus_and_detach_with_error() -> None:
 
 
 def test_credit_is_not_sent_before_peer_attaches() -> None:
-    """And then what was asked for is asked for."""
+    """The link keeps the credit until then."""
     pair = Pair()
     session, _ = pair.session()
     pair.server.events()
@@ -97,7 +97,7 @@ def test_non_closing_detach_allows_reattach() -> None:
 
 
 def test_reattach_with_same_name_ignores_closed_predecessor() -> None:
-    """2.6.4: attach, detach and attach of one name are out before the first answer comes."""
+    """The client sends attach, detach and attach for one name before the first response (AMQP 1.0 section 2.6.4)."""
     pair = Pair()
     session, _ = pair.session()
     pair.server.events()
@@ -127,7 +127,7 @@ def test_peer_may_reuse_handle_after_detach() -> None:
 
 
 def test_sender_and_receiver_may_share_a_link_name() -> None:
-    """As the two of a link pair do."""
+    """The two links of a link pair share a name."""
     pair = Pair()
     session, _ = pair.session()
     link, theirs = pair.receiver(session, "pair", credit=1)

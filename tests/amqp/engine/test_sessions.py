@@ -1,5 +1,4 @@
-"""Sessions: windows and transfer-ids by frame, deliveries by message, handles, and ends that cross (AMQP 1.0 sections 2.5,
-2.8.10)."""
+"""Tests session windows, sequence numbers, handles and ending a session (AMQP 1.0 sections 2.5 and 2.8.10)."""
 
 from __future__ import annotations
 
@@ -15,11 +14,11 @@ NEAR_THE_END = (1 << 32) - 3
 
 
 def test_transfers_beyond_session_window_are_held_back() -> None:
-    """2.5.6: three messages of four frames each are twelve transfers, and the peer takes five."""
+    """Three messages of four frames each are twelve transfers, and the peer's window allows five (AMQP 1.0 section 2.5.6)."""
     pair = Pair(server={"max_frame": 512})
     session, other = pair.session()
     link, theirs = pair.sender(session, credit=10)
-    other.flow = lambda **_: None  # type: ignore[method-assign]  # it does not renew its window by itself
+    other.flow = lambda **_: None  # type: ignore[method-assign]  # the server never renews its window
     pair.server.receive(b"")
     pair.client.receive(raw(Flow(session.next_outgoing, 5, 1, UNLIMITED_WINDOW), channel=other.channel))
     link.send([bytes((letter,)) * 1500 for letter in b"abc"])
@@ -47,7 +46,7 @@ def test_incoming_window_is_renewed_before_exhaustion() -> None:
 
 
 def test_sequence_numbers_wrap_at_32_bits() -> None:
-    """2.8.10: transfers, deliveries and credit go on, whatever the 32 bits say."""
+    """Transfer ids, delivery ids and credit keep working after the wraparound (AMQP 1.0 section 2.8.10)."""
     pair = Pair(client={"first_id": NEAR_THE_END}, server={"first_id": NEAR_THE_END, "max_frame": 600})
     session, _ = pair.session()
     link, theirs = pair.sender(session, credit=1000)
@@ -72,7 +71,7 @@ def test_sequence_numbers_wrap_at_32_bits() -> None:
 
 
 def test_delivery_numbers_are_unique_across_sessions() -> None:
-    """Each session of the peer's counts from its own beginning; what was settled too late must not hit another message."""
+    """The peer numbers deliveries per session. A late settlement must not match a message of another session."""
     pair = Pair()
     numbers: list[int] = []
     for _ in range(3):
@@ -84,7 +83,7 @@ def test_delivery_numbers_are_unique_across_sessions() -> None:
 
 
 def test_simultaneous_end_discards_transfers_in_flight() -> None:
-    """2.5.5: after our end, all that comes is discarded until the peer's."""
+    """After sending end, the client discards all frames until the peer's end arrives (AMQP 1.0 section 2.5.5)."""
     pair = Pair()
     link, other = pair.receiver(credit=5)
     session = link.session
@@ -108,7 +107,7 @@ def test_end_from_peer_is_answered() -> None:
 
 
 def test_frames_on_ended_session_are_ignored() -> None:
-    """As one broker does."""
+    """A real broker sends such frames."""
     pair = Pair()
     _, other = pair.session()
     channel = other.channel

@@ -1,4 +1,4 @@
-"""Connections, sessions and links by their one table: every state, every frame (AMQP 1.0 sections 2.4.6, 2.5.5, 2.6)."""
+"""Tests the state table that connections, sessions and links share (AMQP 1.0 sections 2.4.6, 2.5.5 and 2.6)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def test_each_side_opens_once_and_closes_once(ours: EndpointState) -> None:
 
 
 def test_frames_after_local_close_are_discarded_until_peer_closes() -> None:
-    """DISCARDING, CLOSE_SENT, END_SENT."""
+    """The specification calls these states DISCARDING, CLOSE_SENT and END_SENT."""
     assert VERDICTS[CLOSED, OPEN] == (ILLEGAL, DISCARD, PROCESS)
 
 

@@ -1,4 +1,4 @@
-"""What was sent and is not decided, as runs of numbers, against a plain dictionary."""
+"""Tests `UnsettledDeliveries`, which stores ranges of delivery numbers, against a plain dictionary."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`send_many` with two parts under way: what goes over the wire, how much at once, and what an error says (IF-30)."""
+"""Tests `send_many` with two batches in flight: order, limits and error reports (IF-30)."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ from tests.support.amqp.transport import QUEUE, Client
 from tests.support.waiting import TIMEOUT, wait_until
 
 PART = 64
-"""Messages of one part, in these tests: enough to fill none of the peer's windows."""
+"""The batch size in these tests. It is small enough not to fill any of the peer's windows."""
 REJECTED = described(0x25, encode_list([described(0x1D, encode_list([symbol("amqp:precondition-failed")]))]))
 
 
 class Deciding:
-    """A peer that accepts when it is told to, and rejects some. `heard` and `accepted`: bodies, in order."""
+    """Makes the peer delay its confirmations and reject chosen bodies. `received` and `accepted` list the bodies in order."""
 
     def __init__(self, peer: Peer, *, rejects: Iterable[bytes] = ()) -> None:
         peer.credit = 1500
@@ -35,9 +35,9 @@ class Deciding:
         self.heard: list[bytes] = []
         self.accepted: list[bytes] = []
         self.most = 0
-        """That waited for a decision at once."""
+        """The highest number of messages that were unconfirmed at the same time."""
         self.at_least = 0
-        """It decides when so many wait."""
+        """The peer confirms once this many messages are pending."""
         self._rejects = frozenset(rejects)
         self._waiting: list[tuple[int, bytes]] = []
         self._lock = threading.Lock()
@@ -52,13 +52,13 @@ class Deciding:
                 self._decide(conversation, frame.channel)
 
     def on_outcome(self, conversation: Conversation) -> None:
-        """From now on it decides at once, and what waits."""
+        """Confirm the pending messages, and confirm later messages immediately."""
         with self._lock:
             self.at_least = 0
             self._decide(conversation, conversation.heard(TRANSFER)[0].channel)
 
     def forget(self) -> None:
-        """What waits was of a link that is lost; from now on it decides at once."""
+        """Drop the pending messages of a lost connection, and confirm later messages immediately."""
         with self._lock:
             self.at_least = 0
             self._waiting.clear()
@@ -73,7 +73,7 @@ class Deciding:
 
 
 class Sending(threading.Thread):
-    """A `send_many` on a thread of its own."""
+    """Runs `send_many` on its own thread."""
 
     def __init__(self, producer: MessageProducer, bodies: Iterable[bytes]) -> None:
         super().__init__(name="sending", daemon=True)
@@ -134,7 +134,7 @@ def test_if_30_next_batch_is_sent_before_previous_is_confirmed(peer: Peer, conne
 
 
 def test_pipelined_bytes_are_bounded(peer: Peer, connection: jmsclient.Connection, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where two parts would be too much, one goes after the other."""
+    """If two batches exceed the byte limit, they are sent one after the other."""
     monkeypatch.setattr(sending, "MAX_PIPELINED_BYTES", PART * 12)
     deciding = Deciding(peer)
     producer = attached(connection)
@@ -152,7 +152,7 @@ def test_if_30_send_error_reports_outcome_of_each_pipelined_message(
     producer = attached(connection)
     error = Sending(producer, sent).over().error
     assert isinstance(error, SendError)
-    first = refused // PART * PART  # of the part that failed; those before are sent
+    first = refused // PART * PART  # the start of the failed batch
     names = [*error.confirmed, *error.in_doubt, *error.unsent]
     start = min(int(one.rpartition("-")[2]) for one in names)
     known = {one: sent[first + int(one.rpartition("-")[2]) - start] for one in names}
@@ -187,7 +187,7 @@ def test_unwritten_batches_are_sent_in_order_after_reconnect(peer: Peer, connect
 
     def some() -> Iterator[bytes]:
         yield from sent[: 2 * PART - 1]
-        asked.set()  # the first part has begun, the second is about to
+        asked.set()  # the first batch has started, and the second is about to start
         yield from sent[2 * PART - 1 :]
 
     running = Sending(producer, some())
@@ -232,7 +232,7 @@ def test_credit_timeout_also_cancels_next_batch(peer: Peer, connection: jmsclien
 
 
 def test_confirm_timeout_starts_when_batch_is_awaited(peer: Peer, connect: Callable[..., Client]) -> None:
-    """Those before it had theirs, as if they were sent one after the other."""
+    """Each batch gets the full timeout, as if the batches were sent one after the other."""
     deciding = Deciding(peer)
     clock = ManualClock()
     client = connect(f"{peer.url}?idle_timeout=0", clock=clock)
@@ -268,7 +268,7 @@ def test_send_many_awaits_confirmations_when_iterable_raises(peer: Peer, connect
 
 
 def test_transacted_sender_does_not_pipeline(peer: Peer, connection: jmsclient.Connection) -> None:
-    """What is confirmed may be committed by whoever makes the bodies, so nothing is ahead of it."""
+    """The iterable that yields the bodies may commit, so no batch may be unconfirmed while it runs."""
     session = connection.create_session(jmsclient.AcknowledgeMode.TRANSACTED)
     sender = session._core.transport_session.open_sender(Queue("q"), None)
     assert sender.most_ahead == 0

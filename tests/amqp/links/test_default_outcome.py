@@ -1,4 +1,6 @@
-"""A consumer whose default outcome gives its messages back has each once, and others have it afterwards. DO-1, DO-2, IF-25."""
+"""Tests default outcomes that requeue: the consumer gets each message once, and other consumers get it later
+(DO-1, DO-2, IF-25).
+"""
 
 from __future__ import annotations
 
@@ -19,7 +21,7 @@ from tests.support.waiting import TIMEOUT
 Connect = Callable[..., Client]
 MESSAGE = b"\x00\x53\x77\xa1\x01x"
 
-# -- what is said on the wire -------------------------------------------------------------------------------------------
+# -- frames on the wire ------------------------------------------------------------------------------------------------
 
 RELEASED, MODIFIED = 0x26, 0x27
 SAID: list[tuple[str, int, list[Any]]] = [
@@ -33,7 +35,7 @@ SAID: list[tuple[str, int, list[Any]]] = [
 
 
 def given_back(peer: Peer) -> list[tuple[int, int, list[Any]]]:
-    """Each delivery that the client settled: its number, the state, its fields."""
+    """Return the number, state code and state fields of each delivery that the client settled."""
     return [
         (number, int(frame[4].descriptor), list(frame[4].value or []))
         for frame in peer.last.heard(DISPOSITION)
@@ -57,7 +59,7 @@ def test_do_1_close_settles_delivered_messages_with_default_outcome(
     for arrival in (accepted, failed):
         arrival.handed_over = True
     receiver.accept(accepted)
-    receiver.settle([failed], RETRY)  # its listener raised: to be had once, it must not come again
+    receiver.settle([failed], RETRY)  # the listener raised, but at-most-once forbids a redelivery
     receiver.settle([unread], RELEASE)
     client.session.flush(client.deadline())
     assert given_back(peer) == [(2, RELEASED, [])]
@@ -92,7 +94,7 @@ def test_do_1_accepted_default_outcome_uses_presettled_link(peer: Peer, connect:
         receiver.close(client.deadline())
 
 
-# -- what people see, on every broker -----------------------------------------------------------------------------------
+# -- real brokers ------------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""A drain that nobody answers: its link is given up after a limit, what it holds goes back, another link takes its place. IF-18."""
+"""Tests the drain timeout: the link is detached, its messages are returned, and a new link replaces it (IF-18)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ FAILED = Described(0x27, [True, False])
 
 @pytest.fixture
 def silent(peer: Peer) -> Peer:
-    """As a broker that never answers a drain."""
+    """A peer that never answers a drain."""
     peer.on[FLOW] = credited
     return peer
 
@@ -43,7 +43,7 @@ def clock() -> ManualClock:
 
 
 def told(conversation: Conversation) -> dict[int, Any]:
-    """What became of each delivery."""
+    """Return the outcome that the client sent for each delivery number."""
     found: dict[int, Any] = {}
     for frame in conversation.heard(DISPOSITION):
         if frame[0]:
@@ -52,7 +52,7 @@ def told(conversation: Conversation) -> dict[int, Any]:
 
 
 class Draining:
-    """A drain on a thread of its own, since it waits."""
+    """Runs a blocking `drain` on its own thread."""
 
     def __init__(self, receiver: Any) -> None:
         self.error: BaseException | None = None
@@ -73,14 +73,15 @@ class Draining:
 
 
 def looked(transport: Any) -> None:
-    """The I/O thread has come round and looked at the clock, and the peer has heard all that it said."""
+    """Wait until the I/O thread has checked its timers and the peer has received the resulting frames."""
     present = transport.present if hasattr(transport, "present") else transport
-    for _ in range(2):  # it carries out what it is told before it looks at the clock, and says then what comes of that
+    # Two calls are needed, because the loop runs queued calls first, then checks its timers, and then sends frames.
+    for _ in range(2):
         present.context.loop.call(present.context.barrier, None, "a look at the clock")
 
 
 def passed(clock: ManualClock, transport: Any, seconds: float) -> None:
-    """So much time passes, and the I/O thread notices."""
+    """Advance the clock and wait until the I/O thread has checked its timers."""
     clock.advance(seconds)
     looked(transport)
 
@@ -90,7 +91,7 @@ def drains(conversation: Conversation) -> int:
 
 
 def waited(clock: ManualClock, transport: Any, seconds: float, conversation: Conversation) -> None:
-    """As `passed`, and nothing comes of it but that the drain is asked for again."""
+    """Advance the clock and assert that the client repeats the drain."""
     looked(transport)
     before = drains(conversation)
     passed(clock, transport, seconds)
@@ -98,7 +99,7 @@ def waited(clock: ManualClock, transport: Any, seconds: float, conversation: Con
 
 
 def half_taken(client: Client, peer: Peer, **spec: Any) -> tuple[Any, Any, Link]:
-    """A receiver that has asked for five and got three, of which one was seen and one is settled."""
+    """Open a receiver that requests five messages and gets three: one accepted, one delivered and one unread."""
     receiver, sink = client.receive(**spec)
     receiver.request(5)
     link = peer.last.receiving_link()
@@ -133,11 +134,11 @@ def test_if_18_drain_timeout_fails_link(silent: Peer, connect: Connect, clock: M
     receiver.request(1)
     receiver.settle(sink.arrivals, ACCEPT)
     receiver.close(client.deadline())
-    assert client.receive()[0] is not receiver  # the session lives
+    assert client.receive()[0] is not receiver  # the session is still usable
 
 
 def test_if_18_transfer_after_drain_timeout_is_not_delivered(silent: Peer, connect: Connect, clock: ManualClock) -> None:
-    """The broker was late, not dead: it has sent before it hears of the detach."""
+    """The broker is only slow. It sends a message before it receives the detach."""
     client = connect(f"{silent.url}?idle_timeout=0", clock=clock)
     receiver, sink, link = half_taken(client, silent)
 
@@ -157,7 +158,7 @@ def test_if_18_transfer_after_drain_timeout_is_not_delivered(silent: Peer, conne
 
 
 def test_partial_transfer_extends_drain_timeout(silent: Peer, connect: Connect, clock: ManualClock) -> None:
-    """Else a large message on a slow link would be begun again and again, and never arrive."""
+    """Otherwise a large message on a slow network would be restarted forever."""
     client = connect(f"{silent.url}?idle_timeout=0", clock=clock)
     receiver, sink = client.receive()
     receiver.request(1)
@@ -172,7 +173,7 @@ def test_partial_transfer_extends_drain_timeout(silent: Peer, connect: Connect, 
             draining = Draining(receiver)
             silent.last.wait_for(lambda: drains(silent.last), "no drain")
         if number < len(parts) - 1:
-            waited(clock, client.transport, 0.3, silent.last)  # it has seen this part
+            waited(clock, client.transport, 0.3, silent.last)  # the client has now read this part
             waited(clock, client.transport, 50.0, silent.last)
     wait_for(sink, 1)
     assert draining is not None
@@ -181,7 +182,7 @@ def test_partial_transfer_extends_drain_timeout(silent: Peer, connect: Connect, 
 
 
 def test_if_18_open_transaction_postpones_drain_timeout(silent: Peer, connect: Connect, clock: ManualClock) -> None:
-    """To end it might undo, or do, what belongs to the transaction. After that it goes."""
+    """A detach could undo or apply work of the transaction, so the link is detached only after the commit."""
     client = connect(f"{silent.url}?idle_timeout=0", clock=clock, transacted=True)
     receiver, _, _ = half_taken(client, silent)
     client.session.flush(client.deadline())
@@ -197,7 +198,7 @@ def test_if_18_open_transaction_postpones_drain_timeout(silent: Peer, connect: C
 
 
 def test_if_28_accept_after_detach_rolls_back_commit(peer: Peer, connect: Connect) -> None:
-    """The broker has the message back: a commit that said yes would see it come again."""
+    """The broker has requeued the message, so it would be redelivered after a successful commit."""
     client = connect(peer.url, transacted=True)
     receiver, sink, link = half_taken(client, peer)
     client.session.commit(client.deadline())
@@ -233,7 +234,7 @@ def test_if_18_zero_disables_drain_timeout(silent: Peer, connect: Connect, clock
     silent.last.wait_for(lambda: drains(silent.last), "no drain")
     waited(clock, client.transport, 100_000.0, silent.last)
     assert silent.last.heard(DETACH) == []
-    silent.on.clear()  # it answers at last
+    silent.on.clear()  # the peer now answers drains
     passed(clock, client.transport, 0.3)
     assert draining.ended() is None
 
@@ -252,7 +253,7 @@ def test_durable_subscription_survives_drain_timeout(silent: Peer, connect: Conn
     client.receive(destination=Topic("t"), kind="durable", name="sub")
 
 
-# -- as an application sees it ------------------------------------------------------------------------------------------
+# -- through the public API --------------------------------------------------------------------------------------------
 
 
 @contextmanager
@@ -260,11 +261,11 @@ def connected(peer: Peer, clock: ManualClock, query: str = "", *, request_timeou
     places = parse_failover_urls(f"{peer.url}?idle_timeout=0&initial_reconnect_delay=0.01{query}", clock=clock)
     with connect_to(places, start=True, request_timeout=request_timeout, options=ConnectionOptions()) as connection:
         yield connection
-        peer.on.clear()  # so that the end is an orderly one
+        peer.on.clear()  # lets the connection close cleanly
 
 
 class Receiving:
-    """A receive on a thread of its own."""
+    """Runs `receive` on its own thread."""
 
     def __init__(self, consumer: Any, timeout: float | None) -> None:
         self.result: Any = "nothing yet"
@@ -286,14 +287,14 @@ class Receiving:
 
 
 def another_link(peer: Peer, clock: ManualClock, connection: Connection) -> None:
-    """The present one is given up, and the pause before the next try is over."""
+    """Wait for the detach, then advance the clock until the client has attached a new link."""
     conversation = peer.last
     conversation.wait_for(lambda: conversation.heard(DETACH), "the link was not given up")
     peer.on.clear()
-    link = connection._core.transport  # time passes until it is open, be it at the second try
+    link = connection._core.transport  # the attach may need a second attempt
     while len(conversation.heard(ATTACH)) < 2 or any(one.is_missing() for session in link._sessions for one in session.receivers):
         passed(clock, connection._core.transport, 0.01)
-        time.sleep(0.002)  # else more time passes than an attach may take, before the peer has read it
+        time.sleep(0.002)  # lets the peer read the attach before the manual clock times it out
 
 
 def test_if_18_consumer_reattaches_after_drain_timeout(silent: Peer, clock: ManualClock, heard: list[events.Event]) -> None:
@@ -335,7 +336,7 @@ def test_if_18_consumer_without_prefetch_reattaches_after_drain_timeout(silent: 
 
 
 def test_if_18_request_timeout_ends_receive_before_drain_timeout(silent: Peer, clock: ManualClock) -> None:
-    """`request_timeout` bounds the call, `drain_timeout` the link: whoever asks again goes on over another one by itself."""
+    """`request_timeout` limits the call, and `drain_timeout` limits the link. The next receive continues on a new link."""
     with connected(silent, clock, request_timeout=30.0) as connection:
         consumer = connection.create_session().create_consumer("q", prefetch=0)
         receiving = Receiving(consumer, 0.0)
@@ -347,7 +348,7 @@ def test_if_18_request_timeout_ends_receive_before_drain_timeout(silent: Peer, c
         receiving = Receiving(consumer, None)
         passed(clock, connection._core.transport, 29.5)
         another_link(silent, clock, connection)
-        connection._core.background.call(lambda: None)  # what came for the receive that was left has gone back
+        connection._core.background.call(lambda: None)  # waits for the cleanup after the abandoned receive
         conversation.transfer(conversation.receiving_link(), MESSAGE)
         assert receiving.ended() == "hello"
 
@@ -393,11 +394,11 @@ def test_ra_7_browser_raises_on_drain_timeout(silent: Peer, clock: ManualClock) 
 def test_if_18_drain_timeout_counts_delivered_message_as_failed(
     silent: Peer, clock: ManualClock, heard: list[events.Event]
 ) -> None:
-    """And its late acknowledge touches nothing else."""
+    """A late acknowledge of that message does not affect other messages."""
     with connected(silent, clock) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q", prefetch=2)
         conversation = silent.last
-        consumer._core.intake.request_window()  # as whoever receives does
+        consumer._core.intake.request_window()  # as `receive` would
         conversation.transfer(conversation.receiving_link(), MESSAGE)
         message = consumer.receive(TIMEOUT)
         assert message is not None

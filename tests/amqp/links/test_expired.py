@@ -1,6 +1,6 @@
-"""Messages that expire while they wait in the client, and that their broker would offer again: they must not go round (IF-19).
+"""Tests that messages which expire in the client's buffer are not redelivered in a loop (IF-19).
 
-The client's clock goes an hour ahead when all have arrived, for a time to live counts from then.
+The time to live counts from arrival, so each test moves the client's clock an hour ahead after all messages have arrived.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.worker import config_of
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
 class Leaping(SystemClock):
-    """Goes an hour ahead when it is told to."""
+    """A clock whose wall time jumps an hour ahead when `jump` is called."""
 
     ahead = 0.0
 
@@ -49,14 +49,14 @@ def queue() -> str:
 
 @pytest.fixture
 def leaping(url: str, clock: Leaping) -> Iterator[Connection]:
-    """A connection by that clock."""
+    """A connection that uses the `clock` fixture."""
     places = parse_failover_urls(url, clock=clock)
     with connect_to(places, start=True, request_timeout=TIMEOUT, options=ConnectionOptions()) as one:
         yield one
 
 
 def send(url: str, queue: str) -> None:
-    """Ten messages that have a minute to live, and one that does not expire."""
+    """Send ten messages with a time to live of one minute, and one that does not expire."""
     with jmsclient.connect(url) as connection, connection.create_session() as session:
         session.create_producer(queue, time_to_live=60.0).send_many([str(number) for number in range(10)])
         session.create_producer(queue).send("lasts")
@@ -65,7 +65,7 @@ def send(url: str, queue: str) -> None:
 def test_if_19_receive_drops_expired_messages_once_and_honors_timeout(
     url: str, queue: str, leaping: Connection, clock: Leaping
 ) -> None:
-    """Each was released, came again at once, and so on: 18 000 times in ten seconds, in a `receive(1)`."""
+    """If the client released an expired message, the broker would redeliver it immediately, in an endless loop."""
     with jmsclient.connect(url) as connection:
         connection.create_session().create_producer(queue).send("first")
     consumer = leaping.create_session().create_consumer(queue)

@@ -1,4 +1,4 @@
-"""What goes over the wire and what becomes of what comes: against a scripted peer, frame by frame (IF-23, IF-26)."""
+"""Tests receivers, senders and transactions frame by frame against a scripted peer (IF-23, IF-26)."""
 
 from __future__ import annotations
 
@@ -68,12 +68,12 @@ def error(name: str, said: str = "because") -> bytes:
 
 
 def dispositions(conversation: Conversation) -> list[tuple[int, int, bool, Any]]:
-    """Those of our receivers: first, last, settled, state."""
+    """Return first, last, settled and state of each disposition that the client's receivers sent."""
     return [(one[1], one[2] if one[2] is not None else one[1], one[3], one[4]) for one in conversation.heard(DISPOSITION) if one[0]]
 
 
 def deliver(client: Client, peer: Peer, *messages: bytes, **spec: Any) -> tuple[Any, Any, Link]:
-    """A receiver that has asked for these and got them."""
+    """Open a receiver and deliver these messages to it."""
     receiver, sink = client.receive(**spec)
     receiver.request(len(messages))
     link = peer.last.receiving_link()
@@ -210,7 +210,7 @@ def test_presettled_deliveries_get_no_disposition(peer: Peer, connect: Connect) 
 
 
 def test_if_25_taking_consumer_requests_presettled_transfers(peer: Peer, connect: Connect) -> None:
-    """Read ahead from a destination that is declared non-persistent: settling costs nothing, on neither side."""
+    """Read ahead from a destination that is declared non-persistent needs no dispositions."""
     client = connect(peer.url)
     told: list[str] = []
     unsubscribe = subscribe(lambda event: told.append(event.name))
@@ -232,14 +232,14 @@ def test_if_25_taking_consumer_requests_presettled_transfers(peer: Peer, connect
 
 @pytest.mark.parametrize("provider", ["rabbitmq", "activemq", "generic"])
 def test_if_25_presettling_is_not_requested_if_close_would_lose_messages(peer: Peer, connect: Connect, provider: str) -> None:
-    """One cannot drain, one settles what it has only prepared to send: an orderly close would lose that."""
+    """Some brokers cannot drain, and others settle messages before sending them. A clean close would lose those messages."""
     client = connect(f"{peer.url}?provider={provider}")
     client.receive(takes_all=True)
     assert not peer.last.heard(ATTACH)[-1][3]
 
 
 def test_if_22_every_settlement_has_an_outcome() -> None:
-    """What came is settled by one call in all of the code, and that writes the state that it has to be given."""
+    """Only one call in the backend settles received deliveries, and it always passes a state."""
     found: list[str] = []
     for path in Path(amqp.__file__).parent.rglob("*.py"):
         for call in ast.walk(ast.parse(path.read_text(encoding="utf-8"))):
@@ -270,7 +270,7 @@ def test_stale_settlement_emits_one_event(peer: Peer, connect: Connect) -> None:
     assert all(arrival.settled for arrival in sink.arrivals)
 
 
-# -- messages in many frames, aborted ones, and what is none -------------------------------------------------------------
+# -- multi-frame, aborted and undecodable messages ---------------------------------------------------------------------
 
 
 def test_multi_frame_message_is_reassembled_in_order(peer: Peer, connect: Connect) -> None:
@@ -335,11 +335,11 @@ def test_if_19_undecodable_messages_do_not_stall_consumer(peer: Peer, connect: C
 
 
 def test_if_17_excess_transfers_do_not_reduce_later_credit(peer: Peer, connect: Connect) -> None:
-    """What was too much is not held against what is asked for later: else the two sides drift apart until nothing comes."""
+    """Otherwise the credit counts of the two sides would drift apart until no message arrives."""
     client = connect(peer.url)
     receiver, sink, link = deliver(client, peer, *[MESSAGE] * 2)
     for asked in (1, 3):
-        for _ in range(3):  # nobody asked for these
+        for _ in range(3):  # these transfers exceed the credit
             peer.last.transfer(link, MESSAGE)
         wait_for(sink, link.sent)
         receiver.request(asked)
@@ -374,7 +374,7 @@ def test_if_18_drain_adds_no_credit_and_respects_deadline(peer: Peer, connect: C
 
 @pytest.mark.parametrize("how", ["drain", "close"])
 def test_if_18_ignored_drain_is_repeated(peer: Peer, connect: Connect, how: str) -> None:
-    """As Artemis does with one that comes while it still answers the one before."""
+    """Artemis ignores a drain that arrives while it is answering the previous drain."""
     client = connect(peer.url)
     receiver, _ = client.receive()
     receiver.request(5)
@@ -432,11 +432,11 @@ def test_close_detaches_when_drain_times_out(peer: Peer, connect: Connect) -> No
 
 
 def test_unread_messages_are_returned_by_detach_if_release_is_counted(peer: Peer, connect: Connect) -> None:
-    """ActiveMQ Classic: it counts what is released; a link that is closed gives back uncounted, and in order."""
+    """ActiveMQ Classic counts a release as a delivery. Closing the link returns the messages uncounted and in order."""
     client = connect(f"{peer.url}?provider=activemq")
     receiver, sink, _ = deliver(client, peer, *[MESSAGE] * 4)
     receiver.settle(sink.arrivals[:1], ACCEPT)
-    receiver.settle(sink.arrivals[1:2], RELEASE)  # others are in hand: the link stays, so this is said
+    receiver.settle(sink.arrivals[1:2], RELEASE)  # other messages are unsettled, so this release is sent
     receiver.settle(sink.arrivals[2:], RELEASE)
     receiver.close(client.deadline())
     client.session.flush(client.deadline())
@@ -455,21 +455,21 @@ def test_durable_subscription_is_detached_without_closing(peer: Peer, connect: C
 
 
 def look_up(conversation: Conversation, frame: Frame, source: bytes) -> None:
-    """Answer an attach without a source: with the one that the name stands for, or that there is none."""
+    """Answer a subscription lookup with `source`, or with amqp:not-found if `source` is NULL."""
     link = attach(conversation, frame, source=source)
     if source == NULL:
         conversation.detach(link, error("amqp:not-found"))
 
 
 def test_unsubscribe_without_client_id_looks_up_global_shared_subscription(peer: Peer, connect: Connect) -> None:
-    """The engine cannot say what a link desires, so that is written into its frame; nothing else is changed."""
+    """Only the lookup link has the desired capabilities `shared` and `global`."""
     client = connect(peer.url)
     there = [described(0x28, encode_list([text("t")])), NULL]
     peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, there.pop(0))
     client.session.unsubscribe("s", client.deadline())
     del peer.on[ATTACH]
     first, second = peer.last.heard(ATTACH)
-    for found in (first, second):  # it is looked for again, for a broker that keeps it does not say so
+    for found in (first, second):  # a second lookup detects a broker that silently keeps the subscription
         assert (found[0], found[2], found[5]) == ("s|global", True, None)
         assert found[12] == ["shared", "global"]
     assert peer.last.heard(DETACH)[0][1], "closed, not only detached"
@@ -515,7 +515,7 @@ def test_peer_detach_is_reported_to_sink(peer: Peer, connect: Connect) -> None:
 
 @pytest.mark.parametrize("how", ["detach", "end", "cut"])
 def test_if_18_link_loss_during_drain_raises(peer: Peer, connect: Connect, how: str) -> None:
-    """Nobody knows whether something was on its way: it is not as if nothing was there."""
+    """Messages may have been in flight, so the drain must not report that none were available."""
     client = connect(peer.url)
 
     def lose(conversation: Conversation, frame: Frame) -> None:
@@ -532,7 +532,7 @@ def test_if_18_link_loss_during_drain_raises(peer: Peer, connect: Connect, how: 
     peer.on[FLOW] = lose
     receiver, sink = client.receive(kind="browse")
     receiver.request(5)
-    for _ in range(2):  # the second finds it gone
+    for _ in range(2):  # the second drain finds the link already lost
         with pytest.raises(ConnectionLostError):
             receiver.drain(client.deadline())
     assert sink.arrivals == []
@@ -812,7 +812,7 @@ def test_if_28_session_close_rolls_back_open_transaction(peer: Peer, connect: Co
     assert [payload[-1:] for payload in discharged] == [b"\x41"]
 
 
-# -- time ---------------------------------------------------------------------------------------------------------------
+# -- idle timeouts, cleanup and robustness -----------------------------------------------------------------------------
 
 
 def test_silent_peer_is_detected_by_idle_timeout(peer: Peer, connect: Connect) -> None:
@@ -859,14 +859,14 @@ def test_non_ascii_destination_name_is_sent_unchanged(peer: Peer, connect: Conne
 
 @pytest.mark.parametrize("seed", range(25))
 def test_garbage_after_handshake_ends_connection(peer: Peer, connect: Connect, seed: int) -> None:
-    """Frames with random bytes, wrong sizes or cut ends: the connection ends, told once, and no call waits for ever."""
+    """After a frame with random bytes or a wrong size, the loss is reported once and no call blocks."""
     chance = random.Random(seed)
     client = connect(peer.url)
     _, sink = client.receive()
     body = chance.randbytes(chance.randrange(1, 400))
     size = chance.choice([len(body) + 8, len(body) + 8, 4, 0xFFFFFFFF, 70000])
     header = struct.pack(">IBBH", size, chance.choice([2, 2, 2, 255]), 0, chance.choice([0, 0, 9]))
-    with contextlib.suppress(OSError):  # it may hang up in the middle
+    with contextlib.suppress(OSError):  # the client may close the socket first
         peer.last.socket.sendall(header + body)
         if chance.random() < 0.5:
             peer.last.socket.sendall(described(TRANSFER, encode_list([uint(0), NULL])) + body)
@@ -883,7 +883,7 @@ def test_garbage_after_handshake_ends_connection(peer: Peer, connect: Connect, s
 
 @pytest.mark.rule("IF-14")
 def test_disposition_is_sent_before_new_credit(peer: Peer, connect: Callable[..., Client]) -> None:
-    """Else the broker sends younger messages for it before it has the older ones back, and `recover` changes their order."""
+    """Otherwise the broker would send newer messages before it requeues the older messages, and `recover` would reorder them."""
     client = connect(peer.url)
     receiver, sink = client.receive()
     receiver.request(1)
@@ -899,7 +899,7 @@ def test_disposition_is_sent_before_new_credit(peer: Peer, connect: Callable[...
     client.transport.context.loop.call(give_back_and_ask, None, "both in one turn")
 
     def granted() -> list[Frame]:
-        return [frame for frame in conversation.heard(FLOW) if frame[5] == 1 and frame[6]]  # after the first message
+        return [frame for frame in conversation.heard(FLOW) if frame[5] == 1 and frame[6]]  # credit granted after the first message
 
     conversation.wait_for(lambda: granted() and conversation.heard(DISPOSITION), "no credit, or nothing was given back")
     assert conversation.frames.index(conversation.heard(DISPOSITION)[0]) < conversation.frames.index(granted()[0])
@@ -907,7 +907,7 @@ def test_disposition_is_sent_before_new_credit(peer: Peer, connect: Callable[...
 
 @pytest.mark.rule("IF-9")
 def test_non_durable_subscriber_redelivers_locally_without_detaching(peer: Peer, connect: Callable[..., Client]) -> None:
-    """Closing that link for a moment, as is done for queues, would end the subscription, and lose its messages."""
+    """Reopening the link, as the client does for queues on this broker, would end the subscription and lose its messages."""
     peer.product = "ActiveMQ"
     receiver, sink = connect(peer.url).receive(destination=Topic("t"), kind="topic")
     receiver.request(3)

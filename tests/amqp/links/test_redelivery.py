@@ -1,4 +1,4 @@
-"""What comes again on real brokers, none of which can delay it: the client holds it as long (IF-14, IF-39, TR-67)."""
+"""Tests redelivery on real brokers. None of them can delay a redelivery, so the client does (IF-14, IF-39, TR-67)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import jmsclient
 from jmsclient import AcknowledgeMode, Message
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
 @pytest.fixture
@@ -21,7 +21,7 @@ def queue() -> str:
 
 
 def seen_again(connection: jmsclient.Connection) -> int:
-    """The count of a second delivery, where the broker tells one."""
+    """Return the expected delivery count of a second delivery, or -1 if the broker reports no count."""
     return -1 if connection.capabilities.delivery_count == "none" else 2
 
 
@@ -82,8 +82,7 @@ def test_closing_consumer_cancels_redelivery_delay(connection: jmsclient.Connect
 @pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("prefetch", [None, 1])
 def test_failing_listener_is_retried_with_backoff(connection: jmsclient.Connection, queue: str, prefetch: int | None) -> None:
-    """With a window of one, what is behind it waits, unless the broker cannot take demand back; where it does not count, the client
-    does."""
+    """With `prefetch=1`, later messages wait if the broker can drain. If the broker does not count deliveries, the client does."""
     heard: queues.Queue[tuple[str, float]] = queues.Queue()
 
     def listen(message: Message) -> None:
@@ -106,7 +105,7 @@ def test_failing_listener_is_retried_with_backoff(connection: jmsclient.Connecti
 
 @pytest.mark.rule("IF-14")
 def test_recovered_messages_are_redelivered_first_and_in_order(connection: jmsclient.Connection, queue: str) -> None:
-    """Whatever was prefetched; where the broker can take demand back. Each round is a race that one broker in two lost."""
+    """The order holds for any prefetch if the broker can drain. The test repeats because it checks a race."""
     for number in range(15 if connection.capabilities.drain != "no" else 0):
         where = f"{queue}.{number}"
         session = connection.create_session(AcknowledgeMode.CLIENT)

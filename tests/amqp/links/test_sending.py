@@ -1,4 +1,4 @@
-"""What became of which message, however many are under way; long messages, which reach the peer whole (IF-30)."""
+"""Tests that outcomes are matched to the right sent messages, and that large messages arrive intact (IF-30)."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def decide(peer: Peer, number: int, outcome: bytes) -> None:
 
 
 def silent(conversation: Conversation, frame: Frame) -> None:
-    """The peer says nothing of what it got."""
+    """Ignore a transfer, so that it is never confirmed."""
 
 
 def test_if_30_outcomes_match_messages_after_timed_out_send(peer: Peer, connect: Connect) -> None:
@@ -99,7 +99,7 @@ def test_incremental_credit_keeps_order_and_identifies_rejected_message(peer: Pe
 
 @pytest.mark.parametrize(("size", "count"), [(3000, 150), (10_000, 150), (200_000, 7)], ids=["whole", "long", "many frames"])
 def test_large_messages_arrive_intact_and_in_order(peer: Peer, connect: Connect, size: int, count: int) -> None:
-    """More of them than go to the socket at once, and of some more than a frame has room for."""
+    """The messages exceed one socket write, and the largest also exceed one frame."""
     peer.credit = 1000
     got: list[bytes] = []
     parts: list[bytes] = []
@@ -126,7 +126,7 @@ def test_large_messages_arrive_intact_and_in_order(peer: Peer, connect: Connect,
 
 
 def test_messages_reported_unsent_never_reach_stalled_peer(peer: Peer, connect: Connect) -> None:
-    """There is credit for all, and no room in the socket: past the deadline the rest stays here."""
+    """The link has enough credit, but the socket is full. Messages that are unwritten at the deadline are never sent."""
     peer.credit = 1000
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
@@ -163,7 +163,7 @@ def test_messages_reported_unsent_never_reach_stalled_peer(peer: Peer, connect: 
 
 
 def test_if_30_large_batch_is_written_in_chunks(peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Outcomes of the first are read before the last are written, and all come out well and in order."""
+    """The client reads the first outcomes before it writes the last messages, and the order is kept."""
     monkeypatch.setattr(sending, "MAX_WRITE_BYTES", 3000)
     peer.credit = 1000
     client = connect(peer.url)

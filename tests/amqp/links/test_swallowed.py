@@ -1,6 +1,6 @@
-"""The broker's answer is lost on its way: nobody knows what happened, and the client says so. IF-28.
+"""Tests that the client reports an unknown outcome when network traffic is lost (IF-28).
 
-A proxy before a real broker swallows what that says, or lets it through slowly.
+A proxy in front of a real broker drops or slows the traffic.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from jmsclient.errors import ConnectionLostError, SendError, TransactionInDoubtE
 from tests.support.brokers.proxy import Proxy
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 TIME_OUT = 2.0
 
 Behind = Callable[[str], Proxy]
@@ -33,7 +33,7 @@ def queue() -> str:
 
 @pytest.fixture
 def link_back() -> Iterator[threading.Event]:
-    """The link is there again."""
+    """An event that is set when the client has reconnected."""
     found = threading.Event()
     end = events.subscribe(lambda event: found.set() if event.name == "link_back" else None)
     yield found
@@ -41,7 +41,7 @@ def link_back() -> Iterator[threading.Event]:
 
 
 def left(url: str, *queues: str) -> list[str | None]:
-    """What the broker has, read to a mark that is sent now."""
+    """Return the bodies that remain on the queues, by sending an end marker and receiving up to it."""
     found: list[str | None] = []
     with jmsclient.connect(url) as connection:
         for one in queues:
@@ -63,7 +63,7 @@ def sent_in_doubt(producer: Any, *bodies: str) -> SendError:
 def test_send_with_lost_confirmation_is_in_doubt_and_not_repeated(
     url: str, queue: str, behind: Behind, link_back: threading.Event
 ) -> None:
-    """The broker has it, and nobody has heard so: it is in doubt, and it is not sent again over the next link."""
+    """The broker has the messages, but the client cannot tell, so it must not resend them after the reconnect."""
     proxy = behind(url)
     with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         producer = connection.create_session().create_producer(queue)
@@ -108,7 +108,7 @@ def test_send_confirmation_timeout_is_in_doubt(url: str, queue: str, behind: Beh
 
 
 def swallowed(proxy: Proxy, direction: Any = "from the broker") -> None:
-    """Something was."""
+    """Wait until the proxy has dropped data in this direction."""
     end = time.monotonic() + TIMEOUT
     while not proxy.swallowed[direction]:
         assert time.monotonic() < end, f"nothing came {direction}"
@@ -116,7 +116,7 @@ def swallowed(proxy: Proxy, direction: Any = "from the broker") -> None:
 
 
 def in_transaction(connection: Connection, queue: str) -> tuple[Any, Any]:
-    """A session with m1 received and r1 sent, and its consumer."""
+    """Return a transacted session that has received m1 and sent r1, and its consumer."""
     session = connection.create_session(AcknowledgeMode.TRANSACTED)
     consumer = session.create_consumer(f"{queue}.m")
     message = consumer.receive(TIMEOUT)
@@ -134,7 +134,7 @@ def transactional(connection: Connection) -> bool:
 def test_commit_without_response_is_in_doubt(
     url: str, queue: str, behind: Behind, link_back: threading.Event, direction: Any
 ) -> None:
-    """(a): an error of its own within about the time-out; r1 is there exactly if m1 is gone; commit again sends nothing again."""
+    """The commit fails at the timeout. r1 is sent if and only if m1 is consumed, and a second commit repeats nothing."""
     proxy = behind(url)
     with jmsclient.connect(proxy.url, request_timeout=TIME_OUT) as connection:
         if not transactional(connection):
@@ -149,7 +149,7 @@ def test_commit_without_response_is_in_doubt(
         assert TIME_OUT - 0.1 < time.monotonic() - start < TIME_OUT + 10
         proxy.heal()
         assert link_back.wait(TIMEOUT)
-        session.commit()  # of nothing
+        session.commit()  # commits an empty transaction
         again = consumer.receive(1.0)
         if again is not None:
             assert again.text == "m1"
@@ -165,7 +165,7 @@ def test_connection_loss_during_commit_is_in_doubt(url: str, queue: str, behind:
     with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         if not transactional(connection):
             return
-        with connection.create_session() as first:  # closed by now: the answer to that is not what is to be swallowed
+        with connection.create_session() as first:  # close it now, so that the proxy does not drop that response
             first.create_producer(f"{queue}.m").send("m1")
         session, _ = in_transaction(connection, queue)
         proxy.swallow("from the broker")
@@ -179,8 +179,7 @@ def test_connection_loss_during_commit_is_in_doubt(url: str, queue: str, behind:
 
 
 def test_receive_resumes_after_silent_connection_loss(url: str, queue: str, behind: Behind) -> None:
-    """(a): noticed by the idle time-out; a receive that waits goes on over the next link, and what was not acknowledged comes
-    back."""
+    """The idle timeout detects the loss. The waiting receive continues after the reconnect and gets the unacknowledged message."""
     proxy = behind(url)
     through = f"{proxy.url}{'&' if '?' in proxy.url else '?'}idle_timeout=2"
     with jmsclient.connect(url) as direct, jmsclient.connect(through, request_timeout=TIMEOUT) as connection:
@@ -206,13 +205,13 @@ def test_receive_resumes_after_silent_connection_loss(url: str, queue: str, behi
 
 
 def test_slow_listener_does_not_cause_idle_timeout(url: str, queue: str) -> None:
-    """(b): heartbeats go on both ways while it runs; the message is acknowledged once, over the same link."""
+    """Heartbeats continue while the listener runs, and the message is acknowledged on the same connection."""
     lost: list[str] = []
     end = events.subscribe(lambda event: lost.append(event.name) if event.name == "link_lost" else None)
     done = threading.Event()
 
     def listener(message: Message) -> None:
-        threading.Event().wait(5.0)  # what takes long is what is tested
+        threading.Event().wait(5.0)  # longer than the idle timeout
         done.set()
 
     with jmsclient.connect(f"{url}{'&' if '?' in url else '?'}idle_timeout=2") as connection:
@@ -226,7 +225,7 @@ def test_slow_listener_does_not_cause_idle_timeout(url: str, queue: str) -> None
 
 
 def test_large_message_survives_receive_timeout_on_slow_network(url: str, queue: str, behind: Behind) -> None:
-    """A receive that ends while it is still arriving gives None, and the next gives all of it."""
+    """A receive that times out during the transfer returns None, and the next receive returns the whole message."""
     proxy = behind(url)
     large = secrets.token_bytes(2 << 20)
     with jmsclient.connect(url, request_timeout=60.0) as direct:
@@ -248,18 +247,18 @@ def test_large_message_survives_receive_timeout_on_slow_network(url: str, queue:
 
 
 def test_if_18_lost_drain_redelivers_buffer_in_order_uncounted(url: str, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The link is given up, what waits in the buffer goes back uncounted and in order, and comes over another link."""
+    """The client detaches the link, releases its buffer, and receives the messages again on a new link."""
     texts = [str(number) for number in range(5)]
     with jmsclient.connect(f"{url}{'&' if '?' in url else '?'}drain_timeout=1") as connection:
         if connection.capabilities.drain == "no":
             return
         consumer = connection.create_session().create_consumer(queue, prefetch=10)
         connection.create_session().create_producer(queue).send_many(texts)
-        consumer._core.intake.request_window()  # as whoever receives does
+        consumer._core.intake.request_window()  # as `receive` would
         wait_until(lambda: consumer.read_ahead.buffered_messages == len(texts))
         with monkeypatch.context() as patched:
             patched.setattr("jmsclient_amqp.engine.receiving.ReceivingLink.drain", lambda link: None)
-            consumer._core.intake.drain(None)  # as a receive does that finds nothing
+            consumer._core.intake.drain(None)  # as `receive` does when the buffer is empty
         found = [consumer.receive(TIMEOUT) for _ in texts]
         assert [one.text for one in found if one is not None] == texts
         assert {one.delivery_count for one in found if one is not None} in ({1}, {-1})

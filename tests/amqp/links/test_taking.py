@@ -1,4 +1,4 @@
-"""Read ahead from queues that are declared non-persistent, on real brokers: an orderly end loses what its policy says, no more."""
+"""Tests on real brokers that closing a read ahead consumer of a non-persistent queue loses only what its close policy allows."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ import jmsclient
 from jmsclient import AcknowledgeMode, Connection, Message, MessageConsumer, Queue
 from tests.support.waiting import TIMEOUT
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 COUNT = 300
 OPTIONS = jmsclient.ConsumerOptions(read_ahead_messages=100)
@@ -24,13 +24,13 @@ def declared(policy: str) -> Queue:
 
 
 def fill(connection: Connection, queue: Queue) -> None:
-    """The destination's persistence wins over the producer's."""
+    """Send COUNT messages. They are non-persistent, because the destination's setting overrides the producer's."""
     with connection.create_session() as session:
         session.create_producer(queue, persistent=True).send_many(str(number) for number in range(COUNT))
 
 
 def left(connection: Connection, queue: Queue) -> list[int]:
-    """What the broker still has: up to a mark that is sent now."""
+    """Return the numbers that remain on the queue, by sending an end marker and receiving up to it."""
     plain = Queue(queue.name)
     with connection.create_session() as session:
         session.create_producer(plain, persistent=False).send("end")
@@ -152,7 +152,7 @@ def test_if_9_session_close_accounts_for_every_message(connection: Connection) -
 
 
 def test_at_most_once_close_loses_bounded_number_of_messages(connection: Connection) -> None:
-    """More than the credit arrive without any settlement; what waits at close is gone, and the report has its number."""
+    """The consumer receives more than its prefetch without settling. Close discards the buffer and reports its size."""
     queue = Queue(f"live.{secrets.token_hex(6)}")
     with connection.create_session() as session:
         session.create_producer(queue, persistent=False).send_many(str(number) for number in range(50))

@@ -1,6 +1,6 @@
-"""Windows and acknowledgement over AMQP: what is asked for, what goes back and when, on real brokers and frame by frame.
+"""Tests prefetch windows and acknowledgement over AMQP, on real brokers and against a scripted peer.
 
-Rules IF-17, IF-20, IF-21, IF-39; RA-13, RA-14.
+Rules IF-17, IF-20, IF-21, IF-39, RA-13 and RA-14.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from tests.support.amqp.peer import DISPOSITION, Conversation, Peer
 from tests.support.amqp.transport import Client, wait_for
 from tests.support.waiting import TIMEOUT, wait_until
 
-pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
+pytestmark = pytest.mark.timeout(300)  # the first test may have to download the broker
 
 
 @pytest.fixture
@@ -36,7 +36,7 @@ def numbers(consumer: MessageConsumer, count: int) -> list[int]:
     return [int(str(one.text)) for one in found if one is not None]
 
 
-# -- windows, on brokers ------------------------------------------------------------------------------------------------
+# -- prefetch windows on real brokers ----------------------------------------------------------------------------------
 
 
 @pytest.mark.real
@@ -47,7 +47,7 @@ def test_if_17_credit_plus_buffer_stays_within_prefetch(connection: Connection, 
     most, over = [0], threading.Event()
 
     def watch() -> None:
-        while not over.wait(0.0005):  # a thread that never waits would keep the others waiting, 5 ms at each turn
+        while not over.wait(0.0005):  # a busy loop would hold the GIL for 5 ms at a time
             counters = consumer._core.intake.counters
             most[0] = max(most[0], counters.granted + counters.buffered)
 
@@ -56,13 +56,13 @@ def test_if_17_credit_plus_buffer_stays_within_prefetch(connection: Connection, 
     assert numbers(consumer, 300) == list(range(300))
     over.set()
     watching.join(TIMEOUT)
-    beyond = window if "rabbitmq" in connection.metadata.provider_name.lower() else 0  # it sends a few more than it was asked for
+    beyond = window if "rabbitmq" in connection.metadata.provider_name.lower() else 0  # RabbitMQ exceeds its credit slightly
     assert 0 < most[0] <= window + beyond
 
 
 @pytest.mark.real
 def test_if_17_zero_prefetch_grants_credit_only_during_receive(connection: Connection, queue: str) -> None:
-    """And taken back when it ends: two consumers, each gets what it asked for, none holds what the other could have."""
+    """The credit is withdrawn when the receive ends, so neither consumer holds a message that the other could receive."""
     session = connection.create_session()
     one, other = (session.create_consumer(queue, prefetch=0) for _ in range(2))
     assert one.receive(0.0) is None
@@ -77,7 +77,7 @@ def test_if_17_zero_prefetch_grants_credit_only_during_receive(connection: Conne
 
 @pytest.mark.real
 def test_if_20_unread_prefetch_is_requeued_in_order(connection: Connection, queue: str) -> None:
-    """Classic now and then gives some that were behind it first, whatever we wait for."""
+    """ActiveMQ Classic sometimes delivers later messages first, so its order is not checked."""
     fill(connection, queue, 30)
     session = connection.create_session()
     found: list[int] = []
@@ -102,7 +102,7 @@ def test_if_20_unread_prefetch_is_requeued_in_order(connection: Connection, queu
 def test_if_20_stopped_connection_keeps_buffered_messages(connection: Connection, queue: str) -> None:
     fill(connection, queue, 10)
     consumer = connection.create_session().create_consumer(queue, prefetch=5)
-    consumer._core.intake.request_window()  # as whoever receives does
+    consumer._core.intake.request_window()  # as `receive` would
     wait_until(lambda: consumer.read_ahead.buffered_messages == 5)
     connection.stop()
     assert consumer.receive(0.0) is None
@@ -113,13 +113,13 @@ def test_if_20_stopped_connection_keeps_buffered_messages(connection: Connection
 
 @pytest.mark.real
 def test_if_21_idle_consumer_releases_buffered_messages(connection: Connection, queue: str) -> None:
-    """RA-13: others get what a consumer keeps and does not take, also where that raises its count; the event names it."""
+    """Other consumers get the messages even if the release raises the delivery count. An event names the queue (RA-13)."""
     fill(connection, queue, 5)
     heard: list[events.Event] = []
     end = events.subscribe(heard.append)
     session = connection.create_session()
     idle = session.create_consumer(queue, options=ConsumerOptions(idle_timeout=0.3))
-    idle._core.intake.request_window()  # as whoever receives does
+    idle._core.intake.request_window()  # as `receive` would
     wait_until(lambda: idle.read_ahead.buffered_messages == 5)
     with connection.create_session() as another, another.create_consumer(queue) as other:
         taken = [other.receive(TIMEOUT) for _ in range(5)]
@@ -131,7 +131,7 @@ def test_if_21_idle_consumer_releases_buffered_messages(connection: Connection, 
     end()
 
 
-# -- acknowledgement, on brokers ----------------------------------------------------------------------------------------
+# -- acknowledgement on real brokers -----------------------------------------------------------------------------------
 
 
 def left(url: str, queue: str) -> list[int]:
@@ -196,12 +196,12 @@ def test_if_39_individual_acknowledge_covers_only_one_message(url: str, queue: s
     assert left(url, queue) == []
 
 
-# -- acknowledgement, frame by frame ------------------------------------------------------------------------------------
+# -- acknowledgement against a scripted peer ---------------------------------------------------------------------------
 
 
 def served(peer: Peer, consumer: MessageConsumer, count: int) -> Conversation:
     conversation = peer.last
-    consumer._core.intake.request_window()  # as whoever receives does
+    consumer._core.intake.request_window()  # as `receive` would
     link = conversation.receiving_link()
     for number in range(count):
         conversation.transfer(link, described(0x77, text(str(number))))
@@ -210,7 +210,7 @@ def served(peer: Peer, consumer: MessageConsumer, count: int) -> Conversation:
 
 
 def settled(conversation: Conversation) -> int:
-    """How many the client has settled."""
+    """Return the number of deliveries that the client has settled."""
     return sum((one[2] if one[2] is not None else one[1]) - one[1] + 1 for one in conversation.heard(DISPOSITION) if one[0])
 
 
@@ -269,7 +269,7 @@ def test_if_39_dups_ok_batches_accepts_and_flushes_before_waiting(peer: Peer) ->
 
 
 def test_if_17_rabbitmq_gets_new_credit_only_after_outstanding_credit_is_used(peer: Peer, connect: Callable[..., Client]) -> None:
-    """RabbitMQ 3 gives new credit in full, whatever is on its way: it sent four where one and then two were asked for."""
+    """RabbitMQ 3 ignores transfers in flight when it gets new credit. It sent four messages for requests of one and two."""
     client = connect(f"{peer.url}?provider=rabbitmq")
     receiver, sink = client.receive()
     receiver.request(1)

@@ -1,4 +1,4 @@
-"""`jmsclient probe` on the brokers of CI: each does what its file in the documentation says, and keeps nothing of ours."""
+"""Tests that `jmsclient probe` reproduces the documented measurements of each real broker and cleans up after itself."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def probe(url: str, **request: Any) -> ProbeReport:
 
 
 def marked(connection: jmsclient.Connection) -> int:
-    """How many messages of any measurement are on the error queue of all."""
+    """Return the number of probe messages on the shared dead letter queue."""
     return sum("jmsclient_probe" in one.properties for one in connection.create_session().create_browser("DLQ"))
 
 
@@ -47,7 +47,7 @@ def test_probe_results_match_documented_measurements(
     assert [one.name for one in report.findings] == [*expected]
     for one in report.findings:
         again = Finding(name=one.name, question="", measured=one.measured, assumed=expected[one.name], observation=one.observation)
-        careful = one.is_conservative or again.is_conservative  # what happens now and then did not, or did not then
+        careful = one.is_conservative or again.is_conservative  # an intermittent quirk may show in only one measurement
         assert one.measured == expected[one.name] or careful, one
         assert not one.differs, one
     assert len(report.leftovers) == {"classic": 1, "rabbitmq": 2}.get(broker, 0), report.leftovers
@@ -55,11 +55,11 @@ def test_probe_results_match_documented_measurements(
 
 @pytest.mark.slow
 def test_probe_enables_features_of_unknown_broker(artemis_url: str, tmp_path: Path) -> None:
-    """Taken for one that nobody knows, it offers no selectors and no transactions until it is measured."""
+    """With the generic profile, selectors and transactions are unavailable until the broker has been measured."""
     unknown = f"{artemis_url}?provider=generic"
     with jmsclient.connect(unknown) as connection, pytest.raises(UnsupportedFeatureError):
         connection.create_session().create_consumer("live.unknown", "n = 1")
-    with jmsclient.connect(artemis_url) as connection:  # an error queue that is everybody's
+    with jmsclient.connect(artemis_url) as connection:  # the error queue also holds another application's message
         stranger = connection.create_session().create_producer("DLQ").send("somebody's")
         before = marked(connection)
     report = probe(unknown, error_queue="DLQ")

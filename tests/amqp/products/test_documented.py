@@ -1,4 +1,4 @@
-"""Brokers that cannot run in a test, played by a peer that behaves as their makers say (IF-11, IF-26)."""
+"""Tests brokers that cannot run in a test, using a scripted peer that follows their documentation (IF-11, IF-26)."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ ROWS: list[tuple[str, str, int]] = [
     ("service-bus", "orders", 4),
     ("solace", "queue://orders", 4),
 ]
-"""The provider, the address that it wants, and what becomes of a count of 3 that it sends."""
+"""The provider, its address for the queue, and the delivery count that results from a header count of 3."""
 
 
 @pytest.mark.parametrize(("provider", "address", "count"), ROWS, ids=[row[0] for row in ROWS])
 def test_queue_address_and_delivery_count_follow_product_profile(peer: Peer, provider: str, address: str, count: int) -> None:
-    """Without the capability `queue`, IBM MQ takes the name for that of a topic."""
+    """Without the capability `queue`, IBM MQ treats the address as a topic."""
     sources: list[Any] = []
 
     def attach(conversation: Conversation, frame: Frame) -> None:
@@ -36,7 +36,7 @@ def test_queue_address_and_delivery_count_follow_product_profile(peer: Peer, pro
     with jmsclient.connect(peer.url) as connection:
         consumer = connection.create_session().create_consumer("queue:///orders")
         header = described(0x70, encode_list([TRUE, b"\x40", b"\x40", b"\x40", uint(3)]))
-        consumer._core.intake.request_window()  # as whoever receives does
+        consumer._core.intake.request_window()  # as `receive` would
         peer.last.transfer(peer.last.receiving_link(), header + described(0x77, text("a")))
         message = consumer.receive(TIMEOUT)
     assert message is not None

@@ -1,4 +1,4 @@
-"""Service Bus, redirects and RabbitMQ 4.3's consumer timeout, played by a scripted peer from their documentation."""
+"""Tests Service Bus, redirects and RabbitMQ 4.3's consumer timeout, using a scripted peer that follows their documentation."""
 
 import threading
 import time

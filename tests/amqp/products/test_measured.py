@@ -1,4 +1,4 @@
-"""The file of `?capabilities=FILE`: what it changes, and what is said where it is wrong."""
+"""Tests the file named by `?capabilities=FILE`: its effect on the profile, and the errors for an invalid file."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Which row a broker gets, what is offered and overridden, and which engine is accepted."""
+"""Tests the selection of a product profile, and the capabilities, outcomes, link names and addresses that follow from it."""
 
 from __future__ import annotations
 
@@ -73,8 +73,10 @@ def test_modified_outcome_is_not_sent_if_unsupported(verb: Verb) -> None:
 @pytest.mark.parametrize("verb", [Verb.EXPIRE, Verb.RETRY_ELSEWHERE])
 @pytest.mark.parametrize("product", PROFILES, ids=lambda product: product.provider)
 def test_if_19_undeliverable_here_is_sent_only_if_supported(verb: Verb, product: profiles.ProductProfile) -> None:
-    """The settlement table, "expired locally": modified(failed, undeliverable-here), which some defer or do not know. Released, it
-    would come again at once; accepted, its time is over."""
+    """Some brokers defer or do not support modified(failed, undeliverable-here).
+
+    On those brokers an expired message is accepted, because a released message would be redelivered immediately.
+    """
     state = state_of(Outcome(verb=verb), product)
     if product.supports_undeliverable_here:
         assert state == modified(failed=True, undeliverable=True)
@@ -84,7 +86,7 @@ def test_if_19_undeliverable_here_is_sent_only_if_supported(verb: Verb, product:
 
 
 def test_service_bus_is_detected_by_host_name() -> None:
-    """It does not say its name."""
+    """Service Bus does not send its product name."""
     url = "amqps://shop.servicebus.windows.net"
     assert parse_endpoint(parse_url(url)).provider == "service-bus"
     assert parse_endpoint(parse_url(f"{url}?provider=generic")).provider == "generic"

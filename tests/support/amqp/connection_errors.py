@@ -30,7 +30,7 @@ def connect(url: str, timeout: float = TIMEOUT) -> Transport:
 
 
 def refused(url: str, timeout: float = TIMEOUT) -> JmsClientError:
-    """The error of a connect, which must come in time, leave no thread and no password."""
+    """Return the error of a failed connect. Assert that it is raised in time, leaves no thread and shows no password."""
     before = set(threading.enumerate())
     start = time.monotonic()
     with pytest.raises(JmsClientError) as caught:
@@ -50,7 +50,7 @@ def refused(url: str, timeout: float = TIMEOUT) -> JmsClientError:
 
 @contextlib.contextmanager
 def server(serve: Callable[[socket.socket], None]) -> Iterator[int]:
-    """Something that listens and serves one connection so."""
+    """Listen on a free port, pass one connection to `serve`, and yield the port."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
 
         def run() -> None:
@@ -70,7 +70,7 @@ def says(data: bytes, *, then_stays: bool = False) -> Callable[[socket.socket], 
         connection.sendall(data)
         connection.settimeout(5)
         with contextlib.suppress(OSError):
-            while connection.recv(4096) and then_stays:  # what was said is not read any more by a closed socket
+            while connection.recv(4096) and then_stays:  # closing with unread data would reset the connection
                 pass
 
     return serve

@@ -1,4 +1,4 @@
-"""A client's engine and a server's, joined in memory, with what tests do with them in a few words."""
+"""Connects a client engine and a server engine in memory."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _head = Struct(">IBBH")
 
 
 def said(engine: Engine) -> bytes:
-    """All that it has to say now."""
+    """Return and consume all the bytes that the engine has to send."""
     data = b""
     while (pending := engine.pending()) is not None:
         data += bytes(pending)
@@ -28,7 +28,7 @@ def said(engine: Engine) -> bytes:
 
 
 def frames(data: bytes) -> Iterator[tuple[int, Performative | None, bytes]]:
-    """Channel, performative and payload of each; None of a heartbeat."""
+    """Yield the channel, performative and payload of each frame. The performative of a heartbeat is None."""
     at = len(HEADER) if data.startswith(HEADER) else 0
     while at < len(data):
         size, offset, _, channel = _head.unpack_from(data, at)
@@ -42,7 +42,7 @@ def frames(data: bytes) -> Iterator[tuple[int, Performative | None, bytes]]:
 
 
 class Pair:
-    """Opened. `heard` is what the server's engine was sent, frame by frame, and what the client's was."""
+    """Two engines with an open connection. `to_server` and `to_client` record the frames in each direction."""
 
     def __init__(self, *, client: dict[str, Any] | None = None, server: dict[str, Any] | None = None) -> None:
         self.client = Engine(**({"container": "client", "hostname": "localhost"} | (client or {})))
@@ -54,7 +54,7 @@ class Pair:
         self.run()
 
     def run(self) -> list[EngineEvent]:
-        """Carry bytes until both are silent; what the client's engine tells. The server's events are left for `served`."""
+        """Exchange bytes until both engines are idle, and return the client's events. The server's events stay queued."""
         while True:
             there, back = said(self.client), said(self.server)
             if not there and not back:
@@ -65,12 +65,12 @@ class Pair:
             self.client.receive(back)
 
     def served(self, what: EventType) -> Any:
-        """The one thing of the server's that this has happened to."""
+        """Return the only server endpoint that has an event of this type."""
         (found,) = [event.endpoint for event in self.server.events() if event.type is what]
         return found
 
     def session(self) -> tuple[Session, Session]:
-        """Begun by the client; both ends of it."""
+        """Begin a session from the client, and return its client and server ends."""
         self.server.events()
         ours = self.client.session()
         self.run()
@@ -80,12 +80,12 @@ class Pair:
         return ours, theirs
 
     def receiver(self, session: Session | None = None, name: str = "in", *, credit: int = 0) -> tuple[ReceivingLink, SendingLink]:
-        """A link on which the client receives; both ends of it."""
+        """Attach a link on which the client receives, and return its client and server ends."""
         link = (session or self.session()[0]).receiver(name, Source("queue"), Target(name))
         return link, self._answered(link, credit)
 
     def sender(self, session: Session | None = None, name: str = "out", *, credit: int = 0) -> tuple[SendingLink, ReceivingLink]:
-        """A link on which the client sends; both ends of it."""
+        """Attach a link on which the client sends, and return its client and server ends."""
         link = (session or self.session()[0]).sender(name, Source(name), Target("queue"))
         return link, self._answered(link, credit)
 
@@ -102,18 +102,18 @@ class Pair:
         return theirs
 
     def last(self, kind: type[Any], *, to_client: bool = False) -> Any:
-        """The last frame of that kind."""
+        """Return the last performative of this type."""
         heard = self.to_client if to_client else self.to_server
         return next(one for _, one, _ in reversed(heard) if isinstance(one, kind))
 
 
 def bodies(link: ReceivingLink) -> list[bytes]:
-    """Of all messages that it has."""
+    """Take all received messages from the link and return their bodies."""
     return [message for run in link.take().runs for message in run.messages]
 
 
 def settle_all(link: ReceivingLink, state: DeliveryState = ACCEPT) -> list[bytes]:
-    """Take all messages and settle them; their bodies."""
+    """Take and settle all received messages, and return their bodies."""
     found: list[bytes] = []
     for first, messages, _ in link.take().runs:
         found += messages
@@ -122,5 +122,5 @@ def settle_all(link: ReceivingLink, state: DeliveryState = ACCEPT) -> list[bytes
 
 
 def raw(performative: Performative, payload: bytes = b"", channel: int = 0) -> bytes:
-    """One frame of a peer that says what it likes."""
+    """Return the bytes of one frame, without any protocol checks."""
     return frame(channel, encode_composite(performative) + payload)

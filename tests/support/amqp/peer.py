@@ -1,8 +1,8 @@
-"""A broker of a few hundred lines that says exactly what a test wants said, frame by frame, and keeps what it heard.
+"""A scripted AMQP 1.0 broker that records the frames it receives and lets a test control the frames it sends.
 
-It speaks AMQP 1.0 with SASL over one TCP port of the loopback interface, a thread a connection. By itself it answers open,
-begin, attach (granting credit to senders), transfers (accepted), drains, coordinators, detach, end and close; a test changes
-`on` for what it wants otherwise, or sends frames of its own.
+The peer listens on a loopback port, supports SASL and uses one thread per connection. By default it answers open, begin, attach,
+detach, end and close, grants credit to senders, accepts transfers, completes drains and acts as a transaction coordinator. A test
+overrides a response through `Peer.on`, or sends its own frames.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ACCEPTED = b"\x00\x53\x24\x45"
 
 @dataclass
 class Frame:
-    """One frame as it was heard."""
+    """A frame that the peer received."""
 
     channel: int
     code: int
@@ -39,7 +39,7 @@ class Frame:
 
 
 def encoded(value: Any) -> bytes:
-    """For sending back what was heard."""
+    """Encode a decoded value again, so that the peer can echo it."""
     if value is None:
         return NULL
     if isinstance(value, bool):
@@ -75,27 +75,27 @@ def ushort(value: int) -> bytes:
 
 @dataclass
 class Link:
-    """One link as the peer sees it."""
+    """The peer's state of a link."""
 
     channel: int
     handle: int
     name: str
     is_receiver: bool
-    """Its client receives: we send to it."""
+    """Whether the client is the receiver."""
     limit: int = 0
-    """So many may be sent in all."""
+    """The total number of messages that the client's credit allows."""
     sent: int = 0
     settled: bool = False
 
     @property
     def credit(self) -> int:
-        """Worked out anew: one thread may hear of credit while another sends."""
+        """The remaining credit. It is computed on each access, because one thread may update `limit` while another sends."""
         return self.limit - self.sent
 
 
 @dataclass
 class Conversation:
-    """One connection. `frames` is what was heard, in order; `links` by (channel, handle)."""
+    """One client connection. `frames` lists the received frames in order, and `links` is keyed by (channel, handle)."""
 
     peer: Peer
     socket: socket.socket
@@ -104,7 +104,7 @@ class Conversation:
     delivered: int = 0
     ended: bool = False
     over: set[int] = field(default_factory=set)
-    """Channels whose session we ended."""
+    """The channels whose session the peer has ended."""
 
     def send(self, channel: int, code: int, *fields: bytes, payload: bytes = b"") -> None:
         body = described(code, encode_list(list(fields))) + payload
@@ -112,7 +112,7 @@ class Conversation:
             self.socket.sendall(struct.pack(">IBBH", len(body) + 8, 2, 0, channel) + body)
 
     def transfer(self, link: Link, message: bytes, *, more: bool = False, first: bool = True, aborted: bool = False) -> None:
-        """One transfer frame: of a new delivery, or a further one of the last."""
+        """Send one transfer frame, which starts a new delivery if `first` is true and otherwise continues the last delivery."""
         if first:
             self.delivered += 1
             link.sent += 1
@@ -125,7 +125,7 @@ class Conversation:
         )  # fmt: skip
 
     def detach(self, link: Link, error: bytes) -> None:
-        """Close a link of ours, whatever the client thinks of it."""
+        """Close a link from the peer's side with this error."""
         self.links.pop((link.channel, link.handle), None)
         self.send(link.channel, DETACH, uint(link.handle), TRUE, error)
 
@@ -146,7 +146,7 @@ class Conversation:
         return found
 
     def receiving_link(self) -> Link:
-        """The link that the client receives on, once it has given credit."""
+        """Wait until the client has a receiving link with credit, and return that link."""
         found: Link = self.wait_for(
             lambda: next((link for link in self.links.values() if link.is_receiver and link.credit > 0), None), "no credit came"
         )
@@ -154,8 +154,11 @@ class Conversation:
 
 
 class Peer:
-    """A context manager. `on` maps a performative's code to a function that answers it instead of the built-in answer; `offers`
-    is what it says in its open frame."""
+    """The scripted broker, used as a context manager.
+
+    `on` maps a performative code to a function that replaces the default response. `offers` lists the capabilities in the open
+    frame.
+    """
 
     def __init__(self, *, mechanisms: tuple[str, ...] = ("PLAIN", "ANONYMOUS"), idle_timeout: int | None = None) -> None:
         self.on: dict[int, Callable[[Conversation, Frame], object]] = {}
@@ -171,7 +174,7 @@ class Peer:
         self.credentials: list[tuple[str, bytes]] = []
         self.sasl_code = 0
         self.header = AMQP
-        """What it answers to the header that follows the log in."""
+        """The protocol header that the peer sends after SASL."""
         self.conversations: list[Conversation] = []
         self._server = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._server.getsockname()[1]
@@ -193,7 +196,7 @@ class Peer:
     def __exit__(self, *_: object) -> None:
         self._server.close()
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=1):
-            pass  # wakes an accept that did not notice
+            pass  # wakes a blocked accept
         for one in self.conversations:
             with contextlib.suppress(OSError):
                 one.socket.shutdown(socket.SHUT_RDWR)
@@ -245,7 +248,7 @@ class Peer:
         connection.sendall(self.header)
 
     def _frame(self, connection: socket.socket) -> Frame | None:
-        """The next frame; None for a heartbeat."""
+        """Read the next frame. Return None for a heartbeat."""
         size, offset, _, channel = struct.unpack(">IBBH", _exactly(connection, 8))
         data = _exactly(connection, size - 8)[offset * 4 - 8 :]
         if not data:
@@ -265,7 +268,7 @@ def _exactly(connection: socket.socket, count: int) -> bytes:
 
 
 def answer(conversation: Conversation, frame: Frame) -> None:
-    """What a broker says to it."""
+    """Send the default response to a frame."""
     peer, channel = conversation.peer, frame.channel
     match frame.code:
         case 0x10:
@@ -284,7 +287,7 @@ def answer(conversation: Conversation, frame: Frame) -> None:
         case 0x14:
             accept(conversation, frame)
         case 0x16:
-            if conversation.links.pop((channel, frame[0]), None) is not None:  # else it answers ours
+            if conversation.links.pop((channel, frame[0]), None) is not None:  # otherwise the frame answers the peer's own detach
                 conversation.send(channel, DETACH, uint(frame[0]), TRUE if frame[1] else FALSE)
         case 0x17:
             if channel not in conversation.over:
@@ -294,7 +297,7 @@ def answer(conversation: Conversation, frame: Frame) -> None:
 
 
 def attach(conversation: Conversation, frame: Frame, **changes: bytes) -> Link:
-    """Answer an attach; `source` and `target` in place of those that were asked for."""
+    """Answer an attach. The keywords `source` and `target` replace the termini that the client requested."""
     channel, handle, receives = frame.channel, frame[1], bool(frame[2])
     link = Link(channel, handle, str(frame[0]), receives, settled=frame[3] == 1)
     conversation.links[channel, handle] = link
@@ -315,7 +318,7 @@ def grant(conversation: Conversation, link: Link, credit: int) -> None:
 
 
 def credited(conversation: Conversation, frame: Frame) -> Link | None:
-    """Note the credit, and answer nothing; which link it is for. A first drain may come with the first credit, in one frame."""
+    """Record the credit of a flow frame without responding, and return its link. The frame may also request a drain."""
     link = conversation.links.get((frame.channel, frame[4])) if frame[4] is not None else None
     if link is None or not link.is_receiver:
         return None
@@ -324,7 +327,7 @@ def credited(conversation: Conversation, frame: Frame) -> Link | None:
 
 
 def flow(conversation: Conversation, frame: Frame) -> None:
-    """Note the credit; a drain is answered at once: there is nothing."""
+    """Record the credit of a flow frame, and complete a drain immediately, as for an empty queue."""
     link = credited(conversation, frame)
     if link is not None and frame[8]:
         link.sent = link.limit
@@ -335,7 +338,7 @@ def flow(conversation: Conversation, frame: Frame) -> None:
 
 
 def accept(conversation: Conversation, frame: Frame) -> None:
-    """Accept what was sent; declare and discharge what a coordinator is asked to."""
+    """Accept a transfer. Answer a request to declare a transaction with a new transaction id."""
     state = ACCEPTED
     if frame.payload.startswith(b"\x00\x53\x77\x00\x53\x31"):
         state = described(0x33, encode_list([binary(b"tx-%d" % len(conversation.frames))]))

@@ -19,7 +19,7 @@ QUEUE = Queue("q")
 
 
 class Client:
-    """One transport, one session, and short words for what tests do with them."""
+    """A transport with one session, and shortcuts for receiving and sending."""
 
     def __init__(self, url: str, *, transacted: bool = False, client_id: str | None = None, clock: Clock = SYSTEM_CLOCK) -> None:
         endpoint = parse_url(url, client_id=client_id, clock=clock)
@@ -46,7 +46,7 @@ class Client:
 
 
 def wait_for(sink: RecordingSink, count: int) -> list[Arrival]:
-    """Until the sink has as many."""
+    """Wait until the sink has `count` arrivals, and return them."""
     end = time.monotonic() + TIMEOUT
     while len(sink.arrivals) < count:
         assert time.monotonic() < end, f"expected {count}, got {sink.bodies}"
@@ -55,5 +55,5 @@ def wait_for(sink: RecordingSink, count: int) -> list[Arrival]:
 
 
 def compiled_java(pom: Path, source: Path, name: str) -> str:
-    """The class path of a Java program of the tests."""
+    """Compile a Java test program and return its class path."""
     return compiled(pom, source, name)

@@ -1,4 +1,4 @@
-"""ActiveMQ Artemis: an instance written here, for `artemis create` would start a virtual machine of its own."""
+"""Runs ActiveMQ Artemis. This module writes the configuration, because `artemis create` would start an extra JVM."""
 
 from __future__ import annotations
 
@@ -10,9 +10,9 @@ from tests.support.brokers.launching import Broker, archive, free_port, listenin
 
 VERSION = "2.40.0"
 CLERK, VISITOR = "clerk", "visitor"
-"""Users with the same password, who may use all queues and administer nothing: the first may ask to, the second not even that."""
+"""Users who may use all queues but not administer them. Only the clerk may send to the management address."""
 SENDER, INBOX = "sender", "max3.inbox"
-"""Another such user, and the only queue that it may send to."""
+"""A user without administration permissions, and the only queue that this user may send to."""
 _PERMISSIONS = (
     "createNonDurableQueue", "deleteNonDurableQueue", "createDurableQueue", "deleteDurableQueue", "createAddress",
     "deleteAddress", "consume", "browse", "send", "manage",
@@ -157,5 +157,5 @@ class Artemis(Broker):
 
 
 def _escaped(text: str) -> str:
-    """A value of a Java properties file."""
+    """Escape a value for a Java properties file."""
     return "".join(f"\\{char}" if char in "\\:=#! " else char for char in text)

@@ -1,4 +1,4 @@
-"""Apache Qpid Broker-J: queues are made when somebody asks for them; a durable store; passwords in clear text on the loopback."""
+"""Runs Apache Qpid Broker-J with a durable store, queues created on demand, and plain text login on the loopback interface."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.support.brokers.launching import Broker, archive, free_port, listenin
 
 VERSION = "9.2.1"
 POOR, CLERK = "poor", "clerk"
-"""Users with the same password: the first has rights to `live.` only, the second may use every queue and administer none."""
+"""Restricted users. The first may use only the `live.` queues. The second may use all queues but not administer them."""
 
 
 class BrokerJ(Broker):
@@ -84,13 +84,13 @@ class BrokerJ(Broker):
         return [str(self.home / "bin" / "qpid-server"), "-icp", str(self.folder / "initial.json")]
 
     def ready(self) -> bool:
-        if self.logged("VHT-1005") or self.logged("Exception"):  # it says that it is ready even without its virtual host
+        if self.logged("VHT-1005") or self.logged("Exception"):  # it logs "ready" even if its virtual host failed
             raise AssertionError(f"{self.name} is broken:\n{self.log.read_text(errors='replace')[-4000:]}")
         return self.logged("BRK-1004") and listening(self.port)
 
 
 def _stored(password: str) -> str:
-    """As the broker keeps a password for SCRAM: salt, stored key, server key, rounds (RFC 5802)."""
+    """Return the password in the broker's SCRAM format: salt, stored key, server key and iteration count (RFC 5802)."""
     salt, rounds = b"0123456789abcdef", 4096
     salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, rounds)
     keys = [hmac.digest(salted, name, "sha256") for name in (b"Client Key", b"Server Key")]

@@ -1,4 +1,4 @@
-"""An authority of the tests' own, and keys for a broker and for a client, as PEM and as PKCS12."""
+"""Creates a test CA, and broker and client certificates in PEM and PKCS12 format."""
 
 from __future__ import annotations
 
@@ -11,8 +11,10 @@ STORE_PASSWORD = "changeit"
 
 
 def make_certificates(folder: Path, user: str) -> Path:
-    """`ca.pem`, `server.p12` and `trust.p12` for a broker on localhost, `client.pem` and `client.key` for a user. Raises
-    NotAvailable."""
+    """Create `ca.pem`, `server.p12`, `trust.p12`, `client.pem` and `client.key` in `folder`, and return the folder.
+
+    The server certificate is for localhost, and the client certificate is for `user`. Raises NotAvailable if a tool is missing.
+    """
     openssl, keytool = need("openssl"), need("keytool")
     folder.mkdir(parents=True, exist_ok=True)
 
@@ -20,7 +22,7 @@ def make_certificates(folder: Path, user: str) -> Path:
         subprocess.run(words, cwd=folder, check=True, capture_output=True, timeout=100)
 
     key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
-    signs = ["-addext", "keyUsage=critical,keyCertSign,cRLSign"]  # as Python 3.13 wants it of an authority
+    signs = ["-addext", "keyUsage=critical,keyCertSign,cRLSign"]  # Python 3.13 requires this extension in a CA certificate
     run(openssl, "req", "-x509", *key, *signs, "-days", "30", "-subj", "/CN=tests", "-keyout", "ca.key", "-out", "ca.pem")
     names = "subjectAltName=DNS:localhost,IP:127.0.0.1\nauthorityKeyIdentifier=keyid\n"
     (folder / "names.ext").write_text(names, encoding="ascii")

@@ -1,4 +1,4 @@
-"""ActiveMQ Classic, embedded in a main class of a few lines: its libraries come from Maven's repositories, its archive does not."""
+"""Runs ActiveMQ Classic embedded in a small Java program, because Maven has its libraries but not its distribution archive."""
 
 from __future__ import annotations
 

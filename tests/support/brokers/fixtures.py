@@ -1,6 +1,6 @@
-"""Real AMQP brokers as fixtures: found by URL, or started for the run; one at a time, for each is a virtual machine.
+"""Fixtures for real AMQP brokers. A broker is given by a URL in the environment, or started for the test run.
 
-Where neither is possible the test is skipped with the reason; with JMSCLIENT_REQUIRE_REAL=1, as in CI, it fails instead.
+If neither is possible, the test is skipped. With JMSCLIENT_REQUIRE_REAL=1, as in CI, it fails instead.
 """
 
 from __future__ import annotations
@@ -44,42 +44,42 @@ def started(kind: Any, factory: pytest.TempPathFactory, **options: Any) -> Itera
 
 @pytest.fixture(scope="session")
 def artemis(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
-    """An ActiveMQ Artemis of this run: may be killed and started again by a test, which leaves it running."""
+    """An ActiveMQ Artemis broker for this test run. A test that kills the broker must restart it."""
     yield from started(Artemis, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def broker_j(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
-    """A Qpid Broker-J, as `artemis`."""
+    """A Qpid Broker-J broker for this test run."""
     yield from started(BrokerJ, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def classic(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
-    """An ActiveMQ Classic, as `artemis`."""
+    """An ActiveMQ Classic broker for this test run."""
     yield from started(Classic, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def rabbitmq(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
-    """A RabbitMQ with its AMQP 1.0 plug-in, as `artemis`."""
+    """A RabbitMQ 3 broker with the AMQP 1.0 plugin for this test run."""
     yield from started(RabbitMQ, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def rabbitmq4(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
-    """A RabbitMQ 4, as `artemis`."""
+    """A RabbitMQ 4 broker for this test run."""
     yield from started(RabbitMQ4, tmp_path_factory)
 
 
 @pytest.fixture(scope="session")
 def rabbitmq42(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
-    """A single RabbitMQ 4.2 node without plugins, as `artemis`."""
+    """A single RabbitMQ 4.2 node without plugins for this test run."""
     yield from started(RabbitMQ42, tmp_path_factory)
 
 
 def url_of(name: str, request: pytest.FixtureRequest) -> str:
-    """The broker of JMSCLIENT_TEST_<NAME>_URL, whose queues may be used, else one started for this run."""
+    """Return the URL in JMSCLIENT_TEST_<NAME>_URL if it is set, and otherwise the URL of a broker started for this run."""
     given = os.environ.get(f"JMSCLIENT_TEST_{name.upper()}_URL")
     if given:
         return given

@@ -1,7 +1,7 @@
-"""How a real broker is fetched, started on free ports and stopped, for the tests that need one.
+"""Downloads real brokers, starts them on free ports and stops them.
 
-Archives come from Maven's repositories through `mvn`, once, and are unpacked once into a cache (`JMSCLIENT_TEST_CACHE`, else
-`~/.cache/jmsclient-tests`); what a broker writes goes into a folder of the test run. Nothing listens beyond the loopback interface.
+Archives are downloaded with `mvn` and unpacked once into a cache (`JMSCLIENT_TEST_CACHE`, by default `~/.cache/jmsclient-tests`). A
+broker writes to a folder of the test run and listens only on the loopback interface.
 """
 
 from __future__ import annotations
@@ -22,13 +22,13 @@ from pathlib import Path
 from urllib.parse import quote
 
 USER = "tester"
-PASSWORD = "s3cret/@:%41+"  # every character that a URL could trip over
+PASSWORD = "s3cret/@:%41+"  # contains characters that need escaping in a URL
 _CLASSPATH = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:build-classpath"
 _GET = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1:get"
 
 
 class NotAvailable(Exception):  # noqa: N818  it is a reason to skip, not a failure
-    """Why a broker cannot be started here."""
+    """Raised if a broker cannot be started on this machine."""
 
 
 def cache() -> Path:
@@ -46,8 +46,8 @@ def need(program: str) -> str:
 
 @contextmanager
 def _alone() -> Iterator[None]:
-    """One test process at a time fetches or compiles, or another might use what is half written."""
-    import fcntl  # not on Windows, where tests get their brokers by URL
+    """Lock the cache, so that no other test process uses a partly downloaded or compiled file."""
+    import fcntl  # unavailable on Windows, where tests get their brokers by URL
 
     with (cache() / "lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX)
@@ -56,7 +56,7 @@ def _alone() -> Iterator[None]:
 
 @_alone()
 def archive(group: str, artifact: str, version: str, classifier: str, extension: str) -> Path:
-    """A file of Maven's repositories, fetched where it is not in the local one."""
+    """Return the path of a Maven artifact. Download it if it is not in the local repository."""
     local = Path.home() / ".m2" / "repository" / group.replace(".", "/") / artifact / version
     file = local / f"{artifact}-{version}{classifier and '-'}{classifier}.{extension}"
     if not file.exists():
@@ -69,7 +69,7 @@ def archive(group: str, artifact: str, version: str, classifier: str, extension:
 
 
 def unpacked(file: Path, name: str, strip: int = 1) -> Path:
-    """The folder of an unpacked archive without its `strip` leading folders. A half unpacked tree is never used."""
+    """Unpack an archive once, without its first `strip` path components, and return the folder. The folder appears atomically."""
     target = cache() / name
     if not target.exists():
         part = Path(tempfile.mkdtemp(dir=cache()))
@@ -88,7 +88,7 @@ def unpacked(file: Path, name: str, strip: int = 1) -> Path:
 
 @_alone()
 def compiled(pom: Path, source: Path, name: str) -> str:
-    """The class path of a program of one Java file and what its pom needs, compiled once."""
+    """Compile a single-file Java program if it has changed, and return its class path with the dependencies from `pom`."""
     target = cache() / name
     stamp = target / f"{source.stem}.class"
     if not stamp.exists() or stamp.stat().st_mtime < source.stat().st_mtime:
@@ -119,7 +119,7 @@ def conda_prefix(package: str, version: str) -> Path:
 
 
 class Broker(ABC):
-    """One broker process. Made by a session fixture; tests share it and use queues of their own."""
+    """A broker process. A session fixture creates it, and tests share it but use their own queues."""
 
     name: str
 
@@ -137,21 +137,21 @@ class Broker(ABC):
 
     @abstractmethod
     def prepare(self) -> None:
-        """Fetch it and write its configuration. Raises NotAvailable."""
+        """Download the broker and write its configuration. Raises NotAvailable."""
 
     @abstractmethod
     def command(self) -> Sequence[str]:
-        """What to run."""
+        """Return the command that runs the broker."""
 
     @abstractmethod
     def ready(self) -> bool:
-        """It said that it is ready, and its port is open."""
+        """Return whether the broker has logged that it is ready and its port is open."""
 
     def environment(self) -> dict[str, str]:
         return dict(os.environ)
 
     def start(self) -> None:
-        """Start it, with whatever it has stored, and wait until it is ready."""
+        """Start the broker with its stored data, and wait until it is ready."""
         self.launch()
         self.wait_until_ready()
 
@@ -167,7 +167,7 @@ class Broker(ABC):
         self._wait(self.ready, 240)
 
     def stop(self, timeout: float = 8) -> None:
-        """End it gently; what does not end is killed."""
+        """Stop the broker gracefully, and kill it if it is still running after `timeout` seconds."""
         if self._process is not None and self._process.poll() is None:
             os.killpg(self._process.pid, signal.SIGTERM)
             try:
@@ -177,18 +177,18 @@ class Broker(ABC):
         self._process = None
 
     def kill(self) -> None:
-        """kill -9."""
+        """Kill the broker with SIGKILL."""
         if self._process is not None:
             if self._process.poll() is None:
                 os.killpg(self._process.pid, signal.SIGKILL)
                 self._process.wait(20)
             self._process = None
 
-    def store_declarations(self) -> None:  # noqa: B027  most say that it is made when it is written
-        """See that the queues which were made so far survive a `kill`, as what is confirmed in them does."""
+    def store_declarations(self) -> None:  # noqa: B027  # most brokers need no action
+        """Make the queues declared so far survive a `kill`."""
 
     def send_signal(self, number: int) -> None:
-        """SIGSTOP makes it a peer that never answers."""
+        """Send a signal to the broker's process group. SIGSTOP simulates an unresponsive broker."""
         assert self._process is not None
         os.killpg(self._process.pid, number)
 
@@ -208,8 +208,11 @@ class Broker(ABC):
 
 
 def mortal() -> list[str]:
-    """The beginning of a command that is ended when this process dies, where the system can say so: a test that hangs is ended with
-    its process (`ending.py`), and what it started would be left. It would end with this thread, if that were not the main one."""
+    """Return a command prefix that terminates the child process when this process dies, or an empty list if that is unsupported.
+
+    The hang watchdog ends the whole test process, which would leave its children running. The prefix is used only on the main
+    thread, because the child is signalled when the thread that started it exits.
+    """
     setpriv = shutil.which("setpriv")
     if setpriv is None or threading.current_thread() is not threading.main_thread():
         return []
@@ -217,7 +220,7 @@ def mortal() -> list[str]:
 
 
 def free_port() -> int:
-    """A port that nobody listened on a moment ago."""
+    """Return a port that is currently free."""
     with socket.create_server(("127.0.0.1", 0)) as one:
         return int(one.getsockname()[1])
 

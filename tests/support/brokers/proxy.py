@@ -1,7 +1,7 @@
-"""A TCP proxy that misbehaves on demand: it swallows what one side says, slows it down, or cuts everything.
+"""A TCP proxy that can drop or slow down traffic and cut connections.
 
-Two threads a connection, one a direction. What was swallowed is lost, so a connection that swallowed anything is of no more use
-than to be cut: `heal` does that, and serves new ones as they should be.
+The proxy uses one thread for each direction of a connection. A connection is unusable once data has been dropped, so `heal` cuts
+the existing connections and forwards new connections normally.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ _BLOCK = 65536
 
 
 class Proxy:
-    """A context manager: listens on `port` of the loopback interface, for the broker of that URL."""
+    """A context manager that listens on the loopback interface at `port` and forwards to the broker at `url`."""
 
     def __init__(self, url: str) -> None:
         parts = urlsplit(url)
@@ -28,11 +28,11 @@ class Proxy:
         self._server = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._server.getsockname()[1]
         self.url = url.replace(f":{parts.port}", f":{self.port}", 1)
-        """Of the broker, through the proxy."""
+        """The broker's URL through the proxy."""
         self.swallowed: dict[Direction, int] = {"from the broker": 0, "from the client": 0}
-        """Bytes."""
+        """The number of dropped bytes in each direction."""
         self.refusing = False
-        """New connections are ended at once, as by a load balancer whose broker is down."""
+        """Whether to close new connections immediately, like a load balancer whose broker is down."""
         self._swallows: set[Direction] = set()
         self._bytes_a_second: float | None = None
         self._pairs: list[tuple[socket.socket, socket.socket]] = []
@@ -41,12 +41,12 @@ class Proxy:
         self._over = threading.Event()
 
     def swallow(self, *directions: Direction) -> None:
-        """Forward nothing of this any more, and say nothing about it: from now on, without a time-out of TCP's own."""
+        """Silently drop all further data in these directions. The TCP connections stay open."""
         with self._lock:
             self._swallows.update(directions)
 
     def slow(self, bytes_a_second: float | None) -> None:
-        """What comes from the broker, from now on."""
+        """Limit the rate of the data from the broker. None removes the limit."""
         self._bytes_a_second = bytes_a_second
 
     def cut(self) -> None:
@@ -59,7 +59,7 @@ class Proxy:
                     one.shutdown(socket.SHUT_RDWR)
 
     def heal(self) -> None:
-        """Forward again, over new connections."""
+        """Cut the existing connections and forward new connections normally."""
         self.cut()
         with self._lock:
             self._swallows.clear()
@@ -72,7 +72,7 @@ class Proxy:
         self._over.set()
         self._server.close()
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=1):
-            pass  # wakes an accept that did not notice
+            pass  # wakes a blocked accept
         self.cut()
         for thread in self._threads:
             thread.join(5)

@@ -1,4 +1,4 @@
-"""RabbitMQ as the distribution packages it, with its AMQP 1.0 plug-in: a node of its own, with an own port mapper."""
+"""Runs the distribution's RabbitMQ with the AMQP 1.0 plugin, as a private node with its own port mapper."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ class RabbitMQ(Broker):
 
     def prepare(self) -> None:
         front = need("rabbitmq-server")
-        # The front script changes user and ignores our folders; the real one is the target beside it.
+        # The wrapper script switches user and ignores the test's folders, so use the real script next to its symlink target.
         self._binaries = Path(front).resolve().parent
         if not (self._binaries / "rabbitmq-server").exists():
             raise NotAvailable("this rabbitmq-server is not laid out as expected")
         self.configure(self.folder, plugin="rabbitmq_amqp1_0", more="amqp1_0.default_vhost = /\n")
 
     def configure(self, seen: Path, *, plugin: str, more: str = "") -> None:
-        """Write what the node reads. `seen`: what our folder is called where the node runs."""
+        """Write the node's configuration. `node_folder` is the path at which the node sees `self.folder`."""
         self._seen = seen
         self._mapper_port = free_port()
         self._mapper: subprocess.Popen[bytes] | None = None
@@ -44,12 +44,12 @@ class RabbitMQ(Broker):
         return {**os.environ, **self.settings()}
 
     def settings(self) -> dict[str, str]:
-        """What tells the node and its control program where everything is."""
+        """Return the environment variables that configure the node and `rabbitmqctl`."""
         folder = self._seen
         return {
             "HOME": str(folder),
             "RABBITMQ_DEFAULT_USER": self.user,
-            "RABBITMQ_DEFAULT_PASS": self.password,  # in its configuration file a colon would end a tag
+            "RABBITMQ_DEFAULT_PASS": self.password,  # in the configuration file, a colon would end a tag
             "ERL_EPMD_PORT": str(self._mapper_port),
             "ERL_EPMD_ADDRESS": "127.0.0.1",
             "ERL_MAX_PORTS": "4096",
@@ -69,7 +69,7 @@ class RabbitMQ(Broker):
     def launch(self) -> None:
         (self.folder / "node.pid").unlink(missing_ok=True)
         for log in (self.folder / "log").glob("jmsclient*.log"):
-            log.unlink()  # it says "complete" of the start before, and a node that was just killed may still listen
+            log.unlink()  # the old log says "startup complete", and a killed node may still listen
         self.start_mapper()
         super().launch()
 
@@ -88,7 +88,7 @@ class RabbitMQ(Broker):
             self._mapper = None
 
     def evaluate(self, expression: str) -> str:
-        """What an Erlang expression gives on the node, by its own control program."""
+        """Evaluate an Erlang expression on the node with `rabbitmqctl`, and return the output."""
         words = [*self.program("rabbitmqctl"), "eval", expression]
         done = subprocess.run(
             words, env=self.environment(), cwd=self.folder, capture_output=True, text=True, timeout=90, check=False
@@ -97,12 +97,15 @@ class RabbitMQ(Broker):
         return done.stdout.strip()
 
     def store_declarations(self) -> None:
-        """It answers that a queue is made before it has written that: killed within milliseconds it forgets the queue now and then
-        (1 of 12 times), and with it what it had written, and confirmed, of the messages."""
+        """Flush the queue declarations to disk.
+
+        The node confirms a declaration before it writes it. If the node is killed within milliseconds, it sometimes (1 in 12 runs)
+        loses the queue with its confirmed messages.
+        """
         self.evaluate("mnesia:sync_log().")
 
     def declare_quorum_queue(self, name: str, **arguments: int | str) -> None:
-        """Over AMQP 1.0 this version makes classic queues only."""
+        """Declare a quorum queue through Erlang, because this version creates only classic queues over AMQP 1.0."""
         given = {"x-queue-type": "quorum", **{key.replace("_", "-"): value for key, value in arguments.items()}}
         table = ",".join(
             f'{{<<"{key}">>,long,{value}}}' if isinstance(value, int) else f'{{<<"{key}">>,longstr,<<"{value}">>}}'
@@ -112,7 +115,7 @@ class RabbitMQ(Broker):
         self.evaluate(f'{{new,_}}=rabbit_amqqueue:declare({resource},true,false,[{table}],none,<<"{self.user}">>),ok.')
 
     def program(self, name: str) -> list[str]:
-        """How to run one of the programs that come with RabbitMQ and Erlang."""
+        """Return the command that runs a RabbitMQ or Erlang program."""
         return [need(name)] if name == "epmd" else [str(self._binaries / name)]
 
     def command(self) -> Sequence[str]:

@@ -1,7 +1,7 @@
-"""RabbitMQ 4, whose own protocol is AMQP 1.0, from the Debian release after the one that has RabbitMQ 3.
+"""Runs RabbitMQ 4, which supports AMQP 1.0 natively, from a newer Debian release.
 
-The release is unpacked once, with all that the broker needs, into the cache (190 MB), and the node runs inside it by `chroot`. Both
-need root; where the tests run as somebody else, `JMSCLIENT_TEST_RABBITMQ4_URL` gives them a broker.
+The release is unpacked once into the cache (190 MB), and the node runs inside it with `chroot`. Both steps need root. Without root,
+set `JMSCLIENT_TEST_RABBITMQ4_URL` to an existing broker.
 """
 
 from __future__ import annotations
@@ -19,9 +19,9 @@ from tests.support.brokers.rabbitmq import RabbitMQ
 RELEASE = "trixie"
 PACKAGES = "rabbitmq-server,dash,bash,coreutils,sed,grep,mawk,util-linux,procps,libc-bin"
 INSIDE = Path("/node")
-"""What the node calls the folder of this run."""
+"""The path of the test run's folder inside the chroot."""
 
-# In a mount namespace of its own, so that nothing stays mounted. Arguments: our folder, the release, a program and its words.
+# Runs in its own mount namespace, so that nothing stays mounted. Arguments: the run's folder, the release, and the command.
 _ENTER = (
     f'mount --bind "$1" "$2{INSIDE}" && mount -t proc proc "$2/proc" && root=$2 && shift 2 && exec chroot "$root" /usr/bin/env "$@"'
 )
@@ -39,7 +39,7 @@ class RabbitMQ4(RabbitMQ):
         return ["unshare", "--mount", "bash", "-c", _ENTER, "-", str(self.folder), str(self._release), name]
 
     def environment(self) -> dict[str, str]:
-        """Nothing of ours: the release has folders of its own."""
+        """Return an environment that inherits nothing from this process, because the chroot has its own paths."""
         return {"PATH": "/usr/lib/rabbitmq/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LANG": "C.UTF-8", **self.settings()}
 
 
@@ -67,7 +67,7 @@ def _unpacked_release() -> Path:
 
 
 def _mirror() -> str:
-    """Where this machine takes Debian's packages from."""
+    """Return the URL of this machine's Debian mirror."""
     sources = [
         Path("/etc/apt/sources.list"),
         *Path("/etc/apt/sources.list.d").glob("*.list"),
@@ -81,7 +81,7 @@ def _mirror() -> str:
 
 
 def _complete(root: Path) -> None:
-    """What packages make when they are installed, not when they are unpacked, as far as the node needs it."""
+    """Create the links, folders and devices that the node needs and that only a full package installation would create."""
     for name in ("bin", "sbin", "lib", "lib64"):
         if not (root / name).exists():
             (root / name).symlink_to(f"usr/{name}")
