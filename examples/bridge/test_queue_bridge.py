@@ -28,7 +28,7 @@ def test_body_headers_and_properties_arrive(jms: Jms, source: MessageProducer) -
 
 
 @pytest.mark.parametrize(("step", "copies"), [("MessageProducer.send", 1), ("Message.acknowledge", 2)])
-def test_after_a_failure_the_order_is_handled_once(jms: Jms, source: MessageProducer, step: str, copies: int) -> None:
+def test_order_is_handled_once_after_a_bridge_failure(jms: Jms, source: MessageProducer, step: str, copies: int) -> None:
     worker = Worker(history="memory:")
 
     @worker.trigger("orders")

@@ -30,14 +30,14 @@ def test_each_departure_is_announced(jms: Jms) -> None:
     assert announced() == ["AA1", "AA2"]
 
 
-def test_one_that_is_sent_twice_is_announced_once(jms: Jms) -> None:
+def test_duplicate_departure_is_announced_once(jms: Jms) -> None:
     for _ in range(2):
         jms.send(announcer.QUEUE, {"origin": "JFK"}, properties={"uuid": "AA1"})
     jms.settled()
     assert announced() == ["AA1"]
 
 
-def test_one_without_a_number_is_put_aside(jms: Jms) -> None:
+def test_departure_without_uuid_is_dead_lettered(jms: Jms) -> None:
     jms.send(announcer.QUEUE, {"origin": "JFK"})
     (dead,) = jms.dead_letters
     assert dead.properties["JMS_jmsclient_error_type"] == "KeyError"

@@ -16,7 +16,7 @@ def test_only_committed_orders_are_invoiced(jms: Jms, client: Client) -> None:
     assert Invoice.objects.get().cents == 250
 
 
-def test_no_crash_books_twice(jms: Jms) -> None:
+def test_order_is_booked_once_at_every_crash_point(jms: Jms) -> None:
     def check(jms: Jms) -> None:
         assert (Invoice.objects.count(), jms.in_doubt) == (1, [])
 

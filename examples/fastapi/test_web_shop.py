@@ -22,7 +22,7 @@ def empty_shop(jms: Jms) -> None:
     jms.isolate(worker)
 
 
-def test_an_order_that_is_sent_twice_is_booked_once(jms: Jms) -> None:
+def test_duplicate_order_is_booked_once(jms: Jms) -> None:
     with TestClient(app) as client:
         for _ in range(2):
             client.post("/orders", json={"id": 17, "article": "tea"})
@@ -79,5 +79,5 @@ async def busy_day(jms: Jms) -> None:
         assert sorted(booked) == [-1, *ORDERS]
 
 
-def test_a_thousand_requests_of_which_a_third_is_cancelled(jms: Jms) -> None:
+def test_each_order_is_booked_once_despite_cancelled_requests(jms: Jms) -> None:
     asyncio.run(busy_day(jms))

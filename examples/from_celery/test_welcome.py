@@ -8,7 +8,7 @@ from jmsclient import connect
 from jmsclient.testing import Jms
 
 
-def test_a_failed_mail_is_retried_and_a_second_sign_up_is_skipped(jms: Jms) -> None:
+def test_failed_mail_is_retried_and_duplicate_is_skipped(jms: Jms) -> None:
     jms.run(worker)
     with patch("welcome.send_mail", side_effect=[ConnectionError, None]) as send_mail, connect(jms.url) as connection:
         producer = connection.create_session().create_producer()

@@ -8,7 +8,7 @@ from readings import drain
 from jmsclient.testing import Jms
 
 
-def test_a_second_run_continues_with_the_reading_that_failed(jms: Jms) -> None:
+def test_second_run_resumes_at_the_failed_reading(jms: Jms) -> None:
     for reading in ("20.1", "20.4", "20.9"):
         jms.send("readings", reading)
     with pytest.raises(OSError, match="disk full"):

@@ -11,7 +11,7 @@ MAP_MESSAGE = Message({"id": Int(1), "city": "Oslo"}, kind=MessageKind.MAP)
 
 
 @pytest.mark.parametrize("parcel", [TEXT_MESSAGE, MAP_MESSAGE])
-def test_a_parcel_gets_its_label_as_a_map_message(jms: Jms, parcel: Message) -> None:
+def test_parcel_label_is_sent_as_map_message(jms: Jms, parcel: Message) -> None:
     jms.run(worker)
     jms.send("parcels", parcel)
     label = jms.receive("labels")

@@ -41,14 +41,14 @@ def test_a_transfer_sent_twice_is_applied_once(jms: Jms) -> None:
     assert balances() == {"Ada": 700, "Grace": 300}
 
 
-def test_half_a_transfer_is_rolled_back(jms: Jms) -> None:
+def test_partial_transfer_is_rolled_back(jms: Jms) -> None:
     jms.send("transfers", bank.Transfer("Ada", "Nobody", 300))
     (dead,) = jms.dead_letters
     assert dead.properties["JMS_jmsclient_error_type"] == "LookupError"
     assert balances() == {"Ada": 1000, "Grace": 0}
 
 
-def test_no_crash_applies_a_transfer_twice_or_by_half(jms: Jms) -> None:
+def test_transfer_is_applied_once_at_every_crash_point(jms: Jms) -> None:
     def reset() -> None:
         with bank.connect() as database:
             database.execute("UPDATE accounts SET cents = 500")

@@ -21,7 +21,7 @@ def test_each_request_gets_its_reply(jms: Jms, client: PriceClient) -> None:
     assert [client.cents(one) for one in ("tea", "coffee", "gold")] == [450, 520, None]
 
 
-def test_a_late_reply_is_not_taken_for_the_next(jms: Jms, client: PriceClient) -> None:
+def test_late_reply_is_not_matched_to_the_next_request(jms: Jms, client: PriceClient) -> None:
     with pytest.raises(jmsclient.RequestTimeoutError):
         client.cents("tea", timeout=0.3)
     (request,) = jms.sent("price-requests")

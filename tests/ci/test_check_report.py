@@ -26,7 +26,7 @@ def junit(count, content=""):
         ({"all.again": junit(1, '<skipped message="no server"/>')}, "skipped t::test_0: no server"),
     ],
 )
-def test_reports_are_checked_together(tmp_path, capsys, files, problem):
+def test_check_rejects_flaky_skipped_and_missing_tests(tmp_path, capsys, files, problem):
     for name, text in {"all.log": "", "all.xml": junit(5), "all.collected": "5/9 tests collected", **files}.items():
         (tmp_path / name).write_text(text)
     assert check(tmp_path) == (1 if problem else 0)
@@ -34,7 +34,7 @@ def test_reports_are_checked_together(tmp_path, capsys, files, problem):
 
 
 @pytest.mark.slow
-def test_a_crashed_test_process_fails_ci(tmp_path, capsys):
+def test_crashed_test_process_fails_ci(tmp_path, capsys):
     (tmp_path / "test_crash.py").write_text("import os\ndef test_crash():\n    os._exit(1)\n")
     with (tmp_path / "all.log").open("w") as log:
         subprocess.run([sys.executable, "-m", "pytest", "-n1", "-pno:django"], cwd=tmp_path, stdout=log, timeout=100, check=False)

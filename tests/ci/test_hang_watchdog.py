@@ -124,7 +124,7 @@ def write(folder: Path, **files: str) -> None:
         (folder / f"test_{name}.py").write_text(text)
 
 
-def test_a_process_that_dies_is_one_failed_test_and_the_others_run(folder: Path) -> None:
+def test_crashed_process_fails_only_its_current_test(folder: Path) -> None:
     write(folder, dies=DIES, alone=ALONE, other="def test_other(): pass\ndef test_another(): pass\n")
 
     code, said = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2", "--junitxml=report.xml")
@@ -142,7 +142,7 @@ def test_a_process_that_dies_is_one_failed_test_and_the_others_run(folder: Path)
     assert outcomes(folder / "report.xml") == expected, said
 
 
-def test_what_died_is_run_again_as_what_failed(folder: Path) -> None:
+def test_last_failed_reruns_the_crashed_test(folder: Path) -> None:
     write(folder, dies=DIES, alone=ALONE)
     run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2")
     write(folder, dies=DIES.replace("os._exit(7)", "pass"))
@@ -153,7 +153,7 @@ def test_what_died_is_run_again_as_what_failed(folder: Path) -> None:
     assert outcomes(folder / "report.xml") == [("test_dies", True)], said
 
 
-def test_a_process_that_dies_when_there_is_no_other(folder: Path) -> None:
+def test_tests_continue_after_the_only_process_crashes(folder: Path) -> None:
     """Its tests are given to the one that comes in its place, which starts with a single test."""
     write(
         folder,
@@ -179,7 +179,7 @@ def test_a_process_that_dies_when_there_is_no_other(folder: Path) -> None:
     [(NEVER_RUNS_PYTHON_AGAIN, "test_hangs"), (LOSES_THE_SIGNAL, "test_hangs"), (BY_A_THREAD, "test_hangs")],
     ids=["a call of C", "a lost signal", "a limit by a thread"],
 )
-def test_what_hangs_is_ended_with_its_stack(folder: Path, program: str, what: str) -> None:
+def test_hanging_test_is_killed_with_a_stack_trace(folder: Path, program: str, what: str) -> None:
     write(folder, hangs=program, alone=ALONE)
 
     code, said = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2", "--junitxml=report.xml")
@@ -192,7 +192,7 @@ def test_what_hangs_is_ended_with_its_stack(folder: Path, program: str, what: st
     assert len(found) == 1 + program.count("def test_"), said
 
 
-def test_a_fixture_that_hangs_after_a_failure_has_a_limit(folder: Path) -> None:
+def test_teardown_that_hangs_after_a_failure_times_out(folder: Path) -> None:
     write(folder, fails=HANGS_WHEN_IT_HAS_FAILED)
 
     code, said = run(folder, "--junitxml=report.xml")
@@ -202,7 +202,7 @@ def test_a_fixture_that_hangs_after_a_failure_has_a_limit(folder: Path) -> None:
     assert outcomes(folder / "report.xml") == [("test_behind", True), ("test_fails_and_its_fixture_hangs", False)], said
 
 
-def test_a_process_that_does_not_end_is_ended(folder: Path) -> None:
+def test_process_that_hangs_at_exit_is_killed(folder: Path) -> None:
     write(folder, leaves=LEAVES_A_THREAD)
 
     code, said = run(folder)

@@ -90,7 +90,7 @@ def refused(done: object, *said: str) -> None:
         pytest.param(["run", "empty:worker"], ["trigger"], id="worker without a trigger"),
     ],
 )
-def test_one_line_exit_code_2_and_nothing_written(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
+def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
     jmsclient.write("app.py", WORKER.format(url="embedded:", history=None, destination="orders"))
     jmsclient.write("malformed.py", WORKER.format(url="embedded:", history=None, destination="queue:orders"))
     jmsclient.write("unknown_history.py", WORKER.format(url=STORE, history="mongo://x", destination="orders"))
@@ -107,7 +107,7 @@ def test_one_line_exit_code_2_and_nothing_written(jmsclient: CommandLine, argume
     assert (jmsclient.folder / "app.py").read_bytes() == app
 
 
-def test_two_workers_on_one_store(jmsclient: CommandLine) -> None:
+def test_second_worker_on_the_same_store_is_refused(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", WORKER.format(url=STORE, history=None, destination="orders"))
     first = jmsclient.start("run", "app:worker")
     first.wait_for("runs queue:///orders")
@@ -115,13 +115,13 @@ def test_two_workers_on_one_store(jmsclient: CommandLine) -> None:
     assert first.process.poll() is None
 
 
-def test_no_command_shows_what_there_is(jmsclient: CommandLine) -> None:
+def test_missing_command_prints_the_command_list(jmsclient: CommandLine) -> None:
     done = jmsclient()
     assert done.returncode == 2
     assert "in-doubt" in done.stderr
 
 
-def test_version(jmsclient: CommandLine) -> None:
+def test_version_option_prints_the_version(jmsclient: CommandLine) -> None:
     done = jmsclient("--version")
     assert done.returncode == 0
     assert done.stdout.startswith("jmsclient, version ")

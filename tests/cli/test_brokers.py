@@ -97,7 +97,9 @@ ON_RABBITMQ_4 = pytest.mark.parametrize("url", ["rabbitmq4"], indirect=True)
 
 
 @ON_ARTEMIS
-def test_look_pause_move_and_release(jmsclient: CommandLine, terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
+def test_artemis_supports_list_stats_pause_move_and_release(
+    jmsclient: CommandLine, terminal: Terminal, name: str, sent: list[str], hung: str
+) -> None:
     assert f"queue:///{name}" in terminal.ask("list").splitlines()
     assert jmsclient("browse", f"none.{name}", "--url", terminal.url).returncode == 0
     assert f"queue:///none.{name}" not in terminal.ask("list").splitlines(), "looking made it"
@@ -124,14 +126,14 @@ def test_look_pause_move_and_release(jmsclient: CommandLine, terminal: Terminal,
 
 
 @ON_ARTEMIS
-def test_what_it_cannot_do_it_says(terminal: Terminal, name: str, sent: list[str]) -> None:
+def test_artemis_refuses_to_pause_production(terminal: Terminal, name: str, sent: list[str]) -> None:
     done = terminal("pause", "production", name)
     assert (done.returncode, done.stdout) == (2, "")
     assert "use pause_consumption" in done.stderr
 
 
 @ON_BROKER_J
-def test_look_move_and_release_where_nothing_can_be_paused(terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
+def test_broker_j_moves_and_releases_without_pausing(terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
     """T17: beside the consumer, which keeps what it holds."""
     assert f"queue:///{name}" in terminal.ask("list").splitlines()
     assert terminal.ask("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "1", "3", "3"]
@@ -151,7 +153,7 @@ def test_look_move_and_release_where_nothing_can_be_paused(terminal: Terminal, n
 
 
 @ON_RABBITMQ_4
-def test_stats_and_move_where_nothing_else_can_be_seen(terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
+def test_rabbitmq4_supports_stats_and_move_but_not_list(terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
     assert terminal.ask("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "?", "?", "?"]
     assert terminal.ask("move", name, f"live.{name}").splitlines() == [f"moved {one}" for one in sent if one != hung]
     for command, said in (("list", "rabbitmqctl list_queues"), ("stuck", "management plugin")):
@@ -161,7 +163,7 @@ def test_stats_and_move_where_nothing_else_can_be_seen(terminal: Terminal, name:
 
 
 @pytest.mark.parametrize("url", ["artemis", "broker_j", "rabbitmq4"], indirect=True)
-def test_a_worker_gets_what_was_moved_to_its_queue(jmsclient: CommandLine, terminal: Terminal, url: str, name: str) -> None:
+def test_worker_receives_messages_moved_to_its_queue(jmsclient: CommandLine, terminal: Terminal, url: str, name: str) -> None:
     """Such as dead letters that are to be tried again. A broker that can pause wants that first, of the queue they leave."""
     with library.connect(url) as connection:
         producer = connection.create_session().create_producer(f"live.{name}")
@@ -189,7 +191,7 @@ def test_a_worker_gets_what_was_moved_to_its_queue(jmsclient: CommandLine, termi
         ("broker_j", "clerk", ("move", "DLQ", "live.none"), "a user needs `CREATE`"),
     ],
 )
-def test_without_the_rights(
+def test_missing_permission_is_reported_in_one_line(
     jmsclient: CommandLine, broker: str, user: str, command: tuple[str, ...], said: str, request: pytest.FixtureRequest
 ) -> None:
     """What is missing is said in one line, and no password."""

@@ -33,7 +33,7 @@ def browse(jmsclient: CommandLine, *arguments: str, queue: str = "orders") -> li
     return done.stdout.splitlines()
 
 
-def test_head_first_and_again_the_same(store: CommandLine) -> None:
+def test_browse_keeps_order_and_delivery_count(store: CommandLine) -> None:
     """RA-7, IF-11: looking changes neither order nor count."""
     for _ in range(3):
         assert browse(store) == ["jam", "milk", "tea"]
@@ -43,13 +43,13 @@ def test_head_first_and_again_the_same(store: CommandLine) -> None:
     assert browse(store) == []
 
 
-def test_only_what_a_selector_selects_and_the_first_of_them(store: CommandLine) -> None:
+def test_selector_and_count_limit_the_output(store: CommandLine) -> None:
     assert browse(store, "--selector", "n < 2") == ["milk", "tea"]
     assert browse(store, "--selector", "n < 2", "--count", "1") == ["milk"]
     assert browse(store, "--selector", "n > 7") == []
 
 
-def test_json_has_everything(store: CommandLine) -> None:
+def test_json_output_includes_headers_and_properties(store: CommandLine) -> None:
     first = json.loads(browse(store, "--format", "json")[0])
     assert (first["body"], first["properties"], first["priority"], first["kind"]) == (
         "jam",
@@ -60,12 +60,12 @@ def test_json_has_everything(store: CommandLine) -> None:
     assert first["destination"] == "queue:///orders"
 
 
-def test_a_queue_that_nobody_used_is_empty_and_stays_unknown(store: CommandLine) -> None:
+def test_browsing_an_unknown_queue_does_not_create_it(store: CommandLine) -> None:
     assert browse(store, queue="nowhere") == []
     assert "nowhere" not in store("destinations", "list", "--url", STORE).stdout
 
 
-def test_a_reader_that_goes_away(store: CommandLine) -> None:
+def test_closed_output_pipe_exits_quietly(store: CommandLine) -> None:
     assert store("send", "many", "tea" * 200, "--count", "3000", "--url", STORE).returncode == 0
     command = [*COMMAND, "browse", "many", "--url", STORE]
     with subprocess.Popen(command, cwd=store.folder, env=environment(), stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
@@ -78,7 +78,7 @@ def test_a_reader_that_goes_away(store: CommandLine) -> None:
     assert len(browse(store, queue="many")) == 3000
 
 
-def test_looking_writes_nothing_into_a_store_that_nobody_holds(jmsclient: CommandLine) -> None:
+def test_browse_does_not_modify_the_store_file(jmsclient: CommandLine) -> None:
     assert jmsclient("send", "orders", "tea", "--count", "3", "--url", STORE).returncode == 0
     before = rows(jmsclient)
     assert browse(jmsclient) == ["tea"] * 3
@@ -101,7 +101,7 @@ def rows(jmsclient: CommandLine) -> list[object]:
         pytest.param(["orders", "--count", "0", "--url", STORE], ["0", "x>=1"], id="no count"),
     ],
 )
-def test_bad_input(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
+def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
     done = jmsclient("browse", *arguments)
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.count("\n") == 1
@@ -110,7 +110,7 @@ def test_bad_input(jmsclient: CommandLine, arguments: list[str], said: list[str]
     assert jmsclient.files() == []
 
 
-def test_a_topic_cannot_be_browsed(store: CommandLine) -> None:
+def test_browsing_a_topic_is_refused(store: CommandLine) -> None:
     done = store("browse", "topic:///prices", "--url", STORE)
     assert (done.returncode, done.stdout) == (2, "")
     assert "topic:///prices" in done.stderr

@@ -56,7 +56,7 @@ def listed(jmsclient: CommandLine, *arguments: str) -> list[dict[str, str]]:
     return json_lines(done.stdout)
 
 
-def test_from_leaves_the_dead_letters_of_other_applications(failed: CommandLine) -> None:
+def test_from_option_excludes_dead_letters_of_other_queues(failed: CommandLine) -> None:
     theirs = ["--property", "uuid=theirs", "--property", "JMS_jmsclient_original_destination=queue:///mails"]
     assert failed("send", "DLQ", "hello", *theirs, "--url", STORE).returncode == 0
     assert len(listed(failed, "--from", "orders")) == 3
@@ -65,7 +65,7 @@ def test_from_leaves_the_dead_letters_of_other_applications(failed: CommandLine)
 
 
 @pytest.mark.parametrize(("failed_at", "said"), [(86400.0, "1970-01-"), (1e300, "1e+300"), (float("nan"), "NaN")])
-def test_a_strangers_properties_break_no_list_and_hide_nothing(jmsclient: CommandLine, failed_at: float, said: str) -> None:
+def test_unusual_properties_do_not_break_list_or_show(jmsclient: CommandLine, failed_at: float, said: str) -> None:
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}") as connection:
         properties = {"JMS_jmsclient_failed_at": failed_at, "body": "coffee"}
         sent = connection.create_session().create_producer("DLQ").send("tea", properties=properties)
@@ -76,7 +76,7 @@ def test_a_strangers_properties_break_no_list_and_hide_nothing(jmsclient: Comman
     json.loads(jmsclient("browse", "DLQ", "--url", STORE, "--format", "json").stdout, parse_constant=pytest.fail)
 
 
-def test_the_day_after(failed: CommandLine) -> None:
+def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     """Looked at, put back while the worker runs, and each is done once."""
     letters = listed(failed)
     assert [(one["from"], one["reason"], one["error"], one["says"]) for one in letters] == [
@@ -101,7 +101,7 @@ def test_the_day_after(failed: CommandLine) -> None:
     assert listed(failed) == []
 
 
-def test_only_those_that_are_meant(failed: CommandLine) -> None:
+def test_filters_and_ids_select_the_dead_letters(failed: CommandLine) -> None:
     one, two, three = listed(failed)
     assert listed(failed, "--limit", "1", "--reason", "KeyError") == [one]
     assert listed(failed, "--reason", "ValueError") == listed(failed, "--before", "1h") == []
@@ -116,7 +116,7 @@ def test_only_those_that_are_meant(failed: CommandLine) -> None:
     assert listed(failed) == [three]
 
 
-def test_a_body_can_be_mended(failed: CommandLine) -> None:
+def test_retry_with_edit_changes_the_body(failed: CommandLine) -> None:
     one, two, three = listed(failed)
     editor = failed.write("editor.sh", '#!/bin/sh\nsed -i "s/bad/mended/" "$1"\n')
     editor.chmod(0o755)
@@ -129,7 +129,7 @@ def test_a_body_can_be_mended(failed: CommandLine) -> None:
     assert listed(failed) == [two, three]
 
 
-def test_a_delay_and_a_question(failed: CommandLine) -> None:
+def test_drop_needs_confirmation_and_retry_accepts_a_delay(failed: CommandLine) -> None:
     asked = failed("dead-letters", "drop", "--all", "--url", STORE, stdin=b"n\n")
     assert asked.returncode == 130
     assert "Delete 3 messages permanently?" in asked.stderr
@@ -139,7 +139,7 @@ def test_a_delay_and_a_question(failed: CommandLine) -> None:
     assert numbers["pending_by_kind"]["unborn"] == 3
 
 
-def test_what_does_not_say_where_it_came_from_stays(jmsclient: CommandLine) -> None:
+def test_dead_letter_without_origin_is_not_retried(jmsclient: CommandLine) -> None:
     assert jmsclient("send", "DLQ", "by hand", "--url", STORE).returncode == 0
     done = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
     assert (done.returncode, done.stdout) == (1, "")
@@ -157,7 +157,7 @@ def test_what_does_not_say_where_it_came_from_stays(jmsclient: CommandLine) -> N
         (["retry", "ID:none"], 1, "there is no queue:///DLQ"),
     ],
 )
-def test_bad_input(jmsclient: CommandLine, arguments: list[str], code: int, said: str) -> None:
+def test_bad_input_fails_without_creating_the_queue(jmsclient: CommandLine, arguments: list[str], code: int, said: str) -> None:
     assert jmsclient("send", "orders", "a", "--url", STORE).returncode == 0
     done = jmsclient("dead-letters", *arguments, "--url", STORE)
     assert (done.returncode, done.stdout) == (code, "")
@@ -165,7 +165,7 @@ def test_bad_input(jmsclient: CommandLine, arguments: list[str], code: int, said
     assert "DLQ" not in jmsclient("destinations", "list", "--url", STORE).stdout
 
 
-def test_a_time_with_its_zone(failed: CommandLine) -> None:
+def test_time_filters_accept_a_utc_offset(failed: CommandLine) -> None:
     now = time.strftime("%Y-%m-%dT%H:%M:%S+00:00", time.gmtime(time.time() + 60))
     assert len(listed(failed, "--before", now)) == 3
     assert listed(failed, "--since", now) == []
@@ -191,7 +191,7 @@ def note(price: str) -> None:
 
 
 @pytest.mark.rule("TR-70")
-def test_what_came_from_a_topic_goes_to_its_trigger_alone(jmsclient: CommandLine) -> None:
+def test_topic_dead_letter_is_retried_only_by_its_trigger(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", TOPIC_APP.format(bug=True))
     worker = jmsclient.start("run", "app:worker")
     worker.wait_for("runs")

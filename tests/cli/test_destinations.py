@@ -61,7 +61,7 @@ def numbers(jmsclient: CommandLine, queue: str = "orders") -> dict[str, Any]:
 # -- list and stats ------------------------------------------------------------------------------------------------------
 
 
-def test_list(store: CommandLine) -> None:
+def test_list_prints_sorted_destinations(store: CommandLine) -> None:
     send(store)
     send(store, queue="a b")
     lines = ask(store, "list").splitlines()
@@ -70,7 +70,7 @@ def test_list(store: CommandLine) -> None:
     assert json_lines(ask(store, "list", "--format", "json")) == [{"destination": line} for line in lines]
 
 
-def test_stats_count_as_the_rules_do(store: CommandLine) -> None:
+def test_stats_count_current_and_pending_messages(store: CommandLine) -> None:
     """IF-15."""
     send(store, "tea!", 3)
     send(store, "later", 1, "orders", "--delivery-delay", "3600")
@@ -83,7 +83,7 @@ def test_stats_count_as_the_rules_do(store: CommandLine) -> None:
     assert (found["blocked_senders"], found["consumption_paused"]) == (0, False)
 
 
-def test_stats_of_all_as_a_table(store: CommandLine) -> None:
+def test_stats_of_all_destinations_are_printed_as_a_table(store: CommandLine) -> None:
     send(store, "tea!", 3)
     head, *rows = ask(store, "stats").splitlines()
     assert head.split()[:5] == ["destination", "current", "pending", "high", "received"]
@@ -91,11 +91,11 @@ def test_stats_of_all_as_a_table(store: CommandLine) -> None:
     assert row.split() == ["queue:///orders", "3", "0", "3", "3", "12", "0", "0", "-", "-"]
 
 
-def test_stats_show_the_workers_consumer(held: CommandLine) -> None:
+def test_stats_count_the_consumer_of_another_process(held: CommandLine) -> None:
     assert numbers(held, "work")["consumers_current"] == 1
 
 
-def test_stats_of_a_queue_that_was_emptied_and_so_is_not_in_the_store(jmsclient: CommandLine) -> None:
+def test_stats_of_an_emptied_queue_are_zero(jmsclient: CommandLine) -> None:
     send(jmsclient)
     assert jmsclient("receive", "orders", "--all", "--url", STORE).stdout == "tea\n"
     done = jmsclient("destinations", "stats", "orders", "--format", "json", "--url", STORE)
@@ -104,7 +104,7 @@ def test_stats_of_a_queue_that_was_emptied_and_so_is_not_in_the_store(jmsclient:
     assert "orders" not in ask(jmsclient, "list")
 
 
-def test_stats_of_a_destination_that_is_not_there(held: CommandLine) -> None:
+def test_stats_of_an_unknown_destination_fail(held: CommandLine) -> None:
     done = held("destinations", "stats", "nowhere", "--url", STORE)
     assert (done.returncode, done.stdout) == (2, "")
     assert "queue:///nowhere" in done.stderr
@@ -113,7 +113,7 @@ def test_stats_of_a_destination_that_is_not_there(held: CommandLine) -> None:
 # -- pausing -------------------------------------------------------------------------------------------------------------
 
 
-def test_pause_consumption_then_resume(held: CommandLine) -> None:
+def test_paused_consumption_delivers_nothing_until_resumed(held: CommandLine) -> None:
     """The worker gets nothing while it is paused, and what waited when it is resumed (IF-20)."""
     worker = held.started[0]
     assert ask(held, "pause", "consumption", "work") == "consumption of queue:///work is paused\n"
@@ -130,7 +130,7 @@ def test_pause_consumption_then_resume(held: CommandLine) -> None:
 
 
 @pytest.mark.parametrize("kind", ["production", "insertion"])
-def test_a_paused_destination_refuses_sends(held: CommandLine, kind: str) -> None:
+def test_paused_destination_refuses_sends(held: CommandLine, kind: str) -> None:
     send(held)
     ask(held, "pause", kind, "orders")
     done = held("send", "orders", "tea", "--url", STORE)
@@ -141,7 +141,7 @@ def test_a_paused_destination_refuses_sends(held: CommandLine, kind: str) -> Non
     send(held)
 
 
-def test_pause_all_covers_what_is_to_come(held: CommandLine) -> None:
+def test_pause_all_applies_to_new_destinations(held: CommandLine) -> None:
     assert ask(held, "pause", "production", "--all") == "production of every destination is paused\n"
     assert held("send", "new", "tea", "--url", STORE).returncode == 1
     ask(held, "resume", "production", "--all")
@@ -149,7 +149,7 @@ def test_pause_all_covers_what_is_to_come(held: CommandLine) -> None:
 
 
 @pytest.mark.parametrize("verb", ["pause", "resume"])
-def test_a_store_that_nobody_holds_cannot_be_paused_and_says_why(jmsclient: CommandLine, verb: str) -> None:
+def test_pause_and_resume_require_a_running_store_owner(jmsclient: CommandLine, verb: str) -> None:
     send(jmsclient)
     done = jmsclient("destinations", verb, "consumption", "orders", "--url", STORE)
     assert (done.returncode, done.stdout) == (1, "")
@@ -158,7 +158,7 @@ def test_a_store_that_nobody_holds_cannot_be_paused_and_says_why(jmsclient: Comm
     assert "consumption_paused=true" in done.stderr
 
 
-def test_pause_of_a_destination_that_is_not_there(held: CommandLine) -> None:
+def test_pause_of_an_unknown_destination_fails(held: CommandLine) -> None:
     done = held("destinations", "pause", "consumption", "nowhere", "--url", STORE)
     assert (done.returncode, done.stdout) == (2, "")
     assert "queue:///nowhere" in done.stderr
@@ -167,7 +167,7 @@ def test_pause_of_a_destination_that_is_not_there(held: CommandLine) -> None:
 # -- moving --------------------------------------------------------------------------------------------------------------
 
 
-def test_move_some_by_selector_ids_kept(held: CommandLine) -> None:
+def test_move_by_selector_or_id_keeps_message_ids(held: CommandLine) -> None:
     """IF-35."""
     first = send(held, "tea", 2, "orders", "--property", "n:int=1")
     second = send(held, "milk", 2, "orders", "--property", "n:int=2")
@@ -183,7 +183,7 @@ def test_move_some_by_selector_ids_kept(held: CommandLine) -> None:
     assert [json.loads(line)["message_id"] for line in there][1:] == [*first, second[1]]
 
 
-def test_move_says_what_was_not_moved_and_why(held: CommandLine) -> None:
+def test_move_reports_skipped_messages_with_the_reason(held: CommandLine) -> None:
     (known,) = send(held)
     send(held, queue="rest")
     ask(held, "pause", "consumption", "orders")
@@ -193,7 +193,7 @@ def test_move_says_what_was_not_moved_and_why(held: CommandLine) -> None:
     assert done.stderr == "1 moved, 1 not moved\n"
 
 
-def test_move_needs_a_pause_and_says_how(held: CommandLine) -> None:
+def test_move_without_pause_fails_with_instructions(held: CommandLine) -> None:
     send(held)
     send(held, queue="rest")
     done = held("destinations", "move", "orders", "rest", "--url", STORE)
@@ -202,7 +202,7 @@ def test_move_needs_a_pause_and_says_how(held: CommandLine) -> None:
     assert numbers(held)["messages_current"] == 1
 
 
-def test_move_in_a_store_that_nobody_holds_needs_no_pause(jmsclient: CommandLine) -> None:
+def test_move_in_an_unused_store_needs_no_pause(jmsclient: CommandLine) -> None:
     ids = send(jmsclient, "tea", 3)
     send(jmsclient, queue="rest")
     assert ask(jmsclient, "move", "orders", "rest").splitlines() == [f"moved {one}" for one in ids]
@@ -213,7 +213,7 @@ def test_move_in_a_store_that_nobody_holds_needs_no_pause(jmsclient: CommandLine
 # -- a worker ------------------------------------------------------------------------------------------------------------
 
 
-def test_a_worker_is_looked_into_stopped_and_let_flow_again_from_a_second_terminal(jmsclient: CommandLine) -> None:
+def test_running_workers_can_be_inspected_paused_and_resumed(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", WORKER)
     worker = jmsclient.start("run", "app:worker", "--log-level", "warning")
     send_when_ready(jmsclient)
@@ -274,7 +274,7 @@ def wait_for_either(one: Running, other: Running, text: str) -> None:
         pytest.param(["move", "queue:orders", "rest", "--url", STORE], ["'queue:orders'"], id="malformed source"),
     ],
 )
-def test_bad_input(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
+def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
     done = jmsclient("destinations", *arguments)
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.startswith("jmsclient: ")

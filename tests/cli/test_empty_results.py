@@ -43,7 +43,7 @@ def cli(tmp_path, monkeypatch, capsys):
         ("history check empty.jsonl", 0, "nothing was checked"),
     ],
 )
-def test_an_empty_result_names_what_was_not_searched(cli, line, code, hint):
+def test_empty_result_reports_the_limits_of_the_search(cli, line, code, hint):
     returned, out, err = cli(line)
     assert returned == code
     assert hint in err
@@ -90,7 +90,7 @@ def test_broker_commands_report_an_incomplete_search(cli, line, hint):
 
 
 @pytest.mark.parametrize(("name", "namespace"), [(None, "shop"), ("press", "press")])
-def test_a_worker_uses_the_namespace_setting_and_short_trigger_names(cli, monkeypatch, name, namespace):
+def test_worker_uses_the_namespace_setting_and_short_trigger_names(cli, monkeypatch, name, namespace):
     worker = Worker(URL, name=name, options=WorkerOptions(control="control.sock"))
     monkeypatch.setenv("JMSCLIENT_NAMESPACE", "shop")
 
@@ -106,5 +106,5 @@ def test_a_worker_uses_the_namespace_setting_and_short_trigger_names(cli, monkey
     ("given", "expected"),
     [("a", "a"), ("b", "queue:///b"), ("and:a,b", "and:queue:///a,queue:///b"), ("c", "c"), ("no://such", "no://such"), ("", "")],
 )
-def test_an_exact_trigger_name_wins(given, expected):
+def test_exact_trigger_name_takes_precedence(given, expected):
     assert match_trigger(given, {"a", "queue:///a", "queue:///b", "and:queue:///a,queue:///b"}) == expected

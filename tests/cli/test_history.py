@@ -31,7 +31,7 @@ def history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
     return url
 
 
-def test_show_says_what_is_known_of_an_id(history: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_prints_the_entry_of_an_id(history: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["history", "show", "17", "--trigger", "orders", "--history", history, "--namespace", "shop"]) == 0
     said = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
     assert (said["state"], said["outcome"], said["id_source"], said["attempt"]) == ("completed", "done", "uuid", "1")
@@ -42,12 +42,12 @@ def test_show_says_what_is_known_of_an_id(history: str, capsys: pytest.CaptureFi
     assert (entry["state"], entry["reason"], entry["id_source"]) == ("in_doubt", "abandoned", "JMSMessageID")
 
 
-def test_show_of_what_is_not_known_says_new_and_exits_with_one(history: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_reports_unknown_id_as_new_and_fails(history: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["history", "show", "19\x1b", "--trigger", "orders", "--history", history, "--namespace", "shop"]) == 1
     assert capsys.readouterr().out == "no record of 19\\x1b in trigger orders: it is New\n"
 
 
-def test_stats_count_by_state_and_purge_says_how_many_it_removed(history: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_stats_count_by_state_and_purge_reports_removed_entries(history: str, capsys: pytest.CaptureFixture[str]) -> None:
     time.sleep(0.05)
     common = ["--history", history, "--namespace", "shop"]
     assert main(["history", "stats", "--format", "json", *common]) == 0
@@ -61,7 +61,7 @@ def test_stats_count_by_state_and_purge_says_how_many_it_removed(history: str, c
 
 
 @pytest.mark.rule("TR-68")
-def test_what_was_completed_runs_again_when_it_is_sent_again(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_forgotten_message_runs_again_when_resent(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """TR-68: a completed entry that is forgotten makes the next delivery New."""
     url = f"sqlite:{tmp_path / 'history.db'}"
     ran: list[str] = []
@@ -123,7 +123,7 @@ def _released(to: State) -> Callable[[DocumentHistory], None]:
     ],
     ids=["unknown", "running", "abandoned", "parked", "joined", "retrying", "failed", "twice"],
 )
-def test_what_is_not_completed_is_not_forgotten(
+def test_forget_refuses_entries_that_are_not_completed(
     make: Callable[[DocumentHistory], object], says: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     url = f"sqlite:{tmp_path / 'history.db'}"
@@ -136,7 +136,7 @@ def test_what_is_not_completed_is_not_forgotten(
 
 
 @pytest.mark.rule("TR-53")
-def test_a_history_that_is_trusted_has_no_doubts(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_trust_allows_claims_on_a_replaced_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "history.db"
     again = Claim(trigger="orders", id="1", token="a", delivery_count=2)
     with open_history(f"sqlite:{file}") as store:
@@ -164,7 +164,7 @@ def test_a_history_that_is_trusted_has_no_doubts(tmp_path: Path, capsys: pytest.
         (["check"], "Missing argument 'JOURNAL...'"),
     ],
 )
-def test_what_cannot_be_is_one_line_and_exit_code_two(
+def test_bad_input_prints_one_line_and_exits_with_2(
     arguments: list[str], says: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
@@ -177,12 +177,12 @@ def test_what_cannot_be_is_one_line_and_exit_code_two(
     assert list(tmp_path.iterdir()) == []
 
 
-def test_a_server_that_does_not_answer_is_a_failure(capsys: pytest.CaptureFixture[str]) -> None:
+def test_unreachable_history_server_exits_with_1(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["history", "stats", "--history", "redis://127.0.0.1:1/0"]) == 1
     assert "HistoryUnavailableError" in capsys.readouterr().err
 
 
-def test_a_file_that_is_no_journal_is_refused_and_not_called_clean(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+def test_check_refuses_a_file_that_is_not_a_journal(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
     """It would hide whatever the journal that was meant would show."""
     journal, other, empty = tmp_path / "journal.jsonl", tmp_path / "history.db", tmp_path / "empty.jsonl"
     journal.write_text('{"run": "a", "time": 1.0, "event": "journal_closed"}\n{"run": "a", "ti')
@@ -194,7 +194,7 @@ def test_a_file_that_is_no_journal_is_refused_and_not_called_clean(capsys: pytes
     assert "1 lines cannot be read" in capsys.readouterr().out
 
 
-def test_show_of_a_long_id_is_by_either_form(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_accepts_a_long_id_or_its_stored_form(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     long, url = "x" * 5000, f"sqlite:{tmp_path / 'history.db'}"
     with open_history(url) as history:
         history.claim("orders", long, source="uuid")
@@ -203,7 +203,7 @@ def test_show_of_a_long_id_is_by_either_form(tmp_path: Path, capsys: pytest.Capt
         assert "processing" in capsys.readouterr().out
 
 
-def test_show_gives_programs_its_seconds_as_numbers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_as_json_prints_times_as_numbers(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     url = f"sqlite:{tmp_path / 'history.db'}"
     with open_history(url) as history:
         history.claim("orders", "17", source="uuid")

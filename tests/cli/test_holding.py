@@ -41,7 +41,7 @@ def held(jmsclient: CommandLine) -> list[dict[str, object]]:
     return found
 
 
-def test_release(hung: CommandLine) -> None:
+def test_release_requeues_the_message_of_a_hung_consumer(hung: CommandLine) -> None:
     """T14: another consumer gets it, counted."""
     assert hung("destinations", "stuck", "--url", STORE).stderr == "no consumer holds a message\n"
     running = hung.run_script("hung", HUNG)
@@ -63,7 +63,7 @@ def test_release(hung: CommandLine) -> None:
     assert (json.loads(line)["body"], json.loads(line)["delivery_count"]) == ("tea", 2)
 
 
-def test_nobody_of_that_name(hung: CommandLine) -> None:
+def test_release_of_an_unknown_consumer_fails(hung: CommandLine) -> None:
     done = hung("destinations", "release", "consumer-999", "--yes", "--url", STORE)
     assert (done.returncode, done.stdout) == (1, "")
     assert "'consumer-999'" in done.stderr

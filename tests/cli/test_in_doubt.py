@@ -43,12 +43,12 @@ def parked(jmsclient: CommandLine) -> CommandLine:
 
 
 @pytest.mark.parametrize(("body", "shown"), [('{"a": [1]}', {"a": [1]}), ("{tea", "{tea")])
-def test_show_has_what_json_holds_and_the_text_of_what_only_says_so(jmsclient: CommandLine, body: str, shown: object) -> None:
+def test_show_parses_json_body_or_falls_back_to_text(jmsclient: CommandLine, body: str, shown: object) -> None:
     park(jmsclient, "queue:///orders", "17", body=body)
     assert json.loads(jmsclient("in-doubt", "show", "17", *HISTORY, "--format", "json").stdout)["body"] == shown
 
 
-def test_list_is_a_table_that_can_be_searched(parked: CommandLine) -> None:
+def test_list_prints_one_table_row_per_message(parked: CommandLine) -> None:
     done = parked("in-doubt", "list", *HISTORY)
     assert done.returncode == 0, done.stderr
     head, *rows = done.stdout.splitlines()
@@ -60,7 +60,7 @@ def test_list_is_a_table_that_can_be_searched(parked: CommandLine) -> None:
     ]
 
 
-def test_list_as_json_of_one_trigger(parked: CommandLine) -> None:
+def test_list_as_json_filters_by_trigger(parked: CommandLine) -> None:
     done = parked("in-doubt", "list", "--trigger", "billing", "--format", "json", JMSCLIENT_HISTORY=HISTORY[1])
     assert done.returncode == 0, done.stderr
     (one,) = json_lines(done.stdout)
@@ -73,13 +73,13 @@ def test_list_as_json_of_one_trigger(parked: CommandLine) -> None:
     )
 
 
-def test_list_of_another_namespace(parked: CommandLine) -> None:
+def test_list_filters_by_namespace(parked: CommandLine) -> None:
     done = parked("in-doubt", "list", "--namespace", "shop", "--format", "json", *HISTORY)
     assert [one["id"] for one in json_lines(done.stdout)] == ["elsewhere"]
 
 
 @pytest.mark.parametrize("key", ["a\nb", "\x1b[31mred", "a\\nb", "tab\t", "ünïcödé"])
-def test_an_id_that_nobody_can_type_is_decided_as_it_is_shown(jmsclient: CommandLine, key: str) -> None:
+def test_unprintable_id_is_accepted_in_its_escaped_form(jmsclient: CommandLine, key: str) -> None:
     park(jmsclient, "queue:///orders", key)
     shown = jmsclient("in-doubt", "list", *HISTORY).stdout.splitlines()[1].split()[1]
     assert jmsclient("in-doubt", "show", shown, *HISTORY).returncode == 0
@@ -89,12 +89,12 @@ def test_an_id_that_nobody_can_type_is_decided_as_it_is_shown(jmsclient: Command
         assert [one.id for one in history.decided()] == [key]
 
 
-def test_nothing_in_doubt_says_so(parked: CommandLine) -> None:
+def test_empty_list_prints_a_notice(parked: CommandLine) -> None:
     done = parked("in-doubt", "list", "--trigger", "other", *HISTORY)
     assert (done.returncode, done.stdout) == (0, "no In Doubt messages of trigger other\n")
 
 
-def test_show_has_the_whole_message(parked: CommandLine) -> None:
+def test_show_prints_body_headers_and_properties(parked: CommandLine) -> None:
     done = parked("in-doubt", "show", "order-17", "--trigger", "billing", "--format", "json", *HISTORY)
     assert done.returncode == 0, done.stderr
     shown = json.loads(done.stdout)
@@ -103,27 +103,27 @@ def test_show_has_the_whole_message(parked: CommandLine) -> None:
     assert (shown["message_id"], shown["destination"], shown["kind"]) == ("ID:1", "queue:///orders", "TEXT")
 
 
-def test_show_for_people_does_not_steer_their_terminal(parked: CommandLine) -> None:
+def test_show_escapes_terminal_control_characters(parked: CommandLine) -> None:
     done = parked("in-doubt", "show", "order-[18]", *HISTORY)
     assert done.returncode == 0, done.stderr
     assert "\x1b" not in done.stdout
     assert "\\x1b[31mred\\x07" in done.stdout
 
 
-def test_show_of_an_id_that_two_triggers_have(parked: CommandLine) -> None:
+def test_show_of_an_ambiguous_id_requires_the_trigger(parked: CommandLine) -> None:
     done = parked("in-doubt", "show", "order-17", *HISTORY)
     assert done.returncode == 2
     assert "--trigger" in done.stderr
     assert "billing" in done.stderr
 
 
-def test_show_of_an_unknown_id(parked: CommandLine) -> None:
+def test_show_of_an_unknown_id_fails(parked: CommandLine) -> None:
     done = parked("in-doubt", "show", "order-99", *HISTORY)
     assert done.returncode == 1
     assert done.stderr.startswith("jmsclient: no message 'order-99' is In Doubt; only namespace 'default' was searched")
 
 
-def test_a_file_that_is_no_history_is_left_alone(jmsclient: CommandLine) -> None:
+def test_invalid_history_file_is_not_modified(jmsclient: CommandLine) -> None:
     path = jmsclient.write("history.db", "not a database, but long enough to look at " * 40)
     before = path.read_bytes()
     done = jmsclient("in-doubt", "list", *HISTORY)
@@ -133,7 +133,7 @@ def test_a_file_that_is_no_history_is_left_alone(jmsclient: CommandLine) -> None
     assert path.read_bytes() == before
 
 
-def test_decide_is_kept_with_who_and_when(parked: CommandLine) -> None:
+def test_decide_records_the_user_and_the_time(parked: CommandLine) -> None:
     done = parked("in-doubt", "decide", "order-17", "--new", "--by", "ada", "--trigger", "billing", *HISTORY)
     assert (done.returncode, done.stdout) == (0, "billing order-17: new, decided by ada\n"), done.stderr
     again = parked("in-doubt", "decide", "order-[18]", "--duplicate", *HISTORY)
@@ -154,7 +154,7 @@ def test_decide_is_kept_with_who_and_when(parked: CommandLine) -> None:
 
 
 @pytest.mark.parametrize("said", [(), ("--new", "--duplicate"), ("--duplicate", "--new")], ids=str)
-def test_decide_needs_to_be_told_one_of_the_two(parked: CommandLine, said: tuple[str, ...]) -> None:
+def test_decide_requires_exactly_one_decision(parked: CommandLine, said: tuple[str, ...]) -> None:
     done = parked("in-doubt", "decide", "order-[18]", *said, *HISTORY)
     assert (done.returncode, done.stdout) == (2, "")
     assert "--new" in done.stderr
@@ -162,14 +162,14 @@ def test_decide_needs_to_be_told_one_of_the_two(parked: CommandLine, said: tuple
     assert parked("in-doubt", "list", "--decided", *HISTORY).stdout == "no decided messages are waiting\n"
 
 
-def test_decide_of_several_of_which_one_is_unknown_decides_none(parked: CommandLine) -> None:
+def test_decide_changes_nothing_if_any_id_is_unknown(parked: CommandLine) -> None:
     done = parked("in-doubt", "decide", "order-[18]", "order-99", "--new", *HISTORY)
     assert (done.returncode, done.stdout) == (1, "")
     assert "order-99" in done.stderr
     assert parked("in-doubt", "list", "--decided", *HISTORY).stdout == "no decided messages are waiting\n"
 
 
-def test_a_running_worker_carries_decisions_out(jmsclient: CommandLine) -> None:
+def test_running_worker_applies_decisions(jmsclient: CommandLine) -> None:
     park(jmsclient, "queue:///orders", "order-17")
     park(jmsclient, "queue:///orders", "order-18")
     jmsclient.write(
@@ -197,7 +197,7 @@ def book(body: str) -> None:
     assert jmsclient("in-doubt", "list", "--decided", *HISTORY).stdout == "no decided messages are waiting\n"
 
 
-def test_show_of_a_set_of_a_join_has_its_members(jmsclient: CommandLine) -> None:
+def test_show_of_a_join_set_lists_its_members(jmsclient: CommandLine) -> None:
     with open_history(f"sqlite:{jmsclient.folder / 'history.db'}") as history:
         for place in ("a", "b"):
             content = PlainContent(kind=MessageKind.TEXT, body=f"from {place}", message_id=place, destination=place)
@@ -220,7 +220,7 @@ def test_show_of_a_set_of_a_join_has_its_members(jmsclient: CommandLine) -> None
     assert json.loads(done.stdout)["body"] == ["from a", "from b"]
 
 
-def test_one_id_from_two_sources_needs_the_source(parked: CommandLine) -> None:
+def test_id_with_two_sources_requires_the_source_option(parked: CommandLine) -> None:
     with open_history(f"sqlite:{parked.folder / 'history.db'}") as history:
         content = PlainContent(kind=MessageKind.TEXT, body="other", message_id="order-17", destination="queue:///orders")
         history.park("billing", "order-17", token=new_token(), envelope=encode(content), reason="abandoned")

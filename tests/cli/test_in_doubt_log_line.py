@@ -29,7 +29,7 @@ def book(body: str) -> None:
 @pytest.mark.parametrize(
     ("reason", "key", "bodies"), [("abandoned", "order-50", ["crash"]), ("id_reused", "-it's 50", ["first", "second"])]
 )
-def test_the_logged_command_resolves_the_message(jmsclient, reason, key, bodies):
+def test_logged_command_resolves_the_message(jmsclient, reason, key, bodies):
     jmsclient.write("app.py", APP)
     for body in bodies:
         sent = jmsclient("send", "orders", body, "--url", "embedded:?store=shop.db", "--property", f"uuid={key}")
@@ -54,7 +54,7 @@ def test_the_logged_command_resolves_the_message(jmsclient, reason, key, bodies)
         ("7", "send_in_doubt", "`decide --send-again`"),
     ],
 )
-def test_the_command_fits_the_message_and_omits_credentials(parked_id, reason, expected):
+def test_logged_command_fits_the_message_and_omits_credentials(parked_id, reason, expected):
     with open_history("redis://ada:secret@history.invalid:6379/2") as history:  # never connects
         text = instructions(history, "orders", parked_id, reason)
     assert expected in text

@@ -16,7 +16,7 @@ SHOWN = r"[red]a[/red]\x1b]0;title\x07\x9b2J\nb [link=https://example.org]c"
 SOURCES = Path(__file__).parents[2] / "jmsclient" / "cli"
 
 
-def test_lines_tables_and_complaints_show_what_steers(capsys: pytest.CaptureFixture[str]) -> None:
+def test_lines_tables_and_errors_escape_control_characters(capsys: pytest.CaptureFixture[str]) -> None:
     echo(HOSTILE, "next")
     print_table(["name"], [[HOSTILE]])
     print_error(HOSTILE)
@@ -29,16 +29,16 @@ def test_lines_tables_and_complaints_show_what_steers(capsys: pytest.CaptureFixt
 @pytest.mark.parametrize(
     "path", [path for path in sorted(SOURCES.glob("*.py")) if path.name not in ("main.py", "output.py")], ids=str
 )
-def test_whatever_is_no_json_is_said_that_way(path: Path) -> None:
+def test_commands_print_text_only_through_the_output_module(path: Path) -> None:
     assert re.findall(r"(?:click\.echo|(?<!\.)\bprint)\((?!json\.dumps)", path.read_text(encoding="utf-8")) == []
 
 
-def test_large_counts_of_triggers_are_not_rounded(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_large_trigger_counters_are_not_rounded(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     busy = {"name": "book", "state": "enabled", "reason": None, "counters": dict.fromkeys(COUNTER_COLUMNS, 1_234_567)}
     monkeypatch.setattr("jmsclient.worker.control.send_request", lambda *_, **__: [busy])
     assert main(["triggers", "list", "--control", "socket"]) == 0
     assert "1234567" in capsys.readouterr().out
 
 
-def test_json_has_a_form_for_bytes_and_for_what_is_no_number() -> None:
+def test_json_output_encodes_bytes_nan_and_infinity() -> None:
     assert format_json(['"NaN\\', float("nan"), float("-inf"), b"\xff"]) == r'["\"NaN\\", "NaN", "-Infinity", {"$bytes": "/w=="}]'

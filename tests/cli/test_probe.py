@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 @pytest.mark.real
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-def test_a_broker_that_nobody_knows(jmsclient: CommandLine, artemis_url: str) -> None:
+def test_probe_measures_a_broker_without_a_profile(jmsclient: CommandLine, artemis_url: str) -> None:
     done = jmsclient("probe", f"{artemis_url}?provider=generic", "--output", "ours.json")
     assert done.returncode == 0, done.stderr
     first, head, *rows = done.stdout.splitlines()
@@ -39,7 +39,7 @@ def test_a_broker_that_nobody_knows(jmsclient: CommandLine, artemis_url: str) ->
         ([], "URL"),
     ],
 )
-def test_bad_input(jmsclient: CommandLine, arguments: list[str], said: str) -> None:
+def test_bad_input_exits_with_2_and_writes_nothing(jmsclient: CommandLine, arguments: list[str], said: str) -> None:
     done = jmsclient("probe", *arguments)
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.startswith("jmsclient: ")

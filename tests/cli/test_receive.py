@@ -40,19 +40,19 @@ def store(request: pytest.FixtureRequest, jmsclient: CommandLine) -> CommandLine
     return jmsclient
 
 
-def test_takes_one_and_leaves_the_others(store: CommandLine) -> None:
+def test_receive_takes_only_the_requested_count(store: CommandLine) -> None:
     send(store, "tea", "milk", "jam")
     assert bodies(store) == ["tea"]
     assert bodies(store, "--count", "2") == ["milk", "jam"]
 
 
-def test_all_takes_what_is_there(store: CommandLine) -> None:
+def test_all_option_empties_the_queue(store: CommandLine) -> None:
     assert store("send", "orders", "tea", "--count", "250", "--url", STORE).returncode == 0
     assert bodies(store, "--all") == ["tea"] * 250
     assert bodies(store, "--all") == []
 
 
-def test_nothing_there_is_a_failure_that_says_so(store: CommandLine) -> None:
+def test_too_few_messages_are_reported_as_a_failure(store: CommandLine) -> None:
     send(store, "tea")
     done = store("receive", "orders", "--url", STORE, "--count", "2", "--timeout", "0.1")
     assert (done.returncode, done.stdout) == (1, "tea\n")
@@ -60,14 +60,14 @@ def test_nothing_there_is_a_failure_that_says_so(store: CommandLine) -> None:
     assert store("receive", "orders", "--url", STORE).stderr == "jmsclient: no message came from queue:///orders within 0 s\n"
 
 
-def test_a_selector_leaves_the_others(store: CommandLine) -> None:
+def test_selector_leaves_other_messages_on_the_queue(store: CommandLine) -> None:
     for number in range(4):
         assert store("send", "orders", f"tea {number}", "--property", f"n:int={number}", "--url", STORE).returncode == 0
     assert bodies(store, "--all", "--selector", "n > 1") == ["tea 2", "tea 3"]
     assert bodies(store, "--all") == ["tea 0", "tea 1"]
 
 
-def test_json_has_everything(store: CommandLine) -> None:
+def test_json_output_includes_headers_and_properties(store: CommandLine) -> None:
     arguments = ("--property", "n:int=5", "--priority", "7", "--correlation-id", "c1", "--type", "order", "--reply-to", "answers")
     sent = store("send", "orders", '{"a": 1, "b": null}', "--kind", "map", "--url", STORE, *arguments)
     done = store("receive", "orders", "--url", STORE, "--format", "json")
@@ -91,7 +91,7 @@ def test_json_has_everything(store: CommandLine) -> None:
     }
 
 
-def test_bytes_and_what_steers_terminals_are_one_harmless_line(store: CommandLine) -> None:
+def test_bytes_and_control_characters_are_escaped(store: CommandLine) -> None:
     store("send", "orders", "-", "--kind", "bytes", "--url", STORE, stdin=b"\x00\xff")
     send(store, "\x1b[31mred\nline")
     store("send", "orders", "-", "--kind", "bytes", "--url", STORE, stdin=b"\x00\xff")
@@ -99,7 +99,7 @@ def test_bytes_and_what_steers_terminals_are_one_harmless_line(store: CommandLin
     assert json.loads(bodies(store, "--format", "json")[0])["body"] == {"$bytes": "AP8="}
 
 
-def test_follow_until_ctrl_c_then_nothing_is_lost(store: CommandLine) -> None:
+def test_follow_stops_on_ctrl_c_without_losing_messages(store: CommandLine) -> None:
     """IF-7: what came is printed, what did not is there."""
     send(store, "tea")
     following = store.start("receive", "orders", "--follow", "--url", STORE)
@@ -115,7 +115,7 @@ def test_follow_until_ctrl_c_then_nothing_is_lost(store: CommandLine) -> None:
     assert bodies(store) == ["jam"]
 
 
-def test_sigterm_ends_it_as_ctrl_c_does(store: CommandLine) -> None:
+def test_follow_stops_on_sigterm(store: CommandLine) -> None:
     send(store, "tea")
     following = store.start("receive", "orders", "--follow", "--url", STORE)
     following.wait_for("tea\n")
@@ -124,7 +124,7 @@ def test_sigterm_ends_it_as_ctrl_c_does(store: CommandLine) -> None:
     assert bodies(store, "--all") == []
 
 
-def test_a_reader_that_goes_away_loses_nothing(store: CommandLine) -> None:
+def test_closed_output_pipe_loses_no_messages(store: CommandLine) -> None:
     """What could not be written is not acknowledged: all 2,000 are printed once, by one command or the other."""
     assert store("send", "orders", "tea" * 100, "--count", "2000", "--url", STORE).returncode == 0
     command = [*COMMAND, "receive", "orders", "--all", "--format", "json", "--url", STORE]
@@ -142,7 +142,7 @@ def test_a_reader_that_goes_away_loses_nothing(store: CommandLine) -> None:
     assert {message["delivery_count"] for message in rest[1:]} == {1}
 
 
-def test_kill_9_of_the_second_terminal_gives_everything_back(jmsclient: CommandLine) -> None:
+def test_killed_receiver_loses_no_messages(jmsclient: CommandLine) -> None:
     """IF-10, IF-11."""
     jmsclient.hold()
     assert jmsclient("send", "orders", "tea", "--count", "300", "--url", STORE).returncode == 0
@@ -162,7 +162,7 @@ def test_kill_9_of_the_second_terminal_gives_everything_back(jmsclient: CommandL
     assert set(unseen[2:]) <= {1}
 
 
-def test_the_worker_goes_on_undisturbed(jmsclient: CommandLine) -> None:
+def test_send_and_receive_do_not_disturb_the_worker(jmsclient: CommandLine) -> None:
     worker = jmsclient.hold()
     for number in range(5):
         send(jmsclient, f"order {number}", queue="work")
@@ -176,7 +176,7 @@ def test_the_worker_goes_on_undisturbed(jmsclient: CommandLine) -> None:
     assert not (jmsclient.folder / "shop.db.sock").exists()
 
 
-def test_the_end_of_the_worker_ends_a_follower_which_says_why(jmsclient: CommandLine) -> None:
+def test_follow_reports_connection_loss_when_the_worker_stops(jmsclient: CommandLine) -> None:
     worker = jmsclient.hold()
     following = jmsclient.start("receive", "orders", "--follow", "--url", STORE)
     send(jmsclient, "tea")
@@ -189,7 +189,7 @@ def test_the_end_of_the_worker_ends_a_follower_which_says_why(jmsclient: Command
     assert bodies(jmsclient, "--all") == []
 
 
-def test_kill_9_of_the_worker_then_its_socket_is_stale_and_the_store_opens(jmsclient: CommandLine) -> None:
+def test_store_opens_despite_stale_socket_of_killed_worker(jmsclient: CommandLine) -> None:
     worker = jmsclient.hold()
     send(jmsclient, "tea")
     worker.process.kill()
@@ -211,7 +211,7 @@ def test_kill_9_of_the_worker_then_its_socket_is_stale_and_the_store_opens(jmscl
         pytest.param(["queue:orders", "--url", STORE], ["'queue:orders'", "queue:///NAME"], id="malformed destination"),
     ],
 )
-def test_bad_input(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
+def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
     done = jmsclient("receive", *arguments)
     assert (done.returncode, done.stdout) == (2, "")
     assert done.stderr.startswith("jmsclient: ")
@@ -221,7 +221,7 @@ def test_bad_input(jmsclient: CommandLine, arguments: list[str], said: list[str]
     assert jmsclient.files() == []
 
 
-def test_a_wrong_selector_is_refused_and_takes_nothing(store: CommandLine) -> None:
+def test_invalid_selector_is_refused_and_consumes_nothing(store: CommandLine) -> None:
     send(store, "tea")
     done = store("receive", "orders", "--selector", "n >", "--url", STORE)
     assert (done.returncode, done.stdout) == (2, "")

@@ -40,7 +40,7 @@ def remaining(url):
 
 @pytest.mark.parametrize("name", ["SIGINT", "SIGTERM"])
 @pytest.mark.parametrize("function", ["write_line", "settle_by_receiver"])
-def test_a_signal_between_printing_and_acknowledging(tmp_path, function, name):
+def test_signal_between_print_and_acknowledge_loses_or_repeats_nothing(tmp_path, function, name):
     url = filled_store(tmp_path, ["tea", "jam"])
     command = [sys.executable, "-c", SIGNALLED.format(function=function, name=name), "receive", "orders", "--follow", "--url", url]
     done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=60, check=False)
@@ -49,7 +49,7 @@ def test_a_signal_between_printing_and_acknowledging(tmp_path, function, name):
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])
-def test_a_signal_interrupts_a_blocked_write(tmp_path, unbuffered):
+def test_signal_interrupts_a_blocked_write(tmp_path, unbuffered):
     env = {**environment(), "PYTHONUNBUFFERED": unbuffered}
     larger_than_the_pipe = "x" * 2_000_000
     url = filled_store(tmp_path, ["tea", larger_than_the_pipe])

@@ -47,7 +47,7 @@ def send(jmsclient: CommandLine, body: str, *more: str) -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_the_worker_of_the_readme_books_each_order_once(jmsclient: CommandLine) -> None:
+def test_readme_worker_books_each_order_once(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", readme_worker())
     for number in (17, 18, 17):
         send(jmsclient, json.dumps({"id": number, "customer": "Ada"}), "--property", f"uuid=order-{number}")
@@ -62,11 +62,11 @@ def test_the_worker_of_the_readme_books_each_order_once(jmsclient: CommandLine) 
     assert "Traceback" not in said
 
 
-def test_the_readme_worker_has_about_twelve_lines() -> None:
+def test_readme_worker_has_at_most_twelve_lines() -> None:
     assert len([line for line in readme_worker().splitlines() if line.strip()]) <= 12
 
 
-def test_first_signal_lets_the_handler_end_and_gives_the_rest_back(jmsclient: CommandLine) -> None:
+def test_first_signal_finishes_the_handler_and_releases_buffered_messages(jmsclient: CommandLine) -> None:
     """RA-14: what was buffered comes again with its count unchanged."""
     jmsclient.write("app.py", SLOW.format(seconds=0.5, concurrency=1))
     send(jmsclient, "tea", "--count", "5")
@@ -86,7 +86,7 @@ def test_first_signal_lets_the_handler_end_and_gives_the_rest_back(jmsclient: Co
     assert again.text().count("begun") == released
 
 
-def test_second_signal_ends_the_drain_with_130(jmsclient: CommandLine) -> None:
+def test_second_signal_aborts_the_drain_with_exit_code_130(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", SLOW.format(seconds=60, concurrency=1))
     send(jmsclient, "tea")
     running = jmsclient.start("run", "app:worker")
@@ -99,7 +99,7 @@ def test_second_signal_ends_the_drain_with_130(jmsclient: CommandLine) -> None:
 
 
 @pytest.mark.parametrize("when", ["at once", "inside a long call"])
-def test_what_a_handler_forks_ends_when_it_is_told_to(jmsclient: CommandLine, when: str) -> None:
+def test_child_forked_by_a_handler_dies_on_sigterm(jmsclient: CommandLine, when: str) -> None:
     """A signal handler in Python would not do: it waits for the next bytecode, and a new child forgets what is pending."""
     jmsclient.write(
         "app.py",
@@ -154,7 +154,7 @@ def book(body: str) -> None:
 """
 
 
-def test_what_was_read_ahead_is_told_at_the_first_signal_and_dropped_by_its_ids_at_the_second(jmsclient: CommandLine) -> None:
+def test_signals_first_report_and_then_discard_read_ahead_messages(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", AHEAD)
     running = jmsclient.start("run", "app:worker")
     running.wait_for("runs queue:///orders")
@@ -170,7 +170,7 @@ def test_what_was_read_ahead_is_told_at_the_first_signal_and_dropped_by_its_ids_
         assert message_id in running.text()
 
 
-def test_concurrency_of_the_command_line_wins(jmsclient: CommandLine) -> None:
+def test_concurrency_option_overrides_the_module(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", SLOW.format(seconds=1.0, concurrency=1))
     send(jmsclient, "tea", "--count", "3")
     running = jmsclient.start("run", "app:worker", "--concurrency", "3")
@@ -180,7 +180,7 @@ def test_concurrency_of_the_command_line_wins(jmsclient: CommandLine) -> None:
     assert running.end() == 0
 
 
-def test_url_of_the_command_line_wins_and_the_app_dir_is_elsewhere(jmsclient: CommandLine) -> None:
+def test_url_and_app_dir_options_are_applied(jmsclient: CommandLine) -> None:
     (jmsclient.folder / "code").mkdir()
     (jmsclient.folder / "code" / "app.py").write_text(SLOW.format(seconds=0, concurrency=1), encoding="utf-8")
     done = jmsclient("send", "orders", "tea", "--url", "embedded:?store=other.db")
@@ -192,7 +192,7 @@ def test_url_of_the_command_line_wins_and_the_app_dir_is_elsewhere(jmsclient: Co
     assert not (jmsclient.folder / "shop.db").exists()
 
 
-def test_what_a_message_says_makes_no_lines_of_its_own_in_the_log(jmsclient: CommandLine) -> None:
+def test_message_id_cannot_forge_log_lines(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", SLOW.format(seconds=0, concurrency=1))
     send(jmsclient, "tea", "--property", "uuid=17\n2026-01-01 ERROR forged: \x1b[31mred")
     send(jmsclient, "tea", "--property", "uuid=17\n2026-01-01 ERROR forged: \x1b[31mred")
@@ -204,7 +204,7 @@ def test_what_a_message_says_makes_no_lines_of_its_own_in_the_log(jmsclient: Com
     assert not [line for line in running.text().splitlines() if line.startswith("2026-01-01")]
 
 
-def test_logs_as_json(jmsclient: CommandLine) -> None:
+def test_log_format_json_writes_structured_lines(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", SLOW.format(seconds=0, concurrency=1))
     running = jmsclient.start("run", "app:worker", "--log-format", "json")
     running.wait_for('"started"')
@@ -238,7 +238,7 @@ def book(body: str, delivery: Delivery) -> None:
 """
 
 
-def test_sigterm_lets_three_handlers_end_and_gives_seventeen_back(jmsclient: CommandLine) -> None:
+def test_sigterm_finishes_running_handlers_and_requeues_the_rest(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", DRAINED.format(grace=60.0, hangs=False, quick=False))
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}") as connection:
         connection.create_session().create_producer("orders").send_many(map(str, range(20)))
@@ -262,7 +262,7 @@ def test_sigterm_lets_three_handlers_end_and_gives_seventeen_back(jmsclient: Com
     assert sorted(written, key=int) == [str(number) for number in range(20)]
 
 
-def test_a_handler_that_hangs_ends_the_grace_and_its_message_comes_again(jmsclient: CommandLine) -> None:
+def test_hung_handlers_message_is_redelivered_after_the_grace_period(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", DRAINED.format(grace=1.0, hangs=True, quick=True))
     send(jmsclient, "0")
     running = jmsclient.start("run", "app:worker")
@@ -310,7 +310,7 @@ async def book(body: str, delivery: Delivery) -> None:
 """
 
 
-def test_sigterm_lets_async_handlers_end_within_the_grace_and_cancels_the_others_gently(jmsclient: CommandLine) -> None:
+def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", ASYNC)
     for body in ("short", "long", "never begun"):
         send(jmsclient, body)
@@ -358,7 +358,7 @@ def book(body: str) -> None:
 
 
 @pytest.mark.rule("TR-69")
-def test_after_a_kill_the_next_worker_waits_for_no_lease(jmsclient: CommandLine) -> None:
+def test_restart_after_a_kill_does_not_wait_for_the_lease(jmsclient: CommandLine) -> None:
     """With the settings that everybody begins with: it ran nothing for a minute."""
     jmsclient.write("app.py", KILLED)
     for body in ("long", "short"):
@@ -377,6 +377,6 @@ def test_after_a_kill_the_next_worker_waits_for_no_lease(jmsclient: CommandLine)
     assert again.end() == 0, again.text()
 
 
-def test_an_import_that_fails_in_a_library_names_the_applications_line(jmsclient: CommandLine) -> None:
+def test_import_error_names_the_line_in_the_application(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", "import os\nos.environ['NO_SUCH_DATABASE']\n")
     assert "app.py, line 2" in jmsclient("run", "app:worker").stderr

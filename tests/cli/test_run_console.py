@@ -30,7 +30,7 @@ def book(order: str) -> None:
 
 @pytest.mark.rule("OP-10")
 @pytest.mark.parametrize("history", ["", "sqlite:history.db"])
-def test_the_parent_shows_and_steers_its_children_also_after_one_has_died(jmsclient: CommandLine, history: str) -> None:
+def test_console_controls_child_processes_after_a_child_dies(jmsclient: CommandLine, history: str) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--workers=2", "--http=0", JMSCLIENT_HISTORY=history, **TOKENS)
     console = Visitor(address(running) + "/")
@@ -53,7 +53,7 @@ def test_the_parent_shows_and_steers_its_children_also_after_one_has_died(jmscli
 
 
 @pytest.mark.rule("OP-9")
-def test_top_is_live_on_a_terminal_and_says_when_its_figures_are_old(jmsclient: CommandLine) -> None:
+def test_top_updates_on_a_terminal_and_flags_stale_data(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--http=0", **TOKENS)
     ours, theirs = pty.openpty()
@@ -70,7 +70,7 @@ def test_top_is_live_on_a_terminal_and_says_when_its_figures_are_old(jmsclient: 
 
 
 @pytest.mark.rule("OP-7")
-def test_a_parent_remembers_what_the_console_of_another_process_asked_of_its_children(jmsclient: CommandLine) -> None:
+def test_restarted_child_keeps_trigger_state_set_by_remote_console(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     jmsclient.write("other.py", APP.replace("?store=shop.db", "").replace("orders", "bills"))
     running = jmsclient.start("run", "app:worker", "--workers=2", JMSCLIENT_HISTORY="sqlite:history.db")
@@ -95,7 +95,7 @@ def test_a_parent_remembers_what_the_console_of_another_process_asked_of_its_chi
 
 
 @pytest.mark.rule("OP-3")
-def test_a_token_for_metrics_opens_nothing_else(jmsclient: CommandLine) -> None:
+def test_metrics_token_does_not_authorize_the_console(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--http=0", JMSCLIENT_METRICS_TOKENS=f"prometheus:{'p' * 16}", **TOKENS)
     console, scraper = Visitor(address(running) + "/"), {"Authorization": f"Bearer {'p' * 16}"}

@@ -47,7 +47,7 @@ def book(body: str) -> None:
 
 @pytest.mark.rule("OP-1")
 @pytest.mark.slow
-def test_a_worker_in_a_long_handler_lives_and_anybody_may_ask(jmsclient: CommandLine) -> None:
+def test_health_and_metrics_endpoints_respond_during_a_long_handler(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     assert jmsclient("send", "orders", "tea", "--url", "embedded:?store=shop.db").returncode == 0
     running = jmsclient.start("run", "app:worker", "--http", "0", **TOKENS)
@@ -85,7 +85,7 @@ def test_a_worker_in_a_long_handler_lives_and_anybody_may_ask(jmsclient: Command
     assert "Traceback" not in running.text()
 
 
-def test_without_http_nothing_of_it_is_imported(jmsclient: CommandLine) -> None:
+def test_web_packages_are_not_imported_without_http_option(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     jmsclient.write("go on", "")
     assert jmsclient("send", "orders", "tea", "--url", "embedded:?store=shop.db").returncode == 0
@@ -97,7 +97,7 @@ def test_without_http_nothing_of_it_is_imported(jmsclient: CommandLine) -> None:
 
 @pytest.mark.rule("OP-2")
 @pytest.mark.slow
-def test_ready_ends_and_comes_back_with_the_broker_and_with_the_history(jmsclient: CommandLine) -> None:
+def test_readiness_follows_broker_and_history_outages(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     with Peer() as broker, Proxy(broker.url) as between:
         between.swallow("from the broker")
@@ -129,7 +129,7 @@ def test_ready_ends_and_comes_back_with_the_broker_and_with_the_history(jmsclien
 @pytest.mark.rule("OP-3")
 @pytest.mark.slow
 @pytest.mark.parametrize("terminal", [True, False])
-def test_a_token_that_nobody_gave_is_shown_on_a_terminal_only(jmsclient: CommandLine, terminal: bool) -> None:
+def test_generated_token_is_shown_only_on_a_terminal(jmsclient: CommandLine, terminal: bool) -> None:
     jmsclient.write("app.py", APP)
     ours, theirs = pty.openpty() if terminal else os.pipe()
     process = subprocess.Popen(

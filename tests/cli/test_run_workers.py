@@ -80,7 +80,7 @@ def has_ended(pid: int) -> bool:
 
 
 @pytest.mark.rule("OP-5", "OP-7")
-def test_the_parent_spreads_the_work_and_answers_for_all(jmsclient: CommandLine) -> None:
+def test_supervisor_distributes_triggers_and_aggregates_metrics_and_control(jmsclient: CommandLine) -> None:
     running = two_busy_workers(jmsclient, "--http", "0")
     url = address(running)
 
@@ -122,7 +122,7 @@ def test_the_parent_spreads_the_work_and_answers_for_all(jmsclient: CommandLine)
 
 
 @pytest.mark.rule("OP-6")
-def test_a_signal_that_reaches_all_processes_counts_once(jmsclient: CommandLine) -> None:
+def test_signal_sent_to_all_processes_counts_once(jmsclient: CommandLine) -> None:
     running = two_busy_workers(jmsclient)
     for pid in (running.process.pid, *who(running, "begun")):
         os.kill(pid, signal.SIGINT)
@@ -135,7 +135,7 @@ def test_a_signal_that_reaches_all_processes_counts_once(jmsclient: CommandLine)
 
 
 @pytest.mark.rule("OP-6")
-def test_the_second_signal_ends_the_drain_and_the_third_a_child_that_stands(jmsclient: CommandLine) -> None:
+def test_second_signal_aborts_drain_and_third_kills_stuck_child(jmsclient: CommandLine) -> None:
     running = two_busy_workers(jmsclient)
     running.signal(signal.SIGTERM)
     running.wait_for("<draining", 2)
@@ -150,7 +150,7 @@ def test_the_second_signal_ends_the_drain_and_the_third_a_child_that_stands(jmsc
 
 
 @pytest.mark.rule("OP-6")
-def test_wrong_settings_end_the_whole_run(jmsclient: CommandLine) -> None:
+def test_invalid_settings_stop_all_processes(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP.replace('name="steps"', 'name="steps", lease=-1'))
     running = jmsclient.start("run", "app:worker", "--workers", "2")
     assert running.end() == 2
@@ -159,7 +159,7 @@ def test_wrong_settings_end_the_whole_run(jmsclient: CommandLine) -> None:
 
 
 @pytest.mark.rule("OP-6")
-def test_children_stop_gently_when_their_parent_is_killed(jmsclient: CommandLine) -> None:
+def test_children_stop_gracefully_when_their_parent_is_killed(jmsclient: CommandLine) -> None:
     running = two_busy_workers(jmsclient, "--reload")  # so the store outlives the process that is killed
     running.signal(signal.SIGKILL)
     running.end()
@@ -170,7 +170,7 @@ def test_children_stop_gently_when_their_parent_is_killed(jmsclient: CommandLine
 
 
 @pytest.mark.rule("OP-8")
-def test_reload_lets_the_handler_finish_and_outlasts_a_syntax_error(jmsclient: CommandLine) -> None:
+def test_reload_lets_the_handler_finish_and_survives_a_syntax_error(jmsclient: CommandLine) -> None:
     def save(name: str, text: str) -> None:
         jmsclient.write("saving", text).replace(name)
 
@@ -193,7 +193,7 @@ def test_reload_lets_the_handler_finish_and_outlasts_a_syntax_error(jmsclient: C
 
 @pytest.mark.rule("OP-6")
 @pytest.mark.parametrize("flag", ["--reload", "--workers=2"])
-def test_a_child_that_stands_in_its_import_is_stopped(jmsclient: CommandLine, flag: str) -> None:
+def test_sigterm_stops_a_child_that_hangs_during_import(jmsclient: CommandLine, flag: str) -> None:
     stands = f"say('imports')\nwhile os.getppid() != {os.getpid()} and not os.path.exists('go'): time.sleep(0.05)"
     jmsclient.write("app.py", APP + stands)
     running = jmsclient.start("run", "app:worker", flag)

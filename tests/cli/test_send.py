@@ -36,7 +36,7 @@ def received(jmsclient: CommandLine) -> list[dict[str, Any]]:
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def test_a_message_with_everything(jmsclient: CommandLine) -> None:
+def test_options_set_headers_and_properties(jmsclient: CommandLine) -> None:
     done = jmsclient(
         *("send", "orders", "tea", "--url", STORE, "--property", "uuid=17", "--property", "n:int=5", "--property", "ok:bool=true"),
         *("--priority", "7", "--correlation-id", "c1", "--type", "order", "--reply-to", "answers"),
@@ -68,7 +68,7 @@ def test_a_message_with_everything(jmsclient: CommandLine) -> None:
         ("text", '{"a": 1}', '{"a": 1}'),
     ],
 )
-def test_kinds(jmsclient: CommandLine, kind: str, given: str, body: object) -> None:
+def test_kind_option_sets_the_message_kind(jmsclient: CommandLine, kind: str, given: str, body: object) -> None:
     assert jmsclient("send", "orders", given, "--kind", kind, "--url", STORE).returncode == 0
     (message,) = received(jmsclient)
     assert (message["kind"], message["body"]) == (kind.upper(), body)
@@ -77,7 +77,7 @@ def test_kinds(jmsclient: CommandLine, kind: str, given: str, body: object) -> N
 @pytest.mark.parametrize(
     ("given", "body"), [('{"a": [1.0]}', {"a": [1.0]}), ("[1]", [1]), ("{tea", "{tea"), ("7", "7"), ('{"a": NaN}', '{"a": NaN}')]
 )
-def test_json_is_sent_as_it_is_written_and_read_as_what_it_holds(jmsclient: CommandLine, given: str, body: object) -> None:
+def test_json_body_is_sent_verbatim_and_parsed_on_receive(jmsclient: CommandLine, given: str, body: object) -> None:
     assert jmsclient("send", "orders", given, "--url", STORE).returncode == 0
     (message,) = received(jmsclient)
     assert (message["kind"], message["body"]) == ("TEXT", body)
@@ -85,17 +85,17 @@ def test_json_is_sent_as_it_is_written_and_read_as_what_it_holds(jmsclient: Comm
     assert jmsclient("receive", "orders", "--url", STORE).stdout == f"{given}\n"
 
 
-def test_what_is_to_be_json_and_is_not_is_refused(jmsclient: CommandLine) -> None:
+def test_kind_json_refuses_invalid_json(jmsclient: CommandLine) -> None:
     done = jmsclient("send", "orders", '{"a": NaN}', "--kind", "json", "--url", STORE)
     assert (done.returncode, "NaN is not a JSON number" in done.stderr) == (2, True)
 
 
-def test_body_from_stdin(jmsclient: CommandLine) -> None:
+def test_body_is_read_from_stdin(jmsclient: CommandLine) -> None:
     assert jmsclient("send", "orders", "-", "--kind", "bytes", "--url", STORE, stdin=b"\x00\xff").returncode == 0
     assert received(jmsclient)[0]["body"] == "00ff"
 
 
-def test_count_sends_as_many_with_an_id_each_in_order(jmsclient: CommandLine) -> None:
+def test_count_sends_messages_in_order_with_distinct_ids(jmsclient: CommandLine) -> None:
     done = jmsclient("send", "orders", "tea", "--count", "1200", JMSCLIENT_URL=STORE)
     assert done.returncode == 0, done.stderr
     ids = done.stdout.splitlines()
@@ -103,6 +103,6 @@ def test_count_sends_as_many_with_an_id_each_in_order(jmsclient: CommandLine) ->
     assert [message["message_id"] for message in received(jmsclient)] == ids
 
 
-def test_non_persistent_does_not_outlive_the_command(jmsclient: CommandLine) -> None:
+def test_non_persistent_message_does_not_outlive_the_command(jmsclient: CommandLine) -> None:
     assert jmsclient("send", "orders", "tea", "--non-persistent", "--url", STORE).returncode == 0
     assert received(jmsclient) == []

@@ -75,7 +75,7 @@ def shop(jmsclient: CommandLine, url: str) -> Shop:
     return Shop(jmsclient, url)
 
 
-def test_the_day_after(shop: Shop) -> None:
+def test_retried_dead_letters_run_once_after_the_fix(shop: Shop) -> None:
     ask, listed = shop.ask, shop.listed
     worker = shop.fail(4)
     worker.signal(signal.SIGTERM)
@@ -96,7 +96,7 @@ def test_the_day_after(shop: Shop) -> None:
 
 
 @pytest.mark.parametrize("url", ["embedded", "artemis", "rabbitmq4"], indirect=True)
-def test_killed_on_the_way_each_is_done_once_all_the_same(shop: Shop) -> None:
+def test_dead_letters_of_a_killed_worker_run_once(shop: Shop) -> None:
     """The provider may bring the originals again, which are dead-lettered once more, and so be put back twice."""
     shop.fail(3).signal(signal.SIGKILL)
     before = shop.listed()

@@ -57,7 +57,7 @@ def told(steps: list[dict[str, Any]], by: str) -> list[str]:
     return [one["what"] for one in steps if one["told_by"] == by]
 
 
-def test_a_message_that_failed_is_followed_to_where_it_is_now(jmsclient: CommandLine) -> None:
+def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLine) -> None:
     (id_, _) = run_worker(jmsclient.folder, ("bad", None), ("tea", None))
     steps = traced(jmsclient, id_, *JOURNAL, *HISTORY, *URL)
     assert told(steps, "journal") == [
@@ -77,7 +77,7 @@ def test_a_message_that_failed_is_followed_to_where_it_is_now(jmsclient: Command
     assert told(traced(jmsclient, id_, *HISTORY, *URL), "history") == ["last claimed", "is completed"]
 
 
-def test_a_message_id_leads_to_its_uuid_and_to_its_copies(jmsclient: CommandLine) -> None:
+def test_trace_by_message_id_finds_duplicates_with_same_uuid(jmsclient: CommandLine) -> None:
     first, second, _ = run_worker(jmsclient.folder, ("tea", "order-17"), ("tea", "order-17"), ("tea", "order-18"))
     found = [traced(jmsclient, id_, *JOURNAL, *HISTORY) for id_ in ("order-17", first, second)]
     for steps in found:
@@ -87,7 +87,7 @@ def test_a_message_id_leads_to_its_uuid_and_to_its_copies(jmsclient: CommandLine
 
 
 @pytest.mark.rule("TR-34")
-def test_a_parked_message_is_found_by_its_history_alone_with_who_decided(jmsclient: CommandLine) -> None:
+def test_parked_message_and_decision_are_traced_from_the_history(jmsclient: CommandLine) -> None:
     content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:1", destination=Q)
     with open_history(f"sqlite:{jmsclient.folder / 'history.db'}") as history:
         history.park("billing", "it's", source="uuid", token=new_token(), envelope=encode(content), reason="abandoned")
@@ -97,7 +97,7 @@ def test_a_parked_message_is_found_by_its_history_alone_with_who_decided(jmsclie
     assert ("decided new", "ada") in [(one["what"], one["who"]) for one in steps]
 
 
-def test_what_cannot_be_asked_or_read_keeps_nobody_else_from_telling(jmsclient: CommandLine) -> None:
+def test_unreachable_broker_and_corrupt_lines_do_not_stop_trace(jmsclient: CommandLine) -> None:
     (id_,) = run_worker(jmsclient.folder, ("tea", None))
     with (jmsclient.folder / "journal.jsonl").open("a") as journal:
         for line in (f'{{"id": "{id_}", "ti', f'["{id_}"]', f'{{"id": "{id_}"}}', f'{{"message_ids": 5, "event": "{id_}"}}'):
@@ -117,7 +117,9 @@ def test_what_cannot_be_asked_or_read_keeps_nobody_else_from_telling(jmsclient: 
         (HISTORY, 1, "the history has no entry for"),
     ],
 )
-def test_who_is_known_to_nobody(jmsclient: CommandLine, sources: tuple[str, ...], code: int, said: str) -> None:
+def test_trace_fails_for_missing_source_or_unknown_id(
+    jmsclient: CommandLine, sources: tuple[str, ...], code: int, said: str
+) -> None:
     jmsclient.write("journal.jsonl", "")
     open_history(f"sqlite:{jmsclient.folder / 'history.db'}").close()
     done = jmsclient("trace", "order-18", *sources)
@@ -135,7 +137,7 @@ def queue(artemis_url: str) -> Iterator[str]:
 
 @pytest.mark.real
 @pytest.mark.timeout(300)
-def test_on_a_broker_of_another_product(jmsclient: CommandLine, artemis_url: str, queue: str) -> None:
+def test_trace_finds_a_waiting_message_on_artemis(jmsclient: CommandLine, artemis_url: str, queue: str) -> None:
     with library.connect(artemis_url) as connection:
         id_ = connection.create_session().create_producer(queue).send("tea", properties={"uuid": queue})
     for name in (str(id_), queue):

@@ -19,7 +19,7 @@ def book(body: str) -> None:
 NAME = "queue:///orders"
 
 
-def test_suspended_it_takes_nothing_and_resumed_it_goes_on(jmsclient: CommandLine) -> None:
+def test_triggers_can_be_suspended_disabled_and_restarted(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--control", "worker.sock")
     running.wait_for("runs queue:///orders")
@@ -44,7 +44,7 @@ def test_suspended_it_takes_nothing_and_resumed_it_goes_on(jmsclient: CommandLin
     assert "no worker responds at 'worker.sock'" in gone.stderr
 
 
-def test_wrong_use_is_one_line(jmsclient: CommandLine) -> None:
+def test_usage_error_prints_one_line(jmsclient: CommandLine) -> None:
     for arguments in (("list",), ("suspend", "--control", "x.sock"), ("suspend", "a", "--all", "--control", "x.sock")):
         wrong = jmsclient("triggers", *arguments)
         assert (wrong.returncode, wrong.stdout, wrong.stderr.count("\n")) == (2, "", 1), wrong.stderr

@@ -55,7 +55,7 @@ def test_module_function_accepts_deprecated_keyword():
         assert printable("abcdef", longest=4) == "abc…"
 
 
-def test_every_entry_of_the_table_is_installed():
+def test_every_forwarder_in_the_table_is_installed():
     for path, targets in FORWARDERS.items():
         owner = pkgutil.resolve_name(path)
         for name, target in targets.items():

@@ -38,12 +38,12 @@ def test_max_retries_retries_only_transient_errors(tmp_path, join, error, runs):
 
 
 @pytest.mark.parametrize("settings", [{"max_retries": -1}, {"retry_interval": "soon"}, {"max_retries": 1, "retry": 2}])
-def test_invalid_retry_settings_are_named(settings):
+def test_invalid_retry_setting_is_named_in_the_error(settings):
     with pytest.raises(ConfigurationError, match=next(iter(settings))):
         jmsclient.Worker().trigger("a", **settings)
 
 
-def test_a_session_returns_its_connection():
+def test_deprecated_session_connection_returns_the_connection():
     with jmsclient.connect("embedded:?private=yes") as connection, pytest.deprecated_call():
         assert connection.create_session().connection is connection
 
@@ -61,7 +61,7 @@ def test_overrides_accumulate_and_replace_the_modules_settings():
     assert {name: config_of(worker).settings("a")[name] for name in overrides} == overrides
 
 
-def test_listeners_receive_serial_waits_and_the_journal_does_not(tmp_path, request):
+def test_serial_waits_event_reaches_listeners_but_not_the_journal(tmp_path, request):
     url, journal, waits = f"embedded:?store={tmp_path}/store.db", tmp_path / "journal", queue.Queue()
     request.addfinalizer(subscribe(lambda event: event.name.endswith("_waits") and waits.put(event)))
     worker = jmsclient.Worker(url, grace=0, options=jmsclient.WorkerOptions(journal=journal))

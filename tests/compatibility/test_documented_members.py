@@ -51,11 +51,11 @@ def instances():
 
 
 @pytest.mark.parametrize("name", CLASSES)
-def test_an_object_shows_only_its_documented_members(instances, name):
+def test_object_exposes_only_its_documented_members(instances, name):
     assert public_members(instances[name]) == documented_members(getattr(jmsclient, name))
 
 
-def test_asyncio_objects_show_only_their_documented_members():
+def test_asyncio_objects_expose_only_their_documented_members():
     async def check():
         async with aio.connect(URL) as connection:
             session = await connection.create_session()

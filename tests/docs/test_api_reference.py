@@ -93,12 +93,12 @@ def problems(node, text):
 
 
 @pytest.mark.parametrize("package", PACKAGES)
-def test_exactly_the_exported_names_are_listed(package):
+def test_reference_lists_exactly_the_exported_names(package):
     listed = [name for _, module, name, *_ in directives() if module == package]
     assert sorted(listed) == sorted(importlib.import_module(package).__all__)
 
 
-def test_everything_listed_has_a_complete_docstring():
+def test_every_listed_name_has_a_complete_docstring():
     listed = {}
     for kind, module, name, shows_constructor, members in directives():
         if kind == "py:data":

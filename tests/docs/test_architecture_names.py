@@ -50,14 +50,14 @@ METHODS = sorted(set(re.findall(r"\b[A-Z]\w+\.[a-z_]\w*\b", " ".join(QUOTED))))
 PLAIN = sorted(set(re.findall(r"`([A-Z][a-z]\w+|history_id|apply|classify|bind|never_close)`", ALL_PAGES)) - {"None"})
 
 
-def test_each_method_is_in_the_code() -> None:
+def test_each_cited_method_exists() -> None:
     assert METHODS
     members, _ = names_in_the_code()
     owned = [name.partition(".") for name in METHODS]
     assert [f"{owner}.{method}" for owner, _, method in owned if method not in members.get(owner, set())] == []
 
 
-def test_each_class_and_function_is_in_the_code() -> None:
+def test_each_cited_class_and_function_exists() -> None:
     assert PLAIN
     _, top = names_in_the_code()
     assert [name for name in PLAIN if name not in top] == []
@@ -71,7 +71,7 @@ def test_each_call_of_the_hot_path_is_explained() -> None:
         assert f"`{call}`" in MESSAGE_PATH
 
 
-def test_each_file_of_the_page_is_there() -> None:
+def test_each_cited_file_exists() -> None:
     quoted = [name for name in QUOTED if re.fullmatch(r"[\w/]+\.py", name)]
     assert quoted
     present = [f"/{path.relative_to(ROOT)}" for path in SOURCES]
@@ -88,7 +88,7 @@ def test_layer_tables_match_the_import_contracts(package) -> None:
     assert re.findall(r"\w+", described) == re.findall(r"\w+", checked)
 
 
-def test_each_name_of_the_glossary_is_in_the_code() -> None:
+def test_each_class_in_the_glossary_exists() -> None:
     named = re.findall(r"`([A-Z]\w+)`", (ROOT / "docs" / "glossary.md").read_text(encoding="utf-8"))
     assert named
     _, top = names_in_the_code()

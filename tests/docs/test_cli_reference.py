@@ -37,27 +37,27 @@ def test_every_command_has_a_heading() -> None:
         assert f"`jmsclient {name}" in PAGE
 
 
-def test_the_options_are_those_of_the_page() -> None:
+def test_documented_options_match_the_commands() -> None:
     documented = set(re.findall(r"^\| `(--[a-z-]+)", PAGE, re.MULTILINE))
     assert documented == {option.opts[0] for option in options()}
 
 
-def test_the_environment_variables_are_those_of_the_page() -> None:
+def test_documented_environment_variables_match_the_commands() -> None:
     documented = set(re.findall(r"`(JMSCLIENT_[A-Z_]+)`", PAGE))
     of_run = {VARIABLES[one.name] for one in dict(commands())["run"].params if one.name in VARIABLES}
     assert documented == of_run | {option.envvar for option in options() if option.envvar}
 
 
 @pytest.mark.rule("OP-4")
-def test_an_option_that_reads_the_variable_of_a_setting_reads_its_file_too() -> None:
+def test_options_for_settings_also_read_the_settings_file() -> None:
     assert [one.name for one in options() if one.envvar in VARIABLES.values() and not isinstance(one, SettingOption)] == []
 
 
 @pytest.mark.rule("OP-4")
-def test_the_settings_are_those_of_their_page() -> None:
+def test_documented_settings_match_the_code() -> None:
     page = (ROOT / "docs" / "reference" / "settings.md").read_text(encoding="utf-8")
     assert set(re.findall(r"^\| `([a-z_]+)`", page, re.MULTILINE)) == set(SETTINGS)
 
 
-def test_every_option_says_what_it_is_for() -> None:
+def test_every_option_has_help_text() -> None:
     assert [option.name for option in options() if not option.help] == []

@@ -64,16 +64,16 @@ def refusal(line: str) -> str | None:
     return None
 
 
-def test_shell_lines_are_understood_by_the_command_line() -> None:
+def test_documented_shell_commands_parse() -> None:
     assert [(document, line, why) for document, line in SHELL_LINES if (why := refusal(line))] == []
 
 
-def test_the_parser_refuses_what_it_does_not_know() -> None:
+def test_parser_rejects_unknown_commands_and_options() -> None:
     assert refusal("jmsclient send orders x") is None
     for wrong in ("jmsclient fly", "jmsclient send --fly x y", "jmsclient history fly"):
         assert refusal(wrong), wrong
 
 
-def test_there_is_something_to_run() -> None:
+def test_python_blocks_and_shell_lines_are_found() -> None:
     assert ROOT / "README.md" in WITH_PYTHON
     assert SHELL_LINES

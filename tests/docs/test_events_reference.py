@@ -43,10 +43,10 @@ def emitted() -> dict[str, str]:
     return found
 
 
-def test_every_event_is_on_the_page() -> None:
+def test_every_emitted_event_is_documented() -> None:
     assert {name: where for name, where in emitted().items() if name not in DOCUMENTED} == {}
 
 
-def test_the_search_finds_events() -> None:
+def test_source_scan_finds_known_events() -> None:
     some = {"new", "completed", "history_evicts", "journal_failed", "history_unavailable", "started", "purged", "messages_deleted"}
     assert some <= emitted().keys()

@@ -23,7 +23,7 @@ COUNTED_ONLY = {"parked"}
 
 
 @pytest.mark.rule("TR-34")
-def test_every_reason_is_explained() -> None:
+def test_every_in_doubt_reason_is_documented() -> None:
     given: set[str] = set()
     for file in (ROOT / "jmsclient" / "trigger").rglob("*.py"):
         for found in GIVEN.findall(file.read_text(encoding="utf-8")):

@@ -36,11 +36,11 @@ def rows(head: str) -> list[list[str]]:
     return found
 
 
-def test_the_diagram_is_current(tables: ModuleType) -> None:
+def test_diagram_is_up_to_date(tables: ModuleType) -> None:
     assert tables.DIAGRAM.read_text(encoding="utf-8") == tables.diagram(), "run: python docs/in_flight_diagram.py"
 
 
-def test_if_7_the_states_are_those_of_the_rules() -> None:
+def test_documented_states_match_the_code() -> None:
     for name, current, pending, *_ in rows("State (name shown)"):
         for word in re.findall(r"`([a-z-]+)`", name):
             if word != "transaction":
@@ -48,13 +48,13 @@ def test_if_7_the_states_are_those_of_the_rules() -> None:
                 assert (state in CURRENT, state in PENDING) == (current == "1", pending == "1"), name
 
 
-def test_each_transition_of_the_rules_between_two_states_is_in_the_table() -> None:
+def test_documented_transitions_exist_in_the_code() -> None:
     numbers = {one.rule for one in TRANSITIONS}
     blocked = {"T1", "T2", "T3"}  # of a send that is no message yet
     assert {number for number, *_ in rows("#")} - blocked <= numbers
 
 
-def test_the_pause_table_has_the_events_of_the_rules_in_their_order() -> None:
+def test_pause_table_lists_the_documented_events_in_order() -> None:
     def plain(event: str) -> str:
         return event.replace("*", "").removesuffix(" (error, expiry)")
 
@@ -62,7 +62,7 @@ def test_the_pause_table_has_the_events_of_the_rules_in_their_order() -> None:
 
 
 @pytest.mark.parametrize("effect", PAUSE_TABLE, ids=lambda one: one.event)
-def test_the_pause_table_refuses_what_the_rules_refuse(effect: object) -> None:
+def test_pause_table_matches_the_documented_effects(effect: object) -> None:
     (row,) = [cells for event, *cells in rows("Event") if event.replace("*", "").removesuffix(" (error, expiry)") == effect.event]
     for cell, ours in zip(row, (effect.production, effect.insertion, effect.consumption), strict=True):
         refused = "error" in cell.lower() or cell == "refused"
@@ -70,7 +70,7 @@ def test_the_pause_table_refuses_what_the_rules_refuse(effect: object) -> None:
         assert ("`paused`" in cell) == (ours == "paused"), f"{cell!r} is not {ours!r}"
 
 
-def test_the_settlement_table_matches_the_code():
+def test_settlement_table_matches_the_code():
     counts = {True: "yes", False: "no", None: "if the application saw it"}
     listed = {verb.strip("`"): (rule, counted, fate.startswith("leaves")) for verb, rule, counted, fate, _ in rows("verb")}
     assert listed == {verb.value: (one.rule, counts[one.counted], one.leaves) for verb, one in SETTLEMENT.items()}

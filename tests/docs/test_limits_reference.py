@@ -23,7 +23,7 @@ CONSTANTS = {
 
 
 @pytest.mark.parametrize(("row", "constant"), CONSTANTS.items())
-def test_the_page_agrees_with_the_code(row, constant):
+def test_documented_limit_matches_its_constant(row, constant):
     page = (ROOT / "docs/reference/limits.md").read_text(encoding="utf-8")
     number, mebibytes = re.search(rf"\| {row} \| ([\d,]+)( MiB)?", page).groups()
     assert int(number.replace(",", "")) * (2**20 if mebibytes else 1) == resolve_name(constant)

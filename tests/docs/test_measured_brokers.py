@@ -35,12 +35,12 @@ def module() -> ModuleType:
 MADE = module()
 
 
-def test_the_page_has_the_table_that_the_files_make() -> None:
+def test_page_matches_the_measurement_files() -> None:
     assert MADE.PAGE.read_text(encoding="utf-8") == MADE.page(), "run: python docs/measured_brokers.py"
 
 
 @pytest.mark.parametrize("name", MADE.BROKERS.values())
-def test_the_library_takes_for_granted_what_was_measured(name: str) -> None:
+def test_assumed_capabilities_match_the_measurements(name: str) -> None:
     """Or less, where some tries cannot show that something never happens."""
     document: dict[str, Any] = MADE.found(name)
     offered = frozenset(OFFERS[name])

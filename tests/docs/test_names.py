@@ -24,7 +24,7 @@ SHARED = {
 POINTS_BACK = re.compile(r"(It|Its|They|Them|Their|Those|These|That|Of them|As that|The same)\b")
 
 
-def test_a_class_name_stands_for_one_thing() -> None:
+def test_class_names_are_unique() -> None:
     """Where it fails: give the newer class a name that says what it is without its module. `jmsclient.aio` has the public
     names once more, for the same things."""
     places: dict[str, list[str]] = defaultdict(list)
@@ -44,7 +44,7 @@ def docstrings(tree: ast.Module) -> Iterator[tuple[int, str]]:
                     yield part.lineno, part.value.value
 
 
-def test_a_docstring_names_its_subject() -> None:
+def test_docstrings_do_not_begin_with_a_pronoun() -> None:
     """Where it fails: say what the sentence is about (the message, the thread, the receiver) instead of pointing back to it."""
     found = [
         f"{path}:{line}: {text:.60}" for path, tree in TREES.items() for line, text in docstrings(tree) if POINTS_BACK.match(text)

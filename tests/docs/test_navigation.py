@@ -16,13 +16,13 @@ SEARCHED_FOR = (
 )
 
 
-def test_what_people_search_for_is_in_a_title() -> None:
+def test_common_search_terms_appear_in_page_titles() -> None:
     pages = [*DOCS.glob("howto/*.md"), *DOCS.glob("migrating/*.md")]
     titles = " ".join(page.read_text(encoding="utf-8").partition("\n")[0] for page in pages).lower()
     assert [word for word in SEARCHED_FOR.split(", ") if word not in titles] == []
 
 
-def test_links_lead_to_files() -> None:
+def test_link_targets_exist() -> None:
     """Sphinx checks its own pages only, and not README or CONTRIBUTING."""
     broken = [
         (page.name, target)
@@ -33,14 +33,14 @@ def test_links_lead_to_files() -> None:
     assert broken == []
 
 
-def test_decision_records_point_at_code_that_exists() -> None:
+def test_paths_in_decision_records_exist() -> None:
     text = "".join(page.read_text(encoding="utf-8") for page in DOCS.glob("decisions/*.md"))
     paths = re.findall(r"`(\w+/[\w/.]+)`", text)
     assert paths
     assert [path for path in paths if not (ROOT / path).exists() and not (ROOT / "jmsclient" / path).exists()] == []
 
 
-def test_diagrams_were_rendered_from_their_present_source() -> None:
+def test_rendered_diagrams_match_their_sources() -> None:
     """Where it fails: `python docs/diagrams/render.py`."""
     script = runpy.run_path(str(DOCS / "diagrams" / "render.py"))
     assert script["SOURCES"]
@@ -48,7 +48,7 @@ def test_diagrams_were_rendered_from_their_present_source() -> None:
         assert script["fingerprint"](source) in source.with_suffix(".svg").read_text(encoding="utf-8"), source.name
 
 
-def test_the_reference_has_every_setting_of_a_trigger() -> None:
+def test_reference_lists_every_trigger_setting() -> None:
     listed = re.findall(r"^\| `(\w+)` \|", (DOCS / "reference" / "triggers.md").read_text(encoding="utf-8"), re.MULTILINE)
     assert sorted(listed) == sorted(TriggerSettings.__annotations__)
 

@@ -23,7 +23,7 @@ SOURCES = [
 ]
 
 
-def test_each_number_stands_for_one_rule() -> None:
+def test_rule_numbers_are_unique_and_consecutive() -> None:
     assert [number for number, times in Counter(NUMBERS).items() if times > 1] == []
     for prefix, last in (("RA", 27), ("TR", 84), ("IF", 49), ("DO", 3), ("OP", 12)):
         ours = sorted(int(number[3:]) for number in NUMBERS if number.startswith(prefix))
@@ -38,18 +38,18 @@ def test_sub_rules_are_unique_and_under_their_rule() -> None:
         assert set(re.findall(rf"^\*\*({NUMBER})\.", section, re.MULTILINE)) <= {section.partition(" ")[0]}
 
 
-def test_each_rule_can_be_linked_to() -> None:
+def test_each_rule_has_a_link_anchor() -> None:
     for number in NUMBERS:
         assert f"({number.lower()})=\n\n## {number} " in RULES
 
 
-def test_every_rule_that_is_cited_exists() -> None:
+def test_every_cited_rule_exists() -> None:
     known = {*NUMBERS, *SUB_RULES}
     cited = {str(path.relative_to(ROOT)): set(CITED.findall(path.read_text(encoding="utf-8"))) for path in SOURCES}
     assert {path: sorted(unknown) for path, numbers in cited.items() if (unknown := numbers - known)} == {}
 
 
-def test_the_search_finds_what_is_cited() -> None:
+def test_citation_pattern_finds_rules_and_sub_rules() -> None:
     assert CITED.findall("as RA-6 and IF-7 say") == ["RA-6", "IF-7"]
     assert CITED.findall("See TR-45.2 and TR-46.") == ["TR-45.2", "TR-46"]
     assert Path(__file__) in SOURCES

@@ -10,7 +10,7 @@ from tests.support.pytest_runner import run_pytest
 PAGE = ROOT / "docs" / "howto" / "testing.md"
 
 
-def test_the_tests_of_the_page_pass(tmp_path: Path) -> None:
+def test_example_tests_in_the_testing_howto_pass(tmp_path: Path) -> None:
     for block in blocks(PAGE):
         if block.file is not None:
             (tmp_path / block.file).write_text(block.text, encoding="utf-8")

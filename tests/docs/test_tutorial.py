@@ -52,7 +52,7 @@ class Reader:
 @pytest.mark.parametrize(
     ("page", "tests"), [("tutorial/first-worker.md", 3), ("migrating/faststream.md", 1), ("examples/orders.md", 7)]
 )
-def test_a_reader_sees_what_the_page_says(jmsclient: CommandLine, page: str, tests: int) -> None:  # noqa: F811
+def test_documented_commands_produce_the_documented_output(jmsclient: CommandLine, page: str, tests: int) -> None:  # noqa: F811
     reader = Reader(jmsclient)
     for block in blocks(ROOT / "docs" / page):
         if block.file is not None:

@@ -38,7 +38,7 @@ def settings_of_the_container() -> dict[str, str]:
     return {name: value for name, value in (of_the_image | SERVICE["environment"]).items() if name.startswith("JMSCLIENT_")}
 
 
-def test_the_files_name_what_exists_and_leave_time_for_a_gentle_stop() -> None:
+def test_container_files_are_consistent_and_allow_graceful_stop() -> None:
     copied = [source for line in instructions("COPY") if "--from" not in line for source in line.split()[:-1]]
     assert [source for source in copied if not (CONTEXT / source).exists()] == []
     settings = settings_of_the_container()
@@ -49,7 +49,7 @@ def test_the_files_name_what_exists_and_leave_time_for_a_gentle_stop() -> None:
 @pytest.mark.rule("OP-5")
 @pytest.mark.real
 @pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
-def test_the_containers_command_runs_a_message_once_that_comes_to_both_processes(
+def test_container_command_deduplicates_messages_across_both_processes(
     jmsclient: CommandLine,  # noqa: F811
     artemis_url: str,
     redis_url: str,

@@ -20,23 +20,23 @@ from tests.support.history import (
 pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
 
 
-def test_examples_that_need_no_server() -> None:
+def test_examples_without_a_server_pass() -> None:
     assert_tests_pass(["orders", "request_reply", "bridge", "java_producer", "from_celery", "from_stomp", "from_proton"])
 
 
 @pytest.mark.real
-def test_the_bridge_and_request_reply_on_artemis(artemis_url: str) -> None:
+def test_bridge_and_request_reply_examples_pass_on_artemis(artemis_url: str) -> None:
     assert_tests_pass(["bridge", "request_reply"], f"--jms-url={artemis_url}")
 
 
 @pytest.mark.real
-def test_transfers_on_postgresql(postgresql_url: str, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
+def test_bank_example_passes_on_postgresql(postgresql_url: str, monkeypatch: pytest.MonkeyPatch) -> None:  # noqa: F811
     monkeypatch.setenv("DATABASE_URL", postgresql_url)
     assert_tests_pass(["postgresql"])
 
 
 @pytest.mark.real
-def test_the_java_producer_gets_one_label_a_parcel(
+def test_java_producer_receives_one_label_per_parcel(
     artemis_url: str, java: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     folder = EXAMPLES / "java_producer"

@@ -17,7 +17,7 @@ FOLDER = Path(__file__).resolve().parents[2] / "examples" / "orders"
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
 
-def test_each_order_is_charged_once_through_a_retry_a_timeout_a_reconnect_and_a_restart(artemis_url, redis_url, monkeypatch):
+def test_orders_are_charged_once_despite_timeout_reconnect_and_restart(artemis_url, redis_url, monkeypatch):
     namespace, charged, outages, release = uuid4().hex, [], {"flaky"}, threading.Event()
     monkeypatch.syspath_prepend(FOLDER)
     payments = import_module("payments")

@@ -20,17 +20,17 @@ pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to 
 
 
 @pytest.mark.slow
-def test_its_own_tests_pass() -> None:
+def test_fastapi_example_tests_pass() -> None:
     assert_tests_pass(["fastapi"])
 
 
 @pytest.mark.real
-def test_they_pass_on_artemis(artemis_url: str) -> None:
+def test_fastapi_example_tests_pass_on_artemis(artemis_url: str) -> None:
     assert_tests_pass(["fastapi"], f"--jms-url={artemis_url}")
 
 
 @pytest.mark.slow
-def test_the_test_of_the_how_to_page_passes(tmp_path: Path) -> None:
+def test_example_test_in_the_fastapi_howto_passes(tmp_path: Path) -> None:
     for block in blocks(ROOT / "docs" / "howto" / "fastapi.md"):
         if block.file is not None:
             (tmp_path / block.file).write_text(block.text, encoding="utf-8")
@@ -39,7 +39,7 @@ def test_the_test_of_the_how_to_page_passes(tmp_path: Path) -> None:
 
 @pytest.mark.rule("TR-72")
 @pytest.mark.real
-def test_the_service_answers_before_its_broker_is_there_and_stops_gently(artemis_url: str, tmp_path: Path) -> None:
+def test_service_starts_without_its_broker_and_stops_gracefully(artemis_url: str, tmp_path: Path) -> None:
     import httpx2
 
     order = {"id": 17, "article": "tea"}

@@ -23,9 +23,7 @@ def cookie_of(shop: Shop) -> dict[str, str]:
 
 
 @pytest.mark.rule("OP-12")
-def test_reading_takes_a_token_or_its_cookie_and_acting_the_token_from_the_own_origin(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_reads_accept_cookie_but_actions_need_same_origin_token(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     cookie = cookie_of(shop)
     rebound = {"Host": "evil.test", "Origin": "http://evil.test"}
     refused = [
@@ -59,7 +57,7 @@ def test_reading_takes_a_token_or_its_cookie_and_acting_the_token_from_the_own_o
 
 
 @pytest.mark.rule("OP-12")
-def test_nonsense_is_refused_and_every_answer_has_the_policy(shop: Shop) -> None:
+def test_invalid_requests_are_refused_and_responses_have_csp_header(shop: Shop) -> None:
     acts = ["", "[]", "[" * 100_000, '{"act": "drain", "on": ["orders"]}', '{"act": "drop", "on": "x"}', '{"act": {}}']
     acts += ['{"act": "pause_consumption", "on": [null]}', '{"act": "suspend", "on": ["book"], "by": "eve"}']
     assert [shop.http("api/act", BEARER, one).status for one in acts] == [400] * len(acts)
@@ -77,9 +75,7 @@ def test_nonsense_is_refused_and_every_answer_has_the_policy(shop: Shop) -> None
 
 
 @pytest.mark.rule("OP-12")
-def test_hidden_bodies_are_in_no_answer_and_cannot_be_searched(
-    open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hidden_bodies_are_neither_returned_nor_searchable(open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("JMSCLIENT_CONSOLE_BODIES", "hide")
     shop = open_shop()
     shop.doubt("order-1", card="s3cret")
@@ -93,7 +89,7 @@ def test_hidden_bodies_are_in_no_answer_and_cannot_be_searched(
 
 
 @pytest.mark.rule("OP-12")
-def test_whatever_a_sender_wrote_is_shown_as_bounded_text_and_can_be_dropped(shop: Shop) -> None:
+def test_hostile_messages_are_shown_truncated_and_can_be_dropped(shop: Shop) -> None:
     odd = [
         Message(b"\xff" * 100_000, properties={names.FAILED_AT: float("nan"), names.ERROR_TYPE: 7}),
         Message("x" * 100_000, properties={names.FAILED_AT: 1e300, names.ORIGINAL_DESTINATION: "fly://", "uuid": "i" * 50_000}),
@@ -111,7 +107,7 @@ def test_whatever_a_sender_wrote_is_shown_as_bounded_text_and_can_be_dropped(sho
 
 @pytest.mark.rule("OP-12")
 @pytest.mark.parametrize("terminal", [True, False])
-def test_a_token_that_nobody_gave_is_shown_on_a_terminal_and_never_logged(
+def test_generated_token_is_shown_on_terminal_and_never_logged(
     terminal: bool, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys.stderr, "isatty", lambda: terminal)

@@ -19,7 +19,7 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(400)]
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
 @pytest.mark.parametrize("broker", ["artemis_url", "broker_j_url", "classic_url", "rabbitmq_url", "rabbitmq4_url"])
-def test_a_dead_letter_is_retried_and_a_hanging_run_freed(
+def test_console_retries_dead_letter_and_frees_hung_handler(
     broker: str, request: pytest.FixtureRequest, open_shop: Callable[..., Shop]
 ) -> None:
     queue = f"live.{uuid4().hex}"
@@ -49,7 +49,9 @@ def test_a_dead_letter_is_retried_and_a_hanging_run_freed(
 
 @pytest.mark.rule("OP-9")
 @pytest.mark.parametrize("broker", ["broker_j_url", "rabbitmq4_url"])
-def test_an_open_page_takes_no_dead_letter(broker: str, request: pytest.FixtureRequest, open_shop: Callable[..., Shop]) -> None:
+def test_viewing_the_console_does_not_consume_dead_letters(
+    broker: str, request: pytest.FixtureRequest, open_shop: Callable[..., Shop]
+) -> None:
     queue, errors = (f"live.{uuid4().hex}" for _ in range(2))
     shop = open_shop(request.getfixturevalue(broker), queue=queue, error_destination=errors)
     shop.connection.administration.create_queue(errors, redelivery_limit=0)  # a single return takes a message away
@@ -61,7 +63,7 @@ def test_an_open_page_takes_no_dead_letter(broker: str, request: pytest.FixtureR
 
 
 @pytest.mark.rule("OP-9")
-def test_a_broker_that_is_away_is_named_and_top_needs_no_console(
+def test_broker_outage_is_reported_and_top_works_without_console(
     artemis_url: str,
     redis_url: str,
     open_shop: Callable[..., Shop],

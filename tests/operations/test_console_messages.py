@@ -17,7 +17,7 @@ def events(message: Any) -> list[str]:
 
 
 @pytest.mark.rule("OP-11")
-def test_a_decision_is_recorded_under_the_name_of_the_token_and_carried_out(shop: Shop) -> None:
+def test_decision_is_applied_and_recorded_under_the_token_name(shop: Shop) -> None:
     shop.doubt("order-1", "order-2")
     assert shop.problem("2 messages are In Doubt")["go"] == ["in-doubt"]
     first, second = sorted(one["key"] for one in shop.get("in-doubt")["items"])
@@ -48,7 +48,7 @@ def test_send_again_sends_the_stored_messages_without_running_the_handler(shop: 
 
 @pytest.mark.rule("OP-9")
 @pytest.mark.parametrize("journal", [True, False])
-def test_a_dead_letter_is_followed_from_its_send_to_its_second_run(open_shop: Callable[..., Shop], journal: bool) -> None:
+def test_timeline_follows_dead_letter_from_send_to_retry(open_shop: Callable[..., Shop], journal: bool) -> None:
     shop = open_shop(journal=journal)
     shop.send("order-1", fails="key")
     (group,) = shop.reasons(1)
@@ -72,9 +72,7 @@ def test_a_dead_letter_is_followed_from_its_send_to_its_second_run(open_shop: Ca
 
 
 @pytest.mark.rule("OP-11")
-def test_an_act_on_a_reason_touches_neither_other_reasons_nor_what_failed_since(
-    shop: Shop, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_drop_by_reason_spares_other_reasons_and_later_failures(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.MAX_CACHED_BYTES", 0)
     shop.send("seen-1", "seen-2", fails="key")
     shop.send("other", fails="value")
@@ -88,7 +86,7 @@ def test_an_act_on_a_reason_touches_neither_other_reasons_nor_what_failed_since(
 
 
 @pytest.mark.rule("TR-70")
-def test_a_dead_letter_from_a_topic_goes_to_its_trigger_alone(open_shop: Callable[..., Shop]) -> None:
+def test_topic_dead_letter_is_retried_only_by_its_trigger(open_shop: Callable[..., Shop]) -> None:
     shop = open_shop(queue="topic://news")
     shop.send("news-1", fails="key")
     (group,) = shop.reasons(1)
@@ -102,7 +100,7 @@ def test_a_dead_letter_from_a_topic_goes_to_its_trigger_alone(open_shop: Callabl
 
 
 @pytest.mark.rule("OP-9")
-def test_a_message_that_waits_is_found_on_the_broker(shop: Shop) -> None:
+def test_search_finds_a_waiting_message_on_the_broker(shop: Shop) -> None:
     shop.act("pause_consumption", "queue:///orders")
     shop.send("it's")
     (row,) = shop.once("find", lambda found: found["total"], q="it's")["items"]
@@ -116,7 +114,7 @@ def test_a_message_that_waits_is_found_on_the_broker(shop: Shop) -> None:
 
 
 @pytest.mark.rule("OP-11")
-def test_a_dead_letter_is_not_called_gone_because_the_broker_cannot_be_read(shop: Shop) -> None:
+def test_dead_letter_requests_return_503_without_a_broker(shop: Shop) -> None:
     shop.send("order-1", fails="key")
     (group,) = shop.reasons(1)
     (row,) = shop.get("dead-letters", reason=group["reason"])["items"]

@@ -27,7 +27,7 @@ from tests.support.waiting import wait_until
 
 
 @pytest.mark.rule("OP-10")
-def test_all_workers_of_a_history_are_shown_and_steered_and_one_that_stops_leaves(shop: Shop) -> None:
+def test_console_shows_and_controls_all_workers_of_a_history(shop: Shop) -> None:
     other = shop.another_worker(concurrency=3)
     shop.send("order-1")
     now = shop.once("now", lambda now: len(now["workers"]) == 2 and now["triggers"][0]["median"] and not now["problems"])
@@ -44,7 +44,7 @@ def test_all_workers_of_a_history_are_shown_and_steered_and_one_that_stops_leave
 
 
 @pytest.mark.rule("OP-10")
-def test_a_silent_worker_is_named_and_so_is_an_act_that_has_not_reached_it(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_worker_and_undelivered_action_are_reported(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.operations.console.process_snapshot.MIN_HEARTBEAT_TIMEOUT", 0.0)
     status = status_of(current_run(shop.worker)) | {"run": "far", "owner": "far:7"}
     shop.history.notices.post(HEARTBEATS, "far", json.dumps({"status": status, "interval": 0.0, "answers": {}}), 600)
@@ -55,7 +55,7 @@ def test_a_silent_worker_is_named_and_so_is_an_act_that_has_not_reached_it(shop:
 
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
-def test_a_freed_message_is_in_doubt_and_those_behind_it_go_on(open_shop: Callable[..., Shop]) -> None:
+def test_freed_message_is_parked_and_later_messages_run(open_shop: Callable[..., Shop]) -> None:
     shop = open_shop(lease=1.0)
     shop.send("hanging", hangs=True)
     shop.send("behind")
@@ -73,7 +73,7 @@ def test_a_freed_message_is_in_doubt_and_those_behind_it_go_on(open_shop: Callab
 
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
-def test_freeing_a_run_leaves_a_trigger_suspended_whose_retries_are_used_up(open_shop: Callable[..., Shop]) -> None:
+def test_free_does_not_resume_trigger_suspended_by_retry_failure(open_shop: Callable[..., Shop]) -> None:
     shop = open_shop(concurrency=2, retry=Retry(0, on=(KeyError,)), on_retry_failure="suspend")
     trigger = shop.worker.triggers["book"]
     shop.send("hanging", hangs=True)
@@ -89,7 +89,7 @@ def test_freeing_a_run_leaves_a_trigger_suspended_whose_retries_are_used_up(open
 
 
 @pytest.mark.rule("OP-11")
-def test_an_act_that_meets_a_stop_does_not_undo_it(shop: Shop) -> None:
+def test_resume_action_does_not_restart_a_stopping_worker(shop: Shop) -> None:
     trigger = shop.worker.triggers["book"]
     trigger.disable()
     shop.worker.request_stop()
@@ -100,7 +100,7 @@ def test_an_act_that_meets_a_stop_does_not_undo_it(shop: Shop) -> None:
 @pytest.mark.rule("OP-9")
 @pytest.mark.usefixtures("every_run_is_long")
 @pytest.mark.parametrize("kind", ["async", "batch"])
-def test_the_place_of_any_kind_of_handler_is_found(shop: Shop, kind: str) -> None:
+def test_long_run_location_is_found_for_async_and_batch_handlers(shop: Shop, kind: str) -> None:
     waits = threading.Event()
 
     async def charge() -> None:
@@ -125,7 +125,7 @@ def test_the_place_of_any_kind_of_handler_is_found(shop: Shop, kind: str) -> Non
 
 
 @pytest.mark.rule("OP-9")
-def test_a_silent_history_is_named_and_hides_nothing_else(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_history_is_reported_and_other_data_stays_visible(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
     def silent(*_: object) -> None:
@@ -143,7 +143,7 @@ def test_a_silent_history_is_named_and_hides_nothing_else(shop: Shop, monkeypatc
 
 
 @pytest.mark.rule("OP-9")
-def test_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_worker_stops(tmp_path: Path) -> None:
+def test_console_enables_no_events_and_releases_store_on_stop(tmp_path: Path) -> None:
     worker = Worker(f"embedded:?store={tmp_path / 'shop.db'}")
 
     @worker.trigger("orders")
@@ -160,7 +160,7 @@ def test_a_console_listens_to_no_events_and_lets_go_of_the_store_when_its_worker
 
 
 @pytest.mark.rule("OP-9")
-def test_charts_are_kept_while_nobody_looks(open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_charts_are_updated_without_viewers(open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch) -> None:
     added = []
     monkeypatch.setattr("jmsclient.operations.console.service.POLL_INTERVAL", 0.02)
     monkeypatch.setattr("jmsclient.operations.console.service.CHART_STEP", 0.02)
@@ -170,7 +170,7 @@ def test_charts_are_kept_while_nobody_looks(open_shop: Callable[..., Shop], monk
 
 
 @pytest.mark.rule("OP-9")
-def test_a_chart_has_gaps_for_what_is_unknown_and_tells_that_a_queue_grows(shop: Shop) -> None:
+def test_chart_shows_gaps_and_detects_a_growing_queue(shop: Shop) -> None:
     now, chart = shop.once("now", lambda now: len(now["destinations"]["items"]) == 2 and not now["problems"]), Chart()
 
     def titles(point: int, waiting: int, received: int) -> list[str]:
@@ -187,7 +187,7 @@ def test_a_chart_has_gaps_for_what_is_unknown_and_tells_that_a_queue_grows(shop:
 
 
 @pytest.mark.rule("OP-9")
-def test_top_says_the_sentences_of_the_page(
+def test_top_prints_the_same_problems_as_the_page(
     shop: Shop, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop.doubt("order-1")
@@ -213,7 +213,7 @@ def test_top_says_the_sentences_of_the_page(
 @pytest.mark.parametrize(
     ("meanwhile", "turns"), [("nothing", [1, 2, 3]), ("an act", [3, 3, 3]), ("a long time", [3, 3, 3])], ids=str
 )
-def test_the_queues_of_others_are_asked_about_in_turns_and_ours_each_time(
+def test_consumed_queues_are_always_sampled_and_others_in_rotation(
     monkeypatch: pytest.MonkeyPatch, meanwhile: str, turns: list[int]
 ) -> None:
     monkeypatch.setattr("jmsclient.operations.console.destinations.CACHE_TTL", 0.0 if meanwhile == "a long time" else 600.0)

@@ -7,7 +7,7 @@ from jmsclient.history.outbox import OutboxQueue
 
 
 @pytest.mark.real
-def test_backlog_age_and_refusals_are_shown_although_no_relay_runs(shop, visit, monkeypatch):
+def test_outbox_backlog_and_refusals_are_shown_without_a_relay(shop, visit, monkeypatch):
     monkeypatch.setattr("jmsclient.operations.console.problems.MAX_OUTBOX_AGE", 0.0)
     queue, store = OutboxQueue("book", "queue:///invoices"), shop.history.outbox
     shop.history.exchange([Complete(trigger="book", id="1", token="t", outgoing=[Outgoing(queue.destination, "", b"")] * 3)])

@@ -36,7 +36,7 @@ def leave_one_in_doubt(folder: Path, namespace: str) -> None:
 
 
 @pytest.mark.rule("OP-10")
-def test_the_page_stays_while_workers_are_killed_and_each_view_has_its_picture(
+def test_demo_console_survives_worker_kills_and_renders_every_view(
     jmsclient: CommandLine,  # noqa: F811
     visit: Visit,
     request: pytest.FixtureRequest,

@@ -35,7 +35,7 @@ def row(page: Any, text: str) -> Any:
 
 
 @pytest.mark.rule("OP-11")
-def test_each_act_on_messages_from_its_button_to_the_row_that_says_so(shop: Shop, visit: Visit) -> None:
+def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: Visit) -> None:
     shop.doubt("doubt-1", "doubt-2", "doubt-3")
     shop.send("dead-1", "dead-2", "dead-3", "dead-4", fails="key")
     shop.send("bad-1", fails="value")
@@ -84,7 +84,7 @@ def test_each_act_on_messages_from_its_button_to_the_row_that_says_so(shop: Shop
 
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
-def test_each_act_on_destinations_and_triggers(open_shop: Callable[..., Shop], visit: Visit) -> None:
+def test_destination_and_trigger_action_buttons_apply(open_shop: Callable[..., Shop], visit: Visit) -> None:
     shop = open_shop(lease=1.0)
     shop.send("hanging", hangs=True)
     shop.session.create_producer("held").send("x")
@@ -112,7 +112,7 @@ def test_each_act_on_destinations_and_triggers(open_shop: Callable[..., Shop], v
 
 
 @pytest.mark.rule("OP-12")
-def test_the_token_opens_the_page_a_second_tab_only_reads_and_other_sites_get_nothing(shop: Shop, visit: Visit) -> None:
+def test_page_requires_token_for_actions_and_blocks_other_sites(shop: Shop, visit: Visit) -> None:
     page = visit(shop.address.rstrip("/"), signed_in=False)
     for token, then in (("wrong", "This token is not valid for this console."), (TOKEN, "All is well")):
         page.locator("#token").fill(token)
@@ -145,7 +145,7 @@ def test_the_token_opens_the_page_a_second_tab_only_reads_and_other_sites_get_no
 
 
 @pytest.mark.rule("OP-12")
-def test_the_link_opens_a_locked_tab_and_a_lost_request_does_not_cost_the_token(shop: Shop, visit: Visit) -> None:
+def test_token_link_signs_in_despite_a_failed_request(shop: Shop, visit: Visit) -> None:
     page = visit(shop.address, signed_in=False)
     sees(page, "Token needed")
     page.route("**/api/session", lambda route: route.abort(), times=1)
@@ -156,7 +156,7 @@ def test_the_link_opens_a_locked_tab_and_a_lost_request_does_not_cost_the_token(
 
 
 @pytest.mark.rule("OP-9")
-def test_nothing_moves_through_thirty_updates_nor_when_a_problem_ends(shop: Shop, visit: Visit) -> None:
+def test_layout_focus_and_selection_stay_stable_during_updates(shop: Shop, visit: Visit) -> None:
     administration = shop.connection.administration
     for name in ("first", "second"):
         administration.create_queue(name)
@@ -186,7 +186,7 @@ def test_nothing_moves_through_thirty_updates_nor_when_a_problem_ends(shop: Shop
 
 
 @pytest.mark.rule("OP-9")
-def test_old_figures_are_shown_as_old_and_the_page_comes_back_without_a_reload(shop: Shop, visit: Visit) -> None:
+def test_page_flags_stale_data_and_recovers_without_reload(shop: Shop, visit: Visit) -> None:
     page = visit(shop.address)
     assert TOKEN not in page.url
     page.evaluate("() => { window.same = true; sessionStorage.clear(); }")
@@ -200,9 +200,7 @@ def test_old_figures_are_shown_as_old_and_the_page_comes_back_without_a_reload(s
 
 
 @pytest.mark.rule("OP-12")
-def test_every_view_of_hostile_messages_is_text_legible_named_and_fits_any_screen(
-    open_shop: Callable[..., Shop], visit: Visit
-) -> None:
+def test_views_of_hostile_messages_are_escaped_accessible_and_responsive(open_shop: Callable[..., Shop], visit: Visit) -> None:
     shop = open_shop(queue="<img src=x onerror=alert(3)>" + "w" * 60)
     shop.doubt(HOSTILE, **{HOSTILE: HOSTILE * 9})
     shop.send(f"{HOSTILE}/2%", fails=HOSTILE)
@@ -236,7 +234,7 @@ def test_every_view_of_hostile_messages_is_text_legible_named_and_fits_any_scree
 
 
 @pytest.mark.rule("OP-11")
-def test_keys_alone_find_pick_and_decide(shop: Shop, visit: Visit) -> None:
+def test_console_can_be_operated_by_keyboard_alone(shop: Shop, visit: Visit) -> None:
     shop.doubt("doubt-1")
     shop.doubt("doubt-2")
     page = visit(shop.address)
@@ -260,9 +258,7 @@ def test_keys_alone_find_pick_and_decide(shop: Shop, visit: Visit) -> None:
 
 
 @pytest.mark.rule("OP-9")
-def test_a_hundred_thousand_dead_letters_and_a_thousand_destinations(
-    shop: Shop, visit: Visit, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_page_handles_many_dead_letters_and_destinations(shop: Shop, visit: Visit, monkeypatch: pytest.MonkeyPatch) -> None:
     for number in range(1000):
         shop.connection.administration.create_queue(f"airport-{number}")
     shop.session.create_producer("DLQ").send_many([Message("x", properties={names.ERROR_TYPE: "Timeout"}) for _ in range(100_000)])

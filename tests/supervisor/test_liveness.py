@@ -32,7 +32,7 @@ def job(text: str):
     ("timeout", "hang", "speed", "exit_code"),
     [(0.1, "time.sleep(600)", 1, 0), (None, "os.kill(os.getpid(), signal.SIGSTOP)", 100, -9)],
 )
-def test_a_stuck_child_is_replaced(tmp_path, timeout, hang, speed, exit_code):
+def test_stuck_child_is_replaced(tmp_path, timeout, hang, speed, exit_code):
     (tmp_path / "app.py").write_text(APP.format(timeout=timeout, hang=hang))
     command = ChildCommand(arguments=(sys.executable, "-m", "jmsclient", "run", "app:worker"), folder=str(tmp_path))
     slot = ProcessSlot(1, command, Assignment(triggers={"jobs": "enabled"}, urls={}, socket_prefix=str(tmp_path / "1")))

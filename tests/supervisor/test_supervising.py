@@ -32,7 +32,7 @@ from jmsclient.web import supervisor_health
         ("q", {"concurrency": 2, "history": "memory:"}, "set history='sqlite:FILE'"),
     ],
 )
-def test_which_triggers_are_spread(
+def test_only_unordered_shareable_triggers_run_in_every_process(
     caplog: pytest.LogCaptureFixture, destination: str, settings: dict[str, Any], advice: str | None
 ) -> None:
     worker = Worker()
@@ -51,7 +51,7 @@ def test_which_triggers_are_spread(
         (Worker("amqp://h", options=WorkerOptions(client_id="shop")), "client_id='shop'"),
     ],
 )
-def test_what_cannot_be_shared_is_refused(worker: Worker, why: str) -> None:
+def test_worker_that_cannot_share_its_broker_is_refused(worker: Worker, why: str) -> None:
     with pytest.raises(ConfigurationError, match=why):
         attach_urls(worker)
 
@@ -62,7 +62,7 @@ def slot_of(*arguments: str) -> ProcessSlot:
 
 
 @pytest.mark.rule("OP-6")
-def test_pauses_grow_and_begin_anew_after_a_child_that_lasted(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restart_backoff_grows_and_resets_after_a_long_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("random.random", lambda: 1.0)
     slot, now = slot_of("sh", "-c", "exit 2"), 0.0  # a code that ends the run only at the very start
     for lived, pause in [(100, 0.5), (1, 1), (1, 2), (1, 4), (1, 8), (1, 16), (1, 30), (1, 30), (60, 0.5), (1, 1)]:
@@ -75,7 +75,7 @@ def test_pauses_grow_and_begin_anew_after_a_child_that_lasted(monkeypatch: pytes
 
 
 @pytest.mark.rule("OP-7")
-def test_a_child_that_cannot_be_started_is_suspended_for_later() -> None:
+def test_suspend_is_remembered_for_a_child_awaiting_restart() -> None:
     slot = slot_of("/nowhere/python")
     slot.supervise(0.0)
     [shown] = forward_to_children([slot], {"do": "suspend", "triggers": [], "by": "ada"})["triggers"]
@@ -83,7 +83,7 @@ def test_a_child_that_cannot_be_started_is_suspended_for_later() -> None:
 
 
 @pytest.mark.rule("OP-7")
-def test_a_silent_child_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unresponsive_child_fails_control_requests_and_health_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(supervisor_health, "CACHE_TTL", -1.0)
     slot = slot_of("true")
     slot.supervise(0.0)
@@ -108,7 +108,7 @@ def test_a_silent_child_is_not_passed_over(monkeypatch: pytest.MonkeyPatch) -> N
         ("temperature gauge", "temperature", [3, 5, 4, 4, 2]),
     ],
 )
-def test_metrics_while_a_child_dies_and_is_replaced(kind: str, sample: str, expected: list[int]) -> None:
+def test_metrics_are_aggregated_across_a_child_restart(kind: str, sample: str, expected: list[int]) -> None:
     added, found = MetricsAggregator(), []
     for scrape in ({1: (101, 3), 2: (102, 5)}, {1: (101, 4)}, {1: (101, 4), 2: (103, 2)}):
         answers = {number: ProcessMetrics(pid, f"# TYPE {kind}\n{sample} {value}\n") for number, (pid, value) in scrape.items()}

@@ -17,14 +17,14 @@ def wait_for_waiter(clock: ManualClock) -> None:
         time.sleep(0.001)
 
 
-def test_it_stands_still_until_moved() -> None:
+def test_clock_moves_only_when_advanced() -> None:
     clock = ManualClock(monotonic=5.0, wall=100.0)
     assert (clock.monotonic(), clock.wall()) == (5.0, 100.0)
     clock.advance(2.5)
     assert (clock.monotonic(), clock.wall()) == (7.5, 102.5)
 
 
-def test_if_2_a_jump_of_the_wall_clock_is_no_time() -> None:
+def test_wall_clock_jump_does_not_affect_deadlines() -> None:
     clock = ManualClock()
     before = clock.monotonic()
     deadline = clock.deadline(1.0)
@@ -34,12 +34,12 @@ def test_if_2_a_jump_of_the_wall_clock_is_no_time() -> None:
 
 
 @pytest.mark.parametrize("seconds", [-1.0, float("nan")])
-def test_time_does_not_run_back(seconds: float) -> None:
+def test_advance_rejects_negative_and_nan_values(seconds: float) -> None:
     with pytest.raises(ValueError, match="advance"):
         ManualClock().advance(seconds)
 
 
-def test_a_wait_ends_when_its_time_has_passed_and_not_before() -> None:
+def test_wait_times_out_exactly_at_its_deadline() -> None:
     clock = ManualClock()
     wakeup = clock.wakeup()
     answers: list[bool] = []
@@ -56,7 +56,7 @@ def test_a_wait_ends_when_its_time_has_passed_and_not_before() -> None:
 
 
 @pytest.mark.parametrize("timeout", [None, 60.0, float("inf")], ids=["for_ever", "a_minute", "infinite"])
-def test_a_ring_wakes_the_waiter(timeout: float | None) -> None:
+def test_wake_ends_the_wait(timeout: float | None) -> None:
     wakeup = ManualClock().wakeup()
     answers: list[bool] = []
     thread = threading.Thread(target=lambda: answers.append(wakeup.wait(timeout)))
@@ -66,7 +66,7 @@ def test_a_ring_wakes_the_waiter(timeout: float | None) -> None:
     assert answers == [True]
 
 
-def test_rings_before_the_wait_are_kept_as_one() -> None:
+def test_wakes_before_the_wait_are_coalesced() -> None:
     wakeup = ManualClock().wakeup()
     wakeup.wake()
     wakeup.wake()

@@ -28,7 +28,7 @@ def broker(request: pytest.FixtureRequest) -> Iterator[TestBroker]:
     assert not backend.violations
 
 
-def test_what_is_sent_is_received_with_its_headers(broker: TestBroker) -> None:
+def test_sent_message_is_received_with_its_headers(broker: TestBroker) -> None:
     sent = broker.send("orders", {"item": 7}, properties={"uuid": "u"}, correlation_id="c", reply_to="answers", type="t")
     message = broker.receive("queue:///orders")
     assert message is not None
@@ -42,14 +42,14 @@ def test_what_is_sent_is_received_with_its_headers(broker: TestBroker) -> None:
     assert broker.receive("orders", timeout=0) is None
 
 
-def test_a_message_goes_with_its_own_headers(broker: TestBroker) -> None:
+def test_sent_message_object_keeps_its_headers(broker: TestBroker) -> None:
     broker.send("orders", Message("x", correlation_id="mine"), persistent=False)
     message = broker.receive("orders")
     assert message is not None
     assert (message.text, message.correlation_id, message.persistent) == ("x", "mine", False)
 
 
-def test_ra_14_looking_changes_nothing(broker: TestBroker) -> None:
+def test_listing_messages_keeps_order_and_delivery_count(broker: TestBroker) -> None:
     for body in ("a", "b", "c"):
         broker.send("orders", body)
     for _ in range(3):
@@ -64,7 +64,7 @@ def test_ra_14_looking_changes_nothing(broker: TestBroker) -> None:
     assert (first.text, first.delivery_count) == ("a", 1)
 
 
-def test_receive_waits_for_what_comes(broker: TestBroker) -> None:
+def test_receive_waits_for_a_late_message(broker: TestBroker) -> None:
     sender = threading.Timer(0.02, lambda: broker.send("orders", "late"))
     sender.start()
     message = broker.receive("orders", timeout=5)
@@ -73,7 +73,7 @@ def test_receive_waits_for_what_comes(broker: TestBroker) -> None:
     assert message.text == "late"
 
 
-def test_bad_arguments_are_refused_before_anything_happens(broker: TestBroker) -> None:
+def test_bad_arguments_are_refused_without_side_effects(broker: TestBroker) -> None:
     with pytest.raises(InvalidDestinationError):
         broker.send("kafka:///x", "a")
     with pytest.raises(MessageFormatError):
@@ -90,7 +90,7 @@ def test_two_brokers_share_nothing() -> None:
         assert other.messages("orders") == []
 
 
-def test_it_lives_inside_its_block_only() -> None:
+def test_broker_is_usable_only_inside_its_with_block() -> None:
     with ScriptedBackend() as backend:
         broker = TestBroker(url=backend.url)
         with pytest.raises(IllegalStateError, match="with block"):
@@ -101,7 +101,7 @@ def test_it_lives_inside_its_block_only() -> None:
             broker.send("orders", "a")
 
 
-def test_a_broker_that_is_gone_says_so() -> None:
+def test_send_raises_after_connection_loss() -> None:
     with ScriptedBackend() as backend, TestBroker(url=backend.url) as broker:
         backend.lose_link()
         with pytest.raises(ConnectionLostError):
@@ -123,7 +123,7 @@ class FakeWorker:
         self.calls.append(("stop", self.url))
 
 
-def test_a_worker_runs_on_it_for_the_time_of_the_block() -> None:
+def test_worker_uses_the_test_broker_inside_the_block() -> None:
     worker = FakeWorker()
     with ScriptedBackend() as backend, TestBroker(worker, url=backend.url) as broker:
         assert worker.calls == [("start", broker.url)]
@@ -131,19 +131,19 @@ def test_a_worker_runs_on_it_for_the_time_of_the_block() -> None:
     assert worker.url == "amqp://real"
 
 
-def test_a_worker_that_cannot_start_leaves_nothing_open() -> None:
+def test_failed_worker_start_restores_the_url() -> None:
     worker = FakeWorker(fails=True)
     with ScriptedBackend() as backend, pytest.raises(RuntimeError, match="no history"), TestBroker(worker, url=backend.url):
         raise AssertionError("the block must not run")
     assert worker.url == "amqp://real"
 
 
-def test_programs_that_use_the_testing_tools_need_no_pytest() -> None:
+def test_testing_package_does_not_import_pytest() -> None:
     code = "import sys, jmsclient.testing; sys.exit('pytest' in sys.modules)"
     assert subprocess.run([sys.executable, "-c", code], check=False, timeout=100).returncode == 0
 
 
-def test_a_real_worker_answers_inside_the_block() -> None:
+def test_real_worker_handles_messages_inside_the_block() -> None:
     worker = Worker("amqp://real")
 
     @worker.trigger("orders")

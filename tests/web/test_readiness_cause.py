@@ -9,7 +9,7 @@ from jmsclient.web.health_source import WorkerHealthSource
 from jmsclient.worker import health
 
 
-def test_an_outage_that_holds_up_work_is_reported_with_its_cause(monkeypatch):
+def test_readiness_reports_the_cause_of_a_long_history_outage(monkeypatch):
     def refuse(*_):
         raise jmsclient.HistoryUnavailableError("connection refused")
 

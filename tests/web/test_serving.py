@@ -64,7 +64,7 @@ def answer(server: HttpServer, request: bytes) -> bytes:
     ],
     ids=["nothing", "half a line", "half a request", "TLS", "rubbish", "endless", "half a body", "half of the next one"],
 )
-def test_who_does_not_ask_properly_is_shut_out_and_others_are_answered(
+def test_malformed_request_is_closed_and_other_clients_are_served(
     server: HttpServer, caplog: pytest.LogCaptureFixture, request_: bytes, begins: bytes
 ) -> None:
     assert answer(server, request_).startswith(begins)
@@ -73,7 +73,7 @@ def test_who_does_not_ask_properly_is_shut_out_and_others_are_answered(
 
 
 @pytest.mark.rule("OP-1")
-def test_of_too_many_who_say_nothing_the_first_has_to_go(server: HttpServer, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oldest_idle_connection_is_closed_at_the_limit(server: HttpServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.web.server.IDLE_TIMEOUT", 60.0)
     monkeypatch.setattr("jmsclient.web.server.MAX_CONNECTIONS", 3)
     idle = [connected(server) for _ in range(4)]
@@ -88,12 +88,12 @@ def test_of_too_many_who_say_nothing_the_first_has_to_go(server: HttpServer, mon
 
 
 @pytest.mark.parametrize("where", ["", "here", "host:", ":8161", "1:2:3", "::1:8161", "127.0.0.1:99999", "no.such.host.invalid:1"])
-def test_where_nothing_can_listen_is_refused(where: str) -> None:
+def test_invalid_listen_address_is_refused(where: str) -> None:
     with pytest.raises(ConfigurationError, match="--http"):
         HttpServer(where, says_yes)
 
 
-def test_a_port_that_is_taken_is_refused_and_is_free_again_after_a_stop(server: HttpServer) -> None:
+def test_port_is_refused_while_used_and_free_after_stop(server: HttpServer) -> None:
     where = server.url.removeprefix("http://")
     with pytest.raises(ConfigurationError, match=r"Address already in use; give another port"):
         HttpServer(where, says_yes)
@@ -102,7 +102,7 @@ def test_a_port_that_is_taken_is_refused_and_is_free_again_after_a_stop(server: 
     HttpServer(where, says_yes).stop()
 
 
-def test_a_child_that_lives_on_does_not_keep_the_port(tmp_path: Path) -> None:
+def test_forked_child_does_not_keep_the_port_open(tmp_path: Path) -> None:
     program = """
 import os, signal
 from jmsclient.web.server import HttpServer
@@ -127,7 +127,7 @@ print("free")
 
 
 @pytest.mark.rule("OP-9")
-def test_a_server_that_nobody_asks_sets_no_timer_and_its_answers_still_have_a_date(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_server_sends_date_header_without_a_periodic_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     ticks = AsyncMock(return_value=False)
     monkeypatch.setattr("uvicorn.Server.on_tick", ticks)
     with HttpServer("0", says_yes) as server:

@@ -35,7 +35,7 @@ def tokens_of(file: str | None, environment: dict[str, str]) -> AccessTokens:
         ("Bearer \xff\udcff", None),
     ],
 )
-def test_a_token_has_the_name_of_whoever_has_it(header: str | None, name: str | None) -> None:
+def test_bearer_header_resolves_to_the_token_name(header: str | None, name: str | None) -> None:
     tokens = tokens_of(None, {"JMSCLIENT_HTTP_TOKENS": f"ada:{ADA} bob:{BOB}"})
     assert tokens.name_of(header) == name
     assert AccessTokens({}).name_of(header) is None
@@ -43,7 +43,7 @@ def test_a_token_has_the_name_of_whoever_has_it(header: str | None, name: str | 
 
 
 @pytest.mark.rule("OP-3")
-def test_tokens_come_from_a_file_or_from_the_environment(tmp_path: Path) -> None:
+def test_tokens_are_read_from_a_file(tmp_path: Path) -> None:
     file = tmp_path / "tokens"
     file.write_text(f"ada:{ADA}\nbob:{BOB}\n")
     file.chmod(0o600)
@@ -55,7 +55,7 @@ def test_tokens_come_from_a_file_or_from_the_environment(tmp_path: Path) -> None
 @pytest.mark.parametrize(
     "text", ["ada", ADA, f":{ADA}", "ada:short-secret", f"ada:{ADA} ada:{BOB}", "ada:ünguessable-secret", f"ada:{ADA} secret"]
 )
-def test_a_mistake_is_said_without_the_secret(tmp_path: Path, text: str) -> None:
+def test_invalid_token_error_omits_the_secret(tmp_path: Path, text: str) -> None:
     file = tmp_path / "tokens"
     file.write_text(text)
     file.chmod(0o600)
@@ -68,7 +68,7 @@ def test_a_mistake_is_said_without_the_secret(tmp_path: Path, text: str) -> None
 
 @pytest.mark.rule("OP-3")
 @pytest.mark.parametrize(("content", "why"), [(None, "No such file"), (b"", "is empty"), (b"\xff\xff", "not text")])
-def test_a_file_without_tokens_is_refused(tmp_path: Path, content: bytes | None, why: str) -> None:
+def test_file_without_tokens_is_refused(tmp_path: Path, content: bytes | None, why: str) -> None:
     file = tmp_path / "tokens"
     if content is not None:
         file.write_bytes(content)

@@ -65,14 +65,14 @@ async def fail_in_background(worker):
 
 
 @pytest.mark.parametrize(("lifespan", "error"), [(fail_on_entry, OSError), (fail_in_background, ExceptionGroup)])
-def test_a_failed_lifespan_stops_the_worker(jms, lifespan, error):
+def test_failed_lifespan_stops_the_worker(jms, lifespan, error):
     worker = worker_with(lifespan, [])
     with pytest.raises(error):
         worker.run()
     assert not worker.running
 
 
-def test_a_stop_cancels_a_lifespan_that_hangs_on_entry(jms):
+def test_stop_cancels_a_lifespan_that_hangs_on_entry(jms):
     async def lifespan(worker):
         worker.request_stop()
         await asyncio.Event().wait()

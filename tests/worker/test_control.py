@@ -45,7 +45,7 @@ def worker_on(backend: ScriptedBackend, control: Path) -> Worker:
 
 
 @pytest.mark.rule("TR-59")
-def test_triggers_are_seen_and_changed_and_each_change_names_who_did_it(backend: ScriptedBackend, control: Path) -> None:
+def test_commands_change_trigger_state_and_events_name_the_actor(backend: ScriptedBackend, control: Path) -> None:
     heard: list[Event] = []
     unsubscribe = subscribe(heard.append)
     with worker_on(backend, control) as worker:
@@ -78,7 +78,7 @@ def test_triggers_are_seen_and_changed_and_each_change_names_who_did_it(backend:
     ]
 
 
-def test_what_the_worker_cannot_do_is_said(backend: ScriptedBackend, control: Path) -> None:
+def test_invalid_commands_return_descriptive_errors(backend: ScriptedBackend, control: Path) -> None:
     with worker_on(backend, control):
         with pytest.raises(ConfigurationError, match="has no trigger 'nobody'; available triggers: 'queue:///orders', 'bill'"):
             send_request(control, "suspend", [Q, "nobody"], by="ada")
@@ -93,7 +93,7 @@ def test_what_the_worker_cannot_do_is_said(backend: ScriptedBackend, control: Pa
         send_request(control, "list", [], by="ada")
 
 
-def test_whoever_says_nothing_sensible_does_not_keep_others_from_being_heard(
+def test_malformed_requests_do_not_block_other_clients(
     backend: ScriptedBackend, control: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.worker.control_socket.SOCKET_TIMEOUT", 0.1)
@@ -117,7 +117,7 @@ def test_whoever_says_nothing_sensible_does_not_keep_others_from_being_heard(
         assert len(send_request(control, "list", [], by="ada")) == 2
 
 
-def test_two_workers_cannot_listen_at_one_place_and_a_killed_one_is_replaced(backend: ScriptedBackend, control: Path) -> None:
+def test_socket_in_use_is_refused_and_stale_socket_replaced(backend: ScriptedBackend, control: Path) -> None:
     left = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     left.bind(str(control))
     left.close()
@@ -133,7 +133,7 @@ def test_two_workers_cannot_listen_at_one_place_and_a_killed_one_is_replaced(bac
     assert control.read_text() == "mine"
 
 
-def test_a_stop_waits_for_nobody_who_is_connected(backend: ScriptedBackend, control: Path) -> None:
+def test_stop_does_not_wait_for_idle_control_clients(backend: ScriptedBackend, control: Path) -> None:
     before = set(threading.enumerate())
     worker = worker_on(backend, control)
     worker.start()
@@ -146,7 +146,7 @@ def test_a_stop_waits_for_nobody_who_is_connected(backend: ScriptedBackend, cont
     wait_until(lambda: not any(thread.name == "jmsclient-control" for thread in set(threading.enumerate()) - before))
 
 
-def test_a_trigger_that_is_not_there_is_refused_with_those_that_are(backend: ScriptedBackend, control: Path) -> None:
+def test_unknown_trigger_error_lists_the_available_triggers(backend: ScriptedBackend, control: Path) -> None:
     worker = worker_on(backend, control)
     with pytest.raises(KeyError, match="the worker is not running"):
         worker.triggers[Q]

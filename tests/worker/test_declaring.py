@@ -14,7 +14,7 @@ OF_THE_CALL = {"destination", "function", "join", "one_of", "loop", "destination
 """What `Declaration` has besides: it comes from the call itself, or from how the trigger is run."""
 
 
-def test_the_settings_are_those_of_a_declaration_which_has_a_default_for_each() -> None:
+def test_trigger_settings_match_declaration_fields_and_have_defaults() -> None:
     declared = {one.name: one for one in fields(Declaration) if one.name not in OF_THE_CALL}
     assert TriggerSettings.__annotations__.keys() - {"max_retries", "retry_interval"} == declared.keys()
     without = [name for name, one in declared.items() if one.default is MISSING and one.default_factory is MISSING]
@@ -32,9 +32,7 @@ def handle(body: str) -> None:
         ("join", {"colour": "red"}, r"^join\(\) has no setting colour=$"),
     ],
 )
-def test_a_setting_that_there_is_not_is_refused_with_the_one_that_was_meant(
-    declare: str, settings: dict[str, Any], said: str
-) -> None:
+def test_unknown_setting_is_refused_with_a_suggestion(declare: str, settings: dict[str, Any], said: str) -> None:
     worker = Worker()
     arguments = ("queue:///a",) if declare == "trigger" else (["queue:///a", "queue:///b"], "or", "order")
     with pytest.raises(TypeError, match=said):
@@ -48,7 +46,7 @@ def test_two_triggers_with_one_name_are_refused() -> None:
         worker.trigger("queue:///others", name="queue:///orders")
 
 
-def test_a_trigger_without_a_history_is_not_given_that_of_its_worker() -> None:
+def test_history_none_does_not_inherit_the_workers_history() -> None:
     worker = Worker(history="memory:")
     worker.trigger("queue:///a")(handle)
     worker.trigger("queue:///b", history=None)(handle)

@@ -79,7 +79,7 @@ def test_requests_and_handlers_share_one_loop(jms: Jms, framework: str) -> None:
     assert (worker.running, jms.messages("orders")) == (False, [])
 
 
-def test_a_test_that_never_entered_the_lifespan_is_told_so(jms: Jms, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_settled_reports_a_lifespan_that_was_never_entered(jms: Jms, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.testing.fixture.jms.MAX_SKIPPED_TIME", 0.0)
     monkeypatch.setattr("jmsclient.testing.fixture.jms.IDLE_TIMEOUT", 0.0)
     worker = Worker()

@@ -63,7 +63,7 @@ class StandingHistory(MemoryHistory):
     "settings", [{}, {"concurrency": 4}, {"batch": 3}, {"transacted": True}], ids=["inline", "threads", "batch", "transacted"]
 )
 @pytest.mark.parametrize("awaits", [False, True], ids=["def", "async"])
-def test_a_long_handler_counts_as_alive(backend: ScriptedBackend, settings: dict[str, Any], awaits: bool) -> None:
+def test_long_handler_is_not_reported_as_stuck(backend: ScriptedBackend, settings: dict[str, Any], awaits: bool) -> None:
     held, clock = Held(), ManualClock()
     worker = Worker(backend.url, history="memory:")
 
@@ -92,7 +92,7 @@ def test_a_long_handler_counts_as_alive(backend: ScriptedBackend, settings: dict
 
 
 @pytest.mark.rule("OP-1")
-def test_so_does_one_on_the_thread_of_a_pipeline_whose_handlers_were_quick(backend: ScriptedBackend) -> None:
+def test_long_handler_on_the_pipeline_thread_is_not_stuck(backend: ScriptedBackend) -> None:
     held, clock = Held(), ManualClock()
     worker = Worker(backend.url, history="memory:")
 
@@ -112,7 +112,7 @@ def test_so_does_one_on_the_thread_of_a_pipeline_whose_handlers_were_quick(backe
 
 
 @pytest.mark.rule("OP-1")
-def test_a_pipeline_that_takes_no_turn_is_named_once_and_forgiven_when_it_goes_on(backend: ScriptedBackend) -> None:
+def test_stuck_pipeline_is_reported_once_and_clears_on_recovery(backend: ScriptedBackend) -> None:
     history, clock = StandingHistory(), ManualClock()
     heard: list[Event] = []
     unsubscribe = subscribe(lambda event: heard.append(event) if event.name == "pipeline_stands" else None)
@@ -140,7 +140,7 @@ def test_a_pipeline_that_takes_no_turn_is_named_once_and_forgiven_when_it_goes_o
 
 
 @pytest.mark.rule("OP-1")
-def test_a_disabled_trigger_and_a_worker_that_does_not_run_owe_no_sign(backend: ScriptedBackend) -> None:
+def test_disabled_trigger_and_stopped_worker_are_not_stuck(backend: ScriptedBackend) -> None:
     clock = ManualClock()
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q)(lambda: None)
@@ -155,7 +155,7 @@ def test_a_disabled_trigger_and_a_worker_that_does_not_run_owe_no_sign(backend: 
 
 
 @pytest.mark.rule("OP-2")
-def test_ready_is_who_is_connected_and_subscribed(backend: ScriptedBackend) -> None:
+def test_worker_is_ready_only_when_connected_and_subscribed(backend: ScriptedBackend) -> None:
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=0.01&max_reconnect_delay=0.01", history="memory:")
     worker.trigger(Q)(lambda: None)
     health = Health(worker)
@@ -184,7 +184,7 @@ def test_ready_is_who_is_connected_and_subscribed(backend: ScriptedBackend) -> N
 
 
 @pytest.mark.rule("OP-2")
-def test_each_history_is_asked_once(backend: ScriptedBackend) -> None:
+def test_each_history_is_probed_once(backend: ScriptedBackend) -> None:
     class Counting(MemoryHistory):
         asked = 0
         error: Exception | None = None

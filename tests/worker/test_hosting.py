@@ -64,7 +64,7 @@ def cancel_handlers() -> None:
 @pytest.mark.rule("TR-72")
 @pytest.mark.parametrize("transacted", [False, True])
 @on_a_loop
-async def test_handlers_share_the_applications_locks_and_get_a_copy_of_its_context(jms: Jms, transacted: bool) -> None:
+async def test_handlers_share_application_locks_and_copy_its_context(jms: Jms, transacted: bool) -> None:
     worker, lock = Worker(), asyncio.Lock()
     tenants: list[str] = []
     threads: list[threading.Thread] = []
@@ -94,7 +94,7 @@ async def test_handlers_share_the_applications_locks_and_get_a_copy_of_its_conte
 
 @pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_batches_resolvers_and_a_trigger_that_is_enabled_again_are_on_that_loop(backend: ScriptedBackend) -> None:
+async def test_batches_and_resolvers_use_application_loop_after_reenabling(backend: ScriptedBackend) -> None:
     worker, loops = Worker(backend.url), []
 
     async def ask(request: Any) -> Status:
@@ -115,7 +115,7 @@ async def test_batches_resolvers_and_a_trigger_that_is_enabled_again_are_on_that
 
 @pytest.mark.rule("TR-62")
 @on_a_loop
-async def test_transactions_on_one_loop_stay_apart(jms: Jms) -> None:
+async def test_concurrent_transactions_on_one_loop_are_isolated(jms: Jms) -> None:
     worker, both = Worker(history="memory:"), asyncio.Barrier(2)
 
     @worker.trigger(Q, concurrency=2, prefetch=1, transacted=True)
@@ -137,7 +137,7 @@ async def test_transactions_on_one_loop_stay_apart(jms: Jms) -> None:
 
 @pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_the_application_starts_and_ends_while_the_broker_is_away(backend: ScriptedBackend, events: list[Event]) -> None:
+async def test_application_starts_and_stops_while_the_broker_is_down(backend: ScriptedBackend, events: list[Event]) -> None:
     worker = worker_of(backend.url + AGAIN)
     backend.refuse_connect(ConnectionLostError("away"))
     backend.deliver(Q, "a")
@@ -154,7 +154,9 @@ async def test_the_application_starts_and_ends_while_the_broker_is_away(backend:
 
 @pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_nor_does_a_silent_broker_keep_it_waiting(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_unresponsive_broker_does_not_block_application_start(
+    backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr("jmsclient.worker.connector.SLOW_CONNECT_THRESHOLD", 0.01)
     silent = Silent(backend, monkeypatch)
     backend.deliver(Q, "a")
@@ -165,7 +167,7 @@ async def test_nor_does_a_silent_broker_keep_it_waiting(backend: ScriptedBackend
 
 @pytest.mark.parametrize("at_once", [True, False])
 @on_a_loop
-async def test_a_cancelled_start_leaves_nothing_open(
+async def test_cancelled_start_leaves_nothing_open(
     backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, at_once: bool
 ) -> None:
     monkeypatch.setattr("jmsclient.worker.connector.SLOW_CONNECT_THRESHOLD", 600)
@@ -181,7 +183,7 @@ async def test_a_cancelled_start_leaves_nothing_open(
 
 @pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_what_waiting_does_not_mend_raises_at_the_start_or_is_told_later(
+async def test_permanent_connect_error_raises_on_entry_or_exit(
     backend: ScriptedBackend, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.worker.connector.SLOW_CONNECT_THRESHOLD", 600)
@@ -200,7 +202,7 @@ async def test_what_waiting_does_not_mend_raises_at_the_start_or_is_told_later(
 
 @pytest.mark.rule("TR-72")
 @on_a_loop
-async def test_wait_stopped_returns_after_a_request_and_raises_a_loss(backend: ScriptedBackend) -> None:
+async def test_wait_stopped_returns_on_request_and_raises_on_connection_loss(backend: ScriptedBackend) -> None:
     worker = worker_of(backend.url)
     async with worker:
         with pytest.raises(IllegalStateError, match="would block"):
@@ -219,7 +221,7 @@ async def test_wait_stopped_returns_after_a_request_and_raises_a_loss(backend: S
 
 @pytest.mark.parametrize(("then", "verb"), [("finishes", Verb.ACCEPT), ("grace ends", Verb.RETRY), ("cancelled again", Verb.RETRY)])
 @on_a_loop
-async def test_a_cancelled_application_gives_its_handlers_the_grace_period(
+async def test_cancelled_application_gives_its_handlers_the_grace_period(
     backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, then: str, verb: Verb
 ) -> None:
     monkeypatch.setattr(
@@ -255,9 +257,7 @@ async def test_a_cancelled_application_gives_its_handlers_the_grace_period(
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("begun", [True, False], ids=["while it waits", "before its first step"])
 @on_a_loop
-async def test_a_handler_that_the_application_cancels_is_in_doubt_and_no_dead_letter(
-    jms: Jms, transacted: bool, begun: bool
-) -> None:
+async def test_cancelled_handlers_message_is_in_doubt_not_dead_lettered(jms: Jms, transacted: bool, begun: bool) -> None:
     worker, loop = Worker(history="sqlite:unused.db"), asyncio.get_running_loop()
 
     @worker.trigger(Q, transacted=transacted)
@@ -285,7 +285,7 @@ async def test_a_handler_that_the_application_cancels_is_in_doubt_and_no_dead_le
 
 @pytest.mark.rule("TR-73")
 @on_a_loop
-async def test_a_handler_that_has_returned_is_completed_whoever_cancels_its_task(backend: ScriptedBackend) -> None:
+async def test_returned_handler_is_completed_despite_task_cancellation(backend: ScriptedBackend) -> None:
     worker, returned = Worker(backend.url), []
 
     @worker.trigger(Q, concurrency=2)
@@ -304,7 +304,7 @@ async def test_a_handler_that_has_returned_is_completed_whoever_cancels_its_task
 
 
 @pytest.mark.rule("TR-73")
-def test_ctrl_c_that_strikes_a_handler_ends_the_application_and_the_message_goes_back(backend: ScriptedBackend) -> None:
+def test_ctrl_c_in_handler_stops_application_and_requeues_message(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger(Q)
@@ -321,7 +321,7 @@ def test_ctrl_c_that_strikes_a_handler_ends_the_application_and_the_message_goes
     assert (verbs(backend)[0], worker.running) == (Verb.RETRY, False)
 
 
-def test_a_worker_whose_loop_was_closed_ends_and_holds_nothing_back(backend: ScriptedBackend, events: list[Event]) -> None:
+def test_worker_stops_and_requeues_when_its_loop_is_closed(backend: ScriptedBackend, events: list[Event]) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger(Q)

@@ -39,7 +39,7 @@ def test_nested_routers_run_their_middleware_from_the_outside_in(jms, declare_fi
     assert calls == ["worker", "outer", "inner", "trigger"]
 
 
-def test_a_name_clash_adds_no_trigger():
+def test_include_with_a_name_clash_adds_no_trigger():
     worker, router = Worker(), Router()
     worker.trigger("b")(ignore)
     for name in "ab":

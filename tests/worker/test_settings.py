@@ -67,7 +67,7 @@ EVERYWHERE = {**FILES, "CONCURRENCY": "4"}
         (EVERYWHERE, {"concurrency": 5}, 6, 6, "--concurrency"),
     ],
 )
-def test_flag_then_module_then_environment_then_file(
+def test_precedence_is_flag_then_module_then_environment_then_file(
     monkeypatch: pytest.MonkeyPatch, given: dict[str, str], module: dict[str, Any], flag: int | None, value: int, origin: str
 ) -> None:
     worker = with_trigger(Worker("embedded:settings?private=yes"), **module)
@@ -87,7 +87,7 @@ PLACES = {
 
 @pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(("module", "history"), [({}, True), ({"history": None}, False), ({"history": "memory:"}, False)])
-def test_worker_connect_and_commands_meet_where_the_settings_say(
+def test_worker_connect_and_commands_use_the_same_settings(
     monkeypatch: pytest.MonkeyPatch, module: dict[str, Any], history: bool
 ) -> None:
     arrange(monkeypatch, PLACES)
@@ -101,7 +101,7 @@ def test_worker_connect_and_commands_meet_where_the_settings_say(
 @pytest.mark.parametrize(
     "given", [PLACES, {"URL_FILE": "absent", "JOURNAL": "journal", "jmsclient.toml": "history_file = 'absent'"}]
 )
-def test_a_test_reaches_nothing_that_the_settings_name(monkeypatch: pytest.MonkeyPatch, given: dict[str, str]) -> None:
+def test_jms_fixture_ignores_configured_urls_and_files(monkeypatch: pytest.MonkeyPatch, given: dict[str, str]) -> None:
     arrange(monkeypatch, given)
     before = dict(os.environ), sorted(os.listdir())
     with Jms() as jms, with_trigger(Worker()), connect() as connection, monkeypatch.context() as later:
@@ -116,7 +116,9 @@ def test_a_test_reaches_nothing_that_the_settings_name(monkeypatch: pytest.Monke
 
 @pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(("url", "password"), [("amqp://ada@h", " p@ss/#"), ("amqp://ada:own@h", "own"), ("amqp://h", None)])
-def test_the_password_is_for_a_user_without_one(monkeypatch: pytest.MonkeyPatch, url: str, password: str | None) -> None:
+def test_password_setting_applies_only_to_user_without_password(
+    monkeypatch: pytest.MonkeyPatch, url: str, password: str | None
+) -> None:
     arrange(monkeypatch, {"PASSWORD_FILE": "password", "password": " p@ss/#\r\n"})
     assert parse_failover_urls(url).endpoints[0].password == password
 
@@ -135,7 +137,7 @@ def test_the_password_is_for_a_user_without_one(monkeypatch: pytest.MonkeyPatch,
         ({"HISTORY_FILE": "empty", "empty": "\n"}, "JMSCLIENT_HISTORY_FILE: the file 'empty' is empty"),
     ],
 )
-def test_a_mistake_is_named_with_its_place(
+def test_invalid_setting_is_reported_with_its_origin(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], given: dict[str, str], said: str
 ) -> None:
     arrange(monkeypatch, given)
@@ -146,7 +148,7 @@ def test_a_mistake_is_named_with_its_place(
 
 
 @pytest.mark.rule("OP-4")
-def test_a_strangers_file_in_a_public_folder_is_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_other_users_file_in_a_public_folder_is_refused(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     arrange(monkeypatch, {"jmsclient.toml": "url = 'embedded:'"})
     tmp_path.chmod(0o1777)
     if os.geteuid() == 0:
@@ -169,7 +171,7 @@ def test_a_strangers_file_in_a_public_folder_is_refused(monkeypatch: pytest.Monk
         ("failover:(amqp://a:hush@one,amqp://a:hush@two)", "failover:(amqp://a:***@one,amqp://a:***@two)"),
     ],
 )
-def test_no_password_of_a_url_is_shown(url: str, shown: str) -> None:
+def test_masked_url_hides_every_password(url: str, shown: str) -> None:
     assert masked_url(url) == shown
 
 
@@ -186,7 +188,7 @@ def test_config_hides_secrets_and_points_out_a_typo(monkeypatch: pytest.MonkeyPa
     assert "hush" not in out + error
 
 
-def test_config_prints_what_the_how_to_says(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+def test_config_output_matches_the_howto(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     page = {block.language: block.text for block in blocks(ROOT / "docs" / "howto" / "settings.md")}
     arrange(monkeypatch, {"configured.py": page["python"], "jmsclient.toml": page["toml"]})
     assert main(["config", "configured:worker", "--log-level", "debug"]) == 0

@@ -62,7 +62,7 @@ VARIABLE = {"TRIGGERS__PRICES_EU__PREFETCH": "5"}
         ("", {"DESTINATIONS__PRICES_EU__READ_AHEAD_ALLOWED": "yes"}, {}, "destination", Queue("prices.eu", read_ahead_allowed=1)),
     ],
 )
-def test_precedence(configure, text, variables, code, key, expected):
+def test_most_specific_setting_takes_precedence(configure, text, variables, code, key, expected):
     configure(text, **variables)
     with worker_on("prices.eu", **code) as worker:
         (trigger,) = worker.triggers.values()
@@ -115,7 +115,7 @@ def test_physical_names_apply_to_sends_and_keep_the_trigger_name(configure, sett
             assert list(worker.triggers) == ["queue:///a"]
 
 
-def test_a_transacted_handlers_session_uses_physical_names(configure):
+def test_transacted_handlers_session_uses_physical_names(configure):
     configure("triggers.a.transacted = true\ndestinations.b.name = 'B.1'")
     worker = Worker()
 
@@ -136,7 +136,7 @@ def test_consumers_and_triggers_get_the_buffer_settings(configure, destination, 
         assert worker.triggers["t"]._lanes[0]._intake.buffer.window == window
 
 
-def test_the_fixture_applies_tables_but_no_physical_name_history_or_variable(configure):
+def test_fixture_applies_tables_but_ignores_names_history_and_variables(configure):
     configure(
         "destinations.q.name = 'Q.1'\n[triggers.q]\nhistory = 'sqlite:real.db'\nid_from = 'body.id'\nretry = 1\nbatch = 5",
         TRIGGERS__Q__RETRY="0",

@@ -48,7 +48,7 @@ def signalled(call: Callable[..., Any], times: int) -> Callable[..., Any]:
 
 
 @pytest.mark.parametrize(("times", "code"), [(1, 0), (2, INTERRUPTED)])
-def test_a_signal_before_the_worker_begins_to_start_is_not_forgotten(
+def test_signal_before_startup_stops_the_worker(
     worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch, times: int, code: int
 ) -> None:
     monkeypatch.setattr(worker, "_discard_inherited_run", signalled(worker._discard_inherited_run, times))
@@ -56,7 +56,7 @@ def test_a_signal_before_the_worker_begins_to_start_is_not_forgotten(
     assert started == []
 
 
-def test_nor_is_one_in_the_midst_of_forgetting_the_last_runs(
+def test_signal_while_creating_the_run_stops_the_worker(
     worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.worker.worker.WorkerRun", signalled(WorkerRun, 1))
@@ -64,7 +64,7 @@ def test_nor_is_one_in_the_midst_of_forgetting_the_last_runs(
     assert started == []
 
 
-def test_a_worker_that_was_signalled_can_run_again(worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_signalled_worker_can_run_again(worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
         patched.setattr(worker, "_discard_inherited_run", signalled(worker._discard_inherited_run, 1))
         assert run_with_signals(worker) == 0
@@ -73,7 +73,7 @@ def test_a_worker_that_was_signalled_can_run_again(worker: Worker, started: list
     assert len(started) == 1
 
 
-def test_a_second_signal_on_top_of_the_first_still_cuts_the_drain_short(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_second_signal_during_the_first_still_aborts_the_drain(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
     """It comes when the first is about to say how long the grace is; that must not take the grace back."""
     graces: list[float | None] = []
     stop, request_stop = worker.stop, worker.request_stop

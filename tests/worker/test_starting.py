@@ -36,7 +36,7 @@ def events() -> Iterator[list[Event]]:
 
 @pytest.mark.parametrize("reconnect", ["", "?reconnect=no"])
 @pytest.mark.parametrize("error", [None, ConnectionLostError("gone")], ids=["comes to an answer", "fails"])
-def test_a_stop_waits_for_no_peer_that_says_nothing(
+def test_stop_does_not_wait_for_an_unresponsive_broker(
     monkeypatch: pytest.MonkeyPatch, reconnect: str, error: Exception | None
 ) -> None:
     with ScriptedBackend() as backend:
@@ -54,7 +54,7 @@ def test_a_stop_waits_for_no_peer_that_says_nothing(
         assert silent.closed == ([True] if error is None else [])  # what it came to after all is not left open
 
 
-def test_a_stop_that_was_asked_for_before_there_was_a_try_is_heard(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_requested_before_connecting_ends_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """By a signal that strikes while the module's own start is under way."""
     with ScriptedBackend() as backend:
         worker = worker_of(backend.url)
@@ -68,7 +68,7 @@ def test_a_stop_that_was_asked_for_before_there_was_a_try_is_heard(monkeypatch: 
         assert worker.run().lines() == []
 
 
-def test_an_exception_in_run_lets_the_handlers_end_and_passes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_exception_in_run_lets_handlers_finish_and_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
     """As one in `with worker:` does: else Ctrl-C would leave each message that runs In Doubt."""
     begun, go_on, ended = threading.Event(), threading.Event(), threading.Event()
     with ScriptedBackend() as backend:
@@ -107,7 +107,7 @@ class Slow(MemoryHistory):
         self._began()
 
 
-def test_a_stop_while_histories_are_looked_at_looks_at_no_further_one() -> None:
+def test_stop_during_history_checks_skips_the_remaining_checks() -> None:
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
         histories = [Slow(worker.request_stop) for _ in range(3)]
@@ -118,7 +118,7 @@ def test_a_stop_while_histories_are_looked_at_looks_at_no_further_one() -> None:
         assert open_of(worker) == []
 
 
-def test_a_stop_while_triggers_begin_begins_no_further_one(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_while_starting_triggers_skips_the_remaining_triggers(monkeypatch: pytest.MonkeyPatch) -> None:
     begun: list[str] = []
     start = RunningTrigger.start
 
@@ -138,7 +138,7 @@ def test_a_stop_while_triggers_begin_begins_no_further_one(monkeypatch: pytest.M
 
 
 @pytest.mark.rule("TR-52")
-def test_a_history_is_looked_at_once_a_start_as_strictly_as_any_of_its_triggers_asks() -> None:
+def test_shared_history_is_checked_once_with_the_strictest_setting() -> None:
     """One that does not answer is waited for, which many triggers must not multiply."""
     shared, own = Slow(), Slow()
     with ScriptedBackend() as backend:
@@ -163,7 +163,7 @@ class Away(Slow):
 
 
 @pytest.mark.rule("TR-49")
-def test_one_that_does_not_answer_is_asked_once_and_checked_only_where_it_has_to_know_how_strict_it_is() -> None:
+def test_unavailable_history_is_probed_once_and_checked_only_if_strict() -> None:
     lenient, strict = Away(), Away()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
@@ -178,7 +178,7 @@ def test_one_that_does_not_answer_is_asked_once_and_checked_only_where_it_has_to
         worker.stop()
 
 
-def test_a_worker_that_was_not_told_where_warns_of_its_broker_in_memory(
+def test_worker_without_url_warns_about_the_in_memory_broker(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.delenv("JMSCLIENT_URL", raising=False)
@@ -197,7 +197,7 @@ class Unreachable(MemoryHistory):
 
 
 @pytest.mark.rule("TR-49")
-def test_a_history_that_does_not_answer_is_told_at_the_start_and_once(events: list[Event]) -> None:
+def test_unavailable_history_is_reported_once_at_startup(events: list[Event]) -> None:
     with ScriptedBackend() as backend, worker_of(backend.url, Unreachable()) as worker:
         worker.triggers[Q].suspend()
         (told,) = [one for one in events if one.name == "history_not_there"]
@@ -218,7 +218,7 @@ def begins_badly(worker: Worker) -> Iterator[None]:
     yield
 
 
-def test_a_lifespan_that_raises_at_its_end_leaves_nothing_open_and_the_worker_can_start_again(tmp_path: Path) -> None:
+def test_lifespan_error_on_exit_closes_everything_and_allows_restart(tmp_path: Path) -> None:
     with ScriptedBackend() as backend:
         options = WorkerOptions(journal=tmp_path / "journal.jsonl")
         worker = Worker(backend.url, history=f"sqlite:{tmp_path / 'history.db'}", lifespan=ends_badly, options=options)
@@ -234,7 +234,7 @@ def test_a_lifespan_that_raises_at_its_end_leaves_nothing_open_and_the_worker_ca
 
 
 @pytest.mark.parametrize("lifespan", [begins_badly, lambda worker: None], ids=["raises", "no context manager"])
-def test_a_lifespan_that_does_not_begin_leaves_nothing_open(lifespan: Any) -> None:
+def test_lifespan_error_on_entry_leaves_nothing_open(lifespan: Any) -> None:
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:", lifespan=lifespan)
         worker.trigger(Q, in_doubt="acknowledge")(lambda: None)
@@ -245,7 +245,7 @@ def test_a_lifespan_that_does_not_begin_leaves_nothing_open(lifespan: Any) -> No
 
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns of a fork beside threads
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
-def test_a_forks_child_stops_its_parents_worker_at_once_and_leaves_it_alone(tmp_path: Path) -> None:
+def test_stop_in_forked_child_leaves_the_parents_worker_running(tmp_path: Path) -> None:
     """It has none of the threads that it would wait for, and what is open is the parent's."""
     options = WorkerOptions(journal=tmp_path / "journal.jsonl", control=tmp_path / "control.sock")
     with ScriptedBackend() as backend:

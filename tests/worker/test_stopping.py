@@ -21,7 +21,7 @@ Q = "queue:///orders"
 
 
 @pytest.mark.parametrize("concurrency", [1, 3])
-def test_a_stop_on_a_full_disk_closes_everything_and_says_why_it_is_not_clean(
+def test_stop_on_full_disk_closes_everything_and_reports_errors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, concurrency: int
 ) -> None:
     """It raised at the first trigger: the others, the history and the store stayed open, and another process was kept out."""
@@ -55,7 +55,7 @@ def test_a_stop_on_a_full_disk_closes_everything_and_says_why_it_is_not_clean(
         assert again.metadata.provider_name
 
 
-def test_stop_from_another_thread_ends_the_run_and_returns_what_it_came_to() -> None:
+def test_stop_from_another_thread_ends_run_and_returns_its_report() -> None:
     """`run` waited for ever, for a worker that was closed under it."""
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
@@ -76,7 +76,7 @@ def test_stop_from_another_thread_ends_the_run_and_returns_what_it_came_to() -> 
         assert worker.stop() == StopReport(())
 
 
-def test_a_stop_while_the_run_fails_to_start_returns(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stop_returns_while_startup_is_failing(monkeypatch: pytest.MonkeyPatch) -> None:
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
         worker.trigger(Q, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)

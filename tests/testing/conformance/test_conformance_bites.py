@@ -297,7 +297,7 @@ def judge(trial: CheckContext, name: str) -> None:
 
 
 @pytest.mark.parametrize("fault", FAULTS)
-def test_a_fault_fails_its_check(fault: str) -> None:
+def test_injected_fault_fails_its_check(fault: str) -> None:
     plant, name = FAULTS[fault]
     with pytest.MonkeyPatch.context() as patch:
         plant(patch)
@@ -308,7 +308,7 @@ def test_a_fault_fails_its_check(fault: str) -> None:
         transport.close(None)
 
 
-def test_there_are_twenty_checks_and_more_each_with_its_rule() -> None:
+def test_checks_have_unique_names_and_cite_rules() -> None:
     assert len(CHECKS) >= 20
     assert len(BY_NAME) == len(CHECKS)
     assert all(check.rule for check in CHECKS)

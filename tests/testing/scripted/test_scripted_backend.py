@@ -30,7 +30,7 @@ def content(body: str) -> PlainContent:
     return PlainContent(kind=MessageKind.TEXT, body=body, message_id=f"ID:{body}")
 
 
-def test_deliver_takes_bodies_messages_and_contents_and_says_the_count(bench: Any) -> None:
+def test_deliver_accepts_bodies_messages_and_a_delivery_count(bench: Any) -> None:
     receiver, sink = bench.receiver()
     ids = bench.backend.deliver("Q", ["a", Message("b"), content("c")], delivery_count=3)
     receiver.request(5)
@@ -42,7 +42,7 @@ def test_deliver_takes_bodies_messages_and_contents_and_says_the_count(bench: An
     assert bench.backend.requests == [("queue:///Q", 5)]
 
 
-def test_tr_29_a_count_that_is_unknown_stays_unknown(bench: Any) -> None:
+def test_unknown_delivery_count_stays_unknown_after_retry(bench: Any) -> None:
     receiver, sink = bench.receiver()
     bench.backend.deliver("Q", "a", delivery_count=-1)
     receiver.request(2)
@@ -52,7 +52,7 @@ def test_tr_29_a_count_that_is_unknown_stays_unknown(bench: Any) -> None:
     assert [arrival.delivery_count for arrival in sink.arrivals] == [-1, -1]
 
 
-def test_the_settle_log_names_message_outcome_and_count(bench: Any) -> None:
+def test_settlements_record_message_id_and_outcome(bench: Any) -> None:
     receiver, sink = bench.receiver()
     ids = bench.backend.deliver("Q", ["a", "b"])
     receiver.request(2)
@@ -65,7 +65,7 @@ def test_the_settle_log_names_message_outcome_and_count(bench: Any) -> None:
     assert [waiting.body() for waiting in bench.backend.waiting("Q")] == ["b"]
 
 
-def test_retry_elsewhere_bars_this_receiver_only(bench: Any) -> None:
+def test_retry_elsewhere_excludes_only_the_current_receiver(bench: Any) -> None:
     first, first_sink = bench.receiver()
     bench.backend.deliver("Q", "a")
     first.request(5)
@@ -78,7 +78,7 @@ def test_retry_elsewhere_bars_this_receiver_only(bench: Any) -> None:
     assert len(first_sink.arrivals) == 1
 
 
-def test_held_confirmations_come_late(bench: Any) -> None:
+def test_send_blocks_until_held_confirmations_are_released(bench: Any) -> None:
     bench.backend.hold_confirmations()
     sender = bench.session.open_sender(Queue("Q"), None)
     receipts: list[Any] = []
@@ -92,7 +92,7 @@ def test_held_confirmations_come_late(bench: Any) -> None:
     assert [receipt.message_id for receipt in receipts] == ["ID:a"]
 
 
-def test_a_confirmation_that_never_comes_leaves_the_send_in_doubt(bench: Any) -> None:
+def test_confirmation_timeout_leaves_the_send_in_doubt(bench: Any) -> None:
     bench.backend.hold_confirmations()
     sender = bench.session.open_sender(Queue("Q"), None)
     with pytest.raises(SendError) as caught:
@@ -100,7 +100,7 @@ def test_a_confirmation_that_never_comes_leaves_the_send_in_doubt(bench: Any) ->
     assert caught.value.in_doubt == ("ID:a",)
 
 
-def test_a_link_lost_before_the_confirmation_leaves_the_send_in_doubt(bench: Any) -> None:
+def test_connection_loss_before_confirmation_leaves_the_send_in_doubt(bench: Any) -> None:
     bench.backend.hold_confirmations()
     sender = bench.session.open_sender(Queue("Q"), None)
     errors: list[SendError] = []
@@ -119,7 +119,7 @@ def test_a_link_lost_before_the_confirmation_leaves_the_send_in_doubt(bench: Any
     assert isinstance(errors[0].__cause__, ConnectionLostError)
 
 
-def test_if_10_a_lost_link_is_told_once_and_gives_everything_back(bench: Any) -> None:
+def test_connection_loss_is_reported_once_and_requeues_messages(bench: Any) -> None:
     receiver, sink = bench.receiver()
     bench.backend.deliver("Q", ["seen", "unseen"])
     receiver.request(2)
@@ -141,7 +141,7 @@ def test_if_10_a_lost_link_is_told_once_and_gives_everything_back(bench: Any) ->
     assert bench.listener.losses == [error]
 
 
-def test_refused_connect_attach_and_send(bench: Any) -> None:
+def test_connect_attach_and_send_can_be_refused(bench: Any) -> None:
     sender = bench.session.open_sender(Queue("Q"), None)
     bench.backend.refuse_attach(InvalidDestinationError("no such queue"))
     with pytest.raises(InvalidDestinationError):
@@ -159,7 +159,7 @@ def test_refused_connect_attach_and_send(bench: Any) -> None:
         bench.backend.connect(parse_url(bench.backend.url), bench.listener, deadline=None)
 
 
-def test_a_receiver_closed_by_the_peer_says_so_once_and_gives_back(bench: Any) -> None:
+def test_close_receivers_notifies_once_and_requeues_messages(bench: Any) -> None:
     receiver, sink = bench.receiver()
     other, other_sink = bench.receiver("OTHER")
     bench.backend.deliver("Q", "a")
@@ -180,7 +180,7 @@ def test_a_receiver_closed_by_the_peer_says_so_once_and_gives_back(bench: Any) -
     assert len(sink.arrivals) == 1
 
 
-def test_tr_67_a_delay_that_was_not_declared_is_a_violation() -> None:
+def test_undeclared_delayed_release_is_a_violation() -> None:
     with ScriptedBackend() as backend:
         transport = backend.connect(parse_url(backend.url), _Nobody(), deadline=None)
         sink = _Nobody()
@@ -216,12 +216,12 @@ class _Nobody:
     [Capabilities(topics=True), Capabilities(selectors=True), Capabilities(reject="until_limit")],
     ids=["topics", "selectors", "until_limit"],
 )
-def test_it_declares_nothing_it_cannot_imitate(capabilities: Capabilities) -> None:
+def test_unsupported_capabilities_are_refused(capabilities: Capabilities) -> None:
     with pytest.raises(ConfigurationError, match="ScriptedBackend"):
         ScriptedBackend(capabilities)
 
 
-def test_what_it_cannot_do_is_refused_at_the_call(bench: Any) -> None:
+def test_unsupported_features_raise_when_used(bench: Any) -> None:
     with pytest.raises(UnsupportedFeatureError):
         bench.session.open_receiver(ReceiverSpec(destination=Topic("T"), kind="topic"), _Nobody(), None)
     with pytest.raises(UnsupportedFeatureError):
@@ -232,7 +232,7 @@ def test_what_it_cannot_do_is_refused_at_the_call(bench: Any) -> None:
         sender.send([late], room_deadline=None, confirm_timeout=None)
 
 
-def test_leaving_the_block_forgets_the_scheme_and_ends_the_threads() -> None:
+def test_exit_unregisters_the_scheme_and_closes_transports() -> None:
     with ScriptedBackend() as backend:
         assert find_backend(backend.scheme) is backend
         transport = backend.connect(parse_url(backend.url), _Nobody(), deadline=None)
@@ -243,7 +243,7 @@ def test_leaving_the_block_forgets_the_scheme_and_ends_the_threads() -> None:
     assert DEFAULT_CAPABILITIES.delayed_release is False
 
 
-def test_tr_67_a_delay_passes_on_the_connections_clock() -> None:
+def test_retry_delay_uses_the_connections_clock() -> None:
     clock = ManualClock()
     capabilities = replace(DEFAULT_CAPABILITIES, delayed_release=True)
     with ScriptedBackend(capabilities) as backend:
@@ -267,7 +267,7 @@ def test_tr_67_a_delay_passes_on_the_connections_clock() -> None:
         assert not backend.violations
 
 
-def test_a_call_that_waits_times_out_on_the_connections_clock() -> None:
+def test_blocking_call_times_out_on_the_connections_clock() -> None:
     clock = ManualClock()
     gate = threading.Event()
     with ScriptedBackend() as backend:
