@@ -8,7 +8,7 @@ import pytest
 from tests.support.docs import ROOT
 
 CONSTANTS = {
-    "Id in the history": "jmsclient.history.contract:LONGEST_ID",
+    "Id in the history": "jmsclient.history.contract:MAX_ID_BYTES",
     "Selector length": "jmsclient.selector.compiled:MAX_LENGTH",
     "Selector nesting": "jmsclient.selector.building:MAX_DEPTH",
     "Zero-width array elements": "jmsclient_amqp.primitives:MAX_EMPTY_ELEMENTS",
@@ -16,8 +16,8 @@ CONSTANTS = {
     "Redeliveries": "jmsclient_embedded.settings:REDELIVERY_LIMIT",
     "Attached processes": "jmsclient_embedded.attach.server:MAX_CLIENTS",
     "Send from an attached process": "jmsclient_embedded.attach.frames:FRAME_LIMIT",
-    "Console request": "jmsclient.web.console:LONGEST_REQUEST",
-    "HTTP connections": "jmsclient.web.server:MOST_CONNECTIONS",
+    "Console request": "jmsclient.web.console:MAX_REQUEST_SIZE",
+    "HTTP connections": "jmsclient.web.server:MAX_CONNECTIONS",
     "Log message": "jmsclient.events:MAX_LINE_LENGTH",
 }
 
