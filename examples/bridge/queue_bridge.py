@@ -13,14 +13,14 @@ def bridge(
     queue: str,
     idle_timeout: float | None = None,
 ) -> None:
-    """Forward messages until none has come for `idle_timeout` seconds."""
+    """Forward messages until the queue is empty for `idle_timeout` seconds."""
     with connect(source_url) as source, connect(target_url) as target:
         producer = target.create_session().create_producer(queue)
         session = source.create_session(AcknowledgeMode.CLIENT)
         consumer = session.create_consumer(queue)
         while message := consumer.receive(idle_timeout):
             forward(message, producer)
-            message.acknowledge()  # only now that the target has confirmed it
+            message.acknowledge()  # only after the target has confirmed the copy
 
 
 def forward(message: Message, producer: MessageProducer) -> None:

@@ -1,4 +1,4 @@
-"""A worker that names neither its broker nor its history: the container's environment does."""
+"""A worker that reads its broker and history URLs from the container's environment."""
 
 import logging
 from dataclasses import dataclass

@@ -1,8 +1,10 @@
-"""Announce each departure exactly once: the worker of `jmsclient demo`.
+"""Announce each departure exactly once. This is the worker of `jmsclient demo`.
 
-Run it as `jmsclient run announcer:worker --app-dir examples/departures` with DEPARTURES_DIR (a folder for its files) and
-DEPARTURES_HISTORY (a history URL) set; DEPARTURES_BROKER names another broker than the embedded one. Its effect is one row an
-announcement in a ledger of its own; the resolver looks there when a delivery may have been announced before.
+Set DEPARTURES_DIR (a folder for the worker's files) and DEPARTURES_HISTORY (a history URL), then run `jmsclient run
+announcer:worker --app-dir examples/departures`. Set DEPARTURES_BROKER to replace the embedded broker.
+
+The handler writes one row per announcement to a ledger database. The resolver checks the ledger if a departure may have been
+announced already.
 """
 
 import os
@@ -21,15 +23,15 @@ HISTORY = os.environ.get("DEPARTURES_HISTORY") or f"sqlite:{FOLDER / 'history.db
 BROKER = os.environ.get("DEPARTURES_BROKER") or f"embedded:departures?store={FOLDER / 'shop.db'}"
 QUEUE = os.environ.get("DEPARTURES_QUEUE") or "queue:///departures"
 ERRORS = os.environ.get("DEPARTURES_ERRORS") or "queue:///DLQ"
-SLOWNESS = float(os.environ.get("DEPARTURES_SLOWNESS", "1"))  # so that a person can watch
-UNSURE_AIRPORT = "LGA"  # departures from here are left to a person, so that the In Doubt list has something to show
+SLOWNESS = float(os.environ.get("DEPARTURES_SLOWNESS", "1"))  # slows the handler down for viewers
+UNSURE_AIRPORT = "LGA"  # The resolver leaves departures from this airport In Doubt, so that the demo's In Doubt list is not empty.
 LEDGER = FOLDER / "ledger.db"
 
 _local = threading.local()
 
 
 def prepare_ledger() -> None:
-    """Once, before any handler runs: turning on the write-ahead log needs the file for itself."""
+    """Create the ledger. Call this before any handler runs, because enabling the write-ahead log needs exclusive access."""
     connection = sqlite3.connect(LEDGER, timeout=10, isolation_level=None)
     connection.execute("PRAGMA journal_mode=WAL")
     connection.execute("CREATE TABLE IF NOT EXISTS announcements (departure TEXT, at REAL)")
@@ -37,7 +39,7 @@ def prepare_ledger() -> None:
 
 
 def ledger() -> sqlite3.Connection:
-    """This thread's connection to the ledger."""
+    """Return the current thread's connection to the ledger."""
     connection: sqlite3.Connection | None = getattr(_local, "connection", None)
     if connection is None:
         connection = _local.connection = sqlite3.connect(LEDGER, timeout=10, isolation_level=None)
@@ -45,7 +47,7 @@ def ledger() -> sqlite3.Connection:
 
 
 def already_announced(request: ResolverRequest) -> tuple[Status, str]:
-    """The resolver: the ledger knows what was done. It must not guess for the airport whose board cannot be asked."""
+    """Look up the departure in the ledger. Return In Doubt for the airport whose board cannot be queried."""
     body = request.message.body
     assert isinstance(body, dict)
     if body["origin"] == UNSURE_AIRPORT:

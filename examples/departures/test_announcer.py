@@ -1,4 +1,4 @@
-"""How the worker of this example is tested: `pytest examples/departures`, with nothing else running."""
+"""Run with `pytest examples/departures`. No broker is needed."""
 
 import sqlite3
 from contextlib import closing
@@ -12,7 +12,7 @@ from jmsclient.testing import Jms
 
 @pytest.fixture(autouse=True)
 def ledger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, jms: Jms) -> None:
-    """The ledger is the worker's own database: the test gives it an empty one. The broker and the history are the fixture's."""
+    """Start the worker with an empty ledger. The `jms` fixture provides the broker and the history."""
     monkeypatch.setattr(announcer, "LEDGER", tmp_path / "ledger.db")
     announcer.prepare_ledger()
     jms.run(announcer.worker)

@@ -1,4 +1,4 @@
-"""One producer for all requests; the service starts without its broker."""
+"""One producer for all requests. The service can start without its broker."""
 
 import asyncio
 from contextlib import AsyncExitStack
@@ -7,12 +7,12 @@ from jmsclient import aio
 
 
 class OrderQueue(AsyncExitStack):
-    """Connects at the first order. After that the library reconnects by itself."""
+    """Connects for the first order. After that, the library reconnects."""
 
     _opening: asyncio.Task[aio.MessageProducer] | None = None
 
     async def producer(self) -> aio.MessageProducer:
-        """Requests share one try to connect, which none of them can cancel."""
+        """Return the producer. Requests share one uncancellable connection attempt."""
         if self._opening is None:
             self._opening = asyncio.create_task(self._open())
         return await asyncio.shield(self._opening)

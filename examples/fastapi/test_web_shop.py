@@ -1,4 +1,4 @@
-"""The order service, on the broker and the history that the fixture `jms` gives it."""
+"""Tests the order service on the broker and history of the `jms` fixture."""
 
 import asyncio
 import random
@@ -33,11 +33,11 @@ def test_duplicate_order_is_booked_once(jms: Jms) -> None:
 
 
 async def post(client: AsyncClient, order: int, *, cancel: bool = False) -> bool:
-    """Place an order; whether the request was answered."""
+    """Place an order and return whether the request got a response."""
     body = {"id": order, "article": "tea"}
     request = asyncio.create_task(client.post("/orders", json=body))
     if cancel:
-        for _ in range(random.randint(1, 3)):  # turns of the loop
+        for _ in range(random.randint(1, 3)):  # event loop iterations
             await asyncio.sleep(0)
         request.cancel()
     await asyncio.wait([request])
@@ -47,7 +47,7 @@ async def post(client: AsyncClient, order: int, *, cancel: bool = False) -> bool
 
 
 async def rush(client: AsyncClient) -> set[int]:
-    """Place all orders, 100 at a time; those whose requests were cancelled."""
+    """Place all orders, 100 at a time, and return the cancelled orders."""
     room = asyncio.Semaphore(100)
 
     async def customer(order: int) -> bool:
@@ -63,8 +63,8 @@ async def busy_day(jms: Jms) -> None:
     async with lifespan(app), client:
         await app.state.orders.producer()
         cancelled = await rush(client)
-        await post(client, -1)  # goes out behind all that is still on its way
-        sent = await asyncio.to_thread(jms.sent, "orders")  # when all is handled
+        await post(client, -1)  # this send follows all pending sends
+        sent = await asyncio.to_thread(jms.sent, "orders")  # waits for the handlers
         assert len(sent) == len(booked), "the history had no duplicate to hide"
         times = Counter(booked)
         for order in ORDERS:
@@ -73,7 +73,7 @@ async def busy_day(jms: Jms) -> None:
         print("cancelled:", Counter(str(fates.get(one)) for one in cancelled))
         assert len({fates.get(order) for order in cancelled}) > 1
 
-        # Whoever got no answer simply orders again.
+        # The customers whose requests were cancelled order again.
         await asyncio.gather(*(post(client, order) for order in cancelled))
         await asyncio.to_thread(jms.settled)
         assert sorted(booked) == [-1, *ORDERS]

@@ -16,9 +16,9 @@ class Order(BaseModel):
     article: str
 
 
-worker = Worker(name="shop", history="sqlite:history.db")  # at JMSCLIENT_URL
+worker = Worker(name="shop", history="sqlite:history.db")  # uses JMSCLIENT_URL
 
-# These two stand in for your database.
+# These two variables stand in for your database.
 booked: list[int] = []
 fates: dict[int, aio.SendFate] = {}
 
@@ -47,7 +47,7 @@ async def place(order: Order) -> dict[str, str]:
 
 
 async def send(order: Order) -> str:
-    """The `uuid` has an order booked once, however often it is sent."""
+    """Send the order. Its `uuid` prevents a duplicate from being booked."""
     producer: aio.MessageProducer = await app.state.orders.producer()
     sending = producer.send(order, properties={"uuid": f"order-{order.id}"})
     try:

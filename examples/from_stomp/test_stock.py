@@ -10,7 +10,7 @@ from jmsclient.testing import Jms
     ("body", "region", "reorders", "dead_letters"),
     [
         ('{"article": "tea", "left": 3}', "EU", ["tea"], 0),
-        (b'{"article": "tea", "left": 3}', "EU", ["tea"], 0),  # as a STOMP frame with a content-length arrives
+        (b'{"article": "tea", "left": 3}', "EU", ["tea"], 0),  # a STOMP frame with a content-length arrives as bytes
         ('{"article": "tea", "left": 30}', "EU", [], 0),
         ('{"article": "tea", "left": 3}', "US", [], 0),
         ("not JSON", "EU", [], 1),

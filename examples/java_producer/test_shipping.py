@@ -1,4 +1,4 @@
-"""Run with `pytest examples/java_producer`. These tests send what Java sends, so they need neither Java nor a broker."""
+"""Run with `pytest examples/java_producer`. The tests imitate the Java messages, so they need neither Java nor a broker."""
 
 import pytest
 from shipping import worker

@@ -9,7 +9,7 @@ from jmsclient import Middleware, PendingMessage, Worker
 
 
 class ServiceName(Middleware):
-    """Names this service in every message that it sends."""
+    """Adds the service's name to every outgoing message."""
 
     @contextmanager
     def around_send(self, outgoing: PendingMessage) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""Ask for a price and wait for the reply: `python price_client.py tea`."""
+"""Request a price and wait for the reply: `python price_client.py tea`."""
 
 import sys
 
@@ -6,13 +6,13 @@ import jmsclient
 
 
 class PriceClient:
-    """Any number of threads can share one client."""
+    """Requests prices. Any number of threads can share one client."""
 
     def __init__(self, connection: jmsclient.Connection) -> None:
         self._connection = connection
 
     def cents(self, article: str, timeout: float = 30.0) -> int | None:
-        """The price, or None for an unknown article. Raises RequestTimeoutError."""
+        """Return the price, or None if unknown. May raise RequestTimeoutError."""
         reply = self._connection.request("price-requests", article, timeout=timeout)
         return (reply.get_body(dict) or {}).get("cents")
 

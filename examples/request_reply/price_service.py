@@ -7,7 +7,7 @@ CENTS = {"tea": 450, "coffee": 520}
 worker = Worker()
 
 
-# Answering twice does no harm, so there is no history and a redelivery just runs.
+# A second reply is harmless, so the worker runs redeliveries without a history.
 @worker.trigger("price-requests", concurrency=4, in_doubt="run")
 def quote(article: str, delivery: Delivery) -> None:
     delivery.reply({"cents": CENTS.get(article)})

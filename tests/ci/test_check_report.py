@@ -1,4 +1,4 @@
-"""CI fails on a crashed test process, a skipped or missing test, and more than three unsteady tests."""
+"""CI fails on a crashed test process, a skipped or missing test, and more than three flaky tests."""
 
 import runpy
 import subprocess

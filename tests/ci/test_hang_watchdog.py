@@ -1,4 +1,4 @@
-"""`ending.py` and `processes.py`: whatever a test does, it ends, is the only one that fails, and the others run once."""
+"""Tests `hang_watchdog` and `xdist_scheduler`: a test that hangs or crashes fails alone, and every other test runs once."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def run(folder: Path, *words: str) -> tuple[int, str]:
         *words,
     ]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join((str(ROOT), os.environ.get("PYTHONPATH", "")))}
-    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"  # the others take longer to load and to end than these runs do
+    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"  # loading the other plugins takes longer than these runs
     for name in ("PYTEST_ADDOPTS", "PYTEST_XDIST_WORKER", "PYTEST_XDIST_WORKER_COUNT"):
         environment.pop(name, None)
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=100, check=False)
@@ -103,7 +103,7 @@ def run(folder: Path, *words: str) -> tuple[int, str]:
 
 
 def outcomes(report: Path) -> list[tuple[str, bool]]:
-    """Each test that ran, and whether it was fine; a failure and what its fixture did are one."""
+    """Return the name of each test and whether it passed. A failure and a teardown error of the same test count once."""
     cases = ElementTree.parse(report).findall(".//testcase")
     fine: dict[str, list[bool]] = {}
     for case in cases:
@@ -154,7 +154,7 @@ def test_last_failed_reruns_the_crashed_test(folder: Path) -> None:
 
 
 def test_tests_continue_after_the_only_process_crashes(folder: Path) -> None:
-    """Its tests are given to the one that comes in its place, which starts with a single test."""
+    """The replacement process receives the remaining tests, and starts with a single test."""
     write(
         folder,
         dies="import os\ndef test_dies(): os._exit(7)\n",

@@ -1,4 +1,4 @@
-"""The command line as a user has it: a process of its own, in a folder of its own."""
+"""Provides the `jmsclient` fixture, which runs the command in a separate process and a temporary folder."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Bad input: one line that names what was given and what to do, exit code 2, nothing written."""
+"""On bad input, a command prints one line with the bad value and a remedy, exits with code 2, and writes no file."""
 
 from __future__ import annotations
 

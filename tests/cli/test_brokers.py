@@ -1,4 +1,4 @@
-"""`jmsclient destinations` on real brokers, while consumers work and one hangs: what each can do of it, and why not the rest."""
+"""Tests `jmsclient destinations` on real brokers while a consumer hangs, and its errors for unsupported operations."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ if TYPE_CHECKING:
 
     from tests.support.cli import CommandLine
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
 class Terminal:
-    """The second one: `jmsclient destinations …` at one broker."""
+    """Runs `jmsclient destinations` subcommands against one broker."""
 
     def __init__(self, command: CommandLine, url: str) -> None:
         self._command = command
@@ -46,7 +46,7 @@ class Terminal:
 
 @pytest.fixture
 def url(request: pytest.FixtureRequest) -> str:
-    """Of the broker that the test names."""
+    """Return the URL of the broker that the test's parameter names."""
     return str(request.getfixturevalue(f"{request.param}_url"))
 
 
@@ -62,7 +62,7 @@ def name() -> str:
 
 @pytest.fixture
 def sent(url: str, name: str) -> list[str]:
-    """Three messages on the queue; another queue beside it."""
+    """Send three messages to the queue, create a second queue, and return the message ids."""
     with library.connect(url) as connection:
         session = connection.create_session()
         session.create_consumer(f"live.{name}").close()
@@ -72,7 +72,7 @@ def sent(url: str, name: str) -> list[str]:
 
 @pytest.fixture
 def hung(url: str, name: str, sent: list[str]) -> Iterator[str]:
-    """A consumer that has the first message and does not settle it: its id."""
+    """Receive the first message without acknowledging it, and yield its id."""
     with library.connect(url) as connection:
         session = connection.create_session(AcknowledgeMode.CLIENT)
         message = session.create_consumer(name, prefetch=0).receive(TIMEOUT)
@@ -134,7 +134,7 @@ def test_artemis_refuses_to_pause_production(terminal: Terminal, name: str, sent
 
 @ON_BROKER_J
 def test_broker_j_moves_and_releases_without_pausing(terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
-    """T17: beside the consumer, which keeps what it holds."""
+    """The move runs while a consumer is active, and the consumer keeps its unacknowledged message."""
     assert f"queue:///{name}" in terminal.ask("list").splitlines()
     assert terminal.ask("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "1", "3", "3"]
     everything = terminal.ask("stats").splitlines()
@@ -164,7 +164,7 @@ def test_rabbitmq4_supports_stats_and_move_but_not_list(terminal: Terminal, name
 
 @pytest.mark.parametrize("url", ["artemis", "broker_j", "rabbitmq4"], indirect=True)
 def test_worker_receives_messages_moved_to_its_queue(jmsclient: CommandLine, terminal: Terminal, url: str, name: str) -> None:
-    """Such as dead letters that are to be tried again. A broker that can pause wants that first, of the queue they leave."""
+    """Operators retry dead letters this way. A broker that supports pausing requires a pause of the source queue first."""
     with library.connect(url) as connection:
         producer = connection.create_session().create_producer(f"live.{name}")
         for n in range(3):
@@ -194,7 +194,7 @@ def test_worker_receives_messages_moved_to_its_queue(jmsclient: CommandLine, ter
 def test_missing_permission_is_reported_in_one_line(
     jmsclient: CommandLine, broker: str, user: str, command: tuple[str, ...], said: str, request: pytest.FixtureRequest
 ) -> None:
-    """What is missing is said in one line, and no password."""
+    """The error names the missing permission and omits the password."""
     running = request.getfixturevalue(broker)
     with library.connect(running.url) as connection:
         connection.create_session().create_producer("live.none").send("x")

@@ -1,4 +1,4 @@
-"""`jmsclient browse`: what waits, without changing anything, whoever holds the store."""
+"""`jmsclient browse` lists waiting messages without changing them, whether or not another process holds the store."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 @pytest.fixture(params=["held", "free"])
 def store(request: pytest.FixtureRequest, jmsclient: CommandLine) -> CommandLine:
-    """A store with three messages that another process holds, or nobody."""
+    """Fill a store with three messages. With the parameter "held", another process holds the store."""
     if request.param == "held":
         jmsclient.hold()
     for number, body in enumerate(("tea", "milk", "jam")):
@@ -34,7 +34,7 @@ def browse(jmsclient: CommandLine, *arguments: str, queue: str = "orders") -> li
 
 
 def test_browse_keeps_order_and_delivery_count(store: CommandLine) -> None:
-    """RA-7, IF-11: looking changes neither order nor count."""
+    """Browsing does not consume or count a delivery (RA-7, IF-11)."""
     for _ in range(3):
         assert browse(store) == ["jam", "milk", "tea"]
     done = store("receive", "orders", "--all", "--format", "json", "--url", STORE)

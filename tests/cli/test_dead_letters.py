@@ -1,4 +1,4 @@
-"""`jmsclient dead-letters`: what failed, why, and running it again when the bug is mended (TR-45, TR-70)."""
+"""Tests `jmsclient dead-letters`: listing failed messages with their reasons, and retrying them (TR-45, TR-70)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def book(order: str) -> None:
 
 
 def work(jmsclient: CommandLine, *, bug: bool, until: str, times: int = 1) -> str:
-    """Run the worker until it has said that; returns all that it said."""
+    """Run the worker until it has printed `until` the given number of times, and return its output."""
     jmsclient.write("app.py", APP.format(url=STORE, bug=bug))
     worker = jmsclient.start("run", "app:worker", "--log-level", "error")
     worker.wait_for(until, times)
@@ -43,7 +43,7 @@ def work(jmsclient: CommandLine, *, bug: bool, until: str, times: int = 1) -> st
 
 @pytest.fixture
 def failed(jmsclient: CommandLine) -> CommandLine:
-    """Three messages failed, and nobody holds the store."""
+    """Dead-letter three messages and stop the worker."""
     for body in ("bad 1", "good", "bad 2", "bad 3"):
         assert jmsclient("send", "orders", body, "--url", STORE).returncode == 0
     work(jmsclient, bug=True, until="began", times=4)
@@ -77,7 +77,7 @@ def test_unusual_properties_do_not_break_list_or_show(jmsclient: CommandLine, fa
 
 
 def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
-    """Looked at, put back while the worker runs, and each is done once."""
+    """The dead letters are listed, shown, and then requeued while the fixed worker runs."""
     letters = listed(failed)
     assert [(one["from"], one["reason"], one["error"], one["says"]) for one in letters] == [
         ("queue:///orders", "handler_failed", "KeyError", "'no price'")

@@ -1,4 +1,4 @@
-"""The main job: `jmsclient demo` balances its books with any seed, whatever the worker was doing when killed."""
+"""`jmsclient demo` neither loses nor repeats a departure, although its worker is killed several times."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ DEMO = ["--seed", "7", "--keep"]
 
 
 def balanced(done: subprocess.CompletedProcess[str]) -> None:
-    """The table says that every departure was announced once, or is listed."""
+    """Assert that the demo's summary reports every departure as either announced once or parked."""
     assert done.returncode == 0, done.stdout + done.stderr
     numbers = dict(re.findall(r"│ (.+?) +│ +(\d+) │", done.stdout))
     assert numbers["departures"] == "2699"

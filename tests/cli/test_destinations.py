@@ -1,4 +1,4 @@
-"""`jmsclient destinations`: numbers, pauses and moves from a second terminal, while a worker holds the store, or nobody does."""
+"""Tests `jmsclient destinations list|stats|pause|resume|move`, with and without a worker that holds the store."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def test_list_prints_sorted_destinations(store: CommandLine) -> None:
 
 
 def test_stats_count_current_and_pending_messages(store: CommandLine) -> None:
-    """IF-15."""
+    """A delayed message counts as pending, not as current (IF-15)."""
     send(store, "tea!", 3)
     send(store, "later", 1, "orders", "--delivery-delay", "3600")
     found = numbers(store)
@@ -114,7 +114,7 @@ def test_stats_of_an_unknown_destination_fail(held: CommandLine) -> None:
 
 
 def test_paused_consumption_delivers_nothing_until_resumed(held: CommandLine) -> None:
-    """The worker gets nothing while it is paused, and what waited when it is resumed (IF-20)."""
+    """The worker receives the waiting message only after the resume (IF-20)."""
     worker = held.started[0]
     assert ask(held, "pause", "consumption", "work") == "consumption of queue:///work is paused\n"
     assert ask(held, "pause", "consumption", "work") == "consumption of queue:///work is paused (unchanged)\n"
@@ -168,7 +168,7 @@ def test_pause_of_an_unknown_destination_fails(held: CommandLine) -> None:
 
 
 def test_move_by_selector_or_id_keeps_message_ids(held: CommandLine) -> None:
-    """IF-35."""
+    """Moved messages keep their ids and their order (IF-35)."""
     first = send(held, "tea", 2, "orders", "--property", "n:int=1")
     second = send(held, "milk", 2, "orders", "--property", "n:int=2")
     send(held, queue="rest")
@@ -237,7 +237,7 @@ def test_running_workers_can_be_inspected_paused_and_resumed(jmsclient: CommandL
 
 
 def send_when_ready(jmsclient: CommandLine) -> None:
-    """The first message, as soon as the worker has made its store."""
+    """Send the first message as soon as the worker has created its store."""
     end = time.monotonic() + 60
     while not (jmsclient.folder / "shop.db.sock").exists():
         assert time.monotonic() < end, [one.text() for one in jmsclient.started]

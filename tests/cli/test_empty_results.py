@@ -1,4 +1,4 @@
-"""A command that finds nothing names what it did not search, and accepts names as the application spells them."""
+"""A command with an empty result reports the limits of its search. Commands accept the application's short trigger names."""
 
 import pytest
 

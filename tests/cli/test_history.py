@@ -1,4 +1,4 @@
-"""`jmsclient history show|stats|purge`: what a history knows, told to people and programs."""
+"""Tests `jmsclient history show|stats|purge|forget|trust|check` and their text and JSON output."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ def test_stats_count_by_state_and_purge_reports_removed_entries(history: str, ca
 
 @pytest.mark.rule("TR-68")
 def test_forgotten_message_runs_again_when_resent(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    """TR-68: a completed entry that is forgotten makes the next delivery New."""
+    """After `forget` removes a completed entry, the next delivery is New."""
     url = f"sqlite:{tmp_path / 'history.db'}"
     ran: list[str] = []
     journal = tmp_path / "journal.jsonl"
@@ -79,10 +79,10 @@ def test_forgotten_message_runs_again_when_resent(tmp_path: Path, capsys: pytest
         until(lambda: worker.triggers["queue:///orders"].counters["duplicate"] == 1)
         assert main([*common, "--by", "ada"]) == 0
         assert "send it again" in capsys.readouterr().out
-        broker.send("orders", "two teas", properties={"uuid": "17"})  # mended
+        broker.send("orders", "two teas", properties={"uuid": "17"})  # a corrected body
         until(lambda: worker.triggers["queue:///orders"].counters["completed"] == 2)
     assert ran == ["tea 1", "two teas 1"]
-    assert main(["history", "check", str(journal)]) == 0  # it did not run twice by mistake
+    assert main(["history", "check", str(journal)]) == 0  # the check accepts the intended second run
     capsys.readouterr()
     assert main(["history", "show", *common[2:]]) == 0
     said = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
@@ -142,7 +142,7 @@ def test_trust_allows_claims_on_a_replaced_history(tmp_path: Path, capsys: pytes
     with open_history(f"sqlite:{file}") as store:
         file.unlink()
         with open_history(f"sqlite:{file}"):
-            for _ in range(2):  # the first call finds that the file was replaced
+            for _ in range(2):  # the first call detects that the file was replaced
                 with suppress(HistoryUnavailableError):
                     reply = store.exchange([again])[0]
             assert (reply.done, reply.cautious) == (False, True)
@@ -183,7 +183,7 @@ def test_unreachable_history_server_exits_with_1(capsys: pytest.CaptureFixture[s
 
 
 def test_check_refuses_a_file_that_is_not_a_journal(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
-    """It would hide whatever the journal that was meant would show."""
+    """Reporting the wrong file as clean would hide the problems in the intended journal."""
     journal, other, empty = tmp_path / "journal.jsonl", tmp_path / "history.db", tmp_path / "empty.jsonl"
     journal.write_text('{"run": "a", "time": 1.0, "event": "journal_closed"}\n{"run": "a", "ti')
     other.write_bytes(b"SQLite format 3\x00\xff\n{}\n")

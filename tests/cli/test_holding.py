@@ -1,4 +1,4 @@
-"""`jmsclient destinations stuck|release`: who holds messages, from a second terminal, and getting them back without a restart."""
+"""Tests `jmsclient destinations stuck|release`, which list consumers with unacknowledged messages and requeue those messages."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ with connect("{STORE}&attach=yes") as connection:
 
 @pytest.fixture
 def hung(jmsclient: CommandLine) -> CommandLine:
-    """A process that took a message and will never settle it."""
+    """Send two messages to a store that another process holds."""
     jmsclient.hold()
     for text in ("tea", "milk"):
         assert jmsclient("send", "orders", text, "--url", STORE).returncode == 0
@@ -42,7 +42,7 @@ def held(jmsclient: CommandLine) -> list[dict[str, object]]:
 
 
 def test_release_requeues_the_message_of_a_hung_consumer(hung: CommandLine) -> None:
-    """T14: another consumer gets it, counted."""
+    """Another consumer receives the message with a higher delivery count."""
     assert hung("destinations", "stuck", "--url", STORE).stderr == "no consumer holds a message\n"
     running = hung.run_script("hung", HUNG)
     running.wait_for("hangs on tea")

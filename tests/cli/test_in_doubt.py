@@ -1,4 +1,4 @@
-"""`jmsclient in-doubt list|show|decide`: what is parked, and what becomes of it, for people and for programs (TR-34)."""
+"""Tests `jmsclient in-doubt list|show|decide` on parked messages, with text and JSON output (TR-34)."""
 
 from __future__ import annotations
 

@@ -39,7 +39,8 @@ def test_logged_command_resolves_the_message(jmsclient, reason, key, bodies):
     worker = jmsclient.start("run", "app:worker")
     worker.wait_for(f"is In Doubt ({reason})")
     command, old, new = re.search(r"`jmsclient (.*?)`, then replace `(.*?)` with `(.*?)`", worker.text()).groups()
-    worker.signal(signal.SIGTERM)  # the line is logged first; after the stop, the message is certainly parked
+    # The worker logs the line before it parks the message. Stopping the worker ensures that parking has finished.
+    worker.signal(signal.SIGTERM)
     assert worker.end() == 0
     assert bodies[-1] in jmsclient(*shlex.split(command)).stdout
     assert jmsclient(*shlex.split(command.replace(old, new, 1))).returncode == 0

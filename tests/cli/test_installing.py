@@ -1,4 +1,4 @@
-"""The first minute with a broker: `pip install`, and a message comes, on a machine that can compile nothing."""
+"""After `pip install` on a machine without a compiler, a program can send and receive over AMQP."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ with jmsclient.connect(sys.argv[1]) as connection:
 @pytest.mark.slow
 @pytest.mark.timeout(600)
 def test_amqp_works_after_a_plain_install_without_a_compiler(artemis_url: str, tmp_path: Path) -> None:
-    """python-qpid-proton has no wheels; with it, this ended in a page of build errors."""
+    """A dependency without wheels, such as python-qpid-proton, would fail this installation with build errors."""
     place = tmp_path / "venv"
     venv.create(place, with_pip=True)
     programs = place / "bin"

@@ -1,4 +1,4 @@
-"""What a command says has names and texts of others in it: no line of it steers the terminal, or is taken for markup."""
+"""Command output escapes terminal control characters and does not interpret markup in untrusted text."""
 
 from __future__ import annotations
 

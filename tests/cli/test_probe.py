@@ -1,4 +1,4 @@
-"""`jmsclient probe` as a user has it: a table, the differences by name, a file."""
+"""`jmsclient probe` prints a table of measurements, lists the differences from the assumed values, and writes a file."""
 
 from __future__ import annotations
 

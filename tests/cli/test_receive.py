@@ -1,4 +1,4 @@
-"""`jmsclient receive`, and `send` and `receive` from a second terminal: a worker holds the store and goes on undisturbed."""
+"""Tests `jmsclient receive`, also while a running worker holds the store."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def bodies(jmsclient: CommandLine, *arguments: str) -> list[str]:
 
 @pytest.fixture(params=["held", "free"])
 def store(request: pytest.FixtureRequest, jmsclient: CommandLine) -> CommandLine:
-    """A folder with a store that another process holds, or nobody."""
+    """Return the command line. With the parameter "held", another process holds the store."""
     if request.param == "held":
         jmsclient.hold()
     return jmsclient
@@ -100,7 +100,7 @@ def test_bytes_and_control_characters_are_escaped(store: CommandLine) -> None:
 
 
 def test_follow_stops_on_ctrl_c_without_losing_messages(store: CommandLine) -> None:
-    """IF-7: what came is printed, what did not is there."""
+    """Received messages are printed, and later messages stay on the queue (IF-7)."""
     send(store, "tea")
     following = store.start("receive", "orders", "--follow", "--url", STORE)
     following.wait_for("tea\n")
@@ -125,7 +125,7 @@ def test_follow_stops_on_sigterm(store: CommandLine) -> None:
 
 
 def test_closed_output_pipe_loses_no_messages(store: CommandLine) -> None:
-    """What could not be written is not acknowledged: all 2,000 are printed once, by one command or the other."""
+    """A message whose line could not be written is not acknowledged, so the second command receives it."""
     assert store("send", "orders", "tea" * 100, "--count", "2000", "--url", STORE).returncode == 0
     command = [*COMMAND, "receive", "orders", "--all", "--format", "json", "--url", STORE]
     with subprocess.Popen(command, cwd=store.folder, env=environment(), stdout=subprocess.PIPE) as process:
@@ -136,14 +136,14 @@ def test_closed_output_pipe_loses_no_messages(store: CommandLine) -> None:
     rest = [json.loads(line) for line in bodies(store, "--all", "--format", "json")]
     assert rest
     assert not {message["message_id"] for message in rest} & set(first)
-    written = 2000 - len(rest)  # acknowledged, for the pipe had taken their lines
+    written = 2000 - len(rest)  # acknowledged, because their lines were written to the pipe
     assert written >= len(first)
     assert rest[0]["delivery_count"] == 2, "the one in hand was seen"
     assert {message["delivery_count"] for message in rest[1:]} == {1}
 
 
 def test_killed_receiver_loses_no_messages(jmsclient: CommandLine) -> None:
-    """IF-10, IF-11."""
+    """The broker requeues the unacknowledged messages and counts the deliveries of printed messages (IF-10, IF-11)."""
     jmsclient.hold()
     assert jmsclient("send", "orders", "tea", "--count", "300", "--url", STORE).returncode == 0
     following = jmsclient.start("receive", "orders", "--follow", "--format", "json", "--url", STORE)
@@ -157,7 +157,7 @@ def test_killed_receiver_loses_no_messages(jmsclient: CommandLine) -> None:
     assert len(seen | set(ids)) == 300
     again = [message for message in rest if message["message_id"] in seen]
     assert all(message["delivery_count"] == 2 for message in again)
-    assert len(again) <= 101  # a group and the one in hand
+    assert len(again) <= 101  # one acknowledgement batch and the current message
     unseen = [message["delivery_count"] for message in rest if message["message_id"] not in seen]
     assert set(unseen[2:]) <= {1}
 
@@ -181,7 +181,8 @@ def test_follow_reports_connection_loss_when_the_worker_stops(jmsclient: Command
     following = jmsclient.start("receive", "orders", "--follow", "--url", STORE)
     send(jmsclient, "tea")
     following.wait_for("tea")
-    with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}&attach=yes") as connection:  # it acknowledges after it prints
+    # The command acknowledges a message after printing it, so wait for the acknowledgement.
+    with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}&attach=yes") as connection:
         wait_until(lambda: not connection._core.transport.administration().messages("orders"))
     worker.signal(signal.SIGINT)
     assert following.end() == 1

@@ -1,4 +1,4 @@
-"""`jmsclient run`: the README's worker, signals, and what the command line overrides."""
+"""Tests `jmsclient run`: the README's worker, signal handling, and command-line overrides."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def test_readme_worker_has_at_most_twelve_lines() -> None:
 
 
 def test_first_signal_finishes_the_handler_and_releases_buffered_messages(jmsclient: CommandLine) -> None:
-    """RA-14: what was buffered comes again with its count unchanged."""
+    """Buffered messages are redelivered with an unchanged delivery count (RA-14)."""
     jmsclient.write("app.py", SLOW.format(seconds=0.5, concurrency=1))
     send(jmsclient, "tea", "--count", "5")
     running = jmsclient.start("run", "app:worker")
@@ -100,7 +100,10 @@ def test_second_signal_aborts_the_drain_with_exit_code_130(jmsclient: CommandLin
 
 @pytest.mark.parametrize("when", ["at once", "inside a long call"])
 def test_child_forked_by_a_handler_dies_on_sigterm(jmsclient: CommandLine, when: str) -> None:
-    """A signal handler in Python would not do: it waits for the next bytecode, and a new child forgets what is pending."""
+    """A Python signal handler would not work in the child.
+
+    It runs only between bytecodes, and a new child clears pending signals.
+    """
     jmsclient.write(
         "app.py",
         """
@@ -161,7 +164,7 @@ def test_signals_first_report_and_then_discard_read_ahead_messages(jmsclient: Co
     sent = jmsclient("send", "orders", "tea", "--count", "4", "--non-persistent", "--url", STORE)
     assert sent.returncode == 0, sent.stderr
     running.wait_for("begun tea")
-    assert jmsclient("browse", "orders", "--url", STORE).stdout == ""  # only the worker has them
+    assert jmsclient("browse", "orders", "--url", STORE).stdout == ""  # the worker has taken all the messages
     running.signal(signal.SIGTERM)
     running.wait_for("first handles 3 read-ahead messages")
     running.signal(signal.SIGTERM)
@@ -248,10 +251,10 @@ def test_sigterm_finishes_running_handlers_and_requeues_the_rest(jmsclient: Comm
     signalled = time.monotonic()
     assert running.end() == 0, running.text()
     assert time.monotonic() - signalled < 20.0
-    assert running.text().count("begun") == 3  # no new handler after the signal
+    assert running.text().count("begun") == 3  # no handler starts after the signal
     written = (jmsclient.folder / "written.txt").read_text().split()
     assert len(written) == len(set(written)) == 3
-    assert "3 finished, 7 given back" in running.text()  # of its window; the others never left the broker
+    assert "3 finished, 7 given back" in running.text()  # only the prefetched messages had left the broker
     jmsclient.write("app.py", DRAINED.format(grace=10.0, hangs=False, quick=True))
     second = jmsclient.start("run", "app:worker")
     second.wait_for("begun", times=17)
@@ -318,7 +321,7 @@ def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: 
     running.wait_for("begun", times=2)
     running.signal(signal.SIGTERM)
     signalled = time.monotonic()
-    time.sleep(0.5)  # so that it has heard
+    time.sleep(0.5)  # let the worker process the signal
     jmsclient.write("it may end", "")
     assert running.end(60) == 1, running.text()
     assert 1.5 < time.monotonic() - signalled < 20.0
@@ -329,7 +332,7 @@ def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: 
     assert "begun never begun" not in text
     assert "1 finished, 1 given back, 0 discarded, 1 unfinished" in text
 
-    second = jmsclient.start("run", "app:worker")  # what was cut off may have had its effect: In Doubt
+    second = jmsclient.start("run", "app:worker")  # The cancelled handler may have had its effect, so its message becomes In Doubt.
     second.wait_for("begun never begun")
     end = time.monotonic() + 60.0
     while "abandoned" not in (listed := jmsclient("in-doubt", "list", "--history", "sqlite:history.db", "--format", "json")).stdout:
@@ -359,7 +362,7 @@ def book(body: str) -> None:
 
 @pytest.mark.rule("TR-69")
 def test_restart_after_a_kill_does_not_wait_for_the_lease(jmsclient: CommandLine) -> None:
-    """With the settings that everybody begins with: it ran nothing for a minute."""
+    """With the default settings, waiting for the killed worker's lease would block the trigger."""
     jmsclient.write("app.py", KILLED)
     for body in ("long", "short"):
         send(jmsclient, body)
@@ -370,7 +373,7 @@ def test_restart_after_a_kill_does_not_wait_for_the_lease(jmsclient: CommandLine
     killed = time.monotonic()
     again = jmsclient.start("run", "app:worker")
     again.wait_for("begun short")
-    assert time.monotonic() - killed < 25.0  # the lease has 30 s
+    assert time.monotonic() - killed < 25.0  # the lease lasts 30 s
     assert "is In Doubt (abandoned)" in again.text()
     assert "begun long" not in again.text()
     again.signal(signal.SIGTERM)

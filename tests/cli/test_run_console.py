@@ -1,4 +1,4 @@
-"""The console of `jmsclient run --http --workers`, with real processes, and `jmsclient top` on a terminal (OP-9, OP-10)."""
+"""Tests the console of `jmsclient run --http --workers` with real processes, and `jmsclient top` on a terminal (OP-9, OP-10)."""
 
 from __future__ import annotations
 

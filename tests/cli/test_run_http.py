@@ -1,4 +1,4 @@
-"""`jmsclient run --http`: what a supervisor and Prometheus see of a real process (OP-1 to OP-3)."""
+"""Tests the health and metrics endpoints of `jmsclient run --http` on a real process (OP-1 to OP-3)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`jmsclient run --workers` and `--reload`, with real processes and real signals (OP-5 to OP-8)."""
+"""Tests `jmsclient run --workers` and `--reload` with real processes and signals (OP-5 to OP-8)."""
 
 from __future__ import annotations
 
@@ -160,7 +160,7 @@ def test_invalid_settings_stop_all_processes(jmsclient: CommandLine) -> None:
 
 @pytest.mark.rule("OP-6")
 def test_children_stop_gracefully_when_their_parent_is_killed(jmsclient: CommandLine) -> None:
-    running = two_busy_workers(jmsclient, "--reload")  # so the store outlives the process that is killed
+    running = two_busy_workers(jmsclient, "--reload")  # with --reload, the store outlives the killed process
     running.signal(signal.SIGKILL)
     running.end()
     wait_until(lambda: len(who(running, "draining")) == 2)

@@ -1,4 +1,4 @@
-"""`jmsclient send`: what it sends is what was asked for, and it survives the command."""
+"""`jmsclient send` sends the given body, headers and properties, and persistent messages outlive the command."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ with connect("embedded:?store=shop.db") as connection:
 
 
 def received(jmsclient: CommandLine) -> list[dict[str, Any]]:
-    """All that the store has, taken by a process of its own."""
+    """Receive all messages of the store in a separate process, and return them."""
     done = run_python("-c", RECEIVE, folder=jmsclient.folder)
     assert done.returncode == 0, done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]

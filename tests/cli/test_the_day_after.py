@@ -1,4 +1,4 @@
-"""The day after, on each broker: a handler had a bug, its messages are looked at, the bug is mended, each is done once (TR-70)."""
+"""On each broker, dead letters can be inspected and then retried after a bug fix, and each runs once (TR-70)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.support.cli import json_lines
 if TYPE_CHECKING:
     from tests.support.cli import CommandLine, Running
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 APP = """
 from jmsclient import Worker
@@ -31,14 +31,14 @@ def book(order: str) -> None:
 
 @pytest.fixture(params=["embedded", "artemis", "rabbitmq4", "broker_j", "classic", "rabbitmq"])
 def url(request: pytest.FixtureRequest) -> str:
-    """Of each broker."""
+    """Return the URL of each broker in turn."""
     if request.param == "embedded":
         return "embedded:?store=shop.db"
     return str(request.getfixturevalue(f"{request.param}_url"))
 
 
 class Shop:
-    """A queue of its own at one broker, and the command line."""
+    """Runs commands and workers against a private queue on one broker."""
 
     def __init__(self, command: CommandLine, url: str) -> None:
         self._command = command
@@ -51,18 +51,18 @@ class Shop:
         return done.stdout
 
     def listed(self) -> list[dict[str, str]]:
-        everybodys = json_lines(self.ask("dead-letters", "list", "--format", "json"))  # of all tests
+        everybodys = json_lines(self.ask("dead-letters", "list", "--format", "json"))  # includes the dead letters of other tests
         return [one for one in everybodys if one["from"] == f"queue:///{self.name}"]
 
     def work(self, *, bug: bool) -> Running:
-        """A worker that has begun."""
+        """Start a worker and wait until it consumes."""
         self._command.write("app.py", APP.format(url=self._url, name=self.name, bug=bug))
         worker = self._command.start("run", "app:worker")
         worker.wait_for("runs queue")
         return worker
 
     def fail(self, number: int) -> Running:
-        """A worker whose handler has failed with so many orders, all of which are dead letters now."""
+        """Start a worker with a failing handler, and wait until it has dead-lettered `number` orders."""
         worker = self.work(bug=True)
         for order in range(number):
             self.ask("send", self.name, f"order {order}")
@@ -97,7 +97,7 @@ def test_retried_dead_letters_run_once_after_the_fix(shop: Shop) -> None:
 
 @pytest.mark.parametrize("url", ["embedded", "artemis", "rabbitmq4"], indirect=True)
 def test_dead_letters_of_a_killed_worker_run_once(shop: Shop) -> None:
-    """The provider may bring the originals again, which are dead-lettered once more, and so be put back twice."""
+    """The broker may redeliver the originals, which are then dead-lettered again and therefore requeued twice."""
     shop.fail(3).signal(signal.SIGKILL)
     before = shop.listed()
     shop.ask("dead-letters", "retry", *(one["id"] for one in before))

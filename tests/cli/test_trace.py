@@ -1,4 +1,4 @@
-"""`jmsclient trace ID`: what journals, the broker and the history know of a message, in the order of time."""
+"""`jmsclient trace ID` prints a message's timeline from the journals, the broker and the history."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ JOURNAL = ("--journal", "journal.jsonl")
 
 
 def run_worker(folder: Path, *messages: tuple[str, str | None]) -> list[str]:
-    """Have a worker run these bodies, each with its uuid, until all are acknowledged. Returns their message ids."""
+    """Send the (body, uuid) pairs, run a worker until it has acknowledged them all, and return the message ids."""
     options = WorkerOptions(journal=folder / "journal.jsonl")
     worker = Worker(f"embedded:?store={folder / 'shop.db'}", history=f"sqlite:{folder / 'history.db'}", options=options)
 
@@ -73,7 +73,7 @@ def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLin
     table = jmsclient("trace", id_, *JOURNAL, *HISTORY, *URL).stdout.splitlines()
     assert table[0].split() == ["time", "told", "by", "where", "what", "who", "details"]
     assert len(table) == 1 + len(steps)
-    # Without a journal, the dead letter itself says which trigger had it.
+    # Without a journal, the trigger's name comes from the dead letter's properties.
     assert told(traced(jmsclient, id_, *HISTORY, *URL), "history") == ["last claimed", "is completed"]
 
 

@@ -1,4 +1,4 @@
-"""`jmsclient triggers`: a worker that runs, seen and changed from a second terminal (TR-59, TR-61)."""
+"""Tests `jmsclient triggers`, which lists and controls the triggers of a running worker (TR-59, TR-61)."""
 
 from __future__ import annotations
 

@@ -61,7 +61,7 @@ def python_names(listed):
         module = importlib.import_module(path)
         yield f"module {path}"
         names = PARTLY_PUBLIC.get(path) or getattr(module, "__all__", None) or defined_names(module)
-        for name in {*names, *exported[path]}:  # a listed name still counts once it is a re-export
+        for name in {*names, *exported[path]}:  # a listed name stays public if it becomes a re-export
             if hasattr(module, name):
                 yield from describe(f"python {path}:{name}", getattr(module, name))
 

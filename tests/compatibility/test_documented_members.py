@@ -1,4 +1,4 @@
-"""The objects that applications hold show only their documented members, and their deprecated members still work."""
+"""Connections, sessions, consumers, producers and browsers expose only documented members. Deprecated members still work."""
 
 import ast
 import asyncio

@@ -1,4 +1,4 @@
-"""A worker shows only its documented members, and its undocumented ones keep working."""
+"""A worker exposes only its documented members, and its deprecated members still work."""
 
 import pytest
 

@@ -1,3 +1,3 @@
-"""What the tests of the documents share: the documents, and the code blocks in them."""
+"""Pytest configuration of the documentation tests. Their shared helpers are in `tests/support/docs.py`."""
 
 from __future__ import annotations

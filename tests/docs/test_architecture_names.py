@@ -21,7 +21,7 @@ SOURCES.append(ROOT / "jmsclient_pytest.py")
 
 @cache
 def names_in_the_code() -> tuple[dict[str, set[str]], set[str]]:
-    """Members by class name, and every name that a module defines. Members include those that a base class of ours has."""
+    """Return the members of each class, including inherited members, and the names of all top-level classes and functions."""
     members: dict[str, set[str]] = {}
     bases: dict[str, list[str]] = {}
     top: set[str] = set()

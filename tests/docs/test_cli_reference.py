@@ -1,4 +1,4 @@
-"""docs/reference/cli.md has every command, every option and every environment variable, and none that is not there."""
+"""docs/reference/cli.md lists exactly the commands, options and environment variables that exist."""
 
 from __future__ import annotations
 

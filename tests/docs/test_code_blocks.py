@@ -1,8 +1,7 @@
-"""Every Python block of README and docs runs, in the order of its document and in a folder of its own.
+"""Runs the Python blocks of the README and the docs, in page order and in a temporary folder.
 
-A block `python file=NAME` is saved under that name and imported; any other is run as a program. What a block `python prints` prints
-is the next `text` block. Lines of shell blocks that call
-`jmsclient` are checked against the command line's own parser.
+A block marked `python file=NAME` is saved under that name and imported. Any other block runs as a program. The output of a block
+marked `python prints` must equal the next `text` block. Shell lines that call `jmsclient` must pass the command's argument parser.
 """
 
 from __future__ import annotations
@@ -51,7 +50,7 @@ def test_python_blocks_run(document: Path, tmp_path: Path) -> None:
 
 
 def refusal(line: str) -> str | None:
-    """What the command line's parser says against a line; it says it by exceptions of many kinds."""
+    """Return the parser's error for a shell line, or None. The parser raises exceptions of many types."""
     _, name, *arguments = shlex.split(line, comments=True)
     try:
         module, _, attribute = COMMANDS[name].partition(":")

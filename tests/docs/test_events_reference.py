@@ -18,7 +18,7 @@ METHODS = {"emit": 0, "_emit": 0, "_report": 0}
 
 @cache
 def emitted() -> dict[str, str]:
-    """Names of events by where they are told, as far as they are written out; constants count by their value."""
+    """Map each event name to the source location that emits it. Only string literals and module constants are recognised."""
     found: dict[str, str] = {}
     for path in [path for room in ROOMS for path in sorted((ROOT / room).rglob("*.py"))]:
         tree = ast.parse(path.read_text(encoding="utf-8"))

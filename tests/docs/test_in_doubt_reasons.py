@@ -1,4 +1,4 @@
-"""The how-to about messages In Doubt explains every reason that the code may give, and no other."""
+"""docs/howto/in-doubt.md explains exactly the In Doubt reasons that the code uses."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ GIVEN = re.compile(
     re.VERBOSE,
 )
 ASKED_ONLY = {"count_unknown"}
-"""Reasons to ask a resolver, and of none that is parked: without one, such a message is New."""
+"""Reasons for calling a resolver that never park a message. Without a resolver, such a message is New."""
 COUNTED_ONLY = {"parked"}
-"""A further copy of one that is parked."""
+"""The reason for a further copy of a message that is already parked."""
 
 
 @pytest.mark.rule("TR-34")

@@ -26,7 +26,7 @@ def tables() -> ModuleType:
 
 
 def rows(head: str) -> list[list[str]]:
-    """The rows of the table of the rules whose first column is called so."""
+    """Return the rows of the reference table whose first column has the heading `head`."""
     lines = RULES[RULES.index(f"| {head} |") :].splitlines()[2:]
     found = []
     for line in lines:
@@ -50,7 +50,7 @@ def test_documented_states_match_the_code() -> None:
 
 def test_documented_transitions_exist_in_the_code() -> None:
     numbers = {one.rule for one in TRANSITIONS}
-    blocked = {"T1", "T2", "T3"}  # of a send that is no message yet
+    blocked = {"T1", "T2", "T3"}  # transitions of a blocked send, which has no message yet
     assert {number for number, *_ in rows("#")} - blocked <= numbers
 
 

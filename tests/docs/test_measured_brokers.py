@@ -1,4 +1,4 @@
-"""What the page says of the brokers of CI is made from what was measured, and the library takes nothing else for granted."""
+"""The broker comparison page is generated from measurements, and the library's assumptions agree with them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ OFFERS = {
     "rabbitmq-3": (),
     "rabbitmq-4": ("LINK_PAIR_V1_0",),
 }
-"""What each says in its open frame that decides about a row."""
+"""The capabilities that each broker offers in its open frame and that affect the table."""
 
 
 def module() -> ModuleType:
@@ -41,7 +41,7 @@ def test_page_matches_the_measurement_files() -> None:
 
 @pytest.mark.parametrize("name", MADE.BROKERS.values())
 def test_assumed_capabilities_match_the_measurements(name: str) -> None:
-    """Or less, where some tries cannot show that something never happens."""
+    """The library may assume less than was measured, because a few attempts cannot prove that something never happens."""
     document: dict[str, Any] = MADE.found(name)
     offered = frozenset(OFFERS[name])
     product = select_profile(Peer(**document["broker"]), None, offered)

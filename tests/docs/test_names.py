@@ -1,4 +1,4 @@
-"""Names and prose are the index of this code: a name stands for one thing, and a docstring can be read by itself."""
+"""Class names are unique in the source, and no docstring begins with a pronoun."""
 
 from __future__ import annotations
 
@@ -20,13 +20,15 @@ SHARED = {
     "Migration": "the name that Django requires in each migration",
     "Session": "a session of Jakarta Messaging, as applications have it; a session of AMQP, as the protocol's engine has it",
 }
-"""Class names that two things may have, each with the reason."""
+"""Class names that may be used twice, each with the reason."""
 POINTS_BACK = re.compile(r"(It|Its|They|Them|Their|Those|These|That|Of them|As that|The same)\b")
 
 
 def test_class_names_are_unique() -> None:
-    """Where it fails: give the newer class a name that says what it is without its module. `jmsclient.aio` has the public
-    names once more, for the same things."""
+    """If this test fails, give the newer class a name that is clear without its module.
+
+    `jmsclient.aio` is exempt, because it repeats the public names for its asyncio counterparts.
+    """
     places: dict[str, list[str]] = defaultdict(list)
     for path, tree in TREES.items():
         for node in tree.body:
@@ -36,7 +38,7 @@ def test_class_names_are_unique() -> None:
 
 
 def docstrings(tree: ast.Module) -> Iterator[tuple[int, str]]:
-    """Line and text of what documents a module, a class, a function, or the attribute above it."""
+    """Yield the line and text of each docstring of a module, class, function or attribute."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
             for part in node.body:
@@ -45,7 +47,7 @@ def docstrings(tree: ast.Module) -> Iterator[tuple[int, str]]:
 
 
 def test_docstrings_do_not_begin_with_a_pronoun() -> None:
-    """Where it fails: say what the sentence is about (the message, the thread, the receiver) instead of pointing back to it."""
+    """If this test fails, replace the pronoun with its noun, such as the message, the thread or the receiver."""
     found = [
         f"{path}:{line}: {text:.60}" for path, tree in TREES.items() for line, text in docstrings(tree) if POINTS_BACK.match(text)
     ]

@@ -1,4 +1,4 @@
-"""Readers find what they look for: by a word in a title, by a link, in the list of examples."""
+"""The documentation's titles, links, diagrams and lists are complete and up to date."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def test_common_search_terms_appear_in_page_titles() -> None:
 
 
 def test_link_targets_exist() -> None:
-    """Sphinx checks its own pages only, and not README or CONTRIBUTING."""
+    """Sphinx does not check the links in README.md and CONTRIBUTING.md."""
     broken = [
         (page.name, target)
         for page in documents()
@@ -41,7 +41,7 @@ def test_paths_in_decision_records_exist() -> None:
 
 
 def test_rendered_diagrams_match_their_sources() -> None:
-    """Where it fails: `python docs/diagrams/render.py`."""
+    """If this test fails, run `python docs/diagrams/render.py`."""
     script = runpy.run_path(str(DOCS / "diagrams" / "render.py"))
     assert script["SOURCES"]
     for source in script["SOURCES"]:

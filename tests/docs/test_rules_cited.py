@@ -1,4 +1,4 @@
-"""The numbered rules: each number stands for one rule, and every cited rule or sub-rule exists."""
+"""Rule numbers are unique, and every cited rule or sub-rule exists."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tests that "Test your handlers" shows are run as its reader runs them, and pass."""
+"""The example tests in docs/howto/testing.md pass."""
 
 from __future__ import annotations
 

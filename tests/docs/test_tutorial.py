@@ -1,4 +1,4 @@
-"""Pages that walk through a terminal session are followed as their reader would: files are saved, commands run, output compared."""
+"""Replays the terminal sessions in the documentation: saves the files, runs the commands and compares the output."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ pytestmark = pytest.mark.slow
 
 
 class Reader:
-    """Types a page's shell lines. A worker runs until it has printed the page's next `text` block, and then gets Ctrl-C."""
+    """Runs a page's shell lines. A worker runs until it has printed the page's next `text` block, and then gets Ctrl-C."""
 
     def __init__(self, commands: CommandLine) -> None:
         self._commands = commands

@@ -1,4 +1,4 @@
-"""examples/containers, as far as that goes without containers: its command, environment and health check on real servers."""
+"""Tests the command, environment and health check of examples/containers on real servers, without containers."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def test_container_files_are_consistent_and_allow_graceful_stop() -> None:
 
 @pytest.mark.rule("OP-5")
 @pytest.mark.real
-@pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
+@pytest.mark.timeout(300)  # the first test may have to download the broker
 def test_container_command_deduplicates_messages_across_both_processes(
     jmsclient: CommandLine,  # noqa: F811
     artemis_url: str,

@@ -1,4 +1,4 @@
-"""The examples' own tests pass as a user runs them, and the examples that are about a server work with a real one."""
+"""Runs the tests of the examples. Examples that need a server run against a real server."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.history import (
     postgresql_url,  # noqa: F401
 )
 
-pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
+pytestmark = pytest.mark.timeout(300)  # the first test may have to download the broker
 
 
 def test_examples_without_a_server_pass() -> None:

@@ -1,4 +1,4 @@
-"""The FastAPI example: its own tests, and the service under uvicorn with a broker that comes late (TR-72, IF-43)."""
+"""Runs the tests of the FastAPI example, and runs the service under uvicorn with a broker that starts late (TR-72, IF-43)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from tests.support.example_projects import EXAMPLES, assert_tests_pass
 from tests.support.pytest_runner import run_pytest
 from tests.support.waiting import wait_until
 
-pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
+pytestmark = pytest.mark.timeout(300)  # the first test may have to download the broker
 
 
 @pytest.mark.slow

@@ -1,4 +1,4 @@
-"""Shops for the console's tests, and a real browser."""
+"""Fixtures for the console's tests: a worker with a console, and a real browser."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.support.shop import TOKEN, Shop
 
 @pytest.fixture
 def open_shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Shop]]:
-    """Makes shops whose consoles have new figures at once, and take a busy machine for no fault."""
+    """Yield a factory of `Shop` objects. Their consoles do not cache data, and have long timeouts for a busy machine."""
     monkeypatch.setattr("jmsclient.operations.console.polled_query.MIN_TTL", 0.0)
     monkeypatch.setattr("jmsclient.operations.console.polled_query.TTL_PER_CPU_SECOND", 0)
     monkeypatch.setattr("jmsclient.operations.console.polled_query.RESPONSE_TIMEOUT", 60.0)
@@ -38,7 +38,7 @@ def every_run_is_long(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.worker.status.LONG_RUN_THRESHOLD", 0.0)
 
 
-@pytest.fixture(scope="module")  # no longer: Playwright keeps an event loop running on this thread
+@pytest.fixture(scope="module")  # not session scope, because Playwright keeps an event loop running on this thread
 def browser() -> Iterator[Any]:
     chromium = shutil.which("chromium")
     if chromium is None or find_spec("playwright") is None:
@@ -52,7 +52,10 @@ def browser() -> Iterator[Any]:
 
 @pytest.fixture
 def visit(browser: Any) -> Iterator[Callable[..., Any]]:
-    """Opens a console's page. No script may fail or show an alert, and nothing may offend the Content-Security-Policy."""
+    """Yield a function that opens a console page.
+
+    Fail the test on a script error, an alert or a Content-Security-Policy violation.
+    """
     faults: list[object] = []
     with ExitStack() as stack:
 

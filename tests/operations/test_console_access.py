@@ -1,4 +1,4 @@
-"""Who may read the console and act on it, and what a stranger's message can do to it (OP-12)."""
+"""Tests the console's authentication, and its handling of untrusted requests and messages (OP-12)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The console on real brokers, which tell and allow different things, and through an outage (OP-9, OP-11)."""
+"""Tests the console on real brokers with different capabilities, and during an outage (OP-9, OP-11)."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def test_viewing_the_console_does_not_consume_dead_letters(
 ) -> None:
     queue, errors = (f"live.{uuid4().hex}" for _ in range(2))
     shop = open_shop(request.getfixturevalue(broker), queue=queue, error_destination=errors)
-    shop.connection.administration.create_queue(errors, redelivery_limit=0)  # a single return takes a message away
+    shop.connection.administration.create_queue(errors, redelivery_limit=0)  # a single requeue would remove the message
     shop.send("dead-1", fails="key")
     shop.once("now", lambda now: [one["messages_current"] for one in now["destinations"]["items"]] == [1], q=errors)
     for view in ("now", "reasons", "dead-letters", "find?q=dead-1", "message?key=any:dead-1", f"holders?destination={errors}") * 2:

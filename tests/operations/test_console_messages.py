@@ -1,4 +1,4 @@
-"""In Doubt, dead letters and what became of a message, through the console's API (OP-9, OP-11)."""
+"""Tests the console's API for In Doubt messages, dead letters and message timelines (OP-9, OP-11)."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_drop_by_reason_spares_other_reasons_and_later_failures(shop: Shop, monk
     shop.send("other", fails="value")
     seen, _ = shop.reasons(3)
     shop.send("later", fails="key")
-    shop.reasons(4)  # somebody else looks
+    shop.reasons(4)  # another user refreshes the list
     assert shop.act("drop", reason=seen["reason"], until=seen["last"])["text"] == "2 messages: dropped."
     assert [one.properties["uuid"] for one in shop.session.create_browser("DLQ")] == ["other", "later"]
     (row,) = shop.get("dead-letters", reason=seen["reason"])["items"]

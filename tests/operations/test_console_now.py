@@ -1,4 +1,4 @@
-"""The first view on good days and bad ones, all workers of a history on it, and `jmsclient top` (OP-9 to OP-11)."""
+"""Tests the console's overview of all workers that share a history, and `jmsclient top` (OP-9 to OP-11)."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_freed_message_is_parked_and_later_messages_run(open_shop: Callable[...,
     wait_until(lambda: shop.booked == ["behind"])
     (parked,) = shop.get("in-doubt")["items"]
     shop.once("message", lambda one: "no outcome was recorded" in str(one["steps"]), key=parked["key"])
-    shop.go_on.set()  # the handler ends after all, which settles the doubt
+    shop.go_on.set()  # the handler finishes late, which resolves the In Doubt entry
     shop.once("now", lambda now: not now["problems"])
     assert shop.booked == ["behind", "hanging"]
 
@@ -155,7 +155,7 @@ def test_console_enables_no_events_and_releases_store_on_stop(tmp_path: Path) ->
         assert not list(tmp_path.iterdir())
         with worker:
             wait_until(lambda: service.now()["destinations"]["items"] or threading.Event().wait(0.1))
-            assert is_event_enabled("trigger", logging.DEBUG) == before  # else each message would pay for its events
+            assert is_event_enabled("trigger", logging.DEBUG) == before  # Enabling the debug events would slow down every message.
         wait_until(lambda: not (tmp_path / "shop.db.sock").exists())
 
 
@@ -180,7 +180,7 @@ def test_chart_shows_gaps_and_detects_a_growing_queue(shop: Shop) -> None:
     row = now["destinations"]["items"][1]
     assert [titles(point, 100 * point, 300 * point) for point in range(5)] == [[], [], [], [], ["orders is growing"]]
     assert (row["rate_in"], row["rate_out"]) == (15.0, 10.0)
-    assert titles(6, 0, 0) == []  # the broker was away, and counts anew
+    assert titles(6, 0, 0) == []  # the broker restarted and reset its counters
     assert (row["chart"]["waiting"][-3:], row["rate_in"]) == ((400, None, 0), None)
     row["blocked_senders"] = 1
     assert titles(7, 0, 0) == ["orders is full"]

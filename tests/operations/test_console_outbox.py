@@ -1,4 +1,4 @@
-"""The outbox in the console."""
+"""The console shows the outbox backlog."""
 
 import pytest
 

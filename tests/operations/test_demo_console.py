@@ -1,6 +1,6 @@
-"""`jmsclient demo --console` in a real browser, which also makes the pictures of the documentation (OP-9, OP-10).
+"""Tests `jmsclient demo --console` in a real browser, and takes the documentation's screenshots (OP-9, OP-10).
 
-`JMSCLIENT_TEST_SCREENSHOTS=docs/images pytest tests/operations/test_demo_console.py` renews them.
+To update the screenshots, run `JMSCLIENT_TEST_SCREENSHOTS=docs/images pytest tests/operations/test_demo_console.py`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ IMAGES = Path(__file__).parents[2] / "docs" / "images"
 
 
 def leave_one_in_doubt(folder: Path, namespace: str) -> None:
-    """The kills do that in nearly every run, and a test needs it in all."""
+    """Make one departure In Doubt. The demo's kills do so in most runs, but the test needs it in every run."""
     row = next(one for one in read_departures(example_folder() / "departures.csv") if one["origin"] == "LGA") | {"flight": "0"}
     with open_history(f"sqlite:{folder}/history.db", namespace=namespace) as history:
         history.claim("departures", departure_id(row), source="uuid", lease=0.0)
@@ -43,7 +43,7 @@ def test_demo_console_survives_worker_kills_and_renders_every_view(
 ) -> None:
     folder = Path(os.environ.get("JMSCLIENT_TEST_SCREENSHOTS") or jmsclient.folder)
     demo = jmsclient.start("demo", "--console", "--seed=7", "--keep=demo", JMSCLIENT_HTTP_TOKENS=f"ada:{TOKEN}")
-    request.addfinalizer(lambda: (demo.signal(signal.SIGINT), demo.end()))  # a kill would leave its worker behind
+    request.addfinalizer(lambda: (demo.signal(signal.SIGINT), demo.end()))  # Killing the demo would leave its worker running.
     demo.wait_for("the console is at")
     console = Visitor(re.findall(r"the console is at (\S+)", demo.text())[0])
     page = visit(console.address, reduced_motion="reduce")

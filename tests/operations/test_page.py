@@ -1,4 +1,4 @@
-"""The console's page in a real browser, in front of a real worker (OP-9 to OP-12). How fast it is, `make bench` says."""
+"""Tests the console's page in a real browser against a real worker (OP-9 to OP-12). `make bench` measures its speed."""
 
 from __future__ import annotations
 
@@ -210,7 +210,7 @@ def test_views_of_hostile_messages_are_escaped_accessible_and_responsive(open_sh
 
     def audit(text: str) -> None:
         sees(page.get_by_role("main"), text)
-        for width, scheme in ((390, "dark"), (640, "light"), (1280, "dark")):  # a telephone, 1280 pixels at 200 %, a desk
+        for width, scheme in ((390, "dark"), (640, "light"), (1280, "dark")):  # a phone, a desktop at 200 % zoom, and a desktop
             page.set_viewport_size({"width": width, "height": 800})
             page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
             assert page.evaluate(AUDIT) == [], (text, width)
@@ -277,7 +277,7 @@ def test_page_handles_many_dead_letters_and_destinations(shop: Shop, visit: Visi
     sees(page, "airport-987")
     go(page, "Dead letters")
     rows = page.locator("article .rows li")
-    rows.first.wait_for()  # the first page has not waited for the rest
+    rows.first.wait_for()  # the first rows appear before the scan has finished
     assert page.get_by_role("button", name="Drop all").is_disabled()
     shown.set()
     page.locator("button:enabled", has_text="Retry all 100,000").wait_for(timeout=200_000)

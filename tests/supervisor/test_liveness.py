@@ -1,4 +1,4 @@
-"""A slot of `--workers` replaces a child that is frozen or has abandoned too many threads."""
+"""The `--workers` supervisor replaces a child that is frozen or has abandoned too many threads."""
 
 import sys
 import time

@@ -1,4 +1,4 @@
-"""What the parent of `--workers` decides; tests/cli/test_run_workers.py has it at work."""
+"""Unit tests of the `--workers` supervisor. The end-to-end tests are in tests/cli/test_run_workers.py."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def slot_of(*arguments: str) -> ProcessSlot:
 @pytest.mark.rule("OP-6")
 def test_restart_backoff_grows_and_resets_after_a_long_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("random.random", lambda: 1.0)
-    slot, now = slot_of("sh", "-c", "exit 2"), 0.0  # a code that ends the run only at the very start
+    slot, now = slot_of("sh", "-c", "exit 2"), 0.0  # exit code 2 stops the supervisor only during startup
     for lived, pause in [(100, 0.5), (1, 1), (1, 2), (1, 4), (1, 8), (1, 16), (1, 30), (1, 30), (60, 0.5), (1, 1)]:
         slot.supervise(now)
         os.waitid(os.P_PID, slot.child.pid, os.WEXITED | os.WNOWAIT)
@@ -87,7 +87,7 @@ def test_unresponsive_child_fails_control_requests_and_health_checks(monkeypatch
     monkeypatch.setattr(supervisor_health, "CACHE_TTL", -1.0)
     slot = slot_of("true")
     slot.supervise(0.0)
-    slot.child.join()  # the slot has not looked since, so it has a child that does not answer
+    slot.child.join()  # The slot has not polled since the child exited, so the child appears unresponsive.
     with pytest.raises(StoreError, match="suspend has not reached process 1"):
         forward_to_children([slot], {"do": "suspend", "triggers": [], "by": "ada"})
     vitals = supervisor_health.SupervisorHealthSource(SimpleNamespace(slots=[slot], stopping=False))

@@ -18,6 +18,6 @@ def go(page: Any, name: str) -> None:
 
 
 def updates(page: Any, count: int) -> None:
-    """Wait until the page has heard from the worker so many times."""
+    """Wait until the page has received `count` updates from the worker."""
     for _ in range(count):
         page.locator("#live span", has_not_text=page.locator("#live span").inner_text()).wait_for()

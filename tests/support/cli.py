@@ -32,13 +32,13 @@ COMMAND = [sys.executable, "-W", "error", "-m", "jmsclient"]
 
 
 def environment(**more: str) -> dict[str, str]:
-    """The caller's, without what would change what the command line does."""
+    """Return the current environment without the `JMSCLIENT_` variables, plus the given variables."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("JMSCLIENT_")}
     return {**clean, "NO_COLOR": "1", "PYTHONUNBUFFERED": "1", **more}
 
 
 def json_lines(printed: str) -> list[dict[str, Any]]:
-    """What a list prints with `--format json`: one object a line."""
+    """Parse the output of `--format json`, which has one object per line."""
     rows = [json.loads(line) for line in printed.splitlines()]
     assert all(isinstance(row, dict) for row in rows), printed
     return rows
@@ -46,7 +46,7 @@ def json_lines(printed: str) -> list[dict[str, Any]]:
 
 @dataclass
 class Running:
-    """A command that runs; what it says is gathered in a file, so that waiting for a line can never dead-lock."""
+    """A running command. Its output goes to a file instead of a pipe, so waiting for a line cannot deadlock."""
 
     process: subprocess.Popen[bytes]
     output: Path
@@ -57,7 +57,7 @@ class Running:
         return self.output.read_text(encoding="utf-8")
 
     def wait_for(self, text: str, times: int = 1, timeout: float = 60.0) -> None:
-        """Until it has said `text` so many times."""
+        """Wait until the output contains `text` at least `times` times."""
         end = time.monotonic() + timeout
         while self.text().count(text) < times:
             assert self.process.poll() is None, f"ended with {self.process.returncode} before saying {text!r}:\n{self.text()}"
@@ -76,21 +76,21 @@ class Running:
 
 @dataclass
 class CommandLine:
-    """`jmsclient` in a folder."""
+    """Runs the `jmsclient` command in one folder."""
 
     folder: Path
     started: list[Running] = field(default_factory=list)
 
     def __call__(self, *arguments: str, stdin: bytes = b"", **more: str) -> subprocess.CompletedProcess[str]:
-        """Run a command to its end."""
+        """Run a command and wait for it to exit."""
         return run_python("-m", "jmsclient", *arguments, folder=self.folder, environment=environment(**more), stdin=stdin)
 
     def start(self, *arguments: str, **more: str) -> Running:
-        """Start a command that runs until it is told to end."""
+        """Start a command in the background."""
         return self._start([*COMMAND, *arguments], f"output-{len(self.started)}.txt", environment(**more))
 
     def run_script(self, name: str, text: str) -> Running:
-        """Start a program of the user's."""
+        """Save a Python script and start it in the background."""
         command = [sys.executable, "-W", "error", str(self.write(f"{name}.py", text))]
         return self._start(command, f"output-{name}.txt", environment())
 
@@ -106,7 +106,7 @@ class CommandLine:
         return running
 
     def hold(self) -> Running:
-        """Start a process that holds the store of STORE and works off the queue `work`."""
+        """Start a process that holds the store at `STORE` and consumes the queue `work`."""
         running = self.run_script("holder", HOLDER)
         running.wait_for("holding")
         return running
@@ -117,7 +117,7 @@ class CommandLine:
         return path
 
     def files(self) -> list[str]:
-        """What lies in the folder, without what starting commands and importing modules leaves."""
+        """Return the names of the files in the folder, except captured output and `__pycache__`."""
         return sorted(
             path.name for path in self.folder.iterdir() if path.name != "__pycache__" and not path.name.startswith("output-")
         )

@@ -12,7 +12,7 @@ _FENCE = re.compile(r"^```(?P<info>[^\n`]*)\n(?P<text>.*?)^```\s*$", re.MULTILIN
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """A fenced code block: its language, the words after it, its text."""
+    """A fenced code block. `words` holds the words that follow the language on the opening fence."""
 
     document: Path
     line: int
@@ -22,7 +22,7 @@ class Block:
 
     @property
     def file(self) -> str | None:
-        """The file that the document says to save it in (`python file=app.py`)."""
+        """The file name on the opening fence, as in `python file=app.py`, or None."""
         return next((word.removeprefix("file=") for word in self.words if word.startswith("file=")), None)
 
 
@@ -42,6 +42,6 @@ def blocks(document: Path) -> list[Block]:
 
 
 def block_of(document: str, file: str) -> str:
-    """The text of the block that the document says to save as `file`."""
+    """Return the text of the document's code block that has the given file name."""
     (found,) = [block.text for block in blocks(ROOT / document) if block.file == file]
     return found

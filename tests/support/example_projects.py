@@ -12,7 +12,7 @@ EXAMPLES = ROOT / "examples"
 
 
 def assert_tests_pass(names: list[str], *options: str) -> None:
-    """Runs the command that the documentation gives, from the root of the repository."""
+    """Run the examples' tests from the repository root, as the documentation does, and assert that they pass."""
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *options, *(f"examples/{name}" for name in names)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
     assert re.search(r"= \d+ passed in ", done.stdout), done.stdout + done.stderr

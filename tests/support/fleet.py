@@ -1,4 +1,4 @@
-"""Workers that are killed at random and replaced, the sender that repeats itself, and what the tests ask when all is quiet."""
+"""Helpers for chaos tests: worker processes that are killed and replaced, a sender of duplicates, and journal checks."""
 
 from __future__ import annotations
 
@@ -17,18 +17,20 @@ from jmsclient.exporters.journal_check import JournalCheck, Report
 
 PROGRAM = Path(__file__).with_name("chaos_program.py")
 QUIET = 2.5
-"""Seconds: longer than a lease of the program's workers, and than a claim waits for one."""
+"""The seconds without journal writes after which workers count as idle. Longer than a lease and than a claim's wait for it."""
 
 
 class Fleet:
-    """`size` processes of chaos_program.py. `settings` are its environment; `ahead[n]` by how many seconds the clock of worker n,
-    and of those that replace it, is wrong."""
+    """Runs `size` processes of chaos_program.py.
+
+    `settings` are their environment variables. `ahead[n]` is the clock offset, in seconds, of worker n and its replacements.
+    """
 
     def __init__(self, size: int, *arguments: str, ahead: tuple[float, ...] = (), **settings: str) -> None:
         self._command = [sys.executable, str(PROGRAM), *arguments]
         self._environment = {**os.environ, **settings}
         self._ahead = ahead or (0.0,) * size
-        self._said = tempfile.TemporaryFile()  # noqa: SIM115  a pipe that nobody reads would stop them when it is full
+        self._said = tempfile.TemporaryFile()  # noqa: SIM115  # A file, because a full pipe would block the workers.
         self._run: set[int] = set()
         self.kills = 0
         self.workers = [self._start(number) for number in range(size)]
@@ -42,7 +44,9 @@ class Fleet:
             self._wait_until_it_runs(worker)
 
     def kill_one(self, *, wait: bool = True) -> None:
-        """One of them, and start another; `wait` until that one runs, so that each killed one has had its chance."""
+        """Kill a random worker and start a replacement. With `wait`, wait until the replacement runs, so the next kill cannot
+        precede its start.
+        """
         number = random.randrange(len(self.workers))
         self._check(self.workers[number])
         _end(self.workers[number])
@@ -52,7 +56,7 @@ class Fleet:
             self._wait_until_it_runs(self.workers[number])
 
     def check(self) -> None:
-        """None has ended by itself."""
+        """Fail the test if any worker has exited by itself."""
         for worker in self.workers:
             self._check(worker)
 
@@ -84,7 +88,7 @@ def _end(worker: subprocess.Popen[bytes]) -> None:
 
 
 def send(connection: Connection, queue: str, names: list[str], repeated: int) -> None:
-    """Each once, and so many again, at most a hundred places later."""
+    """Send one message per name, and `repeated` duplicates that follow their originals by at most 100 positions."""
     order = [(float(place), name) for place, name in enumerate(names)]
     order += [(place + random.uniform(0.5, 100.0), name) for place, name in random.sample(order, repeated)]
     messages = [Message(name, properties={"uuid": name}) for _, name in sorted(order)]
@@ -100,5 +104,5 @@ def checked(journal: Path) -> Report:
 
 
 def quiet(journal: Path) -> bool:
-    """Nobody wrote anything for longer than a lease."""
+    """Return whether the journal has been unchanged for longer than a lease."""
     return time.time() - journal.stat().st_mtime > QUIET

@@ -1,4 +1,4 @@
-"""A real worker with a real console on a port, and ways to get it into trouble."""
+"""A real worker with a console on a local port, and helpers that make its messages fail, hang or become In Doubt."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class Answer(NamedTuple):
 
 
 class Visitor:
-    """Somebody who asks the console at `address` as a program does."""
+    """An HTTP client for the API of the console at `address`."""
 
     def __init__(self, address: str) -> None:
         self.address = address
@@ -55,7 +55,7 @@ class Visitor:
         return _strictly(self.http("api/act", BEARER, json.dumps({"act": act, "on": on, **more})))
 
     def once(self, view: str, condition: Any, **query: object) -> Any:
-        """The first answer that meets the condition. The pauses spare the processor."""
+        """Poll a view and return the first response that meets the condition. The delay between polls grows to save CPU time."""
         for tries in range(600):
             if condition(found := self.get(view, **query)):
                 return found
@@ -63,12 +63,12 @@ class Visitor:
         raise AssertionError(found)
 
     def problem(self, title: str) -> Any:
-        """The problem with these words in its title, once it is there."""
+        """Wait for a problem whose title contains `title`, and return it."""
         now = self.once("now", lambda now: any(title in one["title"] for one in now["problems"]))
         return next(one for one in now["problems"] if title in one["title"])
 
     def reasons(self, count: int) -> list[Any]:
-        """The groups, once they have so many dead letters."""
+        """Wait until the console has read `count` dead letters, and return their groups by reason."""
 
         def all_read(_: object) -> bool:
             return bool(self.once("reasons", lambda found: found["complete"], more="")["read"] == count)
@@ -78,13 +78,17 @@ class Visitor:
 
 
 def _strictly(answer: Answer) -> Any:
-    """The JSON of a good answer, as a browser would take it: without NaN."""
+    """Assert that the status is 200 and parse the JSON body. Reject NaN, as a browser does."""
     assert answer.status == 200, answer.text
     return json.loads(answer.text, parse_constant=lambda name: {}[name])
 
 
 class Shop(Visitor):
-    """The trigger `book` takes from `queue`. An order may say that it `fails` until the shop is `mended`, or that it `hangs`."""
+    """A worker with a console. Its trigger `book` consumes `queue`.
+
+    The handler raises for a body with the key `fails` until `bug_fixed` is set. It blocks for a body with the key `hangs` until
+    `unblock` is set.
+    """
 
     def __init__(
         self, stack: ExitStack, folder: Path, url: str = "", *, queue: str = "orders", bodies: bool | None = None, **trigger: Any
@@ -136,7 +140,7 @@ class Shop(Visitor):
             producer.send_many([Message({"item": "tea", **body}, properties={"uuid": one}) for one in ids])
 
     def doubt_send(self, id_: str) -> str:
-        """Park a message with an unconfirmed outgoing one, which this worker will receive, and return the id of that."""
+        """Park a message with an unconfirmed outgoing message to this worker's queue, and return the outgoing message's id."""
         queue, onward = parse_destination(self.queue), f"{id_}-onward"
         handled, sent = (
             build_content(Message({"item": "tea"}, properties={"uuid": one}), destination=queue, message_id=f"ID:{one}", now=1.0)
@@ -147,7 +151,7 @@ class Shop(Visitor):
         return onward
 
     def doubt(self, *ids: str, **body: object) -> None:
-        """Have these parked, as after a worker that was killed while it ran them."""
+        """Make the worker park these ids, as if a previous worker had been killed while handling them."""
         for one in ids:
             self.history.claim("book", one, source="uuid", lease=0.0)
         self.send(*ids, **body)

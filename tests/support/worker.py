@@ -21,7 +21,7 @@ def worker_of(url: str | None, history: Any = None) -> Worker:
 
 
 class Silent:
-    """A peer that says nothing until it is told to go on."""
+    """Blocks a backend's `connect` until `unblock` is set, like a broker that does not respond."""
 
     def __init__(self, backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, error: Exception | None = None) -> None:
         self.reached = threading.Event()

@@ -1,4 +1,4 @@
-"""What the tests of the testing room share: a sink that records, a listener that records, a connected ScriptedBackend."""
+"""Fixtures for the tests of `jmsclient.testing`: a connected `ScriptedBackend` and a private `Jms`."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from jmsclient.transport.registry import find_backend, parse_url
 
 
 class Recorder:
-    """A sink and a listener in one."""
+    """Records the calls that it receives as a sink or as a transport listener."""
 
     def __init__(self) -> None:
         self.arrivals: list[Arrival] = []
@@ -25,7 +25,7 @@ class Recorder:
         self.arrivals.extend(batch)
 
     def recall(self) -> None:
-        """What this sink holds, it settles by itself."""
+        """Do nothing, because the tests settle this sink's messages."""
 
     def closed(self, error: Exception | None) -> None:
         self.closings.append(error)
@@ -39,7 +39,7 @@ class Recorder:
 
 
 class Bench:
-    """A ScriptedBackend, one connected transport, one session."""
+    """A `ScriptedBackend` with one connected transport and one session."""
 
     def __init__(self, backend: ScriptedBackend) -> None:
         self.backend = backend

@@ -1,4 +1,4 @@
-"""Time moved by hand: waits end when it passes, and only then (IF-1 to IF-3)."""
+"""`ManualClock` moves only when a test advances it, and its waits time out only then (IF-1 to IF-3)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The pytest plugin as somebody's own tests have it: the fixture `jms`, the option, and no cost for who does not use it."""
+"""Tests the pytest plugin from a user's project: the `jms` fixture, the `--jms-url` option and the lazy import."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TestBroker: a broker of its own for one test, on any backend that has a URL."""
+"""Tests `TestBroker`, which gives one test a private broker on any backend."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Readiness names the cause of an outage that has lasted, although the history's probe fails too."""
+"""Readiness reports the cause of a long history outage, even if the history probe also fails."""
 
 import asyncio
 from uuid import uuid4

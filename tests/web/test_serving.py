@@ -1,4 +1,4 @@
-"""The server beside a worker: where it listens, and its patience with strangers (OP-1)."""
+"""Tests the worker's HTTP server: its listening address, and its timeouts and limits for untrusted clients (OP-1)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def connected(server: HttpServer) -> socket.socket:
 
 
 def answer(server: HttpServer, request: bytes) -> bytes:
-    """All that comes until the server ends the connection."""
+    """Send a request and return all bytes received until the server closes the connection."""
     with connected(server) as one:
         one.sendall(request)
         found = b""
@@ -69,7 +69,7 @@ def test_malformed_request_is_closed_and_other_clients_are_served(
 ) -> None:
     assert answer(server, request_).startswith(begins)
     assert answer(server, REQUEST + b"Connection: close\r\n\r\n").endswith(b"yes")
-    assert caplog.records == []  # a stranger does not write into the log
+    assert caplog.records == []  # an untrusted client cannot fill the log
 
 
 @pytest.mark.rule("OP-1")
@@ -97,7 +97,7 @@ def test_port_is_refused_while_used_and_free_after_stop(server: HttpServer) -> N
     where = server.url.removeprefix("http://")
     with pytest.raises(ConfigurationError, match=r"Address already in use; give another port"):
         HttpServer(where, says_yes)
-    with connected(server):  # whose end leaves the port in TIME_WAIT
+    with connected(server):  # closing this connection leaves the port in TIME_WAIT
         server.stop()
     HttpServer(where, says_yes).stop()
 

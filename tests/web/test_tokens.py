@@ -1,4 +1,4 @@
-"""Who may read what a worker serves (OP-3)."""
+"""Tests the access tokens of a worker's HTTP endpoints (OP-3)."""
 
 from __future__ import annotations
 

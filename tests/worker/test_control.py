@@ -1,4 +1,4 @@
-"""A worker's control socket: its triggers seen and changed from another process (TR-59, TR-61, TR-65)."""
+"""Tests the control socket, through which another process lists and controls a worker's triggers (TR-59, TR-61, TR-65)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The settings of `trigger` and `join` are said once, and a wrong one is refused where it is declared."""
+"""The settings of `trigger` and `join` match `Declaration`, and an invalid setting is refused at declaration time."""
 
 from __future__ import annotations
 
@@ -11,18 +11,18 @@ from jmsclient import ConfigurationError, TriggerSettings, Worker
 from jmsclient.trigger.declaration.spec import Declaration
 
 OF_THE_CALL = {"destination", "function", "join", "one_of", "loop", "destination_settings", "buffers", "relay"}
-"""What `Declaration` has besides: it comes from the call itself, or from how the trigger is run."""
+"""The fields of `Declaration` that are not settings. They come from the call's arguments or from the running worker."""
 
 
 def test_trigger_settings_match_declaration_fields_and_have_defaults() -> None:
     declared = {one.name: one for one in fields(Declaration) if one.name not in OF_THE_CALL}
     assert TriggerSettings.__annotations__.keys() - {"max_retries", "retry_interval"} == declared.keys()
     without = [name for name, one in declared.items() if one.default is MISSING and one.default_factory is MISSING]
-    assert without == ["name"]  # which is the destination's
+    assert without == ["name"]  # the name defaults to the destination
 
 
 def handle(body: str) -> None:
-    """Nothing comes."""
+    """Ignore the message."""
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-"""A worker in the lifespan of real web frameworks: a request waits for a handler, on a queue of the application (TR-72)."""
+"""A worker runs in the lifespan of real web frameworks, where a request can await a handler's result (TR-72)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def ask_aiohttp(lifespan: Lifespan, answer: Answer) -> str:
     return asyncio.run(ask())
 
 
-FRAMEWORKS = {  # each is imported by its own test, so that collecting tests does not pay for it
+FRAMEWORKS = {  # Each test imports its own framework, which keeps test collection fast.
     "Starlette": partial(ask_asgi, "starlette.applications", "Starlette"),
     "FastAPI": partial(ask_asgi, "fastapi", "FastAPI"),
     "aiohttp": ask_aiohttp,

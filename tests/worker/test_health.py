@@ -1,4 +1,4 @@
-"""Whether a worker lives and is ready: what each of its pipelines, its provider and its histories have to say (OP-1, OP-2)."""
+"""Tests a worker's liveness and readiness, which depend on its pipelines, its broker and its histories (OP-1, OP-2)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def backend() -> Iterator[ScriptedBackend]:
 
 
 class Held:
-    """A place where threads wait until the test lets them go on, or is over."""
+    """Blocks threads until the test sets `unblock` or leaves the `with` block."""
 
     def __init__(self) -> None:
         self.reached = threading.Event()
@@ -48,7 +48,7 @@ class Held:
 
 
 class StandingHistory(MemoryHistory):
-    """A history that keeps whoever asks it something, once it is told to."""
+    """A history whose `exchange` blocks while `gate` is set."""
 
     held: Held | None = None
 
@@ -124,10 +124,10 @@ def test_stuck_pipeline_is_reported_once_and_clears_on_recovery(backend: Scripte
         history.held = held
         backend.deliver(Q, ["1"])
         assert held.reached.wait(30.0)
-        assert health.stuck_triggers() == []  # it is asked only now
+        assert health.stuck_triggers() == []  # this call sends the first ping
         wait_until(lambda: len(health._pinged_at) == 1)
         clock.advance(30.0)
-        assert health.stuck_triggers() == []  # the provider may take so long
+        assert health.stuck_triggers() == []  # a broker call may take this long
         wait_until(lambda: len(health._pinged_at) == 1)
         clock.advance(LONG)
         assert health.stuck_triggers() == health.stuck_triggers() == [Q]
@@ -164,7 +164,7 @@ def test_worker_is_ready_only_when_connected_and_subscribed(backend: ScriptedBac
         assert health.readiness() == "ready"
         worker.triggers[Q].suspend()
         wait_until(lambda: worker.triggers[Q].state == "suspended")
-        assert health.readiness() == "ready"  # somebody wants it so
+        assert health.readiness() == "ready"  # the suspension is intentional
         worker.triggers[Q].resume()
 
         backend.refuse_attach(ConnectionError("not now"))

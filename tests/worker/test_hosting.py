@@ -1,4 +1,4 @@
-"""`async with worker`: its start and stop, and handlers on the application's loop, on asyncio and on uvloop (TR-72, TR-73)."""
+"""Tests `async with worker`, which runs async handlers on the application's loop, on asyncio and uvloop (TR-72, TR-73)."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def backend() -> Iterator[ScriptedBackend]:
 
 
 def on_a_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
-    """Run the test on a loop, which must have nothing to complain of."""
+    """Run an async test on a new event loop, and assert that the loop's exception handler was never called."""
 
     @functools.wraps(test)
     def run(**fixtures: Any) -> None:
@@ -226,7 +226,7 @@ async def test_cancelled_application_gives_its_handlers_the_grace_period(
 ) -> None:
     monkeypatch.setattr(
         "jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 30.0
-    )  # they need none of it, unless the machine is busy
+    )  # the handlers need this time only on a busy machine
     worker = Worker(backend.url, grace=0.01 if then == "grace ends" else 600)
     begun, go_on = asyncio.Event(), asyncio.Event()
 

@@ -1,4 +1,4 @@
-"""Which value a setting has, who uses it, and what `jmsclient config` says about it (OP-4)."""
+"""Tests the precedence and use of settings, and the output of `jmsclient config` (OP-4)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _an_empty_folder_and_environment(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 def arrange(monkeypatch: pytest.MonkeyPatch, given: dict[str, str]) -> None:
-    """Set the variables, whose names are capitals, and write the files."""
+    """Set an environment variable for each upper-case key, and write a file for each other key."""
     for name, text in given.items():
         if name.isupper():
             monkeypatch.setenv(f"JMSCLIENT_{name}", text)

@@ -1,4 +1,4 @@
-"""Signals of a worker that runs as a program, at the moments that a busy machine shows once in a million."""
+"""Tests `run_with_signals` with signals that arrive in rare race windows."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def started() -> Iterator[list[Event]]:
 
 @pytest.fixture
 def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
-    """One that ends by itself where the signal is lost."""
+    """Yield a worker that stops after five seconds, so that a lost signal cannot hang the test."""
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
         worker.trigger(Q, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
@@ -37,7 +37,7 @@ def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
 
 
 def signalled(call: Callable[..., Any], times: int) -> Callable[..., Any]:
-    """`call`, and before it so many signals."""
+    """Return a wrapper that raises SIGTERM `times` times and then calls `call`."""
 
     def signalled(*arguments: Any) -> Any:
         for _ in range(times):
@@ -74,7 +74,7 @@ def test_signalled_worker_can_run_again(worker: Worker, started: list[Event], mo
 
 
 def test_second_signal_during_the_first_still_aborts_the_drain(worker: Worker, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It comes when the first is about to say how long the grace is; that must not take the grace back."""
+    """The second signal arrives just before the first signal's handler sets the grace period, which must then stay zero."""
     graces: list[float | None] = []
     stop, request_stop = worker.stop, worker.request_stop
 

@@ -1,4 +1,4 @@
-"""What a worker says, and waits for, while it starts or stops: its provider, its history, its lifespan (TR-49)."""
+"""Tests a worker's startup with a slow or failing broker, history or lifespan, and a stop during startup (TR-49)."""
 
 from __future__ import annotations
 
@@ -51,11 +51,11 @@ def test_stop_does_not_wait_for_an_unresponsive_broker(
         assert [(one.clean, one.lines()) for one in reports] == [(True, [])]
         silent.go_on.set()
         wait_until(lambda: not [one for one in threading.enumerate() if one.name == "jmsclient-reaching"])
-        assert silent.closed == ([True] if error is None else [])  # what it came to after all is not left open
+        assert silent.closed == ([True] if error is None else [])  # a connection that opens late is closed
 
 
 def test_stop_requested_before_connecting_ends_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
-    """By a signal that strikes while the module's own start is under way."""
+    """A signal handler can request the stop while the worker is still building its declarations."""
     with ScriptedBackend() as backend:
         worker = worker_of(backend.url)
         declaration = WorkerRun._declaration
@@ -69,7 +69,7 @@ def test_stop_requested_before_connecting_ends_the_run(monkeypatch: pytest.Monke
 
 
 def test_exception_in_run_lets_handlers_finish_and_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As one in `with worker:` does: else Ctrl-C would leave each message that runs In Doubt."""
+    """`run` behaves like `with worker:`. Otherwise Ctrl-C would leave the message of every running handler In Doubt."""
     begun, go_on, ended = threading.Event(), threading.Event(), threading.Event()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:", grace=600.0)
@@ -95,7 +95,7 @@ def test_exception_in_run_lets_handlers_finish_and_propagates(monkeypatch: pytes
 
 
 class Slow(MemoryHistory):
-    """Which takes its time when it is looked at."""
+    """A history that records each call of `check` and runs a callback during it."""
 
     def __init__(self, began: Callable[[], None] = lambda: None) -> None:
         super().__init__()
@@ -139,7 +139,7 @@ def test_stop_while_starting_triggers_skips_the_remaining_triggers(monkeypatch: 
 
 @pytest.mark.rule("TR-52")
 def test_shared_history_is_checked_once_with_the_strictest_setting() -> None:
-    """One that does not answer is waited for, which many triggers must not multiply."""
+    """A check of an unresponsive history blocks, and the delay must not grow with the number of triggers."""
     shared, own = Slow(), Slow()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=shared)
@@ -153,7 +153,7 @@ def test_shared_history_is_checked_once_with_the_strictest_setting() -> None:
 
 
 class Away(Slow):
-    """Which is asked and does not answer."""
+    """A history that counts its lookups and fails each of them."""
 
     asked = 0
 
@@ -238,15 +238,15 @@ def test_lifespan_error_on_entry_leaves_nothing_open(lifespan: Any) -> None:
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:", lifespan=lifespan)
         worker.trigger(Q, in_doubt="acknowledge")(lambda: None)
-        with pytest.raises(ValueError, match=r"at its beginning|context manager"):  # a ConfigurationError is one too
+        with pytest.raises(ValueError, match=r"at its beginning|context manager"):  # ConfigurationError is a ValueError
             worker.start()
         assert open_of(worker) == []
 
 
-@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns of a fork beside threads
+@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns about forking a process that has threads.
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
 def test_stop_in_forked_child_leaves_the_parents_worker_running(tmp_path: Path) -> None:
-    """It has none of the threads that it would wait for, and what is open is the parent's."""
+    """The child has none of the worker's threads to wait for, and the open resources belong to the parent."""
     options = WorkerOptions(journal=tmp_path / "journal.jsonl", control=tmp_path / "control.sock")
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=f"sqlite:{tmp_path / 'history.db'}", options=options)
@@ -259,7 +259,7 @@ def test_stop_in_forked_child_leaves_the_parents_worker_running(tmp_path: Path) 
         with worker:
             child = os.fork()
             if child == 0:
-                signal.alarm(30)  # it must not wait for ever
+                signal.alarm(30)  # kill the child if it hangs
                 status = 1
                 try:
                     status = 0 if worker.stop().triggers == () and open_of(worker) == [] else 2

@@ -1,4 +1,4 @@
-"""A worker that is stopped while its disk is full, or by another thread than the one that runs it."""
+"""Tests stopping a worker while its disk is full, and stopping it from another thread."""
 
 from __future__ import annotations
 
@@ -24,7 +24,9 @@ Q = "queue:///orders"
 def test_stop_on_full_disk_closes_everything_and_reports_errors(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, concurrency: int
 ) -> None:
-    """It raised at the first trigger: the others, the history and the store stayed open, and another process was kept out."""
+    """An error in the first trigger must not leave the other triggers, the history or the store open, which would lock out other
+    processes.
+    """
     url = f"embedded:shop-{secrets.token_hex(4)}?store={tmp_path / 'shop.db'}"
     worker = Worker(url, history=f"sqlite:{tmp_path / 'history.db'}")
     started, go_on = threading.Event(), threading.Event()
@@ -51,12 +53,12 @@ def test_stop_on_full_disk_closes_everything_and_reports_errors(
     assert [type(error) for error in report.errors] == [StoreError] * 2
     assert not report.clean
     assert (worker.triggers, current_run(worker).transport, current_run(worker)._histories) == ({}, None, {})
-    with connect(f"embedded:?store={tmp_path / 'shop.db'}") as again:  # nobody holds it any more
+    with connect(f"embedded:?store={tmp_path / 'shop.db'}") as again:  # the worker has released the store
         assert again.metadata.provider_name
 
 
 def test_stop_from_another_thread_ends_run_and_returns_its_report() -> None:
-    """`run` waited for ever, for a worker that was closed under it."""
+    """`run` must not keep waiting for a worker that another thread has stopped."""
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
         ran = threading.Event()

@@ -1,4 +1,4 @@
-"""The conformance checks find faults: each fault below, planted in the ScriptedBackend, fails the check named beside it."""
+"""The conformance checks detect faults. Each fault below is injected into `ScriptedBackend` and must fail its check."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ class ImpatientHarness(Harness):
 
 
 def replacing(cls: type, name: str, make: Callable[[Any], Any]) -> Callable[[Patch], None]:
-    """A fault: the method of `cls` replaced by what `make` makes of the right one."""
+    """Return a function that injects a fault by replacing a method of `cls` with `make(original_method)`."""
     return lambda patch: patch.setattr(cls, name, make(getattr(cls, name)))
 
 
@@ -181,7 +181,7 @@ def take_what_is_shown(right: Any) -> Any:
 
 
 def settle_all_that_waits(right: Any) -> Any:
-    """Of a receiver that takes all: as a broker that settles what it has not sent yet."""
+    """Imitate a broker that settles messages that it has not yet sent to a `takes_all` receiver."""
 
     def taken(self: ScriptedReceiver) -> list[Arrival]:
         arrivals: list[Arrival] = right(self)
@@ -302,7 +302,7 @@ def test_injected_fault_fails_its_check(fault: str) -> None:
     with pytest.MonkeyPatch.context() as patch:
         plant(patch)
         trial = CheckContext(DeadLetterHarness())
-        with pytest.raises((AssertionError, JmsClientError, pytest.fail.Exception)):  # the last: "did not raise"
+        with pytest.raises((AssertionError, JmsClientError, pytest.fail.Exception)):  # pytest.fail.Exception covers "did not raise"
             judge(trial, name)
     for transport in trial._transports:
         transport.close(None)

@@ -1,4 +1,4 @@
-"""The script of a ScriptedBackend: what a test tells it is what the core sees. (The contract itself: tests/conformance.)"""
+"""Tests the scripting methods of `ScriptedBackend`. The tests of the transport contract are in tests/conformance."""
 
 from __future__ import annotations
 
@@ -202,7 +202,7 @@ class _Nobody:
         self.arrivals.extend(batch)
 
     def recall(self) -> None:
-        """What this sink holds, it settles by itself."""
+        """Do nothing, because the tests settle this sink's messages."""
 
     def closed(self, error: Exception | None) -> None:
         raise AssertionError(error)
