@@ -44,7 +44,7 @@ def violate_deferred_constraint():
     execute("INSERT INTO line VALUES (-1)")
 
 
-# What a handler's first call does after its write, the number of calls, and the dead letter's error.
+# Each case is (action after the handler's first write, expected number of calls, error type of the dead letter).
 FIRST_CALLS = {
     "raises": (lambda: fail(KeyError()), 1, "KeyError"),
     "is retried": (lambda: fail(TransientError()), 2, None),

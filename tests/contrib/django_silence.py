@@ -1,4 +1,7 @@
-"""Django on PostgreSQL connections that fall silent. `test_django.py` runs these tests in a separate pytest process."""
+"""Tests Django on PostgreSQL connections that a firewall drops silently.
+
+`test_django.py` runs these tests in a separate pytest process.
+"""
 
 import os
 import threading

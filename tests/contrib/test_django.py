@@ -110,7 +110,10 @@ def test_writes_outside_the_transaction_are_logged_once():
 
 
 def post_order(port, number):
-    """Send one request when the server listens, and return its status, or None if a kill cut it off. Every tenth is declined."""
+    """Post an order once the server is listening. The shop declines every tenth order.
+
+    Return the HTTP status, or None if the server was killed during the request.
+    """
     with closing(http.client.HTTPConnection("127.0.0.1", port, timeout=60)) as client:
 
         def connected():
@@ -155,8 +158,8 @@ def test_each_committed_order_has_one_invoice_after_kills_and_restarts(postgresq
         for index, victim in enumerate(victims):
             numbers = range(index * 100, index * 100 + 100)
             statuses |= {number: clients.submit(post_order, port, number) for number in numbers}
-            wait_for_new_row("shop_invoice")  # all three processes are at work
-            if index == 7:  # not in a round that kills the worker, which must recover by itself
+            wait_for_new_row("shop_invoice")  # all three processes are now running
+            if index == 7:  # this round does not kill the worker, so the worker must reconnect by itself
                 postgresql.crash_and_restart()
             if index == 13:
                 broker.kill()

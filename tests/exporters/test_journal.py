@@ -1,4 +1,4 @@
-"""The journal: what it writes, that it waits for nobody, and what happens to its file meanwhile."""
+"""Tests the journal: its line format, non-blocking writes, file rotation and a full disk."""
 
 from __future__ import annotations
 
@@ -146,7 +146,7 @@ def test_several_journals_may_share_a_file(path: Path) -> None:
 
 
 def test_shared_journal_writes_each_event_once(path: Path) -> None:
-    """Each hears all events of the process: written twice, each message would seem to have run twice."""
+    """Every journal receives all events of the process. If both wrote them, each message would appear to have run twice."""
     first, second = SharedJournal(path), SharedJournal(path.parent / "." / path.name)
     first.start()
     second.start()
@@ -215,7 +215,7 @@ def test_full_disk_is_reported_once_and_dropped_lines_counted(
 def test_dropped_line_count_is_written_when_disk_has_space(
     journal: Journal, path: Path, monkeypatch: pytest.MonkeyPatch, how: str
 ) -> None:
-    """A journal that has lost lines must not be taken for a clean one: that is said again until it is written."""
+    """The journal retries its `journal_dropped` line until the write succeeds, so an incomplete journal never looks clean."""
     write, full = os.write, threading.Event()
 
     def limited(file: int, data: bytes) -> int:
@@ -230,7 +230,7 @@ def test_dropped_line_count_is_written_when_disk_has_space(
     full.set()
     for number in range(1, 4):
         emit("trigger", "lost", "", number=number)
-        # What it says of its own trouble, once, is lost too.
+        # The single `journal_failed` event is dropped too.
         wait_until(lambda number=number: journal.dropped == number + (how == "refused"))
     full.clear()
     emit("trigger", "kept", "")
@@ -274,7 +274,7 @@ def test_journal_option_rejects_invalid_paths(wrong: Any) -> None:
         WorkerOptions(journal=wrong)
 
 
-# -- of a worker ------------------------------------------------------------------------------------------------------
+# -- A worker's journal --
 
 
 def test_worker_journals_lifecycle_of_each_message(path: Path) -> None:

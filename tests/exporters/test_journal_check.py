@@ -1,4 +1,4 @@
-"""What `jmsclient history check` finds in a journal, and what it does not take for a finding."""
+"""Tests which event sequences `jmsclient history check` reports as findings."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Line = dict[str, Any]
 
 
 def story(*events: str | tuple[str, dict[str, Any]], run: str = "a", start: float = 1000.0, step: float = 0.1) -> list[Line]:
-    """Lines of one id, in order; `run` is the process."""
+    """Return journal lines for the events of one message id, in order. `run` identifies the process."""
     lines = []
     for number, event in enumerate(events):
         name, fields = (event, {}) if isinstance(event, str) else event
@@ -170,7 +170,7 @@ def test_multiple_journals_are_merged_by_time() -> None:
 
 @pytest.mark.parametrize("order", [(0, 1, 2), (2, 1, 0), (1, 2, 0)])
 def test_rotated_files_can_be_read_in_any_order(order: tuple[int, ...]) -> None:
-    """A shell gives `journal.jsonl*` with the newest first."""
+    """A shell expands `journal.jsonl*` with the newest file first."""
     whole = [{**line, "time": line["time"] + number, "id": str(number)} for number in range(30) for line in story(*DONE)]
     rotated = [whole[:41], whole[41:83], whole[83:]]
     report = checked(*[rotated[one] for one in order])

@@ -1,4 +1,4 @@
-"""Events as metrics, for Prometheus and OpenTelemetry: the right numbers, few labels, and no id among them."""
+"""Tests the values and labels of the Prometheus and OpenTelemetry metrics. No label may contain a message id."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from jmsclient.worker.worker import config_of
 
 
 def work() -> None:
-    """Two messages and their troubles, as a trigger tells of them."""
+    """Emit the events of two completed messages, a duplicate, a suspension and a lost connection."""
     for id_ in ("1", "2"):
         emit("trigger", "new", "", level=logging.DEBUG, trigger="t", id=id_)
         emit("trigger", "completed", "", level=logging.DEBUG, trigger="t", id=id_, outcome="done", seconds=0.25)
@@ -90,7 +90,7 @@ def test_opentelemetry_metrics_follow_messaging_conventions() -> None:
 
 
 def busy_worker(look: Callable[[Worker], None]) -> None:
-    """Three messages and a copy of one, through a trigger with a history; then `look`, with the worker still running."""
+    """Process three messages and one duplicate, then call `check` while the worker is still running."""
     worker = Worker(history="memory:")
     worker.trigger("queue:///orders", name="book")(lambda: None)
     with TestBroker() as broker:
@@ -127,7 +127,7 @@ def test_prometheus_exports_all_trigger_counters_despite_reset() -> None:
             assert value("jmsclient_buffer_fetched_total", {"trigger": "book"}) == 4
             assert value("jmsclient_buffer_buffered", {"trigger": "book"}) == 0
             worker.triggers["book"].disable()
-            worker.triggers["book"].enable()  # with another buffer, whose counters go on from those of the first
+            worker.triggers["book"].enable()  # creates a new buffer, whose counters continue from the old values
             assert value("jmsclient_buffer_fetched_total", {"trigger": "book"}) == 4
             assert text.count("# TYPE jmsclient_buffer_") == len(BUFFER_COUNTERS)
         finally:
@@ -172,7 +172,7 @@ def test_opentelemetry_exports_all_trigger_counters_despite_reset() -> None:
 
 
 def points(reader: InMemoryMetricReader) -> dict[str, list[tuple[dict[str, object], float]]]:
-    """What was measured: attributes and sum, by the name of the metric."""
+    """Return the attributes and the sum or value of each data point, keyed by metric name."""
     data = reader.get_metrics_data()
     if data is None or not data.resource_metrics:
         return {}

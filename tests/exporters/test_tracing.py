@@ -27,7 +27,7 @@ FOREIGN = f"00-{7:032x}-{9:016x}-01"
 
 
 class Spans(SpanProcessor):
-    """The spans that have ended, by name."""
+    """Collects finished spans. Indexing with a name returns the spans of that name."""
 
     def __init__(self, system: str | None = None) -> None:
         self.ended: list[ReadableSpan] = []

@@ -1,4 +1,4 @@
-"""Every kind of history behind one fixture, and a way to write into it what only another version would write."""
+"""Fixtures that provide each kind of history, start Redis servers and forge stored entries."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.servers.redis import RedisProgram, valkey_server
 
 @pytest.fixture(params=SHARED)
 def shared_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    """A history that processes share."""
+    """Return the URL of a history that several processes can share."""
     if request.param == "sqlite":
         return f"sqlite:{tmp_path / 'history.db'}"
     return str(request.getfixturevalue(f"{request.param}_url"))
@@ -25,7 +25,7 @@ def shared_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 @pytest.fixture
 def start_redis(tmp_path: Path) -> Iterator[Callable[..., RedisProgram]]:
-    """`start_redis(*options)`: a server of the test's own; `program` "redis-server" or "valkey-server"."""
+    """Return a function that starts a private server for this test. Its `program` is "redis-server" or "valkey-server"."""
     with ExitStack() as running:
 
         def start(*options: str, program: str = "redis-server", **more: Any) -> RedisProgram:
@@ -41,5 +41,5 @@ def start_redis(tmp_path: Path) -> Iterator[Callable[..., RedisProgram]]:
 
 @pytest.fixture
 def forge() -> Forge:
-    """`forge(history, trigger, id, version=2)` or `lease=None`: what this version would not write."""
+    """Return a function that overwrites fields of a stored entry, such as `forge(history, trigger, id, version=2)`."""
     return forge_entry

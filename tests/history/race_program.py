@@ -1,6 +1,7 @@
-"""Run as a program by test_races.py: claims a list of ids as soon as it is told to, and prints which it won.
+"""A child process for test_races.py. It claims a range of ids and prints the ids that it won.
 
-Arguments: history URL, trigger, rounds, whether to take over. Says `ready`, then waits for a line.
+Arguments: history URL, trigger, number of ids, and "claim" or "take_over". The program prints `ready` and waits for a line on
+standard input before it starts.
 """
 
 from __future__ import annotations

@@ -1,7 +1,9 @@
-"""Run as a program by the test of rolling updates: a worker of whichever version is imported, with a broker of its own.
+"""A child process for test_rolling_update.py. It runs a worker on a private embedded broker.
 
-Arguments: history (a URL), namespace. Each line that it reads is a message to send, `QUEUE BODY`, the body being its uuid too. It
-prints where it was imported from, then what happens to messages, one line each: `EVENT ID ATTEMPT`.
+The program also runs against an old release, so it must use only names that the old release has.
+
+Arguments: history URL, namespace. Each input line, `QUEUE BODY`, sends a message whose uuid is its body. The program prints the
+folder that jmsclient was imported from, and then one line per event: `EVENT ID ATTEMPT`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Four workers on one queue of a real Artemis, killed with SIGKILL at any moment, and a sender that repeats itself, with Redis.
+"""Kills four workers at random while they consume a queue with duplicates, on real Artemis and Redis servers.
 
-Each id runs once, or is In Doubt and listed; the journals are clean (TR-37, TR-38, TR-39). Clocks that differ change nothing
-(TR-43). JMSCLIENT_TEST_CHAOS=full: two minutes and 20,000 messages, instead of what everybody has the patience for.
+Each id must run once or be listed as In Doubt, and the journals must be clean (TR-37, TR-38, TR-39), even with clock skew (TR-43).
+Set JMSCLIENT_TEST_CHAOS=full to run for two minutes with 20,000 messages.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ pytestmark = [pytest.mark.real, pytest.mark.slow, pytest.mark.timeout(120 + 4 * 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What is left of a run."""
+    """The results of one chaos run."""
 
     kills: int
     names: list[str]
@@ -61,9 +61,9 @@ def chaos(
     out: bool = False,
     **settings: Any,
 ) -> Outcome:
-    """Let the fleet work, for about `seconds`, and be killed meanwhile, until nobody has anything to do.
+    """Run the workers and kill them at random for about `seconds`, then wait until they are idle.
 
-    `out`: each handler sends a message, too. `settings` are the trigger's.
+    If `out` is true, each handler also sends a message. `settings` are passed to the trigger.
     """
     trigger, queue = f"orders-{uuid4().hex}", f"queue:///chaos.{uuid4().hex}"
     journal, effects = folder / "journal.jsonl", folder / "effects"
@@ -82,7 +82,7 @@ def chaos(
         fleet.wait_until_they_run()
         half_way()
         kill_at_random(fleet, seconds / 2, between)
-        patience = time.monotonic() + 45.0 + 2 * seconds  # quiet is it also while nobody reaches the broker
+        patience = time.monotonic() + 45.0 + 2 * seconds  # the journal is also quiet while the broker is unreachable
         known = Known(history_url, trigger, names)
         until(
             lambda: journal.exists() and quiet(journal) and (time.monotonic() > patience or known.all()),
@@ -116,7 +116,7 @@ def chaos(
 
 
 class Known:
-    """Whether the history knows all of these ids; looked up anew until it does."""
+    """Tracks which of the given ids have no history entry yet."""
 
     def __init__(self, history_url: str, trigger: str, names: list[str]) -> None:
         self._url, self._trigger = history_url, trigger
@@ -130,7 +130,7 @@ class Known:
 
 
 def bodies(session: Session, queue: str) -> list[str]:
-    """What is on it."""
+    """Consume the queue and return the message bodies."""
     found = []
     with session.create_consumer(queue) as consumer:
         while (message := consumer.receive(0.5)) is not None:
@@ -139,14 +139,14 @@ def bodies(session: Session, queue: str) -> list[str]:
 
 
 def each_sent_once(outcome: Outcome) -> None:
-    """What handlers sent is there once, and of everything that is completed."""
+    """Assert that no outgoing message is duplicated, and that each handler run either sent its message or is parked."""
     assert {name: times for name, times in outcome.sent.items() if times > 1} == {}
     assert outcome.sent.keys() <= outcome.ran.keys()
     assert outcome.ran.keys() - outcome.sent.keys() <= outcome.parked
 
 
 def kill_at_random(fleet: Fleet, seconds: float, between: float) -> None:
-    """One and another, whatever they do, for so long; `between` seconds apart on average."""
+    """Kill random workers for `seconds`, on average `mean_interval` seconds apart."""
     end = time.monotonic() + seconds
     while (next_kill := time.monotonic() + random.expovariate(1 / between)) < end:
         until(lambda at=next_kill: time.monotonic() >= at, timeout=seconds)
@@ -154,8 +154,12 @@ def kill_at_random(fleet: Fleet, seconds: float, between: float) -> None:
 
 
 def each_ran_once_or_is_listed(outcome: Outcome, *, committed: frozenset[str] = frozenset(), faults: int = 0) -> None:
-    """`committed`: those whose transaction is committed may have lost the worker before it could say so in the history. `faults`:
-    how often something else hit every handler at once."""
+    """Assert that each id ran exactly once or is listed as In Doubt.
+
+    Args:
+        committed: Ids whose broker transaction committed. Their worker may have been killed before it completed the entry.
+        faults: The number of other failures that interrupted all handlers at once.
+    """
     numbers = Counter(outcome.states.values())
     shown = f"{outcome.kills} kills, {len(outcome.names)} ids, {len(outcome.parked)} in doubt, {numbers}"
     print(shown)
@@ -164,7 +168,7 @@ def each_ran_once_or_is_listed(outcome: Outcome, *, committed: frozenset[str] = 
     assert {name for name in outcome.names if not outcome.ran[name]} <= outcome.parked
     assert outcome.ran.keys() <= set(outcome.names)
     assert {name for name, state in outcome.states.items() if state not in ("completed", "in_doubt")} <= committed, shown
-    most = (outcome.kills + faults * WORKERS) * HANDLERS  # one a handler and kill
+    most = (outcome.kills + faults * WORKERS) * HANDLERS  # each kill can interrupt one message per handler
     assert numbers["in_doubt"] == len(outcome.parked) <= most, shown
     assert outcome.left == 0, "left on the queue"
     assert outcome.dead == [], "nothing failed, so nothing is a dead letter"
@@ -181,8 +185,10 @@ def test_on_artemis_each_id_runs_once_or_is_in_doubt(artemis_url: str, redis_url
 
 @pytest.mark.rule("TR-37")
 def test_on_artemis_transacted_handlers_run_each_id_at_most_once(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
-    """The broker rolls back what a killed one had not committed: what it sent is gone, and its message is In Doubt. Killed after
-    the commit and before it is completed, a message is gone from the queue, its work done once."""
+    """The broker rolls back a killed worker's transaction, which discards its sends and leaves its message In Doubt.
+
+    If the worker is killed after the commit but before it completes the entry, the message has run once and is not redelivered.
+    """
     outcome = chaos(artemis_url, redis_url, tmp_path, messages=600, seconds=4.0, out=True, transacted=True)
     each_ran_once_or_is_listed(outcome, committed=frozenset(outcome.sent))
     each_sent_once(outcome)
@@ -190,7 +196,7 @@ def test_on_artemis_transacted_handlers_run_each_id_at_most_once(artemis_url: st
 
 @pytest.mark.rule("TR-43")
 def test_twenty_minute_clock_skew_causes_no_duplicates(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
-    """With a lease of one second: every entry of one worker would be abandoned, or its own never, were the clocks asked."""
+    """The lease is one second. If leases used the workers' clocks, they would expire immediately or never."""
     ahead = (0.0, CLOCK_AHEAD, 0.0, -CLOCK_AHEAD)
     outcome = chaos(artemis_url, redis_url, tmp_path, messages=600, seconds=4.0, ahead=ahead)
     each_ran_once_or_is_listed(outcome)
@@ -199,8 +205,10 @@ def test_twenty_minute_clock_skew_causes_no_duplicates(artemis_url: str, redis_u
 
 
 def test_artemis_kill_and_restart_causes_no_duplicates(artemis: Artemis, redis_url: str, tmp_path: Path) -> None:
-    """What was acknowledged on its way comes again and is a Duplicate, what was sent on its way makes its message In Doubt; the
-    workers go on by themselves."""
+    """The workers reconnect by themselves after the broker is killed.
+
+    A lost acknowledgement causes a Duplicate redelivery. An unconfirmed send leaves the handler's message In Doubt.
+    """
 
     def kill_the_broker() -> None:
         artemis.kill()

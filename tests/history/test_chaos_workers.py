@@ -1,6 +1,7 @@
-"""Several workers on one queue, killed at random, with a sender that repeats itself: each id runs once, or is In Doubt and listed.
+"""Kills workers at random while they consume a queue with duplicates (TR-37, TR-38, TR-39).
 
-TR-37, TR-38, TR-39. With the history in the handler's transaction (TR-36) nothing is In Doubt. All workers' journals are clean.
+Each id must run once or be listed as In Doubt, and the journals must be clean. If the history shares the handler's transaction, no
+message may be In Doubt (TR-36).
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ def test_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, tmp_path: Pat
     assert {name: times for name, times in ran.items() if times > 1} == {}
     assert {name for name in names if not ran[name]} <= parked
     assert {entry.state.value if entry else None for entry in states} <= {"completed", "in_doubt"}
-    assert len(parked) <= KILLS * 4  # one a handler and kill
+    assert len(parked) <= KILLS * 4  # each kill can interrupt one message per handler
     report = checked(journal)
     assert [one for one in report.findings if one.certain] == []
     assert report.runs == WORKERS + KILLS

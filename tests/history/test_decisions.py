@@ -1,5 +1,4 @@
-"""Deciding parked copies, the same on memory, SQLite, fakeredis and a real Redis: who decided, who carries it out, and that the
-copy is there until it is done (TR-34)."""
+"""Tests operator decisions about parked messages, on every kind of history (TR-34)."""
 
 from __future__ import annotations
 
@@ -19,13 +18,13 @@ T = "orders"
 
 
 def park(history: DocumentHistory, id: str = "1", *, source: str = "JMSMessageID", token: str = "owner") -> None:  # noqa: A002
-    """What an owner left that died in its handler."""
+    """Park a message as if its worker had died in the handler."""
     assert history.claim(T, id, token=token, source=source, lease=0.0).claimed
     history.park(T, id, token="parker", source=source, envelope=b"\x00whole", reason="abandoned", delivery_count=2)
 
 
 def carry_out(history: DocumentHistory, token: str, *, lease: float = 60.0, history_ttl: float = 86400.0) -> Reply:
-    """What a worker claims."""
+    """Claim the decided message, as a worker does."""
     command = Claim(trigger=T, id="1", token=token, lease=lease, history_ttl=history_ttl, decided=True)
     return history.exchange([command])[0]
 
@@ -53,14 +52,14 @@ def test_decision_is_stored_with_author_and_time(history: DocumentHistory) -> No
 @pytest.mark.rule("TR-34")
 def test_message_decided_new_is_claimed_once_and_then_completed(history: DocumentHistory) -> None:
     park(history)
-    assert not carry_out(history, "w").done  # nobody has decided
+    assert not carry_out(history, "w").done  # there is no decision yet
     history.decide(T, "1", Status.NEW, "ada")
     assert not history.claim(T, "1", token="a copy from the provider").claimed
     reply = carry_out(history, "w")
     assert (reply.done, reply.attempt) == (True, 2)
     assert not carry_out(history, "other").done
-    assert carry_out(history, "w").done  # a lost reply
-    assert (history.in_doubt(T), history.decided(T)) == ([], [])  # somebody is about it
+    assert carry_out(history, "w").done  # a retry after a lost reply
+    assert (history.in_doubt(T), history.decided(T)) == ([], [])  # not listed while a worker holds the claim
     history.complete(T, "1", token="w")
     entry = history.lookup(T, "1")
     assert entry is not None
@@ -93,9 +92,9 @@ def test_worker_crash_returns_decided_message_to_in_doubt(history: DocumentHisto
     park(history)
     history.decide(T, "1", Status.NEW, "ada")
     assert carry_out(history, "dead", lease=0.05, history_ttl=0.1).done
-    time.sleep(0.2)  # its lease and its history_ttl are over
+    time.sleep(0.2)  # lets the lease and history_ttl expire
     assert ids(history.in_doubt(T)) == ["1"]
-    assert ids(history.decided(T)) == ["1"]  # so that a worker parks it anew, or asks its resolver
+    assert ids(history.decided(T)) == ["1"]  # still listed, so that a worker parks it again or calls its resolver
     history.decide(T, "1", Status.DUPLICATE, "bob")
     (one,) = history.decided(T)
     assert (one.decision, one.decided_by, one.envelope) == ("duplicate", "bob", b"\x00whole")
@@ -131,7 +130,7 @@ def test_retrying_or_failed_decided_message_is_listed_after_lease(history: Docum
     history.release(T, "1", token="w", to=state, lease=60.0, history_ttl=0.05)
     assert history.decided(T) == []
     history.release(T, "1", token="w", to=state, history_ttl=0.05)
-    time.sleep(0.1)  # a copy has no time to live
+    time.sleep(0.1)  # outlasts history_ttl, which does not apply to parked messages
     assert ids(history.decided(T)) == ["1"]
     assert carry_out(history, "next").done is (state is State.RETRYING)
 
@@ -143,7 +142,7 @@ def test_late_completion_by_previous_owner_settles_parked_message(history: Docum
     assert (history.in_doubt(T), history.get(T, "1")) == ([], None)
     park(history, "2")
     history.decide(T, "2", Status.NEW, "ada")
-    history.complete(T, "2", token="owner")  # decided and not yet run: done is done
+    history.complete(T, "2", token="owner")  # the completion overrides a decision that has not run yet
     assert history.decided(T) == []
 
 

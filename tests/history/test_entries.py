@@ -1,7 +1,4 @@
-"""What the pure transitions say beyond what a store can be brought to: a store that lost what it knew (TR-53).
-
-Among others: TR-41.
-"""
+"""Tests `entries.apply` in situations that are hard to produce with a real store, such as data loss (TR-41, TR-53)."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ from jmsclient.history.entries import Command, State, apply
     [(1, False, True), (2, False, False), (-1, False, False), (2, True, True), (-1, True, True)],
 )
 def test_cautious_store_claims_only_a_first_delivery(count: int, despite_loss: bool, claims: bool) -> None:
-    # Whoever runs abandoned messages again (take_over) has not said that lost ones may run.
+    # `take_over` permits rerunning abandoned messages. It does not permit running messages whose entries may be lost.
     command = Claim(trigger="t", id="1", token="a", delivery_count=count, take_over=True, despite_loss=despite_loss)
     after, reply = apply(None, command, 10.0, cautious=True)
     assert (reply.done, reply.cautious, reply.entry) == (claims, True, None)

@@ -1,4 +1,4 @@
-"""A history under a steady stream of new ids stays as small as history_ttl says, and an id that is over is New again."""
+"""Tests that history_ttl bounds the size of a history under a steady stream of new ids, and that an expired id is New again."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = "orders"
 
 
 def work(history: MemoryHistory, first: int, number: int, *, lease: float, history_ttl: float) -> None:
-    """So many new messages, claimed and completed in groups."""
+    """Claim and complete `number` new ids, in groups of 100."""
     for start in range(first, first + number, 100):
         ids = [str(one) for one in range(start, min(start + 100, first + number))]
         history.exchange([Claim(trigger=T, id=one, token="a", lease=lease, history_ttl=history_ttl) for one in ids])
@@ -29,7 +29,7 @@ def test_memory_history_size_is_bounded_by_history_ttl() -> None:
         for second in range(10):
             work(history, second * 1000, 1000, lease=1.0, history_ttl=2.0)
             assert len(history._records) <= 3000
-            clock.advance(1.0)  # the sweeper runs each second, unasked
+            clock.advance(1.0)  # triggers the sweeper, which runs every second
             until(lambda: len(history._records) <= 2000)
         for _ in range(3):
             clock.advance(1.0)
@@ -61,7 +61,7 @@ def test_expired_entry_is_absent_before_sweep() -> None:
         history.complete(T, "1", token="a", history_ttl=2.0)
         history.claim(T, "2", token="a", lease=0.5, history_ttl=2.0)
         clock.advance(1.0)
-        assert history.lookup(T, "2") is not None  # its lease is over, which is not absence
+        assert history.lookup(T, "2") is not None  # the lease has expired, but the entry has not
         clock.advance(1.0)
         assert (history.lookup(T, "1"), history.lookup(T, "2"), len(history._records)) == (None, None, 2)
         assert history.claim(T, "1").entry is None

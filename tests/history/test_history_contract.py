@@ -1,4 +1,4 @@
-"""What every document history promises: the same tests for memory, SQLite, fakeredis and a real Redis (TR-32 to TR-45)."""
+"""Tests the `DocumentHistory` contract on every kind of history (TR-32 to TR-45)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def state(history: DocumentHistory, id: str) -> State | None:  # noqa: A002
 
 
 def abandon(history: DocumentHistory, id: str, token: str = "gone") -> None:  # noqa: A002
-    """A claim whose lease is over."""
+    """Create a claim whose lease has already expired."""
     assert history.claim(T, id, token=token, lease=0.0).claimed
 
 
@@ -69,7 +69,7 @@ def test_mixed_command_batches_run_in_order(history: DocumentHistory) -> None:
         CommandBatch(complete, ["4", "3"], ["e", "c"], lasting=True),
         CommandBatch.of(Claim(trigger="another", id="1", token="f")),
     ]
-    for _ in range(2):  # a repeat with the same tokens changes nothing but for what is completed
+    for _ in range(2):  # the second pass repeats the commands with the same tokens
         replies = history.begin(asked).replies()
         assert [len(of_these) for of_these in replies] == [3, 2, 1, 2, 2, 1]
         assert [reply.lease_lost for reply in replies[2]] == [True]
@@ -268,7 +268,7 @@ def test_release_before_run_restores_planned_retry(history: DocumentHistory) -> 
     history.release(T, "1", token="a", to=State.RETRYING)
     history.claim(T, "1", token="b")
     history.release(T, "1", token="b")
-    history.release(T, "1", token="b")  # the first answer was lost
+    history.release(T, "1", token="b")  # a retry after a lost reply
     entry = history.lookup(T, "1")
     assert entry is not None
     assert (entry.state, entry.attempt) == (State.RETRYING, 1)
@@ -338,7 +338,7 @@ def test_renew_extends_lease_and_recreates_missing_entry(history: DocumentHistor
 def test_park_stores_first_copy_and_counts_later_copies(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     assert park(history, "1", "b")
-    assert park(history, "1", "b")  # a repeat, the answer was lost
+    assert park(history, "1", "b")  # a retry after a lost reply
     for token in "cd":
         assert history.park(T, "1", token=token, envelope=b"another", reason="parked").done
     (parked,) = history.in_doubt(T)
@@ -462,7 +462,7 @@ def test_each_write_restarts_history_ttl(history: DocumentHistory) -> None:
         history.renew(T, one, token="a", history_ttl=600.0)
         history.claim(T, two, token="a", history_ttl=0.2)
         history.complete(T, two, token="a", history_ttl=600.0)
-        if time.monotonic() - started < 0.2:  # else the first may have been over before the second came
+        if time.monotonic() - started < 0.2:  # otherwise an entry may have expired before its second write
             break
     time.sleep(0.3)
     assert (state(history, one), state(history, two)) == (State.PROCESSING, State.COMPLETED)
@@ -476,7 +476,7 @@ def test_entry_of_unknown_version_is_returned_but_never_changed(
     history: DocumentHistory, forge: Forge, forged: dict[str, object], request: pytest.FixtureRequest
 ) -> None:
     if "state" in forged and "memory" in request.node.name:
-        forged = {"version": 2, "state": State.UNKNOWN}  # memory holds no text that another version could have written
+        forged = {"version": 2, "state": State.UNKNOWN}  # the memory history stores states as enum members, not text
     history.claim(T, "1", token="a", lease=0.0)
     forge(history, T, "1", **forged)
     key = {"trigger": T, "id": "1", "token": "a"}

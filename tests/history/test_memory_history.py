@@ -1,4 +1,4 @@
-"""What only the history in memory has: the clock it is given, and a sweep that needs no reader (TR-43, TR-44)."""
+"""Tests behaviour specific to the in-memory history: its injected clock and its background sweeper (TR-43, TR-44)."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def sweepers() -> set[threading.Thread]:
 
 @pytest.mark.parametrize("how", ["closed", "forgotten"])
 def test_sweeper_stops_when_history_is_closed_or_collected(how: str) -> None:
-    before = sweepers()  # of tests before this one: they may end meanwhile
+    before = sweepers()  # sweepers of earlier tests, which may exit at any time
     history = MemoryHistory()
     history.claim(T, "1")
     (own,) = sweepers() - before
@@ -90,7 +90,7 @@ def test_sweeper_stops_when_history_is_closed_or_collected(how: str) -> None:
     seen = weakref.ref(history)
     del history
     gc.collect()
-    wait_until(lambda: seen() is None)  # the sweeper may hold it for a moment
+    wait_until(lambda: seen() is None)  # the sweeper may briefly hold a reference to the history
     wait_until(lambda: not own.is_alive())
 
 

@@ -1,4 +1,4 @@
-"""The notices of every history that processes can share (OP-10)."""
+"""Tests notices, such as worker heartbeats, on every history that processes can share (OP-10)."""
 
 from __future__ import annotations
 

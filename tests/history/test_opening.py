@@ -1,4 +1,4 @@
-"""A history URL: what it may say, and one line for what it may not."""
+"""Tests how `open_history` handles valid and invalid URLs."""
 
 from __future__ import annotations
 

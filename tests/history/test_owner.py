@@ -1,4 +1,4 @@
-"""TR-69: whose claim it is, and when its owner is known to be dead."""
+"""Tests how a claim identifies its owner process, and how a dead owner is detected (TR-69)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ PROGRAM = "from jmsclient.history.owner import this_process; print(this_process(
 
 @pytest.fixture
 def other() -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """Another process, and what it says of itself."""
+    """Yield a child process and its owner name."""
     process = subprocess.Popen([sys.executable, "-c", PROGRAM], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     assert process.stdout is not None
     yield process, process.stdout.readline().strip()

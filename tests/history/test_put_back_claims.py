@@ -1,4 +1,4 @@
-"""What every document history says to a dead letter that somebody put back: new once, over the run that it names (TR-70)."""
+"""Tests claims for replayed dead letters. A dead letter is New once, and only for the failed run that it refers to (TR-70)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,10 @@ def done(replies: Sequence[Reply]) -> list[bool]:
 
 
 def failed(history: DocumentHistory, outcome: str | None = "dead_lettered", *, body_hash: bytes | None = None) -> None:
-    """Message 1 ran as `first` and failed; `outcome` None: its copy was sent, and the worker killed before it could say so."""
+    """Record a failed run of message 1 with the token `first`.
+
+    An `outcome` of None simulates a worker that was killed after sending the dead letter but before completing the entry.
+    """
     history.exchange([Claim(trigger=T, id="1", token="first", body_hash=body_hash)])
     history.release(T, "1", token="first", to=State.FAILED)
     if outcome is not None:
@@ -38,7 +41,7 @@ def put_back(token: str, failed_run: str, **more: Any) -> Claim:
         ("dead_lettered", "", False),
         (None, "older", False),
         ("done", "first", False),
-        ("failed", "", True),  # by a version that named no run
+        ("failed", "", True),  # written by an older release, which recorded no failed run
         ("failed", "first", False),
         ("done", "", False),
     ],

@@ -1,4 +1,4 @@
-"""TR-38: of all who race for one claim, exactly one wins, among threads and among processes; so for an abandoned claim."""
+"""Tests that exactly one thread or process wins a contested claim or takeover (TR-38)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""TR-54: a history that forgets before a message may come for the last time is told of, with the numbers."""
+"""Tests the warning that history_ttl is shorter than the time in which a message can be redelivered (TR-54)."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_needed_ttl_includes_redelivery_delay_of_embedded_queue(events: list[Eve
 
 
 def takes_a_body(body: str) -> None:
-    """Does nothing."""
+    """Do nothing."""
 
 
 @pytest.mark.parametrize(

@@ -1,9 +1,8 @@
-"""While workers are updated one after the other, old and new ones share a history: each understands what the other wrote (TR-34 to
-TR-37, TR-57, TR-63).
+"""Tests that old and new workers can share a history during a rolling update (TR-34 to TR-37, TR-57, TR-63).
 
-`versions/` has the sources of the oldest version that this has to hold for: all that a worker on an embedded broker imports. The
-file is named by its commit, which a clone need not have. When that version need not be understood any more, the archive of a later
-one takes its place.
+`versions/` holds an archive of the oldest supported version, with the sources that a worker on an embedded broker imports. The
+archive is named after its commit, which a clone may lack. When support for that version ends, replace the archive with a later
+version.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ ROOT = HERE.parents[1]
 
 
 class Program:
-    """A worker of one version; `said` is what happened to its messages."""
+    """A worker process of one version. `output` collects the lines that it prints."""
 
     def __init__(self, sources: list[Path], history: str, namespace: str) -> None:
         self.said: list[str] = []
@@ -44,13 +43,13 @@ class Program:
         self.said += (line.strip() for line in self.process.stdout)
 
     def send(self, *messages: str) -> None:
-        """Each is `QUEUE BODY`."""
+        """Send messages, each given as `QUEUE BODY`."""
         assert self.process.stdin is not None
         self.process.stdin.writelines(f"{message}\n" for message in messages)
         self.process.stdin.flush()
 
     def until(self, *expected: str) -> None:
-        """Wait until it has said all of these, in whatever order."""
+        """Wait until the worker has printed all the expected lines, in any order."""
         end = time.monotonic() + 60.0
         while missing := [one for one in expected if one not in self.said]:
             assert time.monotonic() < end, f"missing: {missing}; said: {self.said}"
@@ -68,7 +67,7 @@ class Program:
 
 @pytest.fixture(scope="module")
 def versions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Path]]:
-    """Where each version is imported from."""
+    """Return the import path of each version."""
     folder = tmp_path_factory.mktemp("older")
     with tarfile.open(ARCHIVE) as archive:
         archive.extractall(folder, filter="data")
@@ -77,7 +76,7 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Path]]:
 
 @pytest.fixture
 def start(versions: dict[str, list[Path]], shared_url: str) -> Iterator[Callable[[str], Program]]:
-    """`start(version)`: a worker that shares the history with the others of this test."""
+    """Yield a function that starts a worker of a given version. All workers of a test share one history."""
     started: list[Program] = []
     namespace = uuid4().hex
 
@@ -102,7 +101,7 @@ def test_older_release_leaves_outbox_untouched(start, shared_url):
         assert history.outbox.backlog("orders")[0].waiting == 1
 
 
-@pytest.mark.slow  # a lease ends, and decisions are looked for now and then
+@pytest.mark.slow  # waits for a lease to expire and for the worker to poll for decisions
 @pytest.mark.parametrize(("first", "second"), [("older", "this"), ("this", "older")])
 def test_worker_continues_from_entries_of_another_version(
     versions: dict[str, list[Path]], start: Callable[[str], Program], shared_url: str, first: str, second: str

@@ -1,7 +1,7 @@
-"""Whatever the commands, every store answers as `entries.apply` does: the Redis script repeats it, the others run it.
+"""Tests that every store replies to random commands exactly as `entries.apply` does.
 
-Leases are long or over, so that the time between two commands does not matter; what depends on the time of day is compared in
-shape.
+The Redis script reimplements that function, and the other stores call it. Leases are either long or expired, so the time between
+commands does not matter. Time-dependent fields are normalised before the comparison.
 """
 
 from __future__ import annotations
@@ -105,7 +105,7 @@ GROUPS = st.lists(st.lists(COMMANDS, min_size=1, max_size=6), min_size=1, max_si
 
 
 class Model:
-    """`apply` over a dictionary, at a time that stands still."""
+    """The reference model: applies commands to a dictionary at a fixed time."""
 
     def __init__(self, cautious: bool) -> None:
         self.cautious = cautious
@@ -145,7 +145,7 @@ class Model:
 
 
 def timeless(reply: Reply) -> Reply:
-    """Without what depends on the time of day; a lease is over, long, or as long as the entry lives."""
+    """Return the reply with its time-dependent fields normalised."""
     return replace(
         reply, fencing_token=min(reply.fencing_token, 1), entry=None if reply.entry is None else entry_shape(reply.entry)
     )
@@ -164,7 +164,7 @@ def entry_shape(entry: Entry) -> Entry:
 
 @pytest.fixture(scope="module", params=["memory", "sqlite", "sql", "fakeredis", *REAL])
 def store(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory) -> Iterator[DocumentHistory]:
-    """One store for all examples: each takes a namespace of its own, which is quicker than a new store."""
+    """Yield one store for all examples. Each example uses its own trigger name, which is faster than opening a new store."""
     match request.param:
         case "fakeredis":
             opened: DocumentHistory = RedisHistory(fakeredis.FakeRedis())
@@ -211,7 +211,7 @@ def shown(one: ParkedMessage) -> tuple[Any, ...]:
 
 
 def rises(group: list[Command], replies: list[Reply], fences: dict[str, int]) -> None:
-    """TR-39: the fencing number of an id never falls while its entry is there."""
+    """Assert that an id's fencing token never decreases while its entry exists (TR-39)."""
     for command, reply in zip(group, replies, strict=True):
         if isinstance(command, Claim) and reply.done:
             assert reply.fencing_token >= fences.get(command.id, 0)

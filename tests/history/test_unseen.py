@@ -1,4 +1,7 @@
-"""A broker that counts what it had sent, and a history that is new: nobody has seen the message, so it is New (TR-53)."""
+"""Tests prefetched messages whose delivery count rises after a connection loss, while the history is in cautious mode.
+
+No handler has received these messages, so they are New (TR-53).
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ from jmsclient.history.redis.encoding import LOSS_MARK_KEY
 from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 COUNT = 6
 
 
@@ -26,9 +29,9 @@ COUNT = 6
 def test_connection_loss_does_not_park_prefetched_messages(
     broker_j_url: str, redis_url: str, events: list[Event], lost_again: bool
 ) -> None:
-    """Six messages that no handler had seen were parked when the broker restarted."""
+    """The prefetched messages run as New, unless the history loses its data again before they are redelivered."""
     history: Any = open_history(redis_url, namespace=secrets.token_hex(6))
-    forget = lambda: history._servers._client.delete(LOSS_MARK_KEY)  # noqa: E731  as a server that is new
+    forget = lambda: history._servers._client.delete(LOSS_MARK_KEY)  # noqa: E731  # simulates a new server
     forget()
     queue = f"queue:///live.unseen.{secrets.token_hex(6)}"
     counts: dict[str, int] = {}

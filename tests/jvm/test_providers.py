@@ -27,7 +27,7 @@ def on(*kinds):
 
 @pytest.fixture(scope="module")
 def server(tmp_path_factory):
-    """A function that starts each kind of server once."""
+    """Yield a function that returns a running server of a given kind. Each kind is started only once."""
     with ExitStack() as stack:
         yield cache(lambda kind: stack.enter_context(contextmanager(started)(kind, tmp_path_factory)))
 
@@ -48,7 +48,7 @@ def test_conformance_and_api_checks_pass(shop):
 
 @on(ArtemisCore)
 def test_read_ahead_cases_pass(shop):
-    """ActiveMQ Classic itself reorders a queue of mixed persistence."""
+    """Runs only on Artemis, because ActiveMQ Classic reorders a queue that mixes persistent and non-persistent messages."""
     cases = Path(__file__).with_name("in_process") / "read_ahead_cases.py"
     assert "skipped" not in shop.python("-m", "pytest", "-q", "--tb=short", "--noconftest", "-p", "no:cacheprovider", cases)
 
@@ -92,7 +92,7 @@ def test_orderly_stops_leave_nothing_in_doubt(shop):
 @on(*(PROVIDERS if IS_LONG else [OpenMq]))
 def test_demo_accounts_for_every_message(shop):
     title = shop.cli("demo", "--broker", shop.url, "--seed", "1").splitlines()[0]
-    assert sum(map(int, re.findall(r"\d+", title.replace(",", "")))) == 2699  # announced once, or In Doubt
+    assert sum(map(int, re.findall(r"\d+", title.replace(",", "")))) == 2699  # every message is either announced once or In Doubt
 
 
 @on(*(PROVIDERS if IS_LONG else [ClassicOpenWire]))

@@ -1,4 +1,4 @@
-"""A worker on an application server through remote JNDI, and on a client that prefetches."""
+"""Tests a worker on WildFly through remote JNDI, and on the Qpid JMS client, which prefetches."""
 
 import signal
 from contextlib import contextmanager

@@ -1,4 +1,4 @@
-"""A durable outbox is relayed only to a broker that the user named."""
+"""Tests that a durable outbox is relayed only if a broker URL is configured explicitly."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""One monitor serves a worker's relays, and reports why they stand still."""
+"""Tests the outbox monitor, which polls for all relays of a worker and reports why a relay is stuck."""
 
 import re
 import threading
@@ -33,7 +33,7 @@ def worker(url, outbox):
 
 
 def gauge(worker, name):
-    """The largest value of a metric, or None if it is absent."""
+    """Return the largest value of a metric, or None if the metric is absent."""
     text = render_metrics(worker, connected=True, depths={}).decode()
     return max(map(float, re.findall(rf"(?m)^jmsclient_{name}\S* (\S+)$", text)), default=None)
 

@@ -1,4 +1,4 @@
-"""The relay and its commands under refusals, outages and competition."""
+"""Tests the relay and the `outbox` commands with refused messages, outages and competing relays."""
 
 import json
 import subprocess

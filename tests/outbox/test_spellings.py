@@ -1,4 +1,4 @@
-"""Messages with a key keep their order however their destination is spelled, also after those of an older release."""
+"""Tests that keyed messages keep their order across equivalent destination URIs, including messages from an older release."""
 
 import pytest
 
@@ -23,7 +23,7 @@ def test_equivalent_destination_uris_share_queue_and_keep_route(spelling):
 
 @pytest.fixture
 def upgraded(outbox, database):
-    """a1 and a2 as an older release stored them, followed by a3, b1 and a4."""
+    """Return an outbox that holds a1 and a2 in an older release's format, followed by a3, b1 and a4."""
     with database:
         for body in ("a1", "a2"):
             outbox.send(OLD.destination, body, connection=database, key="a")

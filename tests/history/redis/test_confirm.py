@@ -1,4 +1,4 @@
-"""TR-51: a write that counts only when replicas or the disk have it, on real servers."""
+"""Tests the `confirm` option, which waits until a write has reached replicas or the disk (TR-51)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ Start = Callable[..., RedisProgram]
 
 @pytest.fixture
 def pair(start_redis: Start) -> tuple[RedisProgram, RedisProgram]:
-    """A primary and its replica, in step."""
+    """Return a primary and its synchronised replica."""
     primary = start_redis("--repl-diskless-sync-delay", "0")
     replica = start_redis("--replicaof", f"127.0.0.1 {primary.port}")
     until(lambda: b"master_link_status:up" in replica.ask("INFO", "replication"))
@@ -47,7 +47,7 @@ def test_too_few_replica_confirmations_raise_history_unavailable(pair: tuple[Red
         with pytest.raises(HistoryUnavailableError, match=r"confirm=replicas\(1\): 0 of 1 replicas confirmed within 1.5 s"):
             history.complete(T, "1", token=claim.token)
         assert 1.0 < time.monotonic() - started < 10.0
-        # It was written; but neither a repeat nor somebody else's look at it takes it for confirmed, on any connection.
+        # The primary has the write, but it is unconfirmed. A retry and another client's claim must both fail.
         with pytest.raises(HistoryUnavailableError):
             history.complete(T, "1", token=claim.token)
         with pytest.raises(HistoryUnavailableError):
@@ -63,7 +63,7 @@ def test_too_few_replica_confirmations_raise_history_unavailable(pair: tuple[Red
 @pytest.mark.rule("TR-51")
 def test_server_without_replicas_passes_check_but_fails_claim(start_redis: Start) -> None:
     with open_history(f"{start_redis().url}?confirm=replicas(2)") as history:
-        history.check()  # it may get replicas later
+        history.check()  # passes, because replicas may connect later
         with pytest.raises(HistoryUnavailableError, match="0 of 2 replicas"):
             history.claim(T, "1")
 
@@ -81,7 +81,7 @@ def test_fsync_needs_redis_7_2_and_the_error_names_the_version(start_redis: Star
             history.check()
         with pytest.raises(HistoryUnavailableError, match=says):
             history.claim(T, "1")
-        assert server.ask("DBSIZE") == 0  # nothing was claimed without what was asked for
+        assert server.ask("DBSIZE") == 0  # no unconfirmed claim was written
 
 
 @pytest.mark.rule("TR-51")
@@ -109,7 +109,7 @@ def test_fsync_write_on_valkey_survives_kill(start_redis: Start) -> None:
         history.check(strict=True)
         claim = history.claim(T, "1")
         history.complete(T, "1", token=claim.token)
-    server.restart()  # killed
+    server.restart()  # kills the server first
     with open_history(server.url) as history:
         entry = history.lookup(T, "1")
         assert entry is not None

@@ -1,4 +1,4 @@
-"""Every service reports a Redis that has lost data, or will at its next restart."""
+"""Tests the warnings about a Redis server that has lost data, or would lose data in a restart."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Redis failures are told apart like those of a SQL history: a wrong set-up, refused data, or an outage."""
+"""Tests that Redis failures are classified as a setup error, refused data or an outage."""
 
 import pytest
 import redis

@@ -1,6 +1,6 @@
-"""What a trigger does while its Redis is stopped, paused, filled or replaced: TR-49, TR-50, TR-53, on real servers.
+"""Tests a trigger while its Redis server is stopped, paused, out of memory or replaced (TR-49, TR-50, TR-53).
 
-In none of these a message that was delivered before runs twice unseen.
+In every case, a message either runs once or its second run is reported.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def quick_probes(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @dataclass
 class Shop:
-    """A worker with one trigger on a scripted provider, and what its handler did."""
+    """A worker with one trigger on a scripted backend. `ran` lists the bodies that the handler received."""
 
     backend: ScriptedBackend
     url: str
@@ -84,7 +84,7 @@ def counters(worker: Worker) -> dict[str, int]:
 
 
 def trusted(server: RedisProgram) -> str:
-    """The URL of a server that has been there for long."""
+    """Mark the server as having lost no data, and return its URL."""
     with open_history(server.url) as history:
         trust(history)  # type: ignore[arg-type]
     return server.url
@@ -99,14 +99,14 @@ def test_message_delivered_during_redis_restart_runs_once(shop: Shop, start_redi
         server.stop()
         shop.deliver("m1")
         until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
-        time.sleep(0.5)  # while it is away nothing runs and nothing is acknowledged
+        time.sleep(0.5)  # no handler may run and no message may be acknowledged during the outage
         assert shop.ran == ["before"]
         assert shop.verbs().count(Verb.ACCEPT) == 1
         server.start()
         until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
         assert shop.ran == ["before", "m1"]
         assert worker.triggers[Q].pipeline.suspended is None
-    # It forgot everything, and says so; a message that was delivered before is not run again unseen.
+    # The restarted server lost its data, so the second `new` event has `history_lost` set.
     assert [event.fields["history_lost"] for event in named(events, "new")] == [False, True]
     assert shop.checked().findings == []
 
@@ -194,7 +194,7 @@ def test_completion_is_retried_until_redis_has_free_memory(
     with shop.open(lease=30.0, **settings) as worker:
         shop.deliver("m1")
         until(lambda: counters(worker)["store_errors"] >= 1)
-        assert (shop.ran, shop.verbs()) == (["m1"], [])  # it ran, and is not acknowledged before that is written down
+        assert (shop.ran, shop.verbs()) == (["m1"], [])  # the acknowledgement waits until the completion is stored
         server.ask("CONFIG", "SET", "maxmemory", "0")
         until(lambda: shop.verbs() == [Verb.ACCEPT])
         shop.deliver("m1", delivery_count=2)
@@ -204,7 +204,7 @@ def test_completion_is_retried_until_redis_has_free_memory(
 
 
 class Address:
-    """A TCP address that leads to a server, and after a fail-over to another."""
+    """A TCP proxy to a server. `fail_over` switches it to another server."""
 
     def __init__(self, port: int) -> None:
         self.target = port
@@ -250,7 +250,7 @@ def _copy(source: socket.socket, sink: socket.socket) -> None:
 
 @pytest.fixture
 def lagging(start_redis: Start) -> Iterator[tuple[Address, RedisProgram, RedisProgram]]:
-    """An address of a primary whose replica can be left behind."""
+    """Yield a proxy to a primary, the primary, and its replica."""
     primary = start_redis("--repl-diskless-sync-delay", "0")
     replica = start_redis("--replicaof", f"127.0.0.1 {primary.port}")
     until(lambda: b"master_link_status:up" in replica.ask("INFO", "replication"))
@@ -270,24 +270,24 @@ def test_failover_to_lagging_replica_parks_unknown_redelivery(
         shop.deliver("m1")
         until(lambda: shop.verbs() == [Verb.ACCEPT])
         until(lambda: any(b":uuid:m1" in key for key in replica.ask("KEYS", "*")))
-        replica.ask("REPLICAOF", "NO", "ONE")  # from here on it misses what the primary writes
+        replica.ask("REPLICAOF", "NO", "ONE")  # the replica now misses the primary's writes
         shop.deliver("m2")
         shop.deliver("m3")
         until(lambda: shop.verbs().count(Verb.ACCEPT) == 3)
         primary.stop()
         address.fail_over(replica.port)
 
-        shop.deliver("m1", delivery_count=2)  # known to the replica
+        shop.deliver("m1", delivery_count=2)  # the replica has this entry
         until(lambda: counters(worker)["duplicate"] == 1)
-        shop.deliver("m2", delivery_count=2)  # the replica never heard of it
+        shop.deliver("m2", delivery_count=2)  # the replica lacks this entry
         until(lambda: counters(worker)["parked"] == 1)
         assert shop.ran == ["m1", "m2", "m3"]
-        shop.deliver("m3")  # a second copy that the sender made: count 1, and nobody can know
+        shop.deliver("m3")  # a duplicate from the sender has delivery count 1, so it looks new
         until(lambda: shop.ran == ["m1", "m2", "m3", "m3"])
     assert [event.fields["reason"] for event in named(events, "in_doubt") if "reason" in event.fields] in ([], ["history_lost"])
     assert [event.fields["reason"] for event in named(events, "parked")] == ["history_lost"]
     assert [event.fields["history_lost"] for event in named(events, "new")] == [False, False, False, True]
-    (found,) = shop.checked().findings  # run twice, but not unseen
+    (found,) = shop.checked().findings  # the journal check reports the second run
     assert (found.kind, found.id) == ("run twice", "m3")
     assert "the history had lost it" in found.text
 
@@ -318,7 +318,7 @@ def test_handler_waits_until_replica_confirms_claim(shop: Shop, lagging: tuple[A
 
 
 def start_beside(primary: RedisProgram) -> RedisProgram:
-    """A replica of what is the primary now."""
+    """Start a replica of `primary`."""
     return RedisProgram(primary.folder.parent, "--replicaof", f"127.0.0.1 {primary.port}", program="redis-server")
 
 

@@ -1,4 +1,4 @@
-"""What only the Redis history has: keys and their time to live, one script call a group, a time limit, no secret told."""
+"""Tests behaviour specific to the Redis history: keys, expiry, script calls, timeouts and password redaction."""
 
 from __future__ import annotations
 
@@ -135,7 +135,7 @@ def test_infinite_lease_is_stored_as_very_long_lease(history: RedisHistory) -> N
 
 @pytest.fixture
 def silent_server() -> Iterator[int]:
-    """Takes connections and never answers."""
+    """Yield the port of a server that accepts connections and never responds."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         taken: list[socket.socket] = []
 
@@ -161,7 +161,7 @@ def test_unresponsive_server_times_out_after_two_seconds(silent_server: int) -> 
         start = time.monotonic()
         with pytest.raises(HistoryUnavailableError) as raised:
             history.claim(T, "1")
-        assert 1.5 < time.monotonic() - start < 20.0  # its own limit would be a minute
+        assert 1.5 < time.monotonic() - start < 20.0  # the URL's socket_timeout would take a minute
     assert "s3cret" not in str(raised.value)
     assert f"127.0.0.1:{silent_server}/1" in str(raised.value)
 
@@ -169,20 +169,20 @@ def test_unresponsive_server_times_out_after_two_seconds(silent_server: int) -> 
 @pytest.mark.rule("TR-49")
 def test_trigger_operation_timeout_limits_history_calls(silent_server: int) -> None:
     took: list[float] = []
-    for _ in range(3):  # a busy machine may take its time, but hardly each time
+    for _ in range(3):  # the fastest of three attempts counts, because the machine may be busy
         with ScriptedBackend() as backend:
             worker = Worker(backend.url, history=f"redis://127.0.0.1:{silent_server}/0")
             worker.trigger(T, options=TriggerOptions(operation_timeout=0.2))(print_body)
             with worker:
                 start = time.monotonic()
                 backend.deliver(T, "one")
-                until(lambda: worker.triggers[T].pipeline.suspended is not None)  # noqa: B023  it is called at once
+                until(lambda: worker.triggers[T].pipeline.suspended is not None)  # noqa: B023  # the lambda is called immediately
                 took.append(time.monotonic() - start)
-    assert min(took) < 3.5  # two calls; by the default it would be four seconds
+    assert min(took) < 3.5  # two calls with the default timeout would take four seconds
 
 
 def print_body(body: str) -> None:
-    """Takes anything."""
+    """Accept any message and do nothing."""
 
 
 @pytest.mark.rule("TR-49")

@@ -1,4 +1,4 @@
-"""The outbox on a cluster, with the documented ACL, and on a full server."""
+"""Tests the Redis outbox on a cluster, with the documented ACL, and on a server that is out of memory."""
 
 import re
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Where a Redis history may be: behind a user's rights, TLS, Sentinels, or spread over a cluster. Real servers all."""
+"""Tests the Redis history on real servers with ACLs, TLS, Sentinel and Redis Cluster."""
 
 from __future__ import annotations
 
@@ -50,8 +50,8 @@ def test_documented_acl_permissions_are_sufficient(start_redis: Start) -> None:
 
 
 def everything(history: RedisHistory) -> None:
-    """Each command and each question once."""
-    for subject in "abc":  # on a cluster, on several nodes
+    """Run each history command and query once."""
+    for subject in "abc":  # a cluster stores these subjects on different nodes
         history.notices.post(subject, "name", "text", 600)
         assert [one.text for one in history.notices.read(subject)] == ["text"]
     for id_ in ("1", "2"):
@@ -62,7 +62,8 @@ def everything(history: RedisHistory) -> None:
     history.release(T, "2", token="a")
     history.park(T, "3", token="a", envelope=b"x", reason="r")
     history.park("other", "4", token="a", envelope=b"y", reason="r")
-    assert {one.id for one in history.in_doubt()} == {"3", "4"}  # nodes tell ages one after the other: of like ones no order
+    # A set, because the order of similar ages across nodes is undefined.
+    assert {one.id for one in history.in_doubt()} == {"3", "4"}
     history.decide(T, "3", "new", by="me")
     assert [one.id for one in history.decided(T)] == ["3"]
     (claimed,) = history.exchange([Claim(trigger=T, id="3", token="b", decided=True)])
@@ -76,10 +77,10 @@ def everything(history: RedisHistory) -> None:
 
 @pytest.fixture
 def certificates(tmp_path: Path) -> Path:
-    """An authority, and a server certificate for 127.0.0.1."""
+    """Create a CA and a server certificate for 127.0.0.1, and return their folder."""
     steps = (
         "req -x509 -newkey rsa:2048 -nodes -keyout ca.key -out ca.crt -days 2 -subj /CN=authority "
-        "-addext keyUsage=critical,keyCertSign,cRLSign",  # as Python 3.13 wants it
+        "-addext keyUsage=critical,keyCertSign,cRLSign",  # Python 3.13 requires this extension
         "req -newkey rsa:2048 -nodes -keyout server.key -out server.csr -subj /CN=server",
         "x509 -req -in server.csr -CA ca.crt -CAkey ca.key -CAcreateserial -out server.crt -days 2 -extfile names",
     )
@@ -118,7 +119,7 @@ def test_tls_verifies_server_unless_verification_is_disabled(tls_server: RedisPr
 
 @pytest.fixture
 def watched(start_redis: Start, tmp_path: Path) -> Iterator[tuple[str, RedisProgram, RedisProgram]]:
-    """A primary and a replica watched by one Sentinel: the URL, the primary and the replica."""
+    """Start a primary, a replica and one Sentinel. Yield the Sentinel URL, the primary and the replica."""
     primary = start_redis("--repl-diskless-sync-delay", "0")
     replica = start_redis("--replicaof", f"127.0.0.1 {primary.port}", "--repl-diskless-sync-delay", "0")
     until(lambda: b"master_link_status:up" in replica.ask("INFO", "replication"))
@@ -161,7 +162,7 @@ def test_history_continues_in_cautious_mode_after_sentinel_failover(watched: tup
 
 
 def until_answered(history: RedisHistory, *commands: object) -> list[Reply]:
-    """The commands with the same tokens until they are answered, as a trigger does it."""
+    """Retry the commands with the same tokens until the history replies, as a trigger does."""
     found: list[Reply] = []
 
     def ask() -> bool:
@@ -251,7 +252,7 @@ def test_moved_slot_is_rediscovered(cluster: list[RedisProgram]) -> None:
         for slot, holders in manager.slots_cache.items():
             manager.slots_cache[slot] = [nodes[(nodes.index(holders[0]) + 1) % len(nodes)]]
         with pytest.raises(HistoryUnavailableError, match=r"MOVED|moved|\d+ 127"):
-            history.lookup(T, "1")  # says so once, and looks again
+            history.lookup(T, "1")  # fails once and refreshes the slot map
         entry = history.lookup(T, "1")
         assert entry is not None
         assert entry.state is State.COMPLETED
@@ -276,7 +277,7 @@ def test_cluster_pipelines_groups_and_follows_moved_slots(cluster: list[RedisPro
 
 
 def test_partly_sent_group_leaves_no_stale_replies(cluster: list[RedisProgram], monkeypatch: pytest.MonkeyPatch) -> None:
-    """What it wrote already is answered, to nobody: on that connection nothing is asked any more."""
+    """The replies to the commands already sent are never read, so those connections must not be reused."""
     with open_history(cluster_url(cluster), namespace="partly") as history:
         assert isinstance(history, RedisHistory)
         groups = [Claim(trigger=trigger, id="1", token="a") for trigger in TRIGGERS]
@@ -330,10 +331,10 @@ def test_cluster_tracks_data_loss_per_trigger(cluster: list[RedisProgram], event
     with open_history(cluster_url(cluster), namespace="lost") as history:
         for trigger in TRIGGERS[:2]:
             assert not history.exchange([Claim(trigger=trigger, id="1", token="a", delivery_count=2)])[0].done
-        trust(history)  # one trigger's
+        trust(history)  # affects only the trigger named "mark"
         assert history.exchange([Claim(trigger="mark", id="2", token="a", delivery_count=2)])[0].done
         assert not history.exchange([Claim(trigger=TRIGGERS[0], id="1", token="b", delivery_count=2)])[0].done
-        assert history.trust(["new"])  # and of those that were used, all
+        assert history.trust(["new"])  # affects "new" and every trigger used so far
         for trigger in (*TRIGGERS[:2], "new"):
             assert history.exchange([Claim(trigger=trigger, id="3", token="a", delivery_count=2)])[0].done
     said = [event for event in events if event.name == "history_lost"]

@@ -1,4 +1,4 @@
-"""TR-52 and TR-53: what the history warns of about its server, and what it does when the server lost what it knew."""
+"""Tests how the Redis history reacts to an eviction policy (TR-52) and to data loss (TR-53)."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_strict_trigger_refuses_to_start_with_eviction_policy(start_redis: Start
 
 
 def print_body(body: str) -> None:
-    """Takes anything."""
+    """Accept any message and do nothing."""
 
 
 @pytest.mark.rule("TR-52")
@@ -131,7 +131,7 @@ def claim(history: Any, id_: str, count: int, **more: Any) -> Any:
 
 
 def known(url: str) -> RedisHistory:
-    """A history on a server that has been there for long."""
+    """Open a history, and mark its server as having lost no data."""
     history = open_history(url)
     assert isinstance(history, RedisHistory)
     trust(history)
@@ -139,7 +139,7 @@ def known(url: str) -> RedisHistory:
 
 
 def settled(history: Any) -> None:
-    """The next call has a connection that works: one to a server that restarted is found dead once."""
+    """Replace a stale connection, because the first call after a server restart can fail."""
     try:
         history.lookup(T, "0")
     except HistoryUnavailableError:
@@ -167,12 +167,12 @@ def test_data_loss_puts_history_in_cautious_mode(how: str, start_redis: Start, e
         first = claim(history, "3", 1)
         assert (first.done, first.entry, first.cautious) == (True, None, True)
         assert claim(history, "1", 2, despite_loss=True).done
-        settled(other)  # another worker, which comes later and finds the mark renewed, knows it too
+        settled(other)  # a second worker also detects the loss, although the first has already rewritten the loss mark
         assert not claim(other, "4", 2).done
         with open_history(server.url) as third:
             assert not claim(third, "4", 2).done
     reported = [event.level for event in named(events, "history_lost") if event.fields["reason"] == "changed"]
-    assert reported == [logging.WARNING] * 2  # by each history that knew the server before
+    assert reported == [logging.WARNING] * 2  # one warning from each history that was open before the loss
 
 
 @pytest.mark.rule("TR-53")
@@ -189,7 +189,7 @@ def test_restart_counts_as_data_loss_even_with_persistence(start_redis: Start) -
 
 @pytest.mark.rule("TR-53")
 def test_trust_ends_cautious_mode_until_next_data_loss(start_redis: Start, events: list[Event]) -> None:
-    """Before it is used, and after it was; until it is lost the next time. How to say so is told when a worker starts."""
+    """`trust` works before the first use and after a loss. Each `history_lost` event names the command to run."""
     server = start_redis()
     with open_history(server.url) as history:
         history.check()
@@ -216,7 +216,7 @@ def test_cautious_mode_ends_after_history_ttl(start_redis: Start) -> None:
         assert not claim(history, "1", 2, history_ttl=0.3).done
         assert not claim(history, "1", 2, history_ttl=60.0).done
         until(lambda: claim(history, "1", 2, history_ttl=0.3).done)
-        assert not claim(history, "2", 2, history_ttl=60.0).done  # another trigger remembers for longer
+        assert not claim(history, "2", 2, history_ttl=60.0).done  # a trigger with a longer history_ttl is still cautious
 
 
 @pytest.mark.rule("TR-53")

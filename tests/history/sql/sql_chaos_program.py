@@ -1,4 +1,4 @@
-"""Run as a program by test_chaos.py: a worker whose handler writes to the database that its history is in, until it is killed.
+"""A child process for test_chaos.py. It runs a worker whose handler writes to the history's database, until it is killed.
 
 Arguments: store, database (a path or a URL), trigger name, journal.
 """

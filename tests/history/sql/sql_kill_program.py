@@ -1,7 +1,8 @@
-"""Run as a program by test_kill.py: one worker whose handler writes to the database that its history is in.
+"""A child process for test_kill.py. It runs a worker whose handler writes to the history's database.
 
-It kills itself with SIGKILL at a named step of a delivery, or runs to the end. Arguments: store, database (a path or a URL),
-trigger name, step. Prints the trigger's counters as JSON when it ends by itself.
+The program kills itself with SIGKILL at the given step of a delivery. If it survives, it prints the trigger's counters as JSON.
+
+Arguments: store, database (a path or a URL), trigger name, step.
 """
 
 from __future__ import annotations
@@ -33,7 +34,7 @@ def die() -> None:
 
 
 class DyingHistory(SqlHistory):
-    """Death before or after its calls."""
+    """A history that kills the process at the point named by `step`."""
 
     step = "never"
 
@@ -80,7 +81,7 @@ def main(store: str, database: str, trigger: str, step: str) -> None:
         end = time.monotonic() + 30
         while time.monotonic() < end and not (counters.completed or counters.duplicate or counters.parked):
             time.sleep(0.02)
-        time.sleep(0.1)  # what would still come would be a fault
+        time.sleep(0.1)  # gives an unexpected second delivery time to show in the counters
         result = counters.as_dict()
     history.close()
     print(json.dumps(result))

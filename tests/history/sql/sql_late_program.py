@@ -1,7 +1,7 @@
-"""Run as a program by test_late.py: a worker whose first run waits inside its transaction until it is told to go on.
+"""A child process for test_frozen_worker.py. Its handler waits inside the transaction until a given file exists.
 
-Arguments: store, URL of the database, trigger name, a file that appears when it may go on. Prints `inside` in the handler, and the
-counters as JSON when it ends.
+Arguments: store, database URL, trigger name, path of that file. The program prints `inside` from the handler, and the counters as
+JSON when it exits.
 """
 
 from __future__ import annotations

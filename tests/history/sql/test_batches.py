@@ -77,7 +77,7 @@ def test_repeated_completion_stores_its_messages_once(history, size):
 @pytest.mark.parametrize("size", [2, 100])
 def test_round_trips_do_not_depend_on_the_group_size(history, monkeypatch, size):
     history.prepare()
-    monkeypatch.setattr(failover.FailoverDetector, "watch", lambda _: None)  # it runs by the clock
+    monkeypatch.setattr(failover.FailoverDetector, "watch", lambda _: None)  # its timer would add unrelated queries
     calls, execute = [], psycopg.Cursor.execute
     monkeypatch.setattr(psycopg.Cursor, "execute", lambda *args: calls.append(args) or execute(*args))
     for kind, expected in [(Claim, 1), (Renew, 4), (Release, 4), (Claim, 1), (Complete, 1), (Claim, 3), (Park, 3)]:

@@ -1,4 +1,4 @@
-"""TR-36: a worker killed at any moment, again and again: each effect is in the database once, and nothing is In Doubt."""
+"""Kills a worker repeatedly at random times. Each effect must be committed once, and no message may be In Doubt (TR-36)."""
 
 from __future__ import annotations
 
@@ -83,5 +83,5 @@ def test_each_effect_is_committed_once_despite_random_kills(database: str, tmp_p
 
 
 def emptied(journal: Path) -> bool:
-    """Every message, repeated ones too, is acknowledged, as far as the killed told: nothing was written for a while."""
+    """Return whether the journal has been unchanged for two seconds, which indicates that the queue is empty."""
     return time.time() - journal.stat().st_mtime > 2.0

@@ -1,4 +1,4 @@
-"""Every wait for PostgreSQL ends, a dead worker's locks are freed, and a slow handler is left alone (TR-49).
+"""Tests that PostgreSQL calls time out, a dead worker's locks are released, and slow handlers are not interrupted (TR-49).
 
 These tests mostly wait, so each runs on all routes to the database at once.
 """
@@ -67,7 +67,7 @@ class Route:
 
     @contextmanager
     def handling(self, lease=LEASE):
-        """Run the block as a handler that holds a lock, with the driver's connection."""
+        """Run the block in a handler's transaction that holds an advisory lock. Yield the driver's connection."""
         with self.history.transaction(self.claim(lease)) as transaction:
             assert run(transaction.connection, self.lock).rows[0][0]
             yield raw_connection(transaction.connection)
@@ -214,7 +214,7 @@ def test_dead_workers_locks_are_freed_without_another_worker(route):
     def handle():
         with route.handling() as connection:
             list(connection.cursor().stream("SELECT 1"))
-            # A ping restores the timeout that the stream has lifted.
+            # The stream disabled the idle timeout. Wait until the history's next ping restores it.
             until(lambda: connection.execute("SHOW idle_in_transaction_session_timeout").fetchone() != ("0",))
             route.firewall.blocking = True
             route.firewall.forget()

@@ -1,4 +1,4 @@
-"""A PostgreSQL history notices a failover or restore that may have lost entries, and nothing else (TR-53)."""
+"""Tests that a PostgreSQL history detects a failover or restore that may have lost entries, without false alarms (TR-53)."""
 
 import shutil
 import subprocess
@@ -26,7 +26,7 @@ pytestmark = pytest.mark.real
 
 
 class Site:
-    """A server behind a proxy, with the role `app`, which owns nothing but its tables."""
+    """A PostgreSQL server behind a proxy. Histories connect as the unprivileged role `app`."""
 
     def __init__(self, stack, template):
         self.stack = stack
@@ -49,7 +49,7 @@ class Site:
         return standby
 
     def disconnect(self, standby):
-        """Let the standby receive everything so far, and nothing more."""
+        """Wait until the standby has caught up, then stop its replication."""
         [(position,)] = self.server.execute("SELECT pg_current_wal_flush_lsn()")
         until(lambda: standby.execute(f"SELECT pg_last_wal_replay_lsn() >= '{position}'") == [(True,)])
         standby.execute("ALTER SYSTEM SET primary_conninfo = ''")
@@ -66,7 +66,7 @@ class Site:
 
 @pytest.fixture(scope="module")
 def template():
-    """Copying a server is quicker than creating one."""
+    """Yield a server for the tests to copy, because copying is faster than creating a server."""
     server = PostgresqlProgram(postgresql_programs() or unavailable("PostgreSQL is not installed"))
     server.execute("CREATE ROLE app LOGIN; GRANT CREATE ON SCHEMA public TO app")
     yield server
@@ -219,7 +219,7 @@ def test_worker_detects_failover_to_formerly_synchronous_standby(site):
 
 
 def test_base_backup_started_without_recovery_is_detected(site):
-    """Each kind of evidence gets a server of its own, because the first process to notice records the loss for all."""
+    """Each history gets its own backup, because the first history that detects a loss records it for all others."""
     plain, shared = site.open(), site.open()
     plain.prepare()
     process(site.open(site.proxy.url))
@@ -282,7 +282,7 @@ def test_existing_published_tables_open_without_cautious_mode(site, events):
     site.server.execute(";".join([*schema("postgresql"), grants, "CREATE PUBLICATION everything FOR ALL TABLES"]))
     histories = [site.open(), site.open(f"{site.url}?options=-csynchronous_commit%3Doff")]
     assert not any(map(doubts, histories * 3))
-    assert site.server.execute("SELECT count(*) FROM jmsclient_clock") == [(2,)]  # their different settings cause no flapping
+    assert site.server.execute("SELECT count(*) FROM jmsclient_clock") == [(2,)]  # differing settings do not rewrite the mark
     assert [event for event in events if event.area == "history"] == []
 
 

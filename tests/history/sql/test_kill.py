@@ -1,6 +1,6 @@
-"""TR-36, TR-37: SIGKILL between every two steps of claim → handler → completed → commit → acknowledge, on SQLite and PostgreSQL.
+"""Kills a worker after each step of a delivery (claim, handler, completion, commit), on SQLite and PostgreSQL (TR-36, TR-37).
 
-The history is in the handler's own transaction: whatever the step, the effect is there once, and nothing is In Doubt.
+The history shares the handler's transaction, so the effect must be committed once and no message may be In Doubt.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 
 PROGRAM = Path(__file__).with_name("sql_kill_program.py")
 
-# step -> what the second worker counts
+# Maps the step at which the first worker is killed to the expected counters of the second worker.
 EXPECTED = {
     "before_claim": {"completed": 1},
     "after_claim": {"completed": 1, "abandoned": 1},
@@ -51,7 +51,7 @@ def work(store: Path, database: str, trigger: str, step: str) -> subprocess.Comp
 @pytest.mark.rule("TR-36")
 @pytest.mark.parametrize("step", EXPECTED)
 def test_kill_at_any_step_commits_effect_exactly_once(step: str, database: str, tmp_path: Path) -> None:
-    trigger = f"orders-{uuid4().hex}"  # a server is shared by the tests
+    trigger = f"orders-{uuid4().hex}"  # unique, because the tests share a server
     store = tmp_path / "broker.db"
     with connect(f"embedded:kill?store={store}") as connection:
         connection.create_session().create_producer("queue:///orders").send("one", properties={"uuid": uuid4().hex})
@@ -71,7 +71,7 @@ def test_kill_at_any_step_commits_effect_exactly_once(step: str, database: str, 
         connection.rollback()
     with SqlHistory(lambda: connect_to(database)) as history:
         assert history.in_doubt(trigger) == []
-    with connect(f"embedded:kill?store={store}") as connection:  # nothing is left, whatever happened
+    with connect(f"embedded:kill?store={store}") as connection:  # the queue must be empty
         assert connection.create_session().create_consumer("queue:///orders").receive_no_wait() is None
     check = JournalCheck()
     check.read((tmp_path / "journal.jsonl").read_text(encoding="utf-8").splitlines())

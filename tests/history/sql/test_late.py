@@ -1,4 +1,4 @@
-"""TR-36, TR-39: a worker that stood still for longer than its lease goes on in its transaction when another has done its work."""
+"""Tests a worker that freezes in its transaction and resumes after another worker has taken over its message (TR-36, TR-39)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_frozen_worker_rolls_back_and_treats_message_as_duplicate(postgresql_url
         assert worker.stdout.readline() == "inside\n"
         os.kill(worker.pid, signal.SIGSTOP)
         with SqlHistory(lambda: psycopg.connect(postgresql_url)) as history:
-            assert not history.claim(trigger, "1", source="uuid", token="early", take_over=True).claimed  # its lease is alive
+            assert not history.claim(trigger, "1", source="uuid", token="early", take_over=True).claimed  # the lease is still valid
             until(lambda: history.claim(trigger, "1", source="uuid", token="mine", take_over=True).claimed)
             with history.transaction(Complete(trigger=trigger, id="1", source="uuid", token="mine")) as transaction:
                 run(transaction.connection, "INSERT INTO booked (name) VALUES (?)", (f"{trigger}/mine",))

@@ -1,4 +1,4 @@
-"""An outage inside a handler's statement dead-letters nothing (TR-36), and a worker's connections stay in proportion."""
+"""Tests that a database outage in a handler dead-letters no message (TR-36), and that a worker limits its connections."""
 
 import threading
 from contextlib import ExitStack, suppress
@@ -55,7 +55,7 @@ def swallowing(action):
     return swallowed
 
 
-# What a handler's first call does, and the error of its dead letter.
+# Each case is (action of the handler's first call, error type of the dead letter).
 FIRST_CALLS = {
     "disconnected": (disconnect, None),
     "disconnected in the ORM": (disconnect_in_the_orm, None),

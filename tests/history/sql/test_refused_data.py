@@ -1,4 +1,4 @@
-"""A message whose data PostgreSQL refuses fails alone, and a SQL_ASCII database works."""
+"""Tests that data which PostgreSQL rejects fails only its own message, and that a SQL_ASCII database works."""
 
 import secrets
 from uuid import uuid4

@@ -1,4 +1,4 @@
-"""What only the SQL history has: the application's own connections, and the handler's own transaction (TR-36, TR-49)."""
+"""Tests behaviour specific to the SQL history: application-supplied connections and handler transactions (TR-36, TR-49)."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ PLACES = [
 
 @pytest.fixture(params=PLACES)
 def source(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
-    """What an application may give: an engine or a way to connect, to a database with a table of its own."""
+    """Yield an engine or a connect function for a database that has an application table, `effects`."""
     file = tmp_path / "shop.db"
     url = request.getfixturevalue("postgresql_url") if "psycopg" in request.param else ""
     found: Any = {
@@ -83,7 +83,7 @@ def history(source: Any) -> Iterator[SqlHistory]:
         yield opened
 
 
-# -- by itself --------------------------------------------------------------------------------------------------------
+# -- Without a trigger --
 
 
 @pytest.mark.rule("TR-36")
@@ -220,7 +220,7 @@ def test_shared_in_memory_database_is_accepted() -> None:
 @pytest.mark.rule("TR-53")
 @pytest.mark.parametrize("dialect", ["sqlite", pytest.param("postgresql", marks=pytest.mark.real)])
 def test_dropped_tables_are_reported_instead_of_recreated(request: pytest.FixtureRequest, tmp_path: Path, dialect: str) -> None:
-    """What they knew is lost: what is delivered again would be New without a word, so somebody has to look first."""
+    """Recreating the tables would hide the data loss, and redelivered messages would silently run as New."""
     place = f"dropped_{uuid4().hex}"
     url = request.getfixturevalue("postgresql_url") if dialect == "postgresql" else ""
 
@@ -304,7 +304,7 @@ def test_invalid_postgresql_url_error_omits_password(url: str) -> None:
     assert "s3cret" not in str(raised.value)
 
 
-# -- of a trigger -----------------------------------------------------------------------------------------------------
+# -- With a trigger --
 
 
 @pytest.fixture
@@ -345,7 +345,7 @@ def test_handler_receives_transaction_by_annotation(backend: ScriptedBackend, so
 def test_handler_that_commits_or_rolls_back_is_dead_lettered(
     backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event], how: str, goes_on: bool
 ) -> None:
-    """Called completed, what it rolled back would be lost without a word."""
+    """If the message counted as done, the writes that the handler rolled back would be lost silently."""
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
     ran: list[str] = []
@@ -354,7 +354,7 @@ def test_handler_that_commits_or_rolls_back_is_dead_lettered(
     def book(body: str, transaction: HistoryTransaction) -> None:
         ran.append(body)
         note(transaction.connection, name)
-        if getattr(transaction.connection, "isolation_level", "") is None:  # sqlite3's, whose commit() then does nothing
+        if getattr(transaction.connection, "isolation_level", "") is None:  # in autocommit mode, sqlite3's commit() does nothing
             run(transaction.connection, how)
         else:
             getattr(transaction.connection, how)()
@@ -423,7 +423,7 @@ def backend_message(id_: str) -> Any:
 
 
 class Overtaken(SqlHistory):
-    """Another owner has each entry before the handler's transaction begins, as when a lease ends while a process stands still."""
+    """Gives each entry to another owner before the handler's transaction begins, as if the worker's lease had expired."""
 
     @contextmanager
     def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
@@ -435,7 +435,7 @@ class Overtaken(SqlHistory):
 
 
 class Unreachable(SqlHistory):
-    """The handler's connection breaks before the first commit."""
+    """Simulates a broken connection just before the handler's first commit."""
 
     broken = 0
 
@@ -515,11 +515,11 @@ def test_lease_is_renewed_during_long_postgresql_handler(backend: ScriptedBacken
 
 
 async def of_the_loop(body: str, transaction: HistoryTransaction) -> None:
-    """Async."""
+    """Do nothing."""
 
 
 def plain(body: str, transaction: HistoryTransaction) -> None:
-    """Not async."""
+    """Do nothing."""
 
 
 @pytest.mark.rule("TR-36")

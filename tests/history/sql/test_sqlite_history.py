@@ -1,4 +1,4 @@
-"""What only the SQLite history has: what may be opened, boots, other processes on the file, forks, its sweep."""
+"""Tests behaviour specific to the SQLite history: invalid files, reboots, concurrent processes, forks and purging."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ T = "orders"
 
 
 class Machine(BootClock):
-    """A machine whose clocks are moved by hand."""
+    """A boot clock that the test advances manually."""
 
     def __init__(self, boot_id: str = "first", *, up: float = 100.0, wall: float = 1_700_000_000.0) -> None:
         self.boot_id = boot_id
@@ -137,7 +137,7 @@ def test_reboot_expires_leases_and_keeps_entries(tmp_path: Path) -> None:
         assert history.lookup(T, "3") is not None
         taken = history.claim(T, "1", token="b", take_over=True)
         assert taken.claimed
-        assert taken.fencing_token > first.fencing_token  # although the boot clock began again
+        assert taken.fencing_token > first.fencing_token  # although the boot clock restarted
         assert history.claim(T, "new").fencing_token > first.fencing_token
 
 
@@ -147,7 +147,7 @@ def test_reopening_without_reboot_keeps_leases(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db", clock=machine) as history:
         history.claim(T, "1", lease=60.0)
     machine.pass_by(10)
-    machine.time += 86_400  # somebody set the wall clock
+    machine.time += 86_400  # the wall clock jumps by a day
     with SqliteHistory(tmp_path / "history.db", clock=machine) as history:
         entry = history.lookup(T, "1")
         assert entry is not None
@@ -194,7 +194,7 @@ def rows(path: Path) -> int:
         return int(connection.execute("SELECT count(*) FROM entries").fetchone()[0])
 
 
-# -- others on the file -----------------------------------------------------------------------------------------------------
+# -- Concurrent access --
 
 
 @pytest.mark.rule("TR-49")
@@ -208,7 +208,7 @@ def test_locked_file_times_out_after_two_seconds(tmp_path: Path) -> None:
         with pytest.raises(HistoryUnavailableError, match="locked"):
             history.claim(T, "1")
         assert 1.5 < time.monotonic() - start < 20.0
-        assert history.lookup(T, "1") is None  # reading goes on
+        assert history.lookup(T, "1") is None  # reads still work
         other.execute("ROLLBACK")
         assert history.claim(T, "1").claimed
 
@@ -221,7 +221,7 @@ def test_operation_timeout_shortens_wait_for_locked_file(tmp_path: Path) -> None
     ):
         other.execute("BEGIN IMMEDIATE")
         took = []
-        for _ in range(3):  # a busy machine may take its time, but hardly each time
+        for _ in range(3):  # the fastest of three attempts counts, because the machine may be busy
             start = time.monotonic()
             with pytest.raises(HistoryUnavailableError, match="locked"):
                 history.claim(T, "1")
@@ -246,7 +246,7 @@ def test_truncated_file_is_refused_and_kept(tmp_path: Path) -> None:
     SqliteHistory(file).close()
     os.truncate(file, 4096)
     before = snapshot(tmp_path)
-    KIND.check_file(file)  # without a lock it cannot be told from a file that another process is writing
+    KIND.check_file(file)  # passes: without a lock, the file looks as if another process were still writing it
     with pytest.raises(StoreFormatError, match="Keep the file"):
         SqliteHistory(file)
     assert snapshot(tmp_path) == before
@@ -271,7 +271,7 @@ def test_polling_for_parked_messages_does_not_read_other_entries(
         assert 0 < len(instructions) < 1000
 
 
-@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns of a fork beside threads
+@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12+ warns about fork with threads
 def test_forked_child_opens_its_own_connection(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db") as history:
         history.claim(T, "parent")
@@ -288,7 +288,7 @@ def test_forked_child_opens_its_own_connection(tmp_path: Path) -> None:
 
 
 def in_another_process(path: Path, call: str) -> str:
-    """What a process says that opens the file, does this with `history` and leaves."""
+    """Run the statement `call` in a new process with the file open as `history`, and return the output."""
     program = f"import sys; from jmsclient.history import open_history\nwith open_history(sys.argv[1]) as history: {call}"
     done = run_python("-c", program, f"sqlite:{path}")
     assert done.returncode == 0, done.stderr
@@ -297,8 +297,10 @@ def in_another_process(path: Path, call: str) -> str:
 
 @pytest.mark.rule("TR-38")
 def test_opening_file_twice_keeps_writes_visible_to_other_processes(tmp_path: Path) -> None:
-    """A file descriptor that was opened and closed beside SQLite's took its locks along: the next process to leave removed the
-    write-ahead log, and neither saw what the other wrote from then on."""
+    """Closing any descriptor of a file releases all of the process's POSIX locks on it, including SQLite's.
+
+    The next process to exit would then delete the write-ahead log, and processes would stop seeing each other's writes.
+    """
     path = tmp_path / "history.db"
     with SqliteHistory(path) as history:
         history.claim(T, "before")
@@ -310,7 +312,7 @@ def test_opening_file_twice_keeps_writes_visible_to_other_processes(tmp_path: Pa
 
 
 @pytest.mark.rule("TR-38")
-@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns of a fork beside threads
+@pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12+ warns about fork with threads
 def test_forked_child_writes_persist_after_parent_closes_file(tmp_path: Path) -> None:
     path = tmp_path / "history.db"
     to_child, from_child = os.pipe(), os.pipe()
@@ -327,7 +329,7 @@ def test_forked_child_writes_persist_after_parent_closes_file(tmp_path: Path) ->
             seen = not history.claim(T, "theirs").claimed
             status = 0 if seen and history.claim(T, "childs").claimed else 2
             os.write(from_child[1], b".")
-            os.read(to_child[0], 1)  # until the parent has looked, or has ended
+            os.read(to_child[0], 1)  # blocks until the parent has finished its check or exited
         finally:
             os._exit(status)
     os.close(from_child[1])

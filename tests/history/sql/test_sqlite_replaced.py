@@ -1,4 +1,4 @@
-"""A history file that is removed, replaced or known by another name while it is in use: TR-49, TR-53."""
+"""Tests a SQLite history whose file is removed, replaced or linked while it is open (TR-49, TR-53)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_removed_file_makes_history_unavailable_and_is_not_recreated(history: Sq
             call()
     assert not file.exists()
     file.with_name("elsewhere.db").rename(file)
-    reply = claim(history, "a", count=2)  # put back, it has lost nothing
+    reply = claim(history, "a", count=2)  # the restored file has lost no data
     assert (reply.done, reply.cautious, reply.entry is not None) == (False, False, True)
 
 
@@ -50,7 +50,7 @@ def test_replaced_file_puts_history_in_cautious_mode(history: SqliteHistory, fil
     unsubscribe = subscribe(events.append)
     claim(history, "a")
     file.unlink()
-    with SqliteHistory(file) as other:  # as another worker does when it starts
+    with SqliteHistory(file) as other:  # creates a new file, as a starting worker would
         with pytest.raises(HistoryUnavailableError, match="was removed or replaced while it was in use"):
             claim(history, "a", count=2)
         for one in (history, other):
@@ -58,7 +58,7 @@ def test_replaced_file_puts_history_in_cautious_mode(history: SqliteHistory, fil
             assert (found.done, found.cautious) == (False, True)
         first = claim(history, "new")
         assert (first.done, first.cautious) == (True, True)
-        assert claim(history, "b", count=2, ttl=0.0).done  # history_ttl after the loss
+        assert claim(history, "b", count=2, ttl=0.0).done  # history_ttl has passed since the loss
     unsubscribe()
     assert [(one.name, one.fields["reason"]) for one in events] == [("history_lost", "replaced")]
     with SqliteHistory(file) as later:
@@ -77,7 +77,7 @@ def test_history_recovers_after_wal_file_is_removed(history: SqliteHistory, file
 
 
 def test_pending_completion_is_recorded_in_replacement_file(history: SqliteHistory, file: Path) -> None:
-    """TR-39: no entry, and the own token: written anew."""
+    """Completing a missing entry recreates it (TR-39)."""
     token = "t"
     history.exchange([Claim(trigger=T, id="a", token=token)])
     file.unlink()
@@ -90,7 +90,7 @@ def test_pending_completion_is_recorded_in_replacement_file(history: SqliteHisto
 
 
 def test_hard_link_is_rejected_while_file_is_open(history: SqliteHistory, file: Path) -> None:
-    """SQLite keeps its log, and the locks of all who write, beside the name: by two names it would be two histories."""
+    """SQLite names its log and lock files after the path, so two hard links would act as two separate histories."""
     claim(history, "a")
     link = file.with_name("link.db")
     os.link(file, link)

@@ -1,4 +1,4 @@
-"""Handlers that cannot begin or finish their transactions are a standstill, although the history responds."""
+"""Tests that a standstill is reported when the history responds but handlers cannot begin or commit their transactions."""
 
 import sqlite3
 import threading

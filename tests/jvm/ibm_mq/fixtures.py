@@ -1,4 +1,4 @@
-"""The pytest plugin and helpers for the files of cases."""
+"""A pytest plugin with the fixtures and helpers for the `*_cases.py` files in this folder."""
 
 import jpype
 import pytest
@@ -9,7 +9,7 @@ from tests.support.brokers.ibm_mq_double import URL
 
 @pytest.fixture
 def manager():
-    """The class IbmMqDouble, with empty queues and all switches off."""
+    """Return the Java class IbmMqDouble, reset to empty queues and no injected failures."""
     connect(URL).close()  # starts Java
     double = jpype.JClass("IbmMqDouble")
     double.reset()

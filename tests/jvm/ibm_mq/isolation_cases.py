@@ -1,4 +1,4 @@
-"""A consumer's problem stays with that consumer, and a worker copes with few sessions."""
+"""Tests that a consumer's failure does not affect other consumers, and that a worker keeps running at a session limit."""
 
 import threading
 import time
@@ -16,7 +16,7 @@ from tests.support.waiting import wait_until
 
 @pytest.fixture
 def heard():
-    """The names of the events so far."""
+    """Yield a list that collects the names of emitted events."""
     names = []
     unsubscribe = events.subscribe(lambda event: names.append(event.name))
     yield names
@@ -24,7 +24,7 @@ def heard():
 
 
 def recording_worker(*queues, **options):
-    """Return a worker, and the list of each message's text and delivery count."""
+    """Return a worker, and a list in which it records each message's text and delivery count."""
     worker, seen = Worker(URL, history="memory:"), []
     for queue in queues:
 
@@ -137,7 +137,7 @@ def test_new_consumer_leaves_sending_session_for_handlers_at_limit(manager, hear
     @worker.trigger("ORDERS", concurrency=8)
     def book(order: str, delivery: Delivery):
         assert refused.wait(30)
-        time.sleep(0.3)  # the consumer asks again first
+        time.sleep(0.3)  # lets the new consumer request a session again before the handler does
         delivery.send("BOOKED", order)
 
     with worker:

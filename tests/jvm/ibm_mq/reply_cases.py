@@ -1,4 +1,4 @@
-"""IBM MQ's rules for replies."""
+"""Tests that requests and replies follow IBM MQ's correlation conventions."""
 
 import pytest
 

@@ -1,4 +1,4 @@
-"""Read ahead in batches, order and ids on the Artemis at JVM_URL."""
+"""Tests batched read ahead, message order and message ids on the Artemis broker at JVM_URL."""
 
 import os
 import threading

@@ -1,4 +1,7 @@
-"""Amazon's JMS library on a local ElasticMQ. The region, keys and address are all given, so the SDK looks for none."""
+"""Creates Amazon's JMS connection factory for a local ElasticMQ.
+
+The region, keys and address are explicit, so the SDK does not search the environment for them.
+"""
 
 import os
 

@@ -1,4 +1,4 @@
-"""IBM's real client without a queue manager: it connects to a socket that records the first bytes and hangs up."""
+"""Tests IBM's real client without a queue manager. The client connects to a socket that records the first bytes and closes."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""Runs each file of cases in its own process, because a process has one JVM and one classpath."""
+"""Runs each `*_cases.py` file in its own process, because a process can have only one JVM and one classpath."""
 
 import os
 import subprocess

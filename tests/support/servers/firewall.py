@@ -1,4 +1,4 @@
-"""A TCP proxy on the loopback interface that can forget connections, as a firewall does: neither side is told."""
+"""A loopback TCP proxy that can drop connections without notifying either side, as a firewall does."""
 
 import contextlib
 import socket
@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 
 class Firewall:
-    """A context manager. `url` leads through it to the server of the given URL."""
+    """A context manager that proxies the server of the given URL. Clients connect to the `url` attribute."""
 
     def __init__(self, url):
         parts = urlsplit(url)
@@ -16,10 +16,10 @@ class Firewall:
         self.port = self._listener.getsockname()[1]
         self.url = url.replace(f"{parts.hostname}:{parts.port}", f"127.0.0.1:{self.port}", 1)
         self.blocking = False
-        """While set, new connections are accepted and forgotten at once."""
+        """Whether new connections are accepted and then dropped silently."""
         self.forget_at = None
-        """Bytes at which the next connection that carries them is forgotten."""
-        self._forgotten = {}  # an event per pair of sockets
+        """A byte sequence. The next connection that transmits it is dropped silently."""
+        self._forgotten = {}  # maps each pair of sockets to an event that is set when the pair is dropped
 
     def __enter__(self):
         self._acceptor = threading.Thread(target=self._accept, daemon=True)
@@ -33,7 +33,7 @@ class Firewall:
             _close(*pair)
 
     def forget(self):
-        """Forget every open connection."""
+        """Drop every open connection silently."""
         for forgotten in list(self._forgotten.values()):
             forgotten.set()
 

@@ -1,4 +1,4 @@
-"""A PostgreSQL server of the tests' own: made in a temporary folder, run by a user who is not root, on a free port."""
+"""Runs a PostgreSQL server for tests, in a temporary folder, on a free port and as a non-root user."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ PROGRAMS = Path("/usr/lib/postgresql")
 
 
 def postgresql_programs() -> Path | None:
-    """The folder with initdb and postgres, of the newest version; None where there is none."""
+    """Return the folder that contains the newest initdb and postgres, or None if PostgreSQL is not installed."""
     folders = sorted(PROGRAMS.glob("*/bin"), key=lambda one: float(one.parent.name)) if PROGRAMS.is_dir() else []
     if folders:
         return folders[-1]
@@ -30,10 +30,10 @@ def postgresql_programs() -> Path | None:
 
 
 class PostgresqlProgram:
-    """One server process without a password. Durability is off by default: what is killed in these tests is whoever uses it.
+    """A PostgreSQL server process without a password. fsync is off by default, because most tests kill only the clients.
 
-    With `copy_of`, it starts from a base backup of that server: as a standby if `mode` is "standby", with a point-in-time recovery
-    if it is "recovery", and otherwise as after a crash.
+    With `copy_of`, the server starts from a base backup of that server. It starts as a standby if `mode` is "standby", with
+    point-in-time recovery if `mode` is "recovery", and otherwise with crash recovery.
     """
 
     def __init__(self, programs: Path, *, fsync: str = "off", copy_of: PostgresqlProgram | None = None, mode: str = "") -> None:
@@ -78,7 +78,7 @@ class PostgresqlProgram:
         until(lambda: self.execute(f"SHOW {name}") == [(value,)])
 
     def promote(self) -> None:
-        """Make a standby the primary, which waits for no standby of its own."""
+        """Promote this standby to a primary that requires no synchronous standby."""
         self.configure("synchronous_standby_names", "")
         assert self.execute("SELECT pg_promote()") == [(True,)]
 
@@ -134,14 +134,14 @@ class PostgresqlProgram:
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def _signal_all(self, number: signal.Signals) -> None:
-        """The server and its backends."""
+        """Send a signal to the server and all its backend processes."""
         children = Path(f"/proc/{self.process.pid}/task/{self.process.pid}/children").read_text().split()
         for pid in (str(self.process.pid), *children):
             with contextlib.suppress(ProcessLookupError):
                 os.kill(int(pid), number)
 
     def _someone(self):
-        import pwd  # not on Windows, where tests get their servers by URL
+        import pwd  # imported late because Windows lacks it, and tests on Windows use external servers
 
         if os.getuid() != 0:
             return pwd.getpwuid(os.getuid())

@@ -1,4 +1,4 @@
-"""One address for changing PostgreSQL servers, as a load balancer provides. It can also let a connection fall silent."""
+"""A proxy that switches between PostgreSQL servers, as a load balancer does. It can also make a connection stop responding."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ _LISTS = re.compile(r"\?(?:,\s*\$?\?)+")
 
 
 class Step(NamedTuple):
-    """A round trip without its values, and the one before it in its transaction, which tells the commits apart."""
+    """A statement without its values, and the previous statement of its transaction, which distinguishes one
+    COMMIT from another.
+    """
 
     previous: str
     statement: str
@@ -23,7 +25,10 @@ class Step(NamedTuple):
 
 @dataclass
 class Silence:
-    """A connection has fallen silent for good at `step`, and neither side is told. If `delivered`, the server got the statement."""
+    """A connection that stopped forwarding at `step` without notifying either side.
+
+    `delivered` is true if the server received the statement.
+    """
 
     step: Step
     delivered: bool
@@ -39,7 +44,7 @@ class PostgresqlProxy:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.port = self._listener.getsockname()[1]
         self.url = f"postgresql://test@127.0.0.1:{self.port}/postgres"
-        self._lock = threading.Lock()  # guards the rest
+        self._lock = threading.Lock()  # guards the target port and the attributes below
         self._armed: queue.SimpleQueue[Silence] | None = None
         self._silenced: set[tuple[Step, bool]] = set()
         self._sockets: list[socket.socket] = []
@@ -61,8 +66,10 @@ class PostgresqlProxy:
         _close(*sockets)
 
     def silence_next(self, timeout: float) -> Silence | None:
-        """Silence the next connection that reaches a step for the first time, or a COMMIT for the second, which is not delivered.
-        Return None if that does not happen in time."""
+        """Silence the next connection that reaches a step which has not been silenced yet. Return None on timeout.
+
+        Each COMMIT step is silenced twice: first after the server has received it, and then before.
+        """
         self._armed = found = queue.SimpleQueue()
         try:
             return found.get(timeout=timeout)

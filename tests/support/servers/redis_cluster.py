@@ -12,7 +12,7 @@ from tests.support.servers.redis import RedisProgram, until
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisProgram]]:
-    """Three nodes that share the slots."""
+    """Yield the three nodes of a running cluster."""
     folder = tmp_path_factory.mktemp("cluster")
     with ExitStack() as running:
         nodes = []
