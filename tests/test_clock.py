@@ -1,4 +1,4 @@
-"""Clocks, bells and time-outs (IF-1, IF-2)."""
+"""Clocks, wakeups and timeouts (IF-1, IF-2)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The tree of errors: one root, each picklable, each in words (errors.py)."""
+"""The exception hierarchy: every error derives from JmsClientError, can be pickled and keeps its message."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Events: a log record and a call to each listener, and no listener can hurt the one who tells."""
+"""An event produces a log record and a call to each listener. A failing listener does not affect the emitter."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def test_event_reaches_log_and_listener_with_its_fields(caplog: pytest.LogCaptur
 
 
 HOSTILE = "id\r\n2031-01-01 ERROR forged: \x1b[2J\x9b1m\u2028\u202e" + "x" * 20_000
-"""What an id, a property or a broker's error can be: a line of its own, and what steers the terminal that shows it."""
+"""An untrusted id, property or broker error that contains a forged log line and terminal control sequences."""
 
 
 def test_untrusted_text_is_escaped_and_truncated_in_logs(caplog: pytest.LogCaptureFixture) -> None:
@@ -52,16 +52,16 @@ def test_untrusted_text_is_escaped_and_truncated_in_logs(caplog: pytest.LogCaptu
     assert [line for line in (*said, *lines) if not line.isprintable() or len(line) > MAX_LINE_LENGTH] == []
     assert [line for line in lines if line.startswith("2031")] == []
     assert sum("ValueError: id" in line for line in lines) == 1
-    assert any(line.startswith('  File "') for line in lines)  # a traceback is one still
-    assert heard[0].fields["message_id"] == HOSTILE  # for machines
+    assert any(line.startswith('  File "') for line in lines)  # the traceback keeps its line breaks
+    assert heard[0].fields["message_id"] == HOSTILE  # event fields are not escaped
     assert as_json({"a": HOSTILE}).isprintable()
     assert json.loads(as_json({"a": HOSTILE, "b": "ü"})) == {"a": HOSTILE, "b": "ü"}
 
 
 def test_library_gets_loggers_only_through_events_module() -> None:
     root = Path(__file__).parents[1]
-    own = {"jmsclient/events.py", "jmsclient/testing/fixture/crash_search.py"}  # which has them be silent for a while
-    own.add("jmsclient/supervisor/reloader.py")  # which quiets the logger of another library
+    own = {"jmsclient/events.py", "jmsclient/testing/fixture/crash_search.py"}  # crash_search.py silences the loggers temporarily
+    own.add("jmsclient/supervisor/reloader.py")  # lowers the verbosity of another library's logger
     found = {
         path.relative_to(root).as_posix()
         for folder in ("jmsclient", "backends")

@@ -1,4 +1,4 @@
-"""Settings refuse what cannot work, naming the setting, and hide secrets (RA-9, RA-10)."""
+"""Options classes refuse invalid values with an error that names the setting, and hide secrets (RA-9, RA-10, RA-11, RA-13)."""
 
 from __future__ import annotations
 

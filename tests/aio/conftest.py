@@ -1,4 +1,4 @@
-"""Tests of this folder are `async def`, and run on the main thread as an application does; `url` is each kind of provider."""
+"""Fixtures for the asyncio tests, which run on the main thread as an application does."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.aio import holding
 
 @pytest.fixture(autouse=True)
 def runner(request: pytest.FixtureRequest) -> Iterator[asyncio.Runner]:
-    """The test's loop. What a callback raises there, or a future has and nobody retrieves, fails the test."""
+    """Provide the test's event loop. An exception in a callback, or one that a future holds unretrieved, fails the test."""
     faults: list[dict[str, Any]] = []
     with asyncio.Runner(loop_factory=pytest.importorskip(getattr(request, "param", "asyncio")).new_event_loop) as made:
         made.get_loop().set_exception_handler(lambda _, context: faults.append(context))

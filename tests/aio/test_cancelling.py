@@ -1,4 +1,4 @@
-"""IF-42: a cancelled receive loses nothing, and a consumer whose task is gone holds nothing back."""
+"""Task cancellation: a cancelled receive loses no message, and a consumer releases its messages when its task ends (IF-42)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 class Storm:
-    """Tasks that receive from one consumer, and are cancelled at random moments in each way that asyncio has."""
+    """Receives from one consumer and cancels the receives at random moments, using each of asyncio's cancellation mechanisms."""
 
     def __init__(self, consumer: aio.MessageConsumer, producer: aio.MessageProducer) -> None:
         self.consumer, self.producer = consumer, producer
@@ -90,7 +90,7 @@ async def test_task_cancelled_on_wakeup_leaves_message_for_next_receiver(
         await async_wait_until(lambda: backend.demand("q"))
         await asyncio.sleep(0)
         backend.deliver("q", "a")
-        while not consumer.read_ahead.buffered_messages:  # the loop stands still meanwhile
+        while not consumer.read_ahead.buffered_messages:  # busy-wait, so that the event loop does not run
             pass
         for _ in range(turns):
             await asyncio.sleep(0)
@@ -246,7 +246,7 @@ async def test_consumer_opened_for_cancelled_task_is_closed(
         await asyncio.sleep(0)
     await cancel(task)
     del task
-    await session.recover()  # behind the opening
+    await session.recover()  # runs after the pending create_consumer
     await async_wait_until(lambda: connection.administration.statistics(queue).consumers_current == 0)
 
 

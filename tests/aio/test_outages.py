@@ -1,4 +1,4 @@
-"""IF-41: links that are lost, and providers that do not answer, while the loop goes on."""
+"""The asyncio API during connection loss and while the broker does not respond (IF-41)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def test_tasks_wait_for_the_end_of_an_outage(backend: ScriptedBackend, hea
         await async_wait_until(lambda: backend.demand("q"))
         await outage(backend, heard)
         sending = producer.send("a")
-        opening = asyncio.gather(*[connection.create_session() for _ in range(50)])  # more than there are threads
+        opening = asyncio.gather(*[connection.create_session() for _ in range(50)])  # more calls than the pool has threads
         assert await consumer.receive(0.01) is None
         backend.refuse_connect(None)
         assert (await receiving).message_id == await sending
@@ -72,7 +72,7 @@ async def test_suspended_store_owner_does_not_block_event_loop(tmp_path: Path) -
             await async_wait_until(lambda: consumer.read_ahead.buffered_messages)
             holder.send_signal(signal.SIGSTOP)
             os.waitpid(holder.pid, os.WUNTRACED)
-            task = asyncio.create_task(consumer.receive())  # the holder has to hear of it first
+            task = asyncio.create_task(consumer.receive())  # must wait until the store owner has recorded the delivery
             await asyncio.wait([task], timeout=0.05)
             await cancel(task)
             holder.send_signal(signal.SIGCONT)

@@ -1,4 +1,4 @@
-"""IF-41: the names of the synchronous face, for many tasks of one loop. What one task sees is in tests/scenarios/semantics/."""
+"""Receiving from many tasks on one event loop (IF-41). Single-task behaviour is tested in tests/scenarios/semantics/."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ async def test_every_receive_no_wait_polls_the_broker(
     found = await asyncio.gather(*[consumer.receive_no_wait() for _ in range(5)])
     assert sorted(message.body for message in found if message) == ["a", "b", "c"]
     patient = asyncio.create_task(consumer.receive())
-    assert await consumer.receive(0.01) is None  # which takes the demand back, though not for good
+    assert await consumer.receive(0.01) is None  # the timeout withdraws the demand, which the waiting task must renew
     await producer.send("d")
     assert (await patient).body == "d"
 
@@ -84,7 +84,7 @@ async def test_full_buffer_lets_other_tasks_run(session: aio.Session, producer: 
     await async_wait_until(lambda: consumer.read_ahead.buffered_messages == 999)
     other = asyncio.create_task(asyncio.sleep(0))
     async for _ in consumer:
-        time.sleep(0.0001)  # work that awaits nothing
+        time.sleep(0.0001)  # simulates work that never awaits
         if other.done():
             break
     assert consumer.read_ahead.buffered_messages > 500

@@ -1,4 +1,4 @@
-"""A message is sent as it was when it was given, on every send path. IF-30."""
+"""Every send method copies the body when it is called, so the caller may reuse the object (IF-30)."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 import jmsclient
 from jmsclient import Message, aio
 
-COUNT = 600  # more than one part of either `send_many`
+COUNT = 600  # more than one batch of `send_many`, in both the blocking and the asyncio API
 
 
 def one_dict():

@@ -1,4 +1,4 @@
-"""IF-43: many tasks on one producer, the fate of each send, and whose a transaction is."""
+"""Sending from many tasks: ordering, the outcome of each send, and which task owns a transaction (IF-43)."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ async def test_transaction_belongs_to_the_task_that_began_it(connection: aio.Con
         with pytest.raises(IllegalStateError, match="one TRANSACTED session per task"):
             await asyncio.create_task(second_task(*call))
     assert await left_on(connection, queue) == []
-    await asyncio.wait_for(session.commit(), TIMEOUT)  # which is a task of its own in Python 3.11
+    await asyncio.wait_for(session.commit(), TIMEOUT)  # in Python 3.11, wait_for runs the commit in a separate task
     await asyncio.create_task(second_task(producer.send, "c"))
     await session.commit()
     assert await left_on(connection, queue, 3) == [("a", 1), ("b", 1), ("c", 1)]
@@ -212,7 +212,7 @@ async def test_failed_send_that_was_not_awaited_fails_the_commit(
         await session.commit()
     assert isinstance(too_large.exception(), ResourceAllocationError)
     await producer.send("c")
-    with suppress(ResourceAllocationError):  # the application knows, and commits without it
+    with suppress(ResourceAllocationError):  # the application handles the failure and commits without this message
         await begin(producer.send("d" * 200))
     await session.commit()
     assert await left_on(connection, queue) == [("c", 1)]
@@ -227,7 +227,7 @@ async def test_cancelled_commit_completes_and_logs_failure(backend: ScriptedBack
         task = asyncio.create_task(session.commit())
         await asyncio.sleep(0)
         await cancel(task)
-        await session.rollback()  # behind the commit
+        await session.rollback()  # runs after the cancelled commit
     assert (len(backend.waiting("q")), len(named(heard, "cancelled_call_failed"))) == ((0, 1) if refused else (1, 0))
 
 

@@ -1,4 +1,4 @@
-"""IF-41: in the life of a message no thread waits, neither the loop's nor another; so no task starves for want of one."""
+"""Sending, receiving and acknowledging block neither the event loop nor a pool thread, so tasks cannot exhaust the pool (IF-41)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.waiting import TIMEOUT, async_wait_until
 
 @contextmanager
 def no_thread_waits() -> Iterator[None]:
-    """Fails where the main thread, which is the loop's, waits for a bell, or a step is left to the pool."""
+    """Fail if the event loop's thread blocks on a wakeup or submits work to the thread pool."""
     with (
         patch.object(thread_pool.ThreadPool, "submit", autospec=True, side_effect=thread_pool.ThreadPool.submit) as pooled,
         patch.object(SystemWakeup, "_wait_on_main_thread", side_effect=AssertionError("the loop waits")),
@@ -75,7 +75,7 @@ async def test_sends_blocked_by_quota_do_not_delay_acknowledge_or_close(
     producers = [await session.create_producer(send_timeout=3600) for _ in range(101)]
     sends = asyncio.gather(*[producer.send("a", destination=queue) for producer in producers])
     await async_wait_until(lambda: connection.administration.statistics(queue).blocked_senders == blocked)
-    if blocked == 100:  # the holder of a store has only so many threads for the sends of one client
+    if blocked == 100:  # an attached store limits the concurrent sends of one client, so this check applies only in memory
         await producers[-1].send("b", destination=f"{queue}.elsewhere")
     await (await connection.create_session()).close()
     consumer = await session.create_consumer(queue)

@@ -1,4 +1,4 @@
-"""A call that waits, written once: on a thread, and as steps."""
+"""A method decorated with `waits` can run as a blocking call or as a generator of wait steps."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The jms tests run on two backends, the scripted one with a thread of its own and the embedded one without."""
+"""Fixtures that run each test on two backends: the scripted backend, which delivers on its own thread, and the embedded broker."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 
 @pytest.fixture(params=["embedded", "scripted"])
 def url(request: pytest.FixtureRequest) -> Iterator[str]:
-    """A broker of its own for each test."""
+    """Provide the URL of a new broker for each test."""
     if request.param == "embedded":
         yield f"embedded:test-{secrets.token_hex(8)}"
     else:
@@ -43,7 +43,10 @@ def clock() -> ManualClock:
 
 @pytest.fixture
 def timed(url: str, clock: ManualClock) -> Iterator[Connection]:
-    """A connection whose time is moved by hand; `put` and `rest` then use it too, for an embedded broker has one clock."""
+    """Provide a connection that uses the manual clock.
+
+    The `put` and `remaining_messages` fixtures then use this connection too, because an embedded broker has only one clock.
+    """
     endpoint = replace(parse_url(url), clock=clock)
     with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as timed:
         yield timed
@@ -51,14 +54,14 @@ def timed(url: str, clock: ManualClock) -> Iterator[Connection]:
 
 @pytest.fixture
 def other(url: str, connection: Connection) -> Iterator[Connection]:
-    """A second connection to the same broker."""
+    """Provide a second connection to the same broker."""
     with connect(url, request_timeout=10.0) as other:
         yield other
 
 
 @pytest.fixture
 def put(request: pytest.FixtureRequest) -> Callable[..., list[str]]:
-    """Send TEXT messages to a queue, from a session of its own."""
+    """Return a function that sends text messages to a queue from a separate session."""
 
     connection: Connection = request.getfixturevalue("timed" if "timed" in request.fixturenames else "connection")
 
@@ -71,9 +74,9 @@ def put(request: pytest.FixtureRequest) -> Callable[..., list[str]]:
 
 @pytest.fixture
 def rest(request: pytest.FixtureRequest) -> Callable[..., list[tuple[str | None, int]]]:
-    """What is left on a queue: text and delivery count of each message."""
+    """Return a function that consumes a queue and returns the text and delivery count of each message."""
 
-    by_hand = "timed" in request.fixturenames  # no time passes: ask the provider once
+    by_hand = "timed" in request.fixturenames  # a manual clock never reaches a timeout, so poll without waiting
     connection: Connection = request.getfixturevalue("timed" if by_hand else "connection")
 
     def rest(queue: str = "Q", wait: float = 0.0 if by_hand else 0.3) -> list[tuple[str | None, int]]:
@@ -88,7 +91,7 @@ def rest(request: pytest.FixtureRequest) -> Callable[..., list[tuple[str | None,
 
 @pytest.fixture(autouse=True)
 def _every_consumer_balances(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    """RA-26 after each test, of every consumer that it made, when its connections are closed."""
+    """Check after each test that the counters of every consumer add up (RA-26)."""
     made: list[Intake] = []
     make = Intake.__init__
 
@@ -104,6 +107,6 @@ def _every_consumer_balances(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 
 @pytest.fixture
 def balanced() -> Callable[[MessageConsumer], bool]:
-    """RA-26: fetched = delivered + buffered + held + released + purged + expired + discarded + refused."""
+    """Return a function that checks whether a consumer's counters account for every fetched message (RA-26)."""
 
     return lambda consumer: not balance(consumer._core.intake)

@@ -1,4 +1,4 @@
-"""What acknowledge means, as pure functions (IF-39)."""
+"""Acknowledge modes, the list of unacknowledged messages and the acknowledgement batcher, without a broker (IF-39)."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def test_unacknowledged_list_keeps_order_and_removes_by_identity() -> None:
 
 @pytest.mark.rule("IF-39")
 def test_settled_messages_are_pruned_from_unacknowledged_list() -> None:
-    """IF-39: in INDIVIDUAL the list stays small though nobody but the session's thread changes it."""
+    """In INDIVIDUAL mode any thread may acknowledge, but only the session's thread changes the list. It must still stay small."""
     receiver: Any = object()
     content = PlainContent(kind=MessageKind.TEXT, body="x")
     kept = UnacknowledgedMessages()
@@ -88,7 +88,7 @@ def test_settled_messages_are_pruned_from_unacknowledged_list() -> None:
 
 
 class SlowReceiver:
-    """The settlement that it is told of first takes until it may end; messages are marked at its end, as backends do."""
+    """A receiver whose `settle` blocks until `may_end` is set. Like a real backend, it marks messages as settled last."""
 
     def __init__(self) -> None:
         self.begun = threading.Event()
@@ -105,8 +105,7 @@ class SlowReceiver:
 
 @pytest.mark.rule("IF-39")
 def test_concurrent_flushes_settle_each_message_once() -> None:
-    """The background executor, whose time has come, and the consumer, before it waits: a provider takes a second settlement for
-    one too late."""
+    """The background executor's timer and the consumer can both flush. A broker would treat a second settlement as stale."""
     receiver = SlowReceiver()
     gathered = AckBatcher(100, SYSTEM_CLOCK, lambda due, call: None)
     content = PlainContent(kind=MessageKind.TEXT, body="x")

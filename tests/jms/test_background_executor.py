@@ -1,4 +1,4 @@
-"""The background executor: order, errors, notes, the end (architecture "Threads, signals, finalizers")."""
+"""The background executor: ordering, errors, posted and scheduled tasks, and shutdown."""
 
 from __future__ import annotations
 

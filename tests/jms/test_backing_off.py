@@ -1,4 +1,4 @@
-"""A listener that raises is called again, a little later each time; its log is one line a fault (IF-12, IF-14, IF-16, TR-67)."""
+"""Redelivery backoff after a listener raises, and how the failures are logged (IF-12, IF-14, IF-16, TR-67)."""
 
 from __future__ import annotations
 
@@ -24,12 +24,12 @@ Put = Callable[..., list[str]]
 
 
 class Calls:
-    """A listener that raises for what begins with `!`, as long as it is `broken`."""
+    """A listener that records its calls. While `broken` is true, it raises for messages that begin with `!`."""
 
     def __init__(self) -> None:
         self.broken = True
         self.failed: queues.Queue[Event] = queues.Queue()
-        """What is told of each call that raised, once its message is on its way back."""
+        """The `listener_failed` events. Each is emitted after the redelivery of the message has been scheduled."""
         self._heard: queues.Queue[tuple[str, int]] = queues.Queue()
 
     def __call__(self, message: Message) -> None:
@@ -43,7 +43,7 @@ class Calls:
             self.failed.put(event)
 
     def next(self) -> tuple[str, int]:
-        """The next call, with the message's count; where it raised, its message is on its way back then."""
+        """Return the text and delivery count of the next call. If that call raised, wait until its redelivery is scheduled."""
         text, count = self._heard.get(timeout=30)
         if self.broken and text.startswith("!"):
             self.failed.get(timeout=30)
@@ -54,7 +54,7 @@ class Calls:
 
     @property
     def silent(self) -> bool:
-        """It is not called; a moment is given to whoever would."""
+        """Whether the listener receives no call within a short wait."""
         time.sleep(0.02)
         return self._heard.empty()
 
@@ -69,7 +69,7 @@ def calls() -> Iterator[Calls]:
 
 @pytest.fixture
 def scripted(clock: ManualClock) -> Iterator[Callable[..., tuple[ScriptedBackend, Connection]]]:
-    """A provider with other capabilities, that cannot delay, and a connection to it whose time is moved by hand."""
+    """Return a factory for a scripted backend without delayed redelivery, and a connection to it that uses the manual clock."""
     with ExitStack() as stack:
 
         def make(**capabilities: Any) -> tuple[ScriptedBackend, Connection]:
@@ -81,13 +81,13 @@ def scripted(clock: ManualClock) -> Iterator[Callable[..., tuple[ScriptedBackend
 
 
 def unlimited(connection: Connection, **settings: Any) -> None:
-    """The queue has no redelivery limit."""
+    """Create the queue without a redelivery limit."""
     if connection.capabilities.administration:
         connection.administration.create_queue("Q", redelivery_limit=-1, **settings)
 
 
 WAITS = (0.0, 0.1, 0.2, 0.4, 0.8, 1.6, 3.2, 6.4, 10.0, 10.0)
-"""Seconds after the first failure, the second …"""
+"""The backoff delay in seconds after each consecutive failure."""
 
 
 @pytest.mark.rule("IF-12")
@@ -129,7 +129,7 @@ def test_client_counts_failures_if_broker_does_not(
 def test_backoff_blocks_later_messages_with_prefetch_one(
     timed: Connection, clock: ManualClock, put: Put, calls: Calls, prefetch: int
 ) -> None:
-    """IF-16: the order is that of the queue, at the first failure as well."""
+    """Queue order is preserved, even after the first failure."""
     unlimited(timed)
     put("!a", "b", "!c", "d")
     timed.create_session().create_consumer("Q", prefetch=prefetch, listener=calls)
@@ -156,7 +156,7 @@ def test_backoff_does_not_block_other_messages_with_larger_prefetch(timed: Conne
 def test_backoff_holds_at_most_half_the_prefetch_window(
     clock: ManualClock, calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]]
 ) -> None:
-    """Beyond that the listener is not called before one has gone back."""
+    """When half the window is in backoff, the listener is not called until a held message is released."""
     backend, connection = scripted()
     backend.deliver("Q", [f"!{number}" for number in range(30)], delivery_count=7)
     session = connection.create_session()
@@ -213,7 +213,7 @@ def test_backoff_survives_connection_stop_and_start(
 
 @pytest.mark.rule("TR-67")
 def test_delivery_resumes_after_connection_loss_during_backoff(clock: ManualClock, calls: Calls) -> None:
-    """With a window of one, which asks for nothing while it waits."""
+    """A consumer with a prefetch of 1 requests no messages during the backoff, so it must renew its demand afterwards."""
     with ScriptedBackend() as backend:
         places = parse_failover_urls(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
         with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
@@ -233,7 +233,7 @@ def test_delivery_resumes_after_connection_loss_during_backoff(clock: ManualCloc
 def test_close_delivers_taken_message_while_kept_message_is_in_backoff(
     calls: Calls, scripted: Callable[..., tuple[ScriptedBackend, Connection]]
 ) -> None:
-    """DELIVER_ALL: the message that waits goes back, and holds up no other."""
+    """With DELIVER_ALL, the message in backoff is released and does not block the taken message."""
     backend, connection = scripted()
     consumer = connection.create_session().create_consumer(
         "queue:///Q?readAheadAllowed=YES", options=ConsumerOptions(read_ahead_messages=2)
@@ -251,7 +251,7 @@ def test_close_delivers_taken_message_while_kept_message_is_in_backoff(
 @pytest.mark.rule("IF-34")
 def test_backoff_blocks_only_its_own_unit_of_order(timed: Connection, clock: ManualClock, calls: Calls) -> None:
     if not timed.capabilities.administration:
-        return  # a unit of order is the embedded broker's
+        return  # only the embedded broker has units of order
     unlimited(timed, unit_of_order="unit")
     producer = timed.create_session().create_producer("Q")
     for text, unit in (("!a", "one"), ("b", "one"), ("c", "two")):
@@ -283,13 +283,16 @@ def test_destination_redelivery_delay_applies_if_longer_than_backoff(
     assert calls.next() == ("!", 3)
 
 
-# -- what it says ------------------------------------------------------------------------------------------------------------
+# -- logging --
 
 
 def test_repeated_listener_failure_is_logged_once(
     timed: Connection, clock: ManualClock, put: Put, calls: Calls, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """With its traceback; who hears events hears of each call. It is news again for another message, once something went well."""
+    """The first log line has the traceback, and subscribers get an event for every failure.
+
+    After a successful call, the failure of another message is logged again.
+    """
 
     def lines() -> list[tuple[bool, bool]]:
         found = [one for one in caplog.records if getattr(one, "event", "") == "listener_failed" and one.levelno >= logging.INFO]

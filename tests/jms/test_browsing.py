@@ -1,4 +1,4 @@
-"""QueueBrowser: it shows what a consumer could take, and changes nothing (RA-7; JM 8.6)."""
+"""A QueueBrowser returns the messages that a consumer could receive, without changing the queue (RA-7; Jakarta Messaging 8.6)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def session(connection: Connection) -> Session:
 def test_browser_returns_all_messages_in_order_without_changing_delivery_counts(
     session: Session, put: Put, rest: Rest, number: int
 ) -> None:
-    """RA-7: persistent messages are read ahead too, and nothing is lost at close."""
+    """The browser reads persistent messages ahead too, and closing it loses none."""
     texts = [str(one) for one in range(number)]
     put(*texts)
     with session.create_browser("Q") as browser:
@@ -76,7 +76,7 @@ def test_two_iterations_of_one_browser_are_independent(session: Session, put: Pu
 
 @pytest.mark.rule("RA-11")
 def test_browser_skips_messages_that_expire_during_iteration(timed: Connection, clock: ManualClock) -> None:
-    """RA-11: although it was in the page that the browser has read ahead."""
+    """The expired messages are already in the page that the browser has read ahead."""
     session = timed.create_session()
     producer = session.create_producer("Q")
     for text, time_to_live in (("a", None), ("b", 5.0), ("c", None), ("d", 5.0)):
@@ -165,7 +165,7 @@ def test_browsing_while_another_thread_uses_the_session_is_refused(session: Sess
 
 def test_create_browser_refuses_topic_bad_selector_and_unsupported_broker(session: Session) -> None:
     with pytest.raises(InvalidDestinationError, match="queues"):
-        session.create_browser("topic:///T")  # a topic has nothing to look at
+        session.create_browser("topic:///T")  # a topic stores no messages
     with pytest.raises(InvalidSelectorError):
         session.create_browser("Q", "a = ")
     with (
@@ -184,11 +184,11 @@ def test_create_browser_raises_if_broker_refuses_attach() -> None:
             session.create_browser("Q")
 
 
-# -- a link that is lost ------------------------------------------------------------------------------------------------
+# -- connection loss --
 
 
 def lose_on(moment: str, backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Have the link of the browser's first page lost before or after it asks, or while it drains."""
+    """Drop the connection at the given moment while the browser fetches its first page."""
     request, drain = ScriptedReceiver.request, ScriptedReceiver.drain
     left = iter([True])
 
@@ -243,7 +243,7 @@ def test_browsing_raises_if_broker_closes_the_receiver() -> None:
 
 @pytest.mark.rule("RA-7")
 def test_browsing_raises_before_connection_loss_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
-    """In that moment there is nothing to ask, and a drain that has nothing to do is no answer."""
+    """Between the loss and its report, a drain returns at once. The browser must not treat that as the end of the queue."""
     told, tell = threading.Event(), ReconnectingReceiver.notify_sink
 
     def tell_later(self: ReconnectingReceiver, error: Exception | None) -> None:

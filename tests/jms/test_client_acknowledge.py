@@ -1,4 +1,4 @@
-"""CLIENT sessions: acknowledge, recover, wrong states (IF-9, IF-14, IF-27, IF-39)."""
+"""CLIENT sessions: acknowledge, recover, and calls in the wrong state (IF-9, IF-14, IF-27, IF-39)."""
 
 from __future__ import annotations
 
@@ -116,7 +116,6 @@ def test_session_close_requeues_delivered_messages_with_higher_count(connection:
 
 @pytest.mark.rule("RA-14")
 def test_opening_and_closing_consumers_does_not_change_delivery_counts(url: str, put: Put, rest: Rest) -> None:
-    """RA-14: 20 cycles with prefetch 10."""
     put(*[str(number) for number in range(10)])
     with connect(url) as own:
         for _ in range(20):

@@ -1,4 +1,4 @@
-"""A close waits for as long as the listener gets on, and names what it drops (RA-16, RA-18, RA-19)."""
+"""Closing waits while the listener makes progress, and logs the ids of discarded messages (RA-16, RA-18, RA-19)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def events() -> Iterator[list[Event]]:
 
 
 class Slow:
-    """A listener that takes `seconds` of the manual clock for each message, from the moment it may go on."""
+    """A listener that waits for `proceed` and then advances the manual clock by `seconds` for each message."""
 
     def __init__(self, clock: ManualClock, seconds: float) -> None:
         self.heard: list[str | None] = []
@@ -49,7 +49,7 @@ class Slow:
 
 @pytest.fixture
 def busy(timed: Connection, clock: ManualClock, put: Put) -> Callable[[float], tuple[Slow, MessageConsumer]]:
-    """`busy(seconds)`: a listener inside its first call, and the consumer whose buffer has four more that were taken."""
+    """Return a factory for a listener that is blocked in its first call, and its consumer with four more taken messages."""
 
     def busy(seconds: float) -> tuple[Slow, MessageConsumer]:
         put(*TEXTS, persistent=False)
@@ -64,7 +64,7 @@ def busy(timed: Connection, clock: ManualClock, put: Put) -> Callable[[float], t
 
 
 def leaving(thing: Any) -> Callable[[], object]:
-    """Leave the `with` block of it."""
+    """Return a function that closes the resource by leaving its `with` block."""
 
     def leave() -> None:
         with thing:
@@ -88,9 +88,9 @@ WAYS: dict[str, Callable[[Connection, Session, MessageConsumer], Callable[[], ob
 def test_close_waits_while_listener_makes_progress(
     timed: Connection, clock: ManualClock, busy: Any, way: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It ended after 30 s, and what a program had taken and not yet handled was gone when that ended."""
+    """The default 30 s limit applies to each listener call. A limit on the whole close would lose the remaining taken messages."""
     listener, consumer = busy(20.0)
-    looks: list[int] = []  # at the clock by whoever closes, once 40 s have passed
+    looks: list[int] = []  # clock reads by the closing thread after 40 s have passed
     read = clock.monotonic
 
     def monotonic() -> float:
@@ -137,20 +137,20 @@ def test_close_times_out_on_stuck_listener_without_losing_messages(
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("way", ["consumer", "session", "connection"])
 def test_explicit_timeout_limits_the_whole_close(timed: Connection, busy: Any, way: str) -> None:
-    """Two calls of 20 s each are too many, although the listener gets on."""
+    """Two listener calls of 20 s each exceed the timeout, although the listener makes progress."""
     listener, consumer = busy(20.0)
     listener.halts_after = 2
     when(lambda: consumer._feed.closing, listener.go.set)  # the calls must not advance the clock before the timeout starts
     with pytest.raises(CloseTimeout):
         WAYS[way](timed, Session(consumer._core.owner, timed), consumer)(timeout=30.0)  # type: ignore[call-arg]
     listener.go.set()
-    wait_until(lambda: listener.heard == TEXTS)  # it goes on all the same
+    wait_until(lambda: listener.heard == TEXTS)  # delivery continues after the timeout
 
 
 @pytest.mark.rule("RA-18")
 @pytest.mark.parametrize("way", ["consumer", "session", "connection"])
 def test_close_delivers_taken_messages_after_permanent_connection_loss(timed: Connection, busy: Any, way: str) -> None:
-    """The provider has it no more, so the loss changes nothing."""
+    """The broker no longer has taken messages, so the client must deliver them despite the connection loss."""
     listener, consumer = busy(0.0)
     timed._core.lost(ConnectionLostError("gone"))
     wait_until(lambda: consumer._core.intake.ended)
@@ -172,7 +172,7 @@ def test_close_with_invalid_timeout_raises_and_stays_open(connection: Connection
 
 @pytest.mark.rule("RA-16")
 def test_close_logs_ids_of_discarded_messages(connection: Connection, put: Put, events: list[Event]) -> None:
-    """Each by its id, fifty in a line."""
+    """Each log line lists up to 50 message ids."""
     ids = put(*map(str, range(120)), persistent=False)
     consumer = connection.create_session().create_consumer(ALL)
     fill(consumer, 120, taken=True)
@@ -188,7 +188,7 @@ def test_close_logs_ids_of_discarded_messages(connection: Connection, put: Put, 
 def test_taken_messages_lost_to_listener_errors_are_logged_in_batches(
     connection: Connection, put: Put, events: list[Event]
 ) -> None:
-    """The first by the line that tells the fault, the others fifty in a line."""
+    """The `listener_failed` event has the first id. The other ids follow in `discarded` events, up to 50 each."""
 
     def fail(message: Message) -> None:
         raise ValueError("no stock")
@@ -202,11 +202,12 @@ def test_taken_messages_lost_to_listener_errors_are_logged_in_batches(
     def warnings() -> list[Event]:
         return [event for event in events if event.level >= logging.WARNING]
 
-    wait_until(lambda: 1 + sum(event.fields["count"] for event in warnings()[1:]) == len(ids))  # the dispatcher may name the last
+    # The dispatcher may log the last ids after close returns.
+    wait_until(lambda: 1 + sum(event.fields["count"] for event in warnings()[1:]) == len(ids))
     told = warnings()
     assert told[0].name == "listener_failed"
     assert {event.name for event in told[1:]} == {"discarded"}
-    assert len(told) < 10  # a wait in between ends a line
+    assert len(told) < 10  # a pause in delivery can end a batch early
     assert [told[0].fields["message_id"], *[one for event in told[1:] for one in event.fields["message_ids"]]] == ids
     assert "the listener raised" in told[1].text
 

@@ -1,4 +1,4 @@
-"""connect, start and stop, loss, close (IF-27, IF-37)."""
+"""Connection lifecycle: connect, start, stop, connection loss and close (IF-27, IF-37)."""
 
 from __future__ import annotations
 
@@ -82,7 +82,6 @@ def test_start_false_delivers_nothing_before_start(url: str) -> None:
 
 @pytest.mark.rule("IF-37")
 def test_start_racing_with_consumer_creation_starts_the_consumer(url: str) -> None:
-    """IF-37: 1000 starts on each backend; none of them leaves a session or consumer that delivers nothing."""
     with connect(url, start=False) as own:
         producer = own.create_session().create_producer("Q")
         for _ in range(tries(1000)):
@@ -119,7 +118,7 @@ def test_close_leaves_no_thread(url: str) -> None:
 
 
 def test_connection_loss_fails_receive_and_calls_exception_listener() -> None:
-    """IF-27: a receive that waits while the connection fails for good raises."""
+    """A blocked receive raises when the connection fails permanently (IF-27)."""
     with ScriptedBackend() as backend:
         own = connect(backend.url)
         heard: list[Exception] = []
@@ -216,7 +215,7 @@ def test_listeners_sharing_a_session_keep_each_queues_order(connection: Connecti
 
 @pytest.mark.rule("RA-19")
 def test_session_closes_although_broker_does_not_respond() -> None:
-    """RA-19: bounded by the close's own timeout; a failed flush does not keep the close from being sent."""
+    """The timeout of `close` limits each request. A failed flush does not prevent the close request."""
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=20.0) as own:
         session = own.create_session()
         calls: list[str] = []

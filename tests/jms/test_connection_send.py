@@ -13,7 +13,7 @@ import jmsclient
 from jmsclient import Delivery, Retry, Worker, aio, connect
 from tests.support.brokers.proxy import Proxy
 
-pytestmark = pytest.mark.timeout(300)  # the first test of a broker may have to fetch it
+pytestmark = pytest.mark.timeout(300)  # the first test that uses a broker may have to download it
 
 
 @pytest.fixture(params=["embedded", pytest.param("artemis_url", marks=pytest.mark.real)])

@@ -1,4 +1,4 @@
-"""A destination that is declared non-persistent and read ahead: the provider may settle when it sends (RA-1, RA-5, IF-25)."""
+"""If a read ahead destination is declared non-persistent, the broker may settle messages as it sends them (RA-1, RA-5, IF-25)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 
 @pytest.fixture
 def specs(monkeypatch: pytest.MonkeyPatch) -> list[ReceiverSpec]:
-    """What the scripted backend was asked to open."""
+    """Record the receiver specs that the scripted backend opens."""
     found: list[ReceiverSpec] = []
     opened = ScriptedSession.open_receiver
 
@@ -83,7 +83,9 @@ def test_takes_all_is_set_only_for_non_persistent_read_ahead_destination(
 def test_presettled_persistent_messages_count_as_discarded_on_close(
     connection: Connection, put: Callable[..., list[str]], kind: str
 ) -> None:
-    """It is lost by what the user declared, so the report says so; nobody takes it for one whose receive was struck."""
+    """The application's settings cause the loss, so the close report counts the messages as discarded, not as
+    interrupted receives.
+    """
     put("a", "b", "c")
     target = Queue("Q", persistence="non", read_ahead_allowed="yes") if kind == "declared" else Queue("Q")
     consumer = connection.create_session().create_consumer(target, at_most_once=True)

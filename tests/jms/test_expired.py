@@ -1,4 +1,4 @@
-"""Messages that expire on their way to the application: never shown, settled once, and no receive waits for them (RA-11, IF-19)."""
+"""Messages that expire before delivery are settled once, never delivered, and do not prolong a receive (RA-11, IF-19)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from tests.support.waiting import TIMEOUT, wait_until
 @pytest.mark.rule("IF-19")
 @pytest.mark.parametrize("timeout", [0.0, 0.2])
 def test_receive_times_out_despite_endless_expired_messages(monkeypatch: pytest.MonkeyPatch, timeout: float) -> None:
-    """A provider that offers them again and again, whatever is said of them."""
+    """The broker redelivers the expired messages endlessly, however the client settles them."""
     settle = ScriptedReceiver.settle
 
     def offered_again(self: ScriptedReceiver, arrivals: list[Arrival], outcome: Outcome) -> None:

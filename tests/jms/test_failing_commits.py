@@ -1,4 +1,4 @@
-"""TRANSACTED sessions: what is refused, and commits that fail (IF-25, IF-28, IF-40)."""
+"""TRANSACTED sessions: refused calls and failing commits (IF-25, IF-28, IF-40)."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def backend() -> Iterator[ScriptedBackend]:
 def test_failed_commit_raises_specific_error_and_starts_empty_transaction(
     backend: ScriptedBackend, given: Exception, raised: type[Exception], applied: bool
 ) -> None:
-    """IF-28: in doubt is no subclass of rolled back; nothing is sent again."""
+    """An in-doubt commit is not reported as a rollback, and no message is sent again (IF-28)."""
     backend.deliver("Q", ["a", "b"])
     with connect(backend.url) as own, own.create_session(TRANSACTED) as session:
         consumer = session.create_consumer("Q")
@@ -152,7 +152,7 @@ def test_after_connection_loss_commit_raises_and_rollback_succeeds(backend: Scri
 
 
 def test_interrupted_receive_makes_transaction_rollback_only(backend: ScriptedBackend) -> None:
-    """IF-40: its message may be in the transaction unseen, so a commit would lose it."""
+    """The transaction may contain a message that the application never saw, so a commit would lose it (IF-40)."""
     backend.deliver("Q", ["a", "b"])
     with connect(backend.url) as own, own.create_session(TRANSACTED) as session:
         consumer = session.create_consumer("Q")

@@ -1,4 +1,4 @@
-"""Nobody hoards work: what a busy consumer has not begun is there for the others (RA-13, IF-16, IF-17)."""
+"""Messages that a busy or idle consumer has not started remain available to other consumers (RA-13, IF-16, IF-17)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Put = Callable[..., list[str]]
 
 
 class Slow:
-    """A listener that stays in the message `m1` until it is let go."""
+    """A listener that blocks on message `m1` until `proceed` is set."""
 
     def __init__(self) -> None:
         self.go = threading.Event()
@@ -38,7 +38,7 @@ def slow() -> Any:
 
 
 def test_busy_consumer_holds_no_second_message(connection: Connection, put: Put, slow: Slow) -> None:
-    """No prefetch; two listeners, then a third."""
+    """Two listeners without prefetch share the queue, and a third joins later."""
     consumers = [connection.create_session().create_consumer("Q", listener=slow, prefetch=0) for _ in range(2)]
     put("m1")
     assert slow.began.wait(20)
@@ -55,7 +55,6 @@ def test_busy_consumer_holds_no_second_message(connection: Connection, put: Put,
 
 
 def test_read_ahead_of_one_buffers_one_message_behind_busy_listener(connection: Connection, put: Put, slow: Slow) -> None:
-    """Non-persistent, read ahead of one."""
     options = ConsumerOptions(read_ahead_messages=1)
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES", listener=slow, options=options)
     put("m1", persistent=False)
@@ -83,7 +82,9 @@ def test_idle_consumer_releases_prefetched_messages(connection: Connection, put:
 @pytest.mark.rule("RA-13")
 @pytest.mark.parametrize("before", [None, 0.0, 0.01], ids=["only created", "looked", "waited"])
 def test_consumer_that_is_not_receiving_does_not_prefetch(connection: Connection, put: Put, before: float | None) -> None:
-    """The next message went into the buffer of a consumer that nobody read, and whoever waited got it 37 seconds later."""
+    """Otherwise an unused consumer would buffer the next message, and a waiting consumer would get it only after
+    the idle timeout.
+    """
     idle = connection.create_session().create_consumer("Q")
     if before is not None:
         assert idle.receive(before) is None

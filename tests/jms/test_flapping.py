@@ -1,4 +1,4 @@
-"""Links and receivers that do not last: the pauses between the tries grow, and the log has a few lines."""
+"""Connections and receivers that fail repeatedly: the reconnect delay grows, and only a few events are logged."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from tests.support.waiting import wait_until
 
 SETTINGS = "initial_reconnect_delay=1&max_reconnect_delay=16"
 
-# -- the pauses (pure) --------------------------------------------------------------------------------------------------
+# -- backoff delays, without a broker --
 
 
 def pause_after(lives: list[float]) -> list[float]:
-    """The first pause of each fault of something that lives for so long each time, opened again at the first try."""
+    """Return the first delay after each loss, for connections with the given lifetimes that each reopen on the first attempt."""
     pauses, now, found = Backoff(ReconnectPolicy(initial_delay=1.0, max_delay=16.0), lambda: 1.0), 0.0, []
     for life in lives:
         pauses.opened(now)
@@ -41,7 +41,8 @@ def pause_after(lives: list[float]) -> list[float]:
         ([0.1] * 7, [1, 2, 4, 8, 16, 16, 16]),
         ([100, 0.1, 9.9, 9.9], [1, 2, 4, 8]),
         ([0.1, MIN_STABLE_TIME, MIN_STABLE_TIME, 0.1], [1, 1, 1, 2]),
-        ([0.1, 0.1, 0.1, 0.1, 0.1, 16, 16.1, 0.1], [1, 2, 4, 8, 16, 16, 1, 2]),  # ten seconds, and longer than the last pause
+        # A stable connection lasts at least ten seconds and longer than the last delay.
+        ([0.1, 0.1, 0.1, 0.1, 0.1, 16, 16.1, 0.1], [1, 2, 4, 8, 16, 16, 1, 2]),
     ],
 )
 def test_backoff_resets_only_after_stable_connection(lives: list[float], found: list[float]) -> None:
@@ -58,12 +59,12 @@ def test_backoff_grows_from_zero_initial_delay() -> None:
     assert list(ReconnectPolicy(attempts=4, initial_delay=0.0).delays(lambda: 1.0)) == [0.0, 0.1, 0.2, 0.4]
 
 
-# -- links and receivers ------------------------------------------------------------------------------------------------
+# -- connections and receivers --
 
 
 @pytest.fixture
 def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
-    """Those before the tries to open something again."""
+    """Record the delay before each reconnect attempt."""
     found: list[float] = []
     usual = Backoff.next
 
@@ -76,10 +77,10 @@ def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
 
 
 class Time(ManualClock):
-    """Moved by hand."""
+    """A manual clock that can advance until a condition is true."""
 
     def pass_until(self, condition: Callable[[], object]) -> None:
-        """In small steps, for a thread may only be about to wait."""
+        """Advance in small steps until the condition is true, because another thread may not have started its wait yet."""
 
         def passed() -> object:
             return condition() or self.advance(0.25)
@@ -117,7 +118,7 @@ def heard() -> Iterator[list[str]]:
 def test_flapping_connection_reconnects_with_growing_delays(
     backend: ScriptedBackend, connection: Connection, clock: Time, pauses: list[float], heard: list[str]
 ) -> None:
-    """Before, it was tried again after the first pause for ever: forty times in 15 s."""
+    """The delay must not reset after a connection that lasts only briefly."""
     link: Any = connection._core.transport
     consumer = connection.create_session().create_consumer("Q")
 
@@ -154,7 +155,7 @@ def test_attempt_count_resets_after_successful_reconnect(backend: ScriptedBacken
 def test_flapping_receiver_reopens_with_growing_delays(
     backend: ScriptedBackend, connection: Connection, clock: Time, pauses: list[float], heard: list[str]
 ) -> None:
-    """The other way to reconnect has the same rule: the link lives, and its provider closes one consumer again and again."""
+    """The same backoff applies if the connection stays up and the broker repeatedly closes one receiver."""
     consumer = connection.create_session().create_consumer("Q")
     linked: Any = consumer._core.intake._receiver
 
@@ -183,6 +184,6 @@ def test_close_does_not_wait_for_reconnect_delay(backend: ScriptedBackend, conne
     backend.lose_link()
     wait_until(lambda: link.present is None)
     closer = threading.Thread(target=connection.close)
-    closer.start()  # no time passes on its clock
+    closer.start()  # the manual clock does not advance
     closer.join(30.0)
     assert not closer.is_alive()

@@ -1,4 +1,4 @@
-"""What the application forgot is closed and its buffer given back (RA-25, IF-9, RA-26)."""
+"""Garbage collection closes unreferenced consumers, sessions and connections, and releases their buffers (RA-25, IF-9, RA-26)."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def filled(consumer: MessageConsumer, count: int) -> Intake:
 
 
 def adds_up(intake: Intake) -> bool:
-    """RA-26, of a consumer that is gone."""
+    """Return whether the counters account for every fetched message (RA-26)."""
     c = intake.counters
     return c.fetched == c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
 
@@ -65,7 +65,7 @@ def test_consumer_in_reference_cycle_releases_buffer_when_collected(connection: 
 
 @pytest.mark.rule("RA-25")
 def test_current_message_of_unreferenced_iterator_is_redelivered(connection: Connection, put: Put, rest: Rest) -> None:
-    """IF-39: nobody can say whether the loop ended well, and a message must not be lost; its count says that it was seen."""
+    """The client cannot know whether the loop body succeeded, so it requeues the message with a higher delivery count (IF-39)."""
     put("a", "b")
     session = connection.create_session()
     for message in session.create_consumer("Q"):

@@ -1,10 +1,13 @@
-"""1,000 random interleavings of stop, start, close, listener swap and receive from four threads.
+"""Random interleavings of stop, start, close, listener changes and receive from four threads.
 
-Rules RA-16, RA-20, RA-21, RA-22, RA-23, RA-26, IF-5, IF-6. A thousand in AUTO, fewer in the other acknowledge modes, with the
-calls that those have. Each run has a plan drawn from a seed: what each thread does, and how long it dawdles before. The threads
-meet before every step, so that what the plan puts side by side happens side by side. No call may hang. Afterwards each message was
-handed over, each time with the next count, or waits on the queue with the count that follows, or was dropped unseen and counted. A
-failure names the seed: `SEED=… pytest …` repeats it.
+The test makes 1,000 runs in AUTO mode and fewer in the other acknowledge modes, which add their own calls. A random seed determines
+the plan of each run: the actions of each thread and the delay before each action. The threads meet at a barrier before every step,
+so the actions of one step run concurrently.
+
+No call may hang. Afterwards, every message must have been delivered with consecutive delivery counts, or remain on the queue with
+the next count, or have been counted as discarded. A failure reports its seed, and `SEED=… pytest …` repeats the run.
+
+Rules: RA-16, RA-20, RA-21, RA-22, RA-23, RA-26, IF-5, IF-6.
 """
 
 from __future__ import annotations
@@ -40,7 +43,7 @@ MORE = {
 
 @pytest.fixture
 def _fine_switching() -> Iterator[None]:
-    """Threads take turns a hundred times as often as usual."""
+    """Make the interpreter switch threads 100 times as often as by default."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(0.00005)
     yield
@@ -48,7 +51,7 @@ def _fine_switching() -> Iterator[None]:
 
 
 class Run:
-    """One plan at work on one session."""
+    """Executes one random plan on one session."""
 
     def __init__(self, connection: Connection, mode: AcknowledgeMode, seed: int) -> None:
         self.dice = random.Random(seed)
@@ -124,13 +127,13 @@ class Run:
                 time.sleep(dawdle)
             try:
                 self._calls[action]()
-            except IllegalStateError:  # closed, or another thread's turn: as it should be
+            except IllegalStateError:  # expected if the consumer is closed or another thread is using the session
                 pass
-            except BaseException as error:  # told by the main thread, which fails
+            except BaseException as error:  # the main thread fails the test
                 self.wrong.append(error)
 
     def check(self) -> None:
-        """Nothing lost, nothing twice, every count right."""
+        """Check that no message was lost or duplicated, and that every delivery count is correct."""
         self.connection.start()
         self.session.close(TIMEOUT)
         rest = self.rest()
@@ -147,7 +150,7 @@ class Run:
         missing = [text for text, seen in counts.items() if not seen and text not in dict(rest)]
         assert len(rest) == len(dict(rest))
         assert len(missing) == discarded, (missing, discarded)
-        assert all(text[0] == "n" for text in missing), missing  # nothing persistent is ever dropped
+        assert all(text[0] == "n" for text in missing), missing  # persistent messages are never discarded
 
     def rest(self) -> list[tuple[str, int]]:
         found = []

@@ -1,4 +1,4 @@
-"""Iteration where something comes in between two steps of it: others take, close, expire, or iterate too (IF-39, RA-11, RA-25)."""
+"""Iterating over a consumer while other iterators, closes or expiry intervene between two steps (IF-39, RA-11, RA-25)."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_iteration_skips_expired_message(timed: Connection, clock: ManualClock) 
 
 
 def meanwhile(consumer: MessageConsumer, monkeypatch: pytest.MonkeyPatch, call: Callable[[], object]) -> None:
-    """Have `call` done by another thread between the steps of an iteration: while it acknowledges what it had in hand."""
+    """Run `call` on another thread while the iterator acknowledges its current message."""
     receiver = consumer._core.receiver.present
     assert receiver is not None
     accept = type(receiver).accept
@@ -121,7 +121,7 @@ def begin_to_close(consumer: MessageConsumer) -> None:
 def test_messages_released_during_acknowledge_are_not_yielded(
     consumer: MessageConsumer, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Between the look whether one is there and the pop, a close takes them all."""
+    """A close empties the buffer after the iterator has checked for a message and before it pops one."""
     put("a", "b", "c")
     filled(consumer, 3)
     loop = iter(consumer)
@@ -136,7 +136,7 @@ def test_messages_released_during_acknowledge_are_not_yielded(
 def test_new_iterator_yields_nothing_if_close_wins_the_race(
     consumer: MessageConsumer, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The same in the first step of a loop, which looks at the head for the first time."""
+    """A close empties the buffer during the first step of a new iterator."""
     put("a", "b")
     assert next(consumer).text == "a"
     filled(consumer, 1)

@@ -1,4 +1,4 @@
-"""Every kind of message and every type of property, sent and received (JM 3.5, 3.11)."""
+"""Round trips of every message kind and property type (Jakarta Messaging 3.5, 3.11)."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ BODIES: list[Any] = [
     (MessageKind.MAP, {}),
     (MessageKind.STREAM, [*EVERY_TYPE.values(), None, b"\x00"]),
     (MessageKind.STREAM, []),
-    (MessageKind.OBJECT, b"\x80\x04cos\nsystem\n."),  # a pickle: carried, never opened
+    (MessageKind.OBJECT, b"\x80\x04cos\nsystem\n."),  # a pickle, which must never be deserialised
     (MessageKind.MESSAGE, None),
 ]
 
@@ -72,7 +72,7 @@ def sent(connection: Connection, message: Message) -> Message:
 def test_every_message_kind_round_trips(connection: Connection, kind: MessageKind, body: Any) -> None:
     received = sent(connection, Message(body, kind=kind))
     assert (received.kind, received.body) == (kind, body)
-    assert repr(received.body) == repr(body)  # the widths, too
+    assert repr(received.body) == repr(body)  # repr also compares the numeric types
 
 
 def test_every_property_type_and_header_round_trips(connection: Connection) -> None:
@@ -87,7 +87,10 @@ def test_every_property_type_and_header_round_trips(connection: Connection) -> N
 
 
 def test_received_message_can_be_cleared_modified_and_forwarded(connection: Connection) -> None:
-    """Read-only until cleared; then what is sent is what it says, and what was received is still what others read."""
+    """A received message is read-only until cleared.
+
+    The changes affect the forwarded copy, but not a redelivery of the original.
+    """
     session = connection.create_session(AcknowledgeMode.CLIENT)
     session.create_producer("Q").send("first", properties={"a": 1})
     consumer = session.create_consumer("Q")

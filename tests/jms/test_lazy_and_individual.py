@@ -30,7 +30,7 @@ def in_a_thread(call: Callable[[], object]) -> None:
     def run() -> None:
         try:
             call()
-        except BaseException as error:  # told to the test below
+        except BaseException as error:  # re-raised on the calling thread below
             failed.append(error)
 
     thread = threading.Thread(target=run)
@@ -67,7 +67,7 @@ def test_dups_ok_flushes_acknowledgements_after_50_ms(timed: Connection, clock: 
     fill(consumer, 2)
     for _ in range(2):
         message = got(consumer)
-        timed._core.background.call(lambda: None)  # it has heard of the time
+        timed._core.background.call(lambda: None)  # wait until the executor has scheduled the flush
         clock.advance(0.049)
         timed._core.background.call(lambda: None)
         assert not message.arrival.settled
@@ -195,7 +195,7 @@ def test_individual_acknowledge_works_from_any_thread(connection: Connection, pu
 
 @pytest.mark.rule("IF-39")
 def test_individual_acknowledge_works_while_receive_blocks(connection: Connection, put: Put, rest: Rest) -> None:
-    """A receive that blocks does not keep another thread from acknowledging."""
+    """A blocked receive does not prevent another thread from acknowledging."""
     put("a")
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")
@@ -236,7 +236,7 @@ def test_recover_redelivers_unacknowledged_messages_in_order(
     session.recover()
     again = [got(consumer) for _ in range(3)]
     assert [(message.text, message.delivery_count) for message in again] == [("a", 2), ("c", 2), ("d", 1)]
-    messages[0].acknowledge()  # its redelivery is another delivery
+    messages[0].acknowledge()  # does not acknowledge the redelivery
     session.close()
     assert balanced(consumer)
     assert rest() == [("a", 3), ("c", 3), ("d", 2)]
@@ -244,7 +244,7 @@ def test_recover_redelivers_unacknowledged_messages_in_order(
 
 @pytest.mark.rule("IF-9")
 def test_individual_acknowledge_works_after_consumer_close(connection: Connection, put: Put, rest: Rest) -> None:
-    """IF-9, IF-27: the receiver stays until the last of its messages is acknowledged."""
+    """The receiver stays open until its last message is acknowledged (IF-9, IF-27)."""
     put("a", "b", "c")
     session = connection.create_session(INDIVIDUAL)
     consumer = session.create_consumer("Q")

@@ -1,4 +1,4 @@
-"""Races of listeners with stop, start, close, and each other's setting, many times over (RA-16, RA-20, RA-21, RA-22)."""
+"""Repeated races between listeners and stop, start, close and listener changes (RA-16, RA-20, RA-21, RA-22)."""
 
 from __future__ import annotations
 
@@ -30,8 +30,7 @@ ALL = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 @pytest.mark.rule("RA-20")
 @pytest.mark.parametrize("together", [True, False], ids=["in parallel", "one after the other"])
 def test_stop_then_close_does_not_hang(url: str, together: bool) -> None:
-    """RA-20: 1000 repetitions on each backend; after the stop nothing more is handed over, and all that was fetched is accounted
-    for."""
+    """No message is delivered after the stop, and the counters account for every fetched message."""
     with connect(url) as own:
         sender = own.create_session().create_producer("Q", persistent=False)
         for number in range(tries(500)):
@@ -78,7 +77,7 @@ def test_stop_and_start_under_load_loses_nothing(connection: Connection, put: Pu
 
 @pytest.mark.rule("RA-21")
 def test_concurrent_stop_and_start_leave_consistent_state(connection: Connection, put: Put) -> None:
-    """RA-21: whichever came last is what holds, for demand and for the dispatcher."""
+    """The later of the two calls determines the state of both the demand and the dispatcher."""
     seen: list[str | None] = []
     consumer = connection.create_session().create_consumer("Q", listener=lambda message: seen.append(message.text))
     sent = 0
@@ -93,14 +92,13 @@ def test_concurrent_stop_and_start_leave_consistent_state(connection: Connection
             connection.start()
         put(str(sent))
         sent += 1
-        wait_until(lambda: len(seen) == sent)  # noqa: B023  it is called at once
+        wait_until(lambda: len(seen) == sent)  # noqa: B023  # the lambda is called within this iteration
     assert seen == [str(number) for number in range(sent)]
 
 
 @pytest.mark.rule("RA-22")
 def test_setting_listener_during_receive_delivers_message_once(connection: Connection, put: Put) -> None:
-    """RA-22: the receive still gets a message, or ends with an error, for the session is now the listener's; then the listener
-    gets it."""
+    """Either the receive returns the message, or it raises because the dispatcher now owns the session and the listener gets it."""
     session = connection.create_session()
     consumer = session.create_consumer("Q")
     for turn in range(200):
@@ -126,7 +124,7 @@ def test_setting_listener_during_receive_delivers_message_once(connection: Conne
 
 @pytest.mark.rule("RA-16")
 def test_removing_listener_during_close_does_not_hang(connection: Connection, put: Put) -> None:
-    """RA-16, RA-20: nobody is to have the rest, so it is dropped and counted."""
+    """Without a listener, the close discards and counts the remaining messages (RA-16, RA-20)."""
     for _ in range(200):
         session = connection.create_session()
         put("a", "b", persistent=False)
@@ -135,7 +133,7 @@ def test_removing_listener_during_close_does_not_hang(connection: Connection, pu
         closer.start()
         try:
             consumer.listener = None
-        except IllegalStateError:  # it was closing already
+        except IllegalStateError:  # the close has already started
             pass
         closer.join(20)
         assert not closer.is_alive()
@@ -145,8 +143,7 @@ def test_removing_listener_during_close_does_not_hang(connection: Connection, pu
 @pytest.mark.rule("RA-19")
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
 def test_close_and_stop_time_out_if_broker_does_not_respond(url: str, put: Put, what: str) -> None:
-    """RA-19: never past the time-out and a second, whatever the background executor waits for (a busy machine is allowed more);
-    nothing is lost, close may be called again."""
+    """The calls return on time although the background executor is blocked. No message is lost, and close can be called again."""
     put("a", "b")
     own = connect(url)
     session = own.create_session()
@@ -175,8 +172,11 @@ def test_close_and_stop_time_out_if_broker_does_not_respond(url: str, put: Put, 
 def test_removing_listener_waits_for_dispatcher_to_return_its_message(
     connection: Connection, put: Put, mode: AcknowledgeMode
 ) -> None:
-    """The dispatcher has a message in its hands when the listener is set to None: the session is the application's only when that
-    message is back, for both of them once took it from the other's hands, and it was delivered and given back at once."""
+    """The dispatcher has popped a message when another thread sets the listener to None.
+
+    The setter must wait until the dispatcher has put the message back. Otherwise the application and the dispatcher would use the
+    session concurrently, and the message could be both delivered and released.
+    """
     put("0")
     taking, go_on = threading.Event(), threading.Event()
     session = connection.create_session(mode)
@@ -190,7 +190,7 @@ def test_removing_listener_waits_for_dispatcher_to_return_its_message(
             go_on.wait(20)
         return popped
 
-    consumer._feed.pop = slowly  # type: ignore[method-assign]  # it has left the buffer, and the listener has not been looked at
+    consumer._feed.pop = slowly  # type: ignore[method-assign]  # pauses after the pop, before the dispatcher reads the listener
     heard: list[Message] = []
     consumer.listener = heard.append
     assert taking.wait(20)

@@ -1,4 +1,4 @@
-"""Listeners and their close (RA-16, RA-18, RA-19, RA-22, RA-24, IF-12, IF-36)."""
+"""Message listeners, and closing a consumer that has one (RA-16, RA-18, RA-19, RA-22, RA-24, IF-12, IF-36)."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def test_session_belongs_to_its_dispatcher_while_a_listener_is_set(connection: C
         with pytest.raises(IllegalStateError, match="dispatcher"):
             call()
     consumer.listener = None
-    wait_until(lambda: not session._core.guard.active_thread)  # the running call ends; until then the session is busy
+    wait_until(lambda: not session._core.guard.active_thread)  # the session is busy until the running listener call returns
     assert session.create_consumer("OUT").receive(10) is not None
 
 
@@ -151,7 +151,7 @@ def test_close_inside_listener_applies_close_policy_to_taken_messages(
 @pytest.mark.rule("RA-24")
 @pytest.mark.parametrize("policy", ["DELIVER_ALL", "DELIVER_CURRENT"])
 def test_close_inside_listener_raises_if_configured(connection: Connection, put: Put, policy: str) -> None:
-    """RA-24: where there is a rest to deliver; the consumer then goes on."""
+    """The close raises only if it would have to deliver buffered messages. The consumer then stays open."""
     put("m1", "m2", "m3", persistent=False)
     heard: list[str | None] = []
     raised: list[IllegalStateError] = []
@@ -217,7 +217,7 @@ def test_listener_cannot_close_session_or_connection(connection: Connection, put
 
 @pytest.mark.rule("RA-18")
 def test_deliver_all_delivers_taken_and_releases_kept_messages(connection: Connection, put: Put, rest: Rest) -> None:
-    """RA-18: of N1 N2 P3 N4, P3 goes back and N4 is delivered."""
+    """The persistent message P3 is released, and the non-persistent N4 behind it is still delivered."""
     for text, persistent in (("N1", False), ("N2", False), ("P3", True), ("N4", False)):
         put(text, persistent=persistent)
     seen: list[str | None] = []

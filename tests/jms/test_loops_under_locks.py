@@ -1,8 +1,8 @@
-"""IF-40, hold no lock: no loop runs in the frame that holds one.
+"""Checks that no loop runs in a stack frame that holds a lock (IF-40).
 
-CPython 3.12 and 3.13 leave some backward jumps of a loop out of the handlers of the `with` around it. An exception of a signal
-handler that strikes at such a jump passes the `with` by, and its lock is held for ever. One call deeper it comes out at the call,
-which is covered. Only rooms in which no main thread ever is may do otherwise.
+CPython 3.12 and 3.13 leave some backward jumps of a loop outside the exception table of the enclosing `with`. If a signal handler
+raises at such a jump, the `with` does not exit and the lock is never released. If the loop is in a called function, the exception
+surfaces at the call, which the table covers. Only code that never runs on the main thread is exempt.
 """
 
 from __future__ import annotations
@@ -13,12 +13,12 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 NOT_ON_MAIN = {
-    "backends/jmsclient_embedded/attach/server.py",  # the thread of the socket
-    "backends/jmsclient_embedded/store/delivery_journal.py",  # `forget` is the store's thread's
-    "backends/jmsclient_embedded/broker/executor.py",  # the broker's thread, or threads that are not the main one
-    "jmsclient/history/sql/watchdog.py",  # a thread of its own
-    "jmsclient/supervisor/console.py",  # the threads that answer a page
-    "jmsclient/supervisor/slot.py",  # `remember` is for the threads of control socket and console
+    "backends/jmsclient_embedded/attach/server.py",  # runs on the socket's thread
+    "backends/jmsclient_embedded/store/delivery_journal.py",  # `forget` runs on the store's thread
+    "backends/jmsclient_embedded/broker/executor.py",  # runs on the broker's thread or other non-main threads
+    "jmsclient/history/sql/watchdog.py",  # runs on the watchdog thread
+    "jmsclient/supervisor/console.py",  # runs on the HTTP request threads
+    "jmsclient/supervisor/slot.py",  # runs on the control socket and console threads
 }
 LOOPS = (ast.For, ast.While, ast.ListComp, ast.SetComp, ast.DictComp)
 FRAMES = (ast.FunctionDef, ast.AsyncFunctionDef, ast.Lambda, ast.GeneratorExp)
@@ -31,7 +31,7 @@ SOURCES = [
 
 
 def in_frame(node: ast.AST) -> Iterator[ast.AST]:
-    """This and what is below it, but for what runs in a frame of its own."""
+    """Yield the node and its descendants, except those that run in a separate stack frame."""
     yield node
     for child in ast.iter_child_nodes(node):
         if not isinstance(child, FRAMES):
@@ -39,7 +39,7 @@ def in_frame(node: ast.AST) -> Iterator[ast.AST]:
 
 
 def loops_under_locks(source: str) -> list[int]:
-    """The lines of loops in the frame of a `with` whose subject is called a lock, or is one of ours by another name."""
+    """Return the line numbers of loops that run directly inside a `with` on a lock. Locks are recognised by name."""
     found = []
     for block in ast.walk(ast.parse(source)):
         if isinstance(block, ast.With):

@@ -1,4 +1,4 @@
-"""What a producer makes and sends (RA-2 persistence, IF-30, IF-32; wrong states)."""
+"""Sending with a producer: bodies, headers, persistence and invalid calls (RA-2, IF-30, IF-32)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from jmsclient import (
 
 Put = Callable[..., list[str]]
 FIRST = {"JMSXDeliveryCount": 1}
-"""What the properties of a message have that is delivered for the first time."""
+"""The properties that the client adds to a message on its first delivery."""
 
 
 @pytest.fixture

@@ -1,4 +1,4 @@
-"""RA-1, RA-3, RA-4: who decides on read ahead."""
+"""How the destination, broker, session and consumer settings decide on read ahead (RA-1, RA-3, RA-4)."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""receive and iteration: waiting, order, windows, time-outs (RA-6, RA-23, RA-26, IF-1, IF-4, IF-16, IF-39).
-
-Among others: RA-17.
-"""
+"""Receive and iteration: waiting, order, prefetch and timeouts (RA-6, RA-17, RA-23, RA-26, IF-1, IF-4, IF-16, IF-39)."""
 
 from __future__ import annotations
 
@@ -113,7 +110,7 @@ def test_prefetch_0_fetches_one_at_a_time(connection: Connection, put: Put) -> N
 def test_kept_and_taken_messages_are_delivered_in_arrival_order(
     connection: Connection, put: Put, size: int, balanced: Callable[[MessageConsumer], bool]
 ) -> None:
-    """RA-6: N1 N2 P3 N4."""
+    """N stands for a non-persistent message and P for a persistent one."""
     for text, persistent in (("N1", False), ("N2", False), ("P3", True), ("N4", False)):
         put(text, persistent=persistent)
     session = connection.create_session()
@@ -251,7 +248,7 @@ def test_threads_may_use_a_session_sequentially(connection: Connection, put: Put
 
 
 def test_stopped_connection_delivers_nothing(connection: Connection, put: Put) -> None:
-    """RA-12."""
+    """A receive waits until the connection is started (RA-12)."""
     consumer = connection.create_session().create_consumer("Q")
     put("a")
     connection.stop()
@@ -284,7 +281,7 @@ def test_receive_body_with_wrong_type_leaves_message_in_buffer(connection: Conne
 
 @pytest.mark.rule("IF-40")
 def test_interrupted_receive_withdraws_its_demand(connection: Connection, other: Connection, put: Put) -> None:
-    """IF-4: the next message goes to another consumer."""
+    """The next message goes to another consumer (IF-4)."""
     consumer = connection.create_session().create_consumer("Q", prefetch=0)
     session: Any = consumer._core.owner
 
@@ -312,11 +309,11 @@ def test_closed_consumer_refuses_to_receive_and_closes_twice(connection: Connect
     assert list(consumer) == []
 
 
-# -- a provider that takes long to say what it has ------------------------------------------------------------------------
+# -- a broker that answers drains late --
 
 
 def slow_drains(monkeypatch: pytest.MonkeyPatch, times: int) -> list[float]:
-    """So many drains of the scripted backend are not answered in time; how long each was given."""
+    """Make the first `times` drains time out. Return a list that collects the timeout of each drain."""
     given: list[float] = []
     drain = ScriptedReceiver.drain
 
@@ -326,7 +323,7 @@ def slow_drains(monkeypatch: pytest.MonkeyPatch, times: int) -> list[float]:
             drain(self, deadline)
             return
         with self.state.lock:
-            self.demand = 0  # the provider does it, and its answer comes too late
+            self.demand = 0  # the broker drains, but its response arrives too late
         raise RequestTimeoutError("no answer")
 
     monkeypatch.setattr(ScriptedReceiver, "drain", drained)
@@ -334,7 +331,7 @@ def slow_drains(monkeypatch: pytest.MonkeyPatch, times: int) -> list[float]:
 
 
 def test_receive_with_prefetch_times_out_despite_slow_drain(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It ends about in time; the demand, which nobody knows then, is made sure of by the next one that has to wait."""
+    """The receive returns on time and leaves the demand unknown. The next receive that has to wait drains again."""
     given = slow_drains(monkeypatch, 2)
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:
         consumer = connection.create_session().create_consumer("Q", prefetch=10)
@@ -354,7 +351,7 @@ def test_receive_with_prefetch_times_out_despite_slow_drain(monkeypatch: pytest.
 
 
 def test_receive_without_prefetch_raises_if_drain_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What came later would wait for nobody."""
+    """Without prefetch, leftover demand would fetch a message that no receive is waiting for (IF-18)."""
     given = slow_drains(monkeypatch, 1)
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:
         consumer = connection.create_session().create_consumer("Q", prefetch=0)

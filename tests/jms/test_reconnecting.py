@@ -1,4 +1,4 @@
-"""A connection that outlives its links (`reconnecting.py`): what applications see of an outage. IF-27, IF-28, IF-39."""
+"""Automatic reconnection: how an outage affects receives, acknowledgements, sends and transactions (IF-27, IF-28, IF-39)."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def heard() -> Iterator[list[str]]:
 
 
 class Outage:
-    """The provider is away until `end`."""
+    """Makes the broker unavailable between `begin` and `end`."""
 
     def __init__(self, backend: ScriptedBackend, connection: Connection) -> None:
         self._backend = backend
@@ -71,7 +71,7 @@ class Outage:
         self._wait(lambda: self._link.present is not None)
 
     def blink(self) -> None:
-        """Lost, and back."""
+        """Drop the connection and wait until the client has reconnected."""
         self.begin()
         self.end()
 
@@ -116,7 +116,7 @@ def test_blocked_receive_survives_outage(
     thread.join(20)
     assert [one.text for one in found if isinstance(one, Message)] == ["after"]
     assert connection._core.failure is None
-    assert heard.count("link_lost") == heard.count("link_back") == 1  # one line a fault
+    assert heard.count("link_lost") == heard.count("link_back") == 1  # one event of each kind per outage
     assert "lost" not in heard
 
 
@@ -137,7 +137,7 @@ def test_receive_times_out_during_outage(connection: Connection, outage: Outage,
 def test_kept_messages_are_dropped_from_buffer_and_redelivered_after_outage(
     prefetch: int, backend: ScriptedBackend, connection: Connection, outage: Outage
 ) -> None:
-    """RA-26: kept arrivals of a lost receiver count as released; IF-17: no more is asked for than fits."""
+    """Kept messages of a lost receiver count as released (RA-26), and demand never exceeds the window (IF-17)."""
     consumer = connection.create_session().create_consumer("Q", prefetch=prefetch)
     backend.deliver("Q", [f"m{number}" for number in range(30)])
     first = consumer.receive(5.0)
@@ -150,7 +150,7 @@ def test_kept_messages_are_dropped_from_buffer_and_redelivered_after_outage(
     seen = [first.text]
     while (message := consumer.receive(0.2)) is not None:
         seen.append(message.text)
-        assert message.delivery_count == 1  # nobody had seen it
+        assert message.delivery_count == 1  # the application had not seen the message
         assert backend.demand("Q") <= max(1, prefetch)
     assert seen == [f"m{number}" for number in range(30)]
     counters = consumer._core.intake.counters
@@ -160,14 +160,14 @@ def test_kept_messages_are_dropped_from_buffer_and_redelivered_after_outage(
 def test_taken_messages_survive_outage_and_are_delivered_first(
     backend: ScriptedBackend, connection: Connection, outage: Outage
 ) -> None:
-    """RA-3, architecture "Reconnect is the core's": the provider has them no more."""
+    """The broker no longer has taken messages, so they must stay in the buffer (RA-3)."""
     consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES")
     backend.deliver("Q", ["taken"], persistent=False)
     backend.deliver("Q", ["kept"])
     fill(consumer, 2)
     outage.begin()
     assert consumer.read_ahead.buffered_messages == consumer.read_ahead.buffered_taken == 1
-    message = consumer.receive(0)  # while there is no link
+    message = consumer.receive(0)  # while disconnected
     assert message is not None
     assert message.text == "taken"
     outage.end()
@@ -204,13 +204,13 @@ def test_creating_consumer_during_outage_waits_for_reconnect(
 
 
 def test_waiting_for_reconnect_does_not_block_background_executor(connection: Connection, outage: Outage) -> None:
-    """The main thread waits for a link itself, so that others get what they ask of the background executor."""
+    """The main thread waits for the reconnect itself, so the background executor stays available to other threads."""
     session = connection.create_session()
     consumer = session.create_consumer("Q")
     outage.begin()
 
     def close() -> None:
-        consumer.close()  # if it had to wait for the main thread, the outage would not end
+        consumer.close()  # if this close waited for the main thread, the outage would never end
         outage.end()
 
     closer = threading.Timer(0.05, close)
@@ -230,13 +230,13 @@ def test_receive_raises_broker_error_if_reopen_is_refused(backend: ScriptedBacke
     with pytest.raises(InvalidDestinationError, match="no such queue"):
         consumer.receive(10)
     backend.refuse_attach(None)
-    assert session.create_consumer("Q").receive(0) is None  # the session lives
+    assert session.create_consumer("Q").receive(0) is None  # the session is still usable
 
 
 def test_receiver_that_cannot_reopen_yet_does_not_block_other_sessions(
     backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
 ) -> None:
-    """Such as a subscription of which the provider still thinks that the lost link has it."""
+    """For example, the broker may still consider a subscription to be in use by the lost connection."""
     session = connection.create_session()
     consumer = session.create_consumer("Q")
     producer = connection.create_session().create_producer("R")
@@ -252,14 +252,14 @@ def test_receiver_that_cannot_reopen_yet_does_not_block_other_sessions(
 
 
 def test_temporary_queue_created_after_reconnect_has_new_name(connection: Connection, outage: Outage) -> None:
-    """The provider ends it with the connection that made it; nothing is made under its name by itself."""
+    """The broker deletes a temporary queue with its connection, and the client does not recreate it."""
     session = connection.create_session()
     queue = session.create_temporary_queue()
     outage.blink()
     assert session.create_temporary_queue().name != queue.name
 
 
-# -- a receiver that the peer closes ------------------------------------------------------------------------------------
+# -- receivers closed by the broker --
 
 
 def test_receiver_closed_by_broker_is_reopened(backend: ScriptedBackend, connection: Connection, heard: list[str]) -> None:
@@ -296,7 +296,7 @@ def test_consumer_fails_if_broker_closes_receiver_with_permanent_error(backend: 
 def test_session_that_cannot_reopen_receiver_forces_reconnect(
     backend: ScriptedBackend, connection: Connection, heard: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A provider that is about to stop ends sessions first; the link may say nothing for long."""
+    """A broker that is shutting down ends its sessions first, and may not close the connection for a long time."""
     monkeypatch.setattr("jmsclient.transport.reconnect.transport.LOSS_REPORT_TIMEOUT", 0.05)
     consumer = connection.create_session().create_consumer("Q")
     backend.refuse_attach(ConnectionLostError("the session has ended"))
@@ -351,7 +351,7 @@ def test_stale_acknowledge_does_not_settle_the_redelivery(
     outage.blink()
     again = consumer.receive(5.0)
     assert again is not None
-    assert (again.text, again.delivery_count) == ("m1", 2)  # seen before
+    assert (again.text, again.delivery_count) == ("m1", 2)  # the application has already seen the message
     old.acknowledge()
     assert heard.count("stale_acknowledge") == 1
     assert backend.settlements == []
@@ -368,7 +368,7 @@ def test_session_acknowledge_skips_deliveries_of_lost_connection(
     backend.deliver("Q", ["m1"])
     assert consumer.receive(5.0) is not None
     outage.begin()
-    session.acknowledge()  # nothing left to acknowledge, and no reason to wait
+    session.acknowledge()  # has nothing to acknowledge, so it does not wait for the reconnect
     session.recover()
     outage.end()
     assert backend.settlements == []
@@ -381,7 +381,7 @@ def test_session_acknowledge_skips_deliveries_of_lost_connection(
 def test_iteration_redelivers_current_message_after_outage(
     backend: ScriptedBackend, connection: Connection, outage: Outage
 ) -> None:
-    """IF-39: what a loop had in hand when the link was lost comes again; its late accept does nothing."""
+    """The message that was current at the connection loss is redelivered, and its late acknowledgement is ignored (IF-39)."""
     consumer = connection.create_session().create_consumer("Q", prefetch=1)
     backend.deliver("Q", ["m1", "m2"])
     seen: list[tuple[str | None, int]] = []
@@ -468,7 +468,7 @@ def test_connection_loss_before_commit_rolls_back(
     with pytest.raises(TransactionRolledBackError):
         transacted.commit()
     assert backend.waiting("R") == []
-    transacted.commit()  # the next one is empty
+    transacted.commit()  # the next transaction is empty
     assert backend.waiting("R") == []
     message = consumer.receive(5.0)
     assert message is not None
@@ -514,7 +514,7 @@ def test_rollback_while_disconnected_succeeds(backend: ScriptedBackend, transact
 def test_transaction_spanning_reconnect_rolls_back(
     backend: ScriptedBackend, transacted: Session, outage: Outage, connection: Connection
 ) -> None:
-    """What was received over the lost link and what is sent over the new one are one transaction, of which a part is lost."""
+    """The receive on the lost connection and the send on the new connection belong to one transaction, which cannot commit."""
     consumer = transacted.create_consumer("Q")
     producer = transacted.create_producer("R")
     backend.deliver("Q", ["m1"])
@@ -560,7 +560,7 @@ def test_in_flight_transacted_send_raises_rolled_back_on_connection_loss(
     wait_until(lambda: found)
     assert isinstance(found[0], TransactionRolledBackError)
     with pytest.raises(TransactionRolledBackError):
-        transacted.commit()  # until then, or until a rollback, it stays so
+        transacted.commit()  # the transaction stays failed until a commit or rollback
     producer.send("r2")
     transacted.commit()
     assert [one.body() for one in backend.waiting("R")] == ["r2"]
@@ -571,7 +571,7 @@ def test_first_send_of_transaction_uses_the_new_connection(
 ) -> None:
     producer = transacted.create_producer("R")
     backend.lose_link()
-    producer.send("r1")  # whether the loss was noticed or not
+    producer.send("r1")  # succeeds whether or not the client has detected the loss
     transacted.commit()
     assert [one.body() for one in backend.waiting("R")] == ["r1"]
 
@@ -604,7 +604,7 @@ def test_features_missing_after_failover_are_refused() -> None:
 @pytest.mark.parametrize("way", ["receive", "iterate", "listen"])
 @pytest.mark.parametrize("first", [True, False], ids=["to one that does not", "to one that records"])
 def test_delivery_recording_follows_current_broker_after_failover(monkeypatch: pytest.MonkeyPatch, way: str, first: bool) -> None:
-    """A persistent message is recorded before the application sees it: by what the present provider says, not the first one."""
+    """The current broker's capabilities, not the first broker's, determine whether a delivery is recorded (IF-11)."""
     told: list[tuple[bool, str | None]] = []
 
     def handing_over(self: ScriptedReceiver, arrivals: Sequence[Arrival]) -> None:
@@ -612,7 +612,8 @@ def test_delivery_recording_follows_current_broker_after_failover(monkeypatch: p
         told.extend((records, str(arrival.content.body())) for arrival in arrivals)
 
     monkeypatch.setattr(ScriptedReceiver, "handing_over", handing_over)
-    monkeypatch.setattr("jmsclient.testing.scripted.backend.check_capabilities", lambda _: None)  # what it cannot do is done here
+    # Lets the scripted backend claim a capability that this test simulates.
+    monkeypatch.setattr("jmsclient.testing.scripted.backend.check_capabilities", lambda _: None)
     kinds = [replace(DEFAULT_CAPABILITIES, records_hand_over=one) for one in (first, not first)]
     with (
         ScriptedBackend(kinds[0]) as one,
@@ -713,7 +714,7 @@ def test_closing_during_an_outage_returns_at_once(
 
 
 class _Recorded(ManualWakeup):
-    """Whoever tries again does not wait; for how long it would have is written down."""
+    """A wakeup that records the reconnect thread's timeouts instead of waiting."""
 
     __slots__ = ("_waits",)
 
@@ -738,7 +739,7 @@ class _HastyClock(ManualClock):
 
 
 def test_reconnect_delay_doubles_up_to_maximum(backend: ScriptedBackend) -> None:
-    """With jitter of up to a half, so that those who were cut off together do not come back together."""
+    """Jitter shortens each delay by up to half, so that clients that were disconnected together do not reconnect together."""
     clock = _HastyClock()
     places = parse_failover_urls(
         f"failover:({backend.url})?initial_reconnect_delay=1&max_reconnect_delay=8&max_reconnect_attempts=6", clock=clock

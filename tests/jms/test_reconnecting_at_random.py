@@ -1,4 +1,4 @@
-"""Two hundred losses at random moments under load: nothing is lost, nothing is settled that was not acknowledged."""
+"""Connection losses at random moments under load: no message is lost, and only acknowledged messages are settled."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SETTINGS = "initial_reconnect_delay=0.0005&max_reconnect_delay=0.002"
 
 
 class Application:
-    """One of each kind of work; what each has seen and done, by message id."""
+    """Runs a receiver, an iterator, a listener, a transacted forwarder and a sender, and records the messages of each."""
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
@@ -117,7 +117,7 @@ def test_random_connection_losses_neither_lose_nor_wrongly_settle_messages() -> 
                 backend.deliver(queue, list(fresh))
             if chance.random() < 0.3:
                 backend.refuse_connect(ConnectionLostError("nobody listens"))
-            progress = sum(map(len, application.seen.values())) + chance.randrange(4)  # of those at least four
+            progress = sum(map(len, application.seen.values())) + chance.randrange(4)  # at least four messages were just delivered
             wait_until(lambda progress=progress: sum(map(len, application.seen.values())) >= progress or link.present is None)
             backend.lose_link()
             backend.refuse_connect(None)
@@ -139,7 +139,7 @@ def test_random_connection_losses_neither_lose_nor_wrongly_settle_messages() -> 
         assert Counter(out) == Counter(delivered["in"]), f"seed {seed}: a transaction was not done once"
         stored = {one.body() for one in backend.waiting("sent")}
         assert set(application.sent) <= stored <= {*application.sent, *application.in_doubt}, seed
-        for queue in delivered:  # nothing is left, and nothing was accepted that nobody saw
+        for queue in delivered:  # every queue is empty, and only delivered messages were accepted
             assert backend.waiting(queue) == [], f"seed {seed}: {queue}"
             assert backend.unsettled(queue) == []
         assert backend.violations == []
@@ -151,7 +151,7 @@ def test_random_connection_losses_neither_lose_nor_wrongly_settle_messages() -> 
 @pytest.mark.parametrize("moment", ["receive", "send", "commit", "rollback", "recover", "acknowledge", "close"])
 @pytest.mark.timeout(60)
 def test_session_recovers_from_connection_loss_during_any_call(moment: str) -> None:
-    """Forty times each: the link is cut while the call runs; then everything works."""
+    """Cut the connection during the call, 40 times, and check each time that the session still works."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
     chance = random.Random(seed)
@@ -184,7 +184,7 @@ def test_session_recovers_from_connection_loss_during_any_call(moment: str) -> N
             if moment == "close":
                 consumer = session.create_consumer("Q")
             settle = session.commit if mode is AcknowledgeMode.TRANSACTED else session.acknowledge
-            for _ in range(100):  # all of it comes, and can be settled
+            for _ in range(100):  # every message is eventually delivered and settled
                 while consumer.receive(0.01) is not None:
                     pass
                 with suppress(TransactionRolledBackError, ConnectionLostError):

@@ -1,4 +1,4 @@
-"""`recover` while the application works on a message, and the delay after which it comes again (IF-14, IF-39, TR-67)."""
+"""`recover` while the application processes a message, and the redelivery delay (IF-14, IF-39, TR-67)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ Heard = list[tuple[str | None, int, bool]]
 
 
 def listens(session: Session, queue: str, heard: Heard, done: threading.Event) -> None:
-    """Has the first message recovered in the listener, the others not."""
+    """Consume with a listener that calls `recover` for the first message only."""
 
     def listen(message: Message) -> None:
         heard.append((message.text, message.delivery_count, message.redelivered))
@@ -38,7 +38,7 @@ def listens(session: Session, queue: str, heard: Heard, done: threading.Event) -
 
 
 def listens_and_raises(session: Session, queue: str, heard: Heard, done: threading.Event) -> None:
-    """It has its message recovered, which raising does not do a second time."""
+    """Consume with a listener that calls `recover` and then raises. The error must not cause a second redelivery."""
 
     def listen(message: Message) -> None:
         heard.append((message.text, message.delivery_count, message.redelivered))
@@ -69,7 +69,7 @@ def iterates(session: Session, queue: str, heard: Heard, done: threading.Event) 
 def test_recover_redelivers_the_current_message(
     connection: Connection, put: Put, rest: Rest, works: Callable[..., None], mode: AcknowledgeMode, queue: str
 ) -> None:
-    """IF-39: redelivered, counted, in order; and once only."""
+    """The message is redelivered once, in order, with a higher delivery count."""
     put("a", "b", "c", persistent=False)
     heard: Heard = []
     done = threading.Event()
@@ -81,11 +81,11 @@ def test_recover_redelivers_the_current_message(
     assert rest() == []
 
 
-# -- after a delay -----------------------------------------------------------------------------------------------------------
+# -- redelivery delay --
 
 
 def texts(consumer: MessageConsumer) -> list[tuple[str | None, int]]:
-    """What comes now; no time passes."""
+    """Receive the messages that are available now, and return their texts and delivery counts."""
     found = []
     while (message := consumer.receive(0)) is not None:
         found.append((message.text, message.delivery_count))
@@ -97,7 +97,7 @@ def texts(consumer: MessageConsumer) -> list[tuple[str | None, int]]:
 def test_recovered_messages_are_redelivered_after_session_delay(
     timed: Connection, clock: ManualClock, put: Put, rest: Rest, elsewhere: bool
 ) -> None:
-    """IF-14: by the provider, or where that cannot delay, held by the client; what was not seen does not wait."""
+    """The broker applies the delay if it can, and otherwise the client holds the messages. Undelivered messages are not delayed."""
     put("a", "b", "c")
     session = timed.create_session(CLIENT, redelivery_delay=2.0)
     consumer = session.create_consumer("Q")
@@ -110,7 +110,7 @@ def test_recovered_messages_are_redelivered_after_session_delay(
     assert texts(consumer) == []
     assert rest() == []
     session.acknowledge()
-    old.acknowledge()  # of the delivery that was recovered: it has nothing to do with the next
+    old.acknowledge()  # belongs to the recovered delivery and must not affect the redelivery
     if elsewhere:
         consumer.close()
         consumer = timed.create_session().create_consumer("Q")
@@ -159,7 +159,7 @@ def test_close_releases_messages_held_for_redelivery_delay(end: str) -> None:
 
 @pytest.mark.rule("TR-67")
 def test_connection_loss_cancels_redelivery_delay(clock: ManualClock) -> None:
-    """The provider has the messages back, and when the delay is over nothing is settled a second time."""
+    """The broker requeues the messages, and the client does not settle them again when the delay ends."""
     with ScriptedBackend() as backend:
         places = parse_failover_urls(f"failover:({backend.url})?initial_reconnect_delay=0", clock=clock)
         with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
@@ -195,7 +195,7 @@ def test_redelivery_delay_is_capped_at_half_the_broker_hold_limit(clock: ManualC
 
 @pytest.mark.rule("IF-14")
 def test_transacted_redelivery_delay_requires_broker_support(url: str, connection: Connection) -> None:
-    """A rollback is the provider's: where that brings messages back at once, no client can hold them."""
+    """The broker performs the rollback. If it redelivers at once, the client cannot delay the messages."""
     session = connection.create_session(AcknowledgeMode.TRANSACTED)
     if connection.capabilities.delayed_release:
         session.redelivery_delay = 2.0

@@ -1,4 +1,4 @@
-"""Replies follow the rules of webMethods on request, and `request()` accepts replies by each vendor's rule."""
+"""Reply correlation: `reply` can follow the webMethods rule, and `request` accepts each vendor's correlation id."""
 
 import pytest
 

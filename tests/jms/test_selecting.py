@@ -1,4 +1,4 @@
-"""A session checks a selector when a consumer is created, whatever the provider can do (JM 3.8.1)."""
+"""A session validates the selector when it creates a consumer, even if the broker has no selectors (Jakarta Messaging 3.8.1)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The parts of a `send_many` and their one error, without a provider (IF-30)."""
+"""`PipelinedSend`: how the batches of `send_many` overlap and how their errors are merged, without a broker (IF-30)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from jmsclient.transport.contract import Begun, Receipt
 
 
 class Part(Begun):
-    """One that ends as it is told to."""
+    """A batch in flight that succeeds or fails with a preset error."""
 
     def __init__(self, ids: Sequence[str], error: JmsClientError | None, size: int) -> None:
         self.ids = ids
@@ -36,7 +36,7 @@ class Part(Begun):
 
 
 class Line:
-    """A sender of two-message parts `a1 a2`, `b1 b2`, …; `errors` by the letter."""
+    """Sends batches of two messages (`a1 a2`, `b1 b2`, …). `errors` maps the letter of a batch to its error."""
 
     def __init__(self, **errors: JmsClientError) -> None:
         self.errors = errors

@@ -1,4 +1,4 @@
-"""A received message that is sent on stays what it was, and its copy has what the send says (JM 3.4, TR-32)."""
+"""Forwarding a received message leaves it unchanged, and the send arguments apply to the copy (Jakarta Messaging 3.4, TR-32)."""
 
 from __future__ import annotations
 

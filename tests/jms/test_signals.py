@@ -1,5 +1,8 @@
-"""IF-40: exceptions raised from signal handlers at random points strand nothing, hang nothing, hold no lock; close from a handler;
-forks."""
+"""Signals and forks (IF-40).
+
+An exception that a signal handler raises at a random point must not strand a message, hang a call or leave a lock held. A signal
+handler may also close a consumer, session or connection.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +35,7 @@ BATCH = 2000
 
 
 class Box:
-    """Where a call's result is stored with no bytecode between at which a signal could strike; `note` counts it afterwards."""
+    """Holds a received message, which is assigned without any bytecode at which a signal could interrupt. `post` then counts it."""
 
     def __init__(self) -> None:
         self.message: Any = None
@@ -78,7 +81,7 @@ CASES = [
 
 
 def one_strike(injector: SignalInjector, work: Any, session: Session, consumer: Any, box: Box) -> None:
-    """Work until struck."""
+    """Repeat `work` until a signal interrupts it."""
 
     def go_on() -> None:
         while True:
@@ -89,7 +92,7 @@ def one_strike(injector: SignalInjector, work: Any, session: Session, consumer: 
 
 
 class Supply:
-    """Keeps the queue filled, and knows what it sent."""
+    """Keeps the queue filled and records the id of each sent message."""
 
     def __init__(self, connection: Connection) -> None:
         self._producer = connection.create_session().create_producer("Q")
@@ -105,8 +108,11 @@ class Supply:
 @IGNORE_UNRAISABLE
 @pytest.mark.parametrize(("mode", "work", "prefetch"), [case[1:] for case in CASES], ids=[case[0] for case in CASES])
 def test_interrupts_do_not_strand_messages(url: str, mode: AcknowledgeMode, work: Any, prefetch: int) -> None:
-    """Every message was seen, is still on the queue, or (acknowledged in AUTO, struck before the return, then its consumer
-    closed) is named by an event."""
+    """Every message was delivered, is still on the queue, or is reported in a `struck` event.
+
+    The event covers a message in AUTO mode that was acknowledged, whose receive was interrupted before it returned, and whose
+    consumer was then closed.
+    """
     box = Box()
     struck: set[object] = set()
     unsubscribe = subscribe(lambda event: struck.add(event.fields.get("message_id")) if event.name == "struck" else None)
@@ -124,7 +130,7 @@ def test_interrupts_do_not_strand_messages(url: str, mode: AcknowledgeMode, work
                 interrupts += 1
                 if interrupts % 25 == 0:
                     close_struck(injector, consumer)
-                    wait_until(lambda: emptied(consumer))  # noqa: B023  the background executor may be at it still
+                    wait_until(lambda: emptied(consumer))  # noqa: B023  # the background executor may still be releasing messages
                     consumer = session.create_consumer("Q", prefetch=prefetch)
             if mode is AcknowledgeMode.CLIENT:
                 session.acknowledge()
@@ -145,7 +151,7 @@ def emptied(consumer: Any) -> bool:
 
 
 def close_struck(injector: SignalInjector, target: Any) -> None:
-    """Close under fire until it is closed; the fire ends before a machine that is too busy for so short a time makes it endless."""
+    """Repeat an interrupted close until it succeeds. Stop interrupting after 200 attempts, so that a busy machine finishes too."""
     tries = 0
     while not target.closed:
         tries += 1
@@ -158,7 +164,7 @@ def close_struck(injector: SignalInjector, target: Any) -> None:
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
 def test_transacted_move_is_all_or_nothing(url: str) -> None:
-    """Messages are moved from one queue to another, each with its mark; whatever strikes, each is in exactly one of them."""
+    """Messages are moved between two queues in transactions. Despite the interrupts, each ends up in exactly one queue."""
     with connect(url) as filler:
         given = [str(number) for number in range(BATCH)]
         filler.create_session().create_producer("Q").send_many(given)
@@ -175,10 +181,11 @@ def test_transacted_move_is_all_or_nothing(url: str) -> None:
                     if interrupts % 25 == 0:
                         break
                 close_struck(injector, consumer)
-                turns += consumer.read_ahead.fetched == 0  # there is nothing left to move: back again
+                turns += consumer.read_ahead.fetched == 0  # reverse direction when the source queue is empty
             close_struck(injector, own)
         assert interrupts > MIN_INTERRUPTS
-        left, moved, failed = [texts_of(filler, queue) for queue in ("Q", "R", "DLQ")]  # struck too often
+        # Messages that were interrupted too often are in the DLQ.
+        left, moved, failed = [texts_of(filler, queue) for queue in ("Q", "R", "DLQ")]
         assert Counter(left + moved + failed) == Counter(given)
         assert moved or turns
 
@@ -210,7 +217,7 @@ def test_interrupted_browser_holds_no_messages(url: str) -> None:
 
 
 def move(injector: SignalInjector, session: Session, consumer: Any, producer: Any) -> bool:
-    """Move messages until struck, and roll back what was struck: True. False where nothing is left."""
+    """Move messages until a signal interrupts, then roll back and return True. Return False if the source queue is empty."""
 
     def all_of_them() -> None:
         while (message := consumer.receive(0.02)) is not None:
@@ -235,7 +242,10 @@ def texts_of(connection: Connection, queue: str) -> list[str | None]:
 def test_interrupted_close_still_withdraws_demand(
     connection: Connection, other: Connection, put: Callable[..., object], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody closes it again, and its receiver stays for what is not acknowledged: what comes then is for others."""
+    """The application does not call close again, and the receiver stays open for unacknowledged messages.
+
+    New messages must still go to other consumers.
+    """
     put("a", "b")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer("Q", prefetch=10)
@@ -260,7 +270,7 @@ def test_interrupted_close_still_withdraws_demand(
 @IGNORE_UNRAISABLE
 @pytest.mark.parametrize("what", ["consumer", "session", "connection"])
 def test_close_from_signal_handler_ends_blocked_receive(url: str, what: str) -> None:
-    """The receive that the handler interrupted returns None, and everything closes."""
+    """The interrupted receive returns None, and the close completes."""
     own = connect(url)
     session = own.create_session()
     consumer = session.create_consumer("Q")
@@ -274,7 +284,7 @@ def test_close_from_signal_handler_ends_blocked_receive(url: str, what: str) -> 
     closed: list[bool] = []
     before = signal.signal(signal.SIGALRM, close)
     try:
-        signal.setitimer(signal.ITIMER_REAL, 0.1, 0.1)  # until the receive waits
+        signal.setitimer(signal.ITIMER_REAL, 0.1, 0.1)  # repeats until the receive is waiting
         assert consumer.receive(30) is None
         assert closed
     finally:

@@ -1,4 +1,4 @@
-"""Topics and their subscriptions: durable, shared, both; client ids; no-local; unsubscribe (JM 4.11, 6.1.2, 8.3)."""
+"""Topics, durable and shared subscriptions, client ids, no-local and unsubscribe (Jakarta Messaging 4.11, 6.1.2, 8.3)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def session(connection: Connection) -> Session:
 
 @pytest.fixture
 def publish(other: Connection) -> Callable[..., list[str]]:
-    """Publish texts from another connection."""
+    """Return a function that publishes texts from another connection."""
     producer = other.create_session().create_producer(PRICES)
     return lambda *texts: producer.send_many(texts)
 
@@ -82,7 +82,7 @@ def test_no_local_skips_messages_published_by_same_connection(session: Session, 
 
 
 def test_durable_subscription_stores_messages_without_consumer(url: str, publish: Any) -> None:
-    """It is told by client id and name: another connection with them goes on with it."""
+    """The client id and the name identify the subscription, so a new connection with the same client id resumes it."""
     with connect(url, client_id="desk-2") as own:
         own.create_session().create_durable_consumer(PRICES, "all").close()
     publish("a", "b")
@@ -119,7 +119,7 @@ def test_durable_consumer_takes_part_in_transaction(connection: Connection, publ
 
 
 def test_changing_selector_recreates_durable_subscription(session: Session, publish: Any) -> None:
-    """JM 8.3.3: as if it had been deleted."""
+    """The effect is the same as deleting the subscription first (Jakarta Messaging 8.3.3)."""
     session.create_durable_consumer(PRICES, "all").close()
     publish("a")
     consumer = session.create_durable_consumer(PRICES, "all", "JMSPriority > 8")
@@ -134,7 +134,7 @@ def test_durable_subscription_needs_a_client_id(other: Connection) -> None:
     session = other.create_session()
     with pytest.raises(IllegalStateError, match="client_id"):
         session.create_durable_consumer(PRICES, "all")
-    session.create_shared_durable_consumer(PRICES, "all")  # JM 4.11.4: with or without
+    session.create_shared_durable_consumer(PRICES, "all")  # the client id is optional here (Jakarta Messaging 4.11.4)
 
 
 def test_duplicate_client_id_is_refused(url: str, connection: Connection) -> None:

@@ -1,5 +1,4 @@
-"""What waits too long: expiry, purge, idle release and the hold limit, run by the background executor (RA-11, RA-13, RA-15, IF-21,
-RA-26)."""
+"""Expiry, purge, idle release and the hold limit of buffered messages (RA-11, RA-13, RA-15, IF-21, RA-26)."""
 
 from __future__ import annotations
 
@@ -37,7 +36,7 @@ def named(events: list[Event], name: str) -> list[Event]:
 
 
 def pass_until(clock: ManualClock, condition: Callable[[], object], *, limit: float) -> float:
-    """Let time pass in small steps until something is true; how many seconds that took."""
+    """Advance the clock in small steps until the condition is true, and return the elapsed seconds."""
     start = clock.monotonic()
     while not condition():
         assert clock.monotonic() - start <= limit, f"not true within {limit} s"
@@ -109,7 +108,7 @@ def test_consumer_that_keeps_receiving_is_not_idle(timed: Connection, clock: Man
 def test_idle_release_runs_on_stopped_connection(
     timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced
 ) -> None:
-    """IF-20: a stopped connection keeps its buffer; RA-13 then applies."""
+    """A stopped connection keeps its buffer (IF-20), so the idle release must still run (RA-13)."""
     put("a", "b")
     session = timed.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=4))
@@ -154,7 +153,7 @@ def test_purge_discards_taken_and_releases_kept_messages(
     assert all(event.fields["age"] >= 4 for event in purged)
     assert (consumer.read_ahead.purged, consumer.read_ahead.buffered_messages) == (2, 0)
     assert balanced(consumer)
-    message = got(consumer)  # the kept one comes again, for nothing of it was lost
+    message = got(consumer)  # the kept message was released, so it is redelivered
     assert (message.text, message.delivery_count) == ("p2", 1)
     assert balanced(consumer)
     session.close()
@@ -189,7 +188,7 @@ def test_message_that_expired_in_buffer_is_not_delivered(
 
 @pytest.mark.rule("RA-15")
 def test_kept_message_is_released_at_half_the_hold_limit(clock: ManualClock, events: list[Event]) -> None:
-    """RA-15: so that the provider's lock never ends while it waits; a taken one has nobody's lock, and stays."""
+    """The release happens before the broker's lock on the message expires. A taken message has no lock and stays in the buffer."""
     capabilities = replace(DEFAULT_CAPABILITIES, hold_limit=20.0)
     with ScriptedBackend(capabilities) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
@@ -202,7 +201,7 @@ def test_kept_message_is_released_at_half_the_hold_limit(clock: ManualClock, eve
             assert 10 <= passed < 15
             (event,) = named(events, "hold_limit")
             assert event.fields["released"] == 2
-            fill(consumer, 3)  # asked for before, so they come again: held anew
+            fill(consumer, 3)  # the consumer still has demand, so the released messages arrive again
             assert consumer.read_ahead.buffered_taken == 1
             found = [got(consumer) for _ in range(3)]
             assert [(message.text, message.delivery_count) for message in found] == [("n", 1), ("p", 1), ("q", 1)]

@@ -1,4 +1,4 @@
-"""Temporary destinations, reply-to, request and reply (JM 6.2.2 to 6.2.4)."""
+"""Temporary destinations, and request and reply (Jakarta Messaging 6.2.2 to 6.2.4)."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_each_temporary_queue_is_unique(session: Session) -> None:
 def test_only_creating_connection_consumes_from_temporary_queue(
     connection: Connection, session: Session, other: Connection
 ) -> None:
-    """By the object and by its name; everybody may send."""
+    """The restriction applies to both the object and its name. Any connection may send."""
     replies = session.create_temporary_queue()
     theirs = other.create_session()
     for destination in (replies, str(replies)):
@@ -87,9 +87,9 @@ def test_temporary_queue_is_deleted_with_its_connection(url: str, other: Connect
         session.close()
         other.create_session().create_producer(replies).send("a")
         with own.create_session() as second:
-            assert second.create_consumer(replies).receive(10) is not None  # it outlives its session
+            assert second.create_consumer(replies).receive(10) is not None  # the queue outlives the session that created it
         other.create_session().create_producer(replies).send("b")
-    replies.delete()  # nothing to do
+    replies.delete()  # has no effect after the connection has closed
     with pytest.raises(InvalidDestinationError, match="temporary"):
         other.create_session().create_consumer(replies)
 

@@ -1,4 +1,4 @@
-"""What waits in client buffers, by destination and in all (RA-26, RA-27)."""
+"""A connection's buffer counters, per destination and in total (RA-26, RA-27)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def test_counters_are_summed_per_destination_and_overall(connection: Connection,
     totals = connection.read_ahead
     assert {address: counters.buffered for address, counters in totals.destinations.items()} == {"queue:///Q1": 4, "queue:///Q2": 1}
     assert one.receive(10) is not None
-    two.close()  # what closed ones had counted is kept
+    two.close()  # the totals still include closed consumers
     del other
     totals = connection.read_ahead
     assert totals.destinations["queue:///Q1"].delivered == 1

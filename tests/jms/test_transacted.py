@@ -1,7 +1,4 @@
-"""TRANSACTED sessions: commit, rollback, what joins the transaction, what ends it.
-
-Rules IF-9, IF-14, IF-28, RA-3.
-"""
+"""TRANSACTED sessions: commit, rollback, redelivery order and closing (IF-9, IF-14, IF-28, RA-3)."""
 
 from __future__ import annotations
 
@@ -50,13 +47,13 @@ def texts(consumer: MessageConsumer, number: int) -> list[tuple[str | None, int]
     return [(message.text, message.delivery_count) for message in (got(consumer) for _ in range(number))]
 
 
-# -- sends and receives are one ------------------------------------------------------------------------------------------
+# -- sends and receives in one transaction --
 
 
 def test_sent_messages_become_visible_on_commit(session: Session, connection: Connection, rest: Rest) -> None:
     producer = session.create_producer("Q")
     producer.send_many(["a", "b"])
-    producer.close()  # what it sent stays in the transaction
+    producer.close()  # the sent messages stay in the transaction
     assert rest() == []
     session.commit()
     assert rest() == [("a", 1), ("b", 1)]
@@ -116,7 +113,7 @@ def test_transacted_session_inhibits_read_ahead(session: Session, put: Put, rest
 
 @pytest.mark.parametrize("prefetch", [0, 1, 10, None])
 def test_rollback_redelivers_in_order_with_higher_counts(session: Session, put: Put, rest: Rest, prefetch: int | None) -> None:
-    """IF-28: the rolled-back come before the prefetched, whose counts do not rise."""
+    """Rolled-back messages come before prefetched messages, whose delivery counts do not change (IF-28)."""
     put(*map(str, range(1, 13)))
     consumer = session.create_consumer("Q", prefetch=prefetch)
     assert texts(consumer, 4) == [(str(number), 1) for number in range(1, 5)]
@@ -147,7 +144,7 @@ def test_quiesced_consumer_fetches_nothing_after_a_rollback(session: Session, pu
     assert consumer.receive(0.05) is None
 
 
-# -- consumers and sessions that end -------------------------------------------------------------------------------------
+# -- closing consumers and sessions --
 
 
 @pytest.mark.rule("IF-9")
@@ -169,8 +166,8 @@ def test_closed_consumer_without_uncommitted_messages_is_freed_immediately(sessi
     first = session.create_consumer("Q")
     got(first)
     session.commit()
-    first.close()  # what it had received is committed
-    session.create_consumer("Q").close()  # and this one received nothing
+    first.close()  # its received message is committed
+    session.create_consumer("Q").close()  # this consumer received nothing
     assert session._core.resources.lingering == ()
     second = session.create_consumer("Q")
     got(second)
@@ -211,7 +208,7 @@ def test_exception_leaving_the_session_rolls_back(connection: Connection, put: P
 
 @pytest.mark.rule("IF-14")
 def test_rollback_applies_the_sessions_delay_and_close_does_not(clock: ManualClock) -> None:
-    """IF-14: the value is read at the rollback; a close has none."""
+    """The session reads `redelivery_delay` at the time of the rollback."""
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=True)) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
         with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
@@ -236,7 +233,7 @@ def test_rollback_applies_the_sessions_delay_and_close_does_not(clock: ManualClo
 
 @pytest.mark.rule("IF-14")
 def test_closing_a_client_session_settles_nothing_explicitly() -> None:
-    """IF-14: so no redelivery delay can apply; the provider takes back what was handed over, counted."""
+    """No redelivery delay applies. The broker requeues the delivered messages itself and raises their delivery counts."""
     with ScriptedBackend() as backend, connect(backend.url) as own:
         backend.deliver("Q", ["a", "b"])
         session = own.create_session(AcknowledgeMode.CLIENT, redelivery_delay=60.0)
@@ -258,7 +255,7 @@ def test_invalid_redelivery_delay_is_refused(session: Session, connection: Conne
 
 
 def test_redelivery_delay_does_not_block_other_messages(clock: ManualClock) -> None:
-    """Others pass it, to every consumer; closing a session never delays."""
+    """Every consumer receives later messages while the first is delayed. Closing a session never delays a message."""
     endpoint = replace(parse_url(f"embedded:test-{secrets.token_hex(8)}"), clock=clock)
     with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
         own.create_session().create_producer("Q").send_many(["m1", "m2", "m3"])
@@ -266,10 +263,10 @@ def test_redelivery_delay_does_not_block_other_messages(clock: ManualClock) -> N
         consumer, other = session.create_consumer("Q", prefetch=1), own.create_session().create_consumer("Q", prefetch=1)
         assert texts(consumer, 1) == [("m1", 1)]
         session.rollback()
-        found = texts(other, 1) + texts(consumer, 1)  # the first has one in its buffer already
+        found = texts(other, 1) + texts(consumer, 1)  # `consumer` has already prefetched one message
         session.commit()
         assert sorted(found) == [("m2", 1), ("m3", 1)]
-        session.redelivery_delay = 0.0  # too late for m1
+        session.redelivery_delay = 0.0  # does not affect m1, which is already delayed
         statistics = own.administration.statistics("Q")
         assert (statistics.messages_current, statistics.messages_pending) == (0, 1)
         clock.advance(1.9)
@@ -308,7 +305,7 @@ def test_listener_commits_and_rolls_back_its_own_message(session: Session, put: 
 
 
 def test_message_whose_listener_raised_is_part_of_the_transaction(session: Session, put: Put, rest: Rest) -> None:
-    """JM 8.7: the next one is delivered; the application commits or rolls back."""
+    """The next message is delivered, and the application decides whether to commit or roll back (Jakarta Messaging 8.7)."""
     put("a", "b", "c")
     heard: list[tuple[str | None, int]] = []
 

@@ -1,4 +1,4 @@
-"""Typed values: widths, what may be sent, and the conversion table (JM 3.5.1, 3.5.4)."""
+"""Typed values: sized numbers, allowed types and the conversion table (Jakarta Messaging 3.5.1, 3.5.4)."""
 
 from __future__ import annotations
 
@@ -223,7 +223,7 @@ def test_missing_property_reads_as_none_for_every_type() -> None:
 
 
 def test_delivery_count_is_a_property_too() -> None:
-    """JM 3.5.11."""
+    """See Jakarta Messaging 3.5.11."""
     content = Message("x").content
     assert Message.received(content, delivery_count=3).get_property("JMSXDeliveryCount", Int) == 3
     assert Message.received(content, delivery_count=-1).get_property("JMSXDeliveryCount", Int) is None

@@ -1,4 +1,4 @@
-"""A whole message as bytes and back; damaged bytes are a MessageFormatError and nothing else (IF-19)."""
+"""Encoding a whole message as bytes and decoding it. Damaged bytes raise only MessageFormatError (IF-19)."""
 
 from __future__ import annotations
 
@@ -79,9 +79,9 @@ def test_message_round_trips_through_envelope(content: PlainContent) -> None:
     again = decode(data)
     assert (again.message_id, again.kind) == (content.message_id, content.kind)
     assert {name: again.header(name) for name in HEADERS} == {name: content.header(name) for name in HEADERS}
-    assert repr(again.properties()) == repr(dict(content.properties()))  # the widths too
+    assert repr(again.properties()) == repr(dict(content.properties()))  # repr also compares the numeric types
     assert again.body() == content.body()
-    assert repr(again.body()) == repr(content.body())  # True is not 1, 1 is not 1.0
+    assert repr(again.body()) == repr(content.body())  # repr distinguishes True, 1 and 1.0
     assert again.envelope == data == encode(again)
 
 

@@ -1,4 +1,4 @@
-"""The short way to an envelope makes the same bytes as the long one."""
+"""The envelope encoder's fast path produces the same bytes as the general path."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from hypothesis import strategies as st
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import _encode_any, _is_common, decode, encode
 
-TEXTS = st.text(st.characters(), max_size=20)  # surrogates too
+TEXTS = st.text(st.characters(), max_size=20)  # includes surrogates
 
 
 @given(

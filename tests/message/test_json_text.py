@@ -1,4 +1,4 @@
-"""What goes as JSON text: every type that a handler can take, there and back; and what is refused, by field."""
+"""JSON bodies: round trips of every type that a handler accepts, and errors that name the invalid field."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ def test_each_read_of_received_body_returns_a_copy() -> None:
     assert isinstance(body, dict)
     body["a"].append(2)
     assert (message.body, message.text) == ({"a": [1]}, '{"a": [1]}')
-    message.correlation_id = "c"  # from here on it has a content of its own
+    message.correlation_id = "c"  # the first write makes the message copy its content
     assert (message.body, message.text) == ({"a": [1]}, '{"a": [1]}')
 
 

@@ -1,4 +1,4 @@
-"""Messages: bodies, properties and what may be written (Jakarta Messaging 3.4 to 3.11)."""
+"""Message bodies, properties and write access (Jakarta Messaging 3.4 to 3.11)."""
 
 from __future__ import annotations
 
@@ -125,14 +125,14 @@ def test_body_is_copied_on_construction_and_on_read() -> None:
 
 @pytest.mark.parametrize("given", [{"a": 1, "b": b"x"}, [1, "x"]], ids=["map", "list"])
 def test_mutating_a_read_body_does_not_change_received_message(given: Any) -> None:
-    """JM 3.10: the body is read-only; what a read gives is a plain container of the reader's own, that can be sent on."""
+    """The body is read-only. Each read returns a new plain container, which the caller can send (Jakarta Messaging 3.10)."""
     message, _ = received(given)
     read = message.body
     assert type(read) is type(given)
     assert isinstance(read, dict | list)
     read.clear()
     assert message.body == message.content.body() == given
-    message.correlation_id = "c"  # from here on it has a content of its own
+    message.correlation_id = "c"  # the first write makes the message copy its content
     assert message.body is not message.body
     assert (message.body, Message(message.body, kind=message.kind).body) == (given, given)
 
@@ -186,7 +186,7 @@ def test_body_size_is_measured_in_bytes(body: Any, size: int) -> None:
 @pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("count", [3, 0, -1])
 def test_sender_cannot_forge_the_delivery_count(count: int) -> None:
-    """IF-11, JM 3.5.9: it is among the properties where the provider counts, and never what the sender wrote."""
+    """The property holds the broker's count, or is absent if the broker does not count (IF-11, Jakarta Messaging 3.5.9)."""
     forged = PlainContent(kind=MessageKind.TEXT, body="x", properties={"JMSXDeliveryCount": 77, "a": 1})
     message = Message.received(forged, delivery_count=count)
     told = {"JMSXDeliveryCount": 3} if count == 3 else {}
@@ -211,14 +211,14 @@ CONTAINERS = {dict: MessageKind.MAP, list: MessageKind.STREAM}
 
 
 def received(body: Any, **headers: Any) -> tuple[Message, PlainContent]:
-    """A message whose dict or list is a MAP or a STREAM."""
+    """Return a received message and its content. A dict becomes a MAP body and a list becomes a STREAM body."""
     kind, body, _ = checked_body(body, CONTAINERS.get(type(body)))
     content = PlainContent(kind=kind, body=body, message_id="ID:1", destination="queue:///Q", timestamp=7.0, **headers)
     return Message.received(content, delivery_count=2), content
 
 
 def test_properties_are_writeable_when_they_were_cleared() -> None:
-    """JM 3.5.7: the headers and the body stay, and so does what others read."""
+    """Clearing the properties changes neither the headers, the body nor the shared content (Jakarta Messaging 3.5.7)."""
     message, content = received("x", properties={"a": 1}, correlation_id="c", priority=7, persistent=False)
     message.clear_properties()
     assert message.properties == {}
@@ -292,6 +292,6 @@ def test_body_that_cannot_be_decoded_can_be_cleared() -> None:
 
 
 def test_object_body_is_never_deserialised() -> None:
-    """Never deserialised: a pickle that would raise is only carried."""
+    """The body is a pickle that must not be loaded."""
     pickled = b"\x80\x04cos\nsystem\n."
     assert Message(pickled, kind=MessageKind.OBJECT).body == pickled

@@ -1,4 +1,4 @@
-"""Texts that are sent at once (`Texts`) are the messages that would be made one by one (Jakarta Messaging 3.1 section 3.4)."""
+"""A lazily built batch of text messages (`Texts`) equals the same messages built one by one."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ HEADERS = (
 
 
 def both(bodies: list[Any], **how: Any) -> tuple[Any, list[PlainContent]]:
-    """Made by `batch`, and one by one, with the same ids."""
+    """Build the messages both as a batch and one by one, with the same ids."""
     sending = SendOptions(Queue("q"), **how)
     first, second = MessageIds(), MessageIds()
     second.prefix = first.prefix

@@ -1,4 +1,4 @@
-"""A receiver in memory for the intake: it remembers what it was told and delivers on demand."""
+"""Fixtures for testing the intake with an in-memory receiver that records its calls."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from jmsclient.transport.contract import Arrival, Outcome, Receiver, Sink
 
 
 class FakeReceiver(Receiver):
-    """Delivers `supply` under demand, in the calling thread, as the embedded broker does."""
+    """Delivers messages from `supply` on the calling thread while there is demand, as the embedded broker does."""
 
     def __init__(self) -> None:
         self.sink: Sink | None = None
@@ -82,7 +82,7 @@ def receiver() -> FakeReceiver:
 
 @pytest.fixture
 def attached(receiver: FakeReceiver) -> Callable[..., Intake]:
-    """Make an intake on the receiver; it counts its rings in `wakes`."""
+    """Return a factory that creates an intake and attaches it to the fake receiver."""
 
     def make(*, window: int = 10, clock: Clock = SYSTEM_CLOCK, **settings: Any) -> Intake:
         intake = Intake(window=window, clock=clock, **{"on_arrival": lambda: None, **settings})

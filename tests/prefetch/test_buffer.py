@@ -1,4 +1,4 @@
-"""The pure buffer: order, window, refill, counters (RA-6, RA-9, RA-10, RA-26, IF-17)."""
+"""The prefetch buffer without I/O: order, window, refill and counters (RA-6, RA-9, RA-10, RA-26, IF-17)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def bodies(arrivals: Any) -> list[Any]:
 
 @pytest.mark.rule("RA-10")
 def test_buffer_requests_full_window_then_refills_at_threshold() -> None:
-    """RA-10: with 75 percent, one request each time what is left falls to that share, and it tops up."""
+    """With a refill of 75 percent, the buffer requests a full window again each time it falls to that level."""
     one = buffer(window=100)
     assert one.plan_request() == 100
     one.add([arrival(number) for number in range(100)], 0.0)
@@ -60,7 +60,7 @@ def test_refill_empty_requests_only_when_buffer_is_empty() -> None:
 
 @pytest.mark.rule("RA-9")
 def test_message_larger_than_byte_limit_still_arrives() -> None:
-    """RA-9: an empty buffer may take one of any size; the next is asked for only when it has gone."""
+    """An empty buffer accepts one message of any size, and requests the next only after that message is consumed."""
     one = buffer(window=10, window_bytes=1000)
     assert one.plan_request() == 1
     one.add([arrival(size=5000)], 0.0)
@@ -81,7 +81,7 @@ def test_request_count_adapts_to_recent_message_sizes() -> None:
 
 @pytest.mark.rule("RA-9")
 def test_large_messages_mark_earlier_demand_as_excessive() -> None:
-    """RA-9: what is granted by the size of small ones is taken back when large ones come, then asked for by their size."""
+    """Demand that was sized for small messages is withdrawn when large messages arrive, and then requested for the new size."""
     one = buffer(window=1000, window_bytes=100_000)
     one.plan_request()
     one.add([arrival(size=50)], 0.0)
@@ -107,8 +107,10 @@ def test_large_messages_mark_earlier_demand_as_excessive() -> None:
 
 @pytest.mark.rule("RA-10")
 def test_byte_total_is_not_recomputed_for_every_message() -> None:
-    """RA-9, RA-10: where the bytes decide, `mark` says how many messages have to leave before it is worth to ask again, and the
-    request is made at the same message as if each had been asked about."""
+    """If the byte limit applies, `refill_mark` postpones the next check until a request can be due.
+
+    The request is still made at the same message as with a check after every message (RA-9, RA-10).
+    """
     one = buffer(window=1000, window_bytes=8_000_000)
     one.add([arrival(size=10_000)], 0.0)
     one.queue.popleft()
@@ -128,7 +130,7 @@ def test_byte_total_is_not_recomputed_for_every_message() -> None:
 
 @pytest.mark.rule("RA-9")
 def test_remove_surplus_drops_messages_over_byte_limit() -> None:
-    """RA-9: from the first that is too much on, so that the order stays; one always fits."""
+    """The surplus starts at the first message over the limit, which preserves order. One message always fits."""
     one = buffer(window=100, window_bytes=1000)
     one.add([arrival(number, size=100) for number in range(5)], 0.0)
     assert (one.may_overflow, one.remove_surplus(5)) == (False, [])
@@ -152,7 +154,7 @@ def test_remove_surplus_drops_messages_over_byte_limit() -> None:
     refill=st.sampled_from(["empty", 1, 75, 100]),
 )
 def test_demand_never_stalls_for_any_message_sizes(sizes: list[int], steps: list[bool], window: int, refill: Any) -> None:
-    """RA-10: an application that asks only where `mark` says so still gets every message."""
+    """A caller that requests only when the buffer falls to `refill_mark` still gets every message."""
     one = buffer(window=window, window_bytes=100_000, refill=refill)
     one.plan_request()
     coming = [arrival(number, size=size) for number, size in enumerate(sizes)]
@@ -210,7 +212,6 @@ def test_put_back_keeps_the_order() -> None:
 
 
 def test_oldest_age_is_the_age_of_the_first_message() -> None:
-    """RA-26."""
     one = buffer()
     assert one.oldest_age(9.0) == 0.0
     one.add([arrival(1), arrival(2)], 10.0)
@@ -254,7 +255,7 @@ def test_granted_and_buffered_never_exceed_the_window(refill: Any, steps: list[t
 
 
 class BufferMachine(RuleBasedStateMachine):
-    """RA-26: what was fetched is always somewhere, against a model of plain lists."""
+    """Compares the buffer with a model of plain lists, and checks that the counters account for every fetched message (RA-26)."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -313,7 +314,7 @@ TestBufferMachine = BufferMachine.TestCase
 
 @pytest.mark.rule("RA-11")
 def test_older_than_returns_old_messages_with_their_ages() -> None:
-    """RA-11: by batches, with the age of each; messages that left from the middle never make another look older."""
+    """Ages are tracked per batch. Removing a message from the middle must not make another message appear older."""
     one = buffer()
     one.plan_request()
     first, second, third = [[arrival(number), arrival(number + 1)] for number in (1, 3, 5)]

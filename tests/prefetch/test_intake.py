@@ -1,4 +1,4 @@
-"""The intake on a receiver in memory: demand, taking, settling, fates (RA-5, RA-10 to RA-16, RA-26, IF-11, IF-17, IF-18)."""
+"""The intake with an in-memory receiver: demand, read ahead and settlement (RA-5, RA-10 to RA-16, RA-26, IF-11, IF-17, IF-18)."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def no_answer(*_: Any) -> None:
 
 
 def balanced(intake: Intake) -> bool:
-    """RA-26: the equation."""
+    """Return whether the counters account for every fetched message (RA-26)."""
     c = intake.counters
     return c.fetched == c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
 
@@ -56,7 +56,7 @@ def test_one_request_is_sent_per_refill_threshold(receiver: Any, attached: Attac
 
 @pytest.mark.rule("RA-9")
 def test_demand_is_withdrawn_when_messages_become_large(receiver: Any, attached: Attached) -> None:
-    """RA-9: asked for by the size of small ones; what then comes is large, so the rest is asked for by that size."""
+    """The first demand is sized for small messages. After a large message arrives, the intake requests by the new size."""
     intake = attached(window=1000, window_bytes=100_000)
     intake.start()
     receiver.put(size=50)
@@ -84,7 +84,7 @@ def test_surplus_that_cannot_be_refused_stays_buffered_unless_closed(receiver: A
     receiver.put(size=50)
     receiver.put(size=60_000)
     refused: list[list[Arrival]] = []
-    receiver.refuse = refused.append  # and answers that it cannot
+    receiver.refuse = refused.append  # returns None, which means that the receiver cannot refuse them
     wakes.clear()
     third = receiver.put(size=60_000)
     assert (refused, intake.buffered, balanced(intake)) == ([[third]], 3, True)
@@ -133,7 +133,10 @@ def test_settling_twice_counts_once(receiver: Any, attached: Attached) -> None:
 
 
 def test_trigger_counters_track_delivered_released_and_held(receiver: Any, attached: Attached) -> None:
-    """RA-26: handed over counts as delivered whatever comes after; a duplicate that is acknowledged too."""
+    """A message counts as delivered once it reaches the handler, whatever its outcome.
+
+    So does an acknowledged duplicate (RA-26).
+    """
     intake = attached(counts_unsettled=True)
     intake.start()
     for _ in range(5):
@@ -258,7 +261,7 @@ def test_drain_withdraws_demand_and_requests_window_again(receiver: Any, attache
 
 @pytest.mark.rule("IF-18")
 def test_timed_out_drain_requests_window_on_new_connection(receiver: Any) -> None:
-    """Nobody else would before the next receive, and a listener has none."""
+    """Otherwise the new connection would have no demand until the next receive, which a listener never calls."""
     kind = type(receiver)
     old, new = kind(), kind()
 
@@ -314,7 +317,7 @@ def test_zero_window_has_demand_only_after_request_one(receiver: Any, attached: 
 
 @pytest.mark.rule("RA-13")
 def test_request_one_restores_demand_after_idle_release(receiver: Any, attached: Attached) -> None:
-    """A listener missed a message for good that came after its demand had been taken back."""
+    """Otherwise a listener would never get a message that arrives after the idle release."""
     intake = attached(window=0)
     intake.start()
     intake.request_one()
@@ -335,7 +338,7 @@ def test_provider_that_cannot_drain_keeps_its_demand(receiver: Any, attached: At
 
 @pytest.mark.rule("IF-40")
 def test_interrupted_request_leaves_demand_unknown_until_drain(receiver: Any, attached: Attached) -> None:
-    """What the provider then owes is not known; a drain makes it known, and the window is asked for once."""
+    """After the interrupt, the outstanding demand is unknown. A drain resets it, and the intake requests the window once."""
     intake = attached(window=3)
     request = receiver.request
 
@@ -379,7 +382,7 @@ def test_close_by_broker_drops_kept_messages_and_calls_on_closed(receiver: Any, 
 
 @pytest.mark.rule("RA-16")
 def test_presettled_message_arriving_after_close_is_reported_discarded(receiver: Any, attached: Attached) -> None:
-    """A provider that settles what it sends has it no more."""
+    """A broker that settles messages as it sends them cannot take them back."""
     gone: list[tuple[str, Sequence[str | None]]] = []
     intake = attached(on_discard=lambda name, ids: gone.append((name, ids)))
     intake.closed(None)

@@ -1,4 +1,4 @@
-"""IF-22: nothing in our code settles a delivery without saying with which outcome."""
+"""Checks that every `settle` call in the source names its outcome (IF-22)."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = [path for folder in ("jmsclient", "backends") for path in (ROOT / folder).rglob("*.py")]
 BY_DECISION = "in_flight"
-"""A trigger gathers the arrivals that leave it with their outcomes; its `settle` hands those over and takes none."""
+"""The attribute whose `settle` takes no arguments, because a trigger has already recorded the outcome of each message there."""
 
 
 def without_an_outcome(source: str) -> list[str]:
-    """The calls that settle and name fewer than two things: what, and with which outcome."""
+    """Return the `settle` calls with fewer than two arguments (the messages and the outcome)."""
     calls = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)]
     return [
         ast.unparse(call)
@@ -29,7 +29,7 @@ def without_an_outcome(source: str) -> list[str]:
 @pytest.mark.rule("IF-22")
 def test_every_settlement_names_its_outcome() -> None:
     found = {str(path.relative_to(ROOT)): calls for path in SOURCES if (calls := without_an_outcome(path.read_text("utf-8")))}
-    assert found == {"jmsclient/trigger/state/in_flight.py": ["self.settle()"]}  # the same `settle` as BY_DECISION
+    assert found == {"jmsclient/trigger/state/in_flight.py": ["self.settle()"]}  # the exempt method, called from its own class
 
 
 @pytest.mark.rule("IF-22")

@@ -15,7 +15,7 @@ Attached = Callable[..., Intake]
 
 
 def balanced(intake: Intake) -> bool:
-    """RA-26: the equation."""
+    """Return whether the counters account for every fetched message (RA-26)."""
     c = intake.counters
     return c.fetched == c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
 
@@ -75,7 +75,7 @@ def test_idle_release_releases_messages_even_if_drain_fails(receiver: Any, attac
 @pytest.mark.rule("RA-11")
 @pytest.mark.parametrize("releasable", [True, False])
 def test_purge_discards_taken_and_releases_kept_messages_if_possible(receiver: Any, attached: Attached, releasable: bool) -> None:
-    """RA-11: a kept one is released where the provider can, else it stays; taken ones are dropped."""
+    """Taken messages are discarded. A kept message is released if the broker supports that, and otherwise stays buffered."""
     clock = ManualClock()
     intake = attached(window=4, take_on_arrival=True, clock=clock)
     intake.start()

@@ -40,7 +40,7 @@ def restrict_on_rabbitmq(broker):
 )
 def test_expired_message_is_not_retried_into_forged_origin_queue(name, expired, request):
     broker, payouts, inbox = request.getfixturevalue(name), "payouts." + secrets.token_hex(4), INBOX
-    if name.startswith("rabbitmq"):  # its rights are to exchanges
+    if name.startswith("rabbitmq"):  # RabbitMQ grants write permission on exchanges, not queues
         restrict_on_rabbitmq(broker)
         inbox = "/exchanges/inbox/any"
     sender_url = broker.url.replace(broker.user, SENDER, 1)
@@ -75,7 +75,7 @@ def test_rejected_message_is_not_trusted_as_worker_dead_letter_on_classic(classi
         link = connection._core.transport.open_session(transacted=False, deadline=None)
         _, sender = link.open_sender(Queue(inbox), None).open(
             None
-        )  # the message still says that it was sent to the dead letter queue
+        )  # the forged message keeps the dead letter queue as its destination
         sender.forward([forged], [raw.replace(genuine.encode(), forged.encode())], room_deadline=None, confirm_timeout=30)
         sink = Mock(delivered=arrivals.extend)
         receiver = link.open_receiver(ReceiverSpec(destination=Queue(inbox)), sink, None)

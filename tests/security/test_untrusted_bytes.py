@@ -1,8 +1,7 @@
-"""What another process says can be anything: who reads JSON reckons with one that is nested too deeply, and nobody waits by
-`select`.
+"""Checks that the source handles deeply nested JSON from other processes, and does not use `select.select`.
 
-`json.loads` raises RecursionError then, which is no ValueError, and has ended threads that everybody needs. `select.select` raises
-where the process has more than 1,024 files open.
+For deeply nested input, `json.loads` raises RecursionError, which is not a ValueError and could end a shared thread.
+`select.select` raises if the process has more than 1,024 open files.
 """
 
 from __future__ import annotations
@@ -13,16 +12,16 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 OWN = {
-    "jmsclient/cli/demo.py",  # the journal of its own workers
-    "jmsclient/history/sql/marks.py",  # what this library wrote into a mark
-    "jmsclient/history/sql/rows.py",  # what this library wrote into a row
-    "jmsclient/supervisor/assignment.py",  # what the parent of this process wrote
+    "jmsclient/cli/demo.py",  # reads the journal that its own workers write
+    "jmsclient/history/sql/marks.py",  # reads marks that this library wrote
+    "jmsclient/history/sql/rows.py",  # reads rows that this library wrote
+    "jmsclient/supervisor/assignment.py",  # reads data that the parent process wrote
     "jmsclient/system/polling.py",  # select on Windows, which has no poll and no limit on descriptor numbers
 }
 
 
 def calls(node: ast.AST, guarded: bool = False) -> Iterator[tuple[str, int, bool]]:
-    """Each call of a module's function, with its line, and whether a RecursionError in it is caught."""
+    """Yield the name and line of each attribute call, and whether a RecursionError from that call is caught."""
     if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
         yield ast.unparse(node.func), node.lineno, guarded
     caught = isinstance(node, ast.Try) and any("RecursionError" in ast.unparse(one.type or node) for one in node.handlers)

@@ -1,4 +1,4 @@
-"""Names, ids and text that a sender controls, without a server."""
+"""Handling of destination names, ids and text that a sender controls. These tests need no server."""
 
 import shlex
 import subprocess

@@ -1,4 +1,4 @@
-"""What the tests of selectors share: asking a selector about a message that is made on the spot."""
+"""The fixture that evaluates a selector against a message."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ Selects = Callable[..., bool]
 
 @pytest.fixture(scope="session")
 def selects() -> Selects:
-    """`selects(text, properties, **headers)`: whether the selector matches a message with these."""
+    """Return `selects(text, properties, **headers)`, which returns whether the selector matches such a message."""
 
     def ask(text: str, properties: dict[str, Any] | None = None, **headers: Any) -> bool:
         selector = compile_selector(text)

@@ -1,6 +1,6 @@
-"""The same selectors and messages through Artemis's own selector classes: equal verdicts, or a difference that is named here.
+"""Compares selector results with Artemis's selector classes. Every difference must be listed in `DIFFERENCES`.
 
-Needs a Java 17 compiler and Maven. The generator is seeded; the seed and the case are printed on failure.
+Needs a Java 17 compiler and Maven. A failure prints the random seed and the case.
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ Verdicts = Callable[[list["Case"]], list[str]]
 
 @dataclass(frozen=True, slots=True)
 class Case:
-    """One question: does this selector match a message with these properties?"""
+    """A selector and the message properties to evaluate it against."""
 
     selector: str
     properties: dict[str, Any]
 
     def line(self) -> str:
-        """As SelectorPeer.java reads it."""
+        """Return the case in the input format of SelectorPeer.java."""
         parts = [_encoded(self.selector)]
         for name, value in self.properties.items():
             if isinstance(value, bool):
@@ -47,7 +47,7 @@ class Case:
         return " ".join(parts)
 
     def ours(self) -> str:
-        """Our verdict, in the same letters."""
+        """Return jmsclient's result: T for a match, F for no match, or E for an invalid selector."""
         try:
             selector = compile_selector(self.selector)
         except InvalidSelectorError:
@@ -62,7 +62,7 @@ def _encoded(text: str) -> str:
 
 @pytest.fixture(scope="module")
 def artemis_says(java: None, tmp_path_factory: pytest.TempPathFactory) -> Verdicts:
-    """Asks Artemis's classes, compiled here, in one process a list of cases."""
+    """Compile SelectorPeer.java and return a function that evaluates a list of cases with Artemis in one process."""
     folder = tmp_path_factory.mktemp("artemis-selector")
     _run("mvn", "-q", "-B", "-f", str(JAVA / "pom.xml"), "dependency:copy-dependencies", f"-DoutputDirectory={folder / 'lib'}")
     classes = f"{folder / 'lib'}/*"
@@ -93,7 +93,7 @@ PATTERNS = (("a%", None), ("_", None), ("%", None), ("a.c", None), ("100\\%", "\
 
 
 class Maker:
-    """Conditions that grow from a seed."""
+    """Generates random selectors and properties from a seed."""
 
     def __init__(self, seed: int) -> None:
         self.chance = random.Random(seed)
@@ -143,7 +143,7 @@ class Maker:
         operator = self.chance.choice(("=", "<>"))
         kind = self.chance.choice(("number", "text", "flag"))
         if kind == "number":
-            return f"{self.number()} {operator} {self.literal()}"  # see DIFFERENCES for what may be NULL on the right
+            return f"{self.number()} {operator} {self.literal()}"  # Artemis differs if the right operand is NULL (see DIFFERENCES)
         if kind == "text":
             return f"{self.chance.choice(TEXTS)} {operator} {self.text()}"
         return f"{self.chance.choice(FLAGS)} {operator} {self.chance.choice(('TRUE', 'FALSE'))}"
@@ -188,7 +188,7 @@ NEVER_EQUAL = "a condition and a number are never equal; Artemis refuses that on
 ORDER_OF_BOOLEANS = "JM 3.8.1.1: booleans have no order"
 ESCAPED_ORDINARY = "an escape before an ordinary character, or at the end, is refused here; Artemis takes it for no match"
 NOT_IN_THE_GRAMMAR = "not in the grammar of JM 3.8.1"
-DIFFERENCES = {  # selector: (Artemis, ours, why)
+DIFFERENCES = {  # selector: (Artemis's result, jmsclient's result, reason)
     "load <> nope": ("T", "F", UNKNOWN_IS_NOT_UNEQUAL),
     "NOT (load = nope)": ("T", "F", UNKNOWN_IS_NOT_UNEQUAL),
     "city <> nope": ("T", "F", UNKNOWN_IS_NOT_UNEQUAL),

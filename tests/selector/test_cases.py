@@ -1,4 +1,4 @@
-"""The cases that brokers and clients got wrong before: names, NULL logic, LIKE, precedence."""
+"""Selector cases that brokers and clients often get wrong: identifiers, NULL logic, LIKE and precedence."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Selects = Callable[..., bool]
 
 
 class ForeignContent(Content):
-    """A message as another client sent it, with names that ours would refuse to set."""
+    """A message from another client, with property names that jmsclient would refuse to set."""
 
     message_id = None
     kind = MessageKind.MESSAGE
@@ -31,7 +31,7 @@ class ForeignContent(Content):
         return None
 
 
-# ------------------------------------------------------------------------------------------------------------------
+# -- identifiers --
 
 
 def test_hyphen_is_subtraction_not_part_of_property_name() -> None:
@@ -54,7 +54,7 @@ def test_legal_names_are_identifiers(name: str, selects: Selects) -> None:
     assert selects(f"{name} = 3", {name: 3})
 
 
-# ------------------------------------------------------------------------------------------------------------------
+# -- NULL logic --
 
 NULLS = {"t": True, "f": False, "x": 93, "z": None}
 
@@ -101,7 +101,7 @@ def test_condition_with_unknown_operand_can_still_be_true(text: str, selects: Se
     assert selects(text, NULLS)
 
 
-# ------------------------------------------------------------------------------------------------------------------
+# -- LIKE --
 
 ODD = "[ab]+(c|d)^{2}"
 
@@ -149,7 +149,7 @@ def test_like_does_not_backtrack_on_long_values(value: str, pattern: str, select
     assert time.perf_counter() - start < 0.5
 
 
-# ------------------------------------------------------------------------------------------------------------------
+# -- precedence and syntax --
 
 CITY = {"city": "Oslo", "load": 70, "unit": "kg"}
 

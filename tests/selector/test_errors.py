@@ -1,4 +1,4 @@
-"""What a refused selector says: the column, what was found, what was expected, in one line."""
+"""The error for an invalid selector gives the column, the token found and the token expected, in one line."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Selectors against a slow and obvious interpreter, on generated conditions and properties; and any text at all.
+"""Property-based tests that compare compiled selectors with a simple reference interpreter, and compile arbitrary text.
 
-The interpreter below works on trees of its own, written from Jakarta Messaging 3.1 section 3.8.1 without a look at the compiler: it
-knows nothing of closures, cuts no corners, and matches LIKE by trying everything.
+The interpreter follows Jakarta Messaging 3.1 section 3.8.1 and is independent of the compiler. It evaluates its own syntax trees
+without optimisations and matches LIKE by brute force.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ DOUBLES = st.one_of(
 TEXTS = st.text("ab%_'$\n", max_size=6)
 PROPERTIES = st.dictionaries(st.sampled_from(NAMES[:-1]), st.one_of(LONGS, DOUBLES, TEXTS, st.booleans(), st.none()))
 
-# -- trees: tuples that begin with what they are -------------------------------------------------------------------------
+# -- syntax trees: tuples whose first element is the node type --
 
 IDENTIFIERS = st.tuples(st.just("name"), st.sampled_from(NAMES))
 NUMBERS = st.tuples(st.just("literal"), st.one_of(LONGS, DOUBLES))
@@ -38,12 +38,13 @@ ARITHMETIC = st.recursive(
     max_leaves=5,
 )
 TEXT_LITERALS = st.tuples(st.just("literal"), TEXTS)
-FLAGS = st.one_of(IDENTIFIERS, st.tuples(st.just("literal"), st.booleans()))  # a condition is compared with nothing else
+# Booleans are compared only with booleans and identifiers.
+FLAGS = st.one_of(IDENTIFIERS, st.tuples(st.just("literal"), st.booleans()))
 NEGATED = st.booleans()
 
 
 def patterns() -> st.SearchStrategy[tuple[str, str | None]]:
-    """A pattern and its escape character, with no escape where none may be."""
+    """Generate valid pairs of a LIKE pattern and its escape character."""
     plain = st.tuples(st.text("ab%_'\n", max_size=8), st.sampled_from([None, "$"]))
     escaped = st.lists(st.sampled_from(["a", "b", "%", "_", "$%", "$_", "$$"]), max_size=6).map(lambda parts: ("".join(parts), "$"))
     return st.one_of(plain, escaped)
@@ -69,7 +70,7 @@ CONDITIONS = st.recursive(
     ),
     max_leaves=8,
 )
-# -- a tree as text ------------------------------------------------------------------------------------------------------
+# -- rendering a tree as text --
 
 
 def quoted(text: str) -> str:
@@ -77,7 +78,7 @@ def quoted(text: str) -> str:
 
 
 def written(tree: Any) -> str:
-    """The tree as a selector, with more parentheses than it needs."""
+    """Return the tree as a fully parenthesised selector."""
     what = tree[0]
     negated = " NOT" if tree[-1] is True and what in ("between", "in", "like") else ""
     if what == "name":
@@ -102,7 +103,7 @@ def written(tree: Any) -> str:
     return f"({written(tree[1])}) {what.upper()} ({written(tree[2])})"
 
 
-# -- a tree's worth ------------------------------------------------------------------------------------------------------
+# -- evaluating a tree --
 
 
 def is_number(value: Any) -> bool:
@@ -143,7 +144,7 @@ def compared(symbol: str, left: Any, right: Any) -> bool | None:
 
 
 def alike(value: str, pattern: str, escape: str | None) -> bool:
-    """LIKE by trying everything."""
+    """Return whether the value matches the LIKE pattern, by brute force."""
     if not pattern:
         return not value
     if pattern[0] == escape:
@@ -172,7 +173,7 @@ def as_condition(value: Any) -> bool | None:
 
 
 def worth(tree: Any, properties: dict[str, Any]) -> Any:
-    """What a tree is worth: a value, or True, False or None."""
+    """Evaluate the tree to a value, or to True, False or None (unknown)."""
     what = tree[0]
     if what == "name":
         return properties.get(tree[1])
@@ -244,7 +245,7 @@ def test_arbitrary_text_is_refused_or_evaluates_without_error(text: str) -> None
 
 @pytest.mark.parametrize("special", ["a LIKE '%'", "a = 1", "a BETWEEN 1 AND 2"])
 def test_reference_interpreter_yields_true_false_and_unknown(special: str) -> None:
-    """A guard of the guard: the values above make each of these true, false and unknown."""
+    """Check the reference interpreter itself: each condition must be able to yield all three results."""
     trees = {
         "a LIKE '%'": ("like", ("name", "a"), ("%", None), False),
         "a = 1": ("=", ("name", "a"), ("literal", 1)),

@@ -1,4 +1,4 @@
-"""What the parts of a selector are worth: literals, Java arithmetic, comparison of types, header fields (JM 3.8.1.1, 3.8.1.2)."""
+"""Selector evaluation: literals, Java arithmetic, comparisons between types, and headers (Jakarta Messaging 3.8.1.1, 3.8.1.2)."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ def test_literal_equals_only_its_exact_value(literal: str, value: Any, selects: 
         ("9007199254740993 <> a", {"a": 9007199254740992}),
         ("a * 10 > 1.7E308", {"a": 1.7e308}),
         ("a <> a", {"a": float("nan")}),
-        ("a > 1E300", {"a": 10**400}),  # no JMS value, yet never an exception
+        ("a > 1E300", {"a": 10**400}),  # out of range for JMS, but must not raise
         ("2147483647 + 1 = 2147483648", {}),  # an exact literal is a long
     ],
 )
@@ -131,7 +131,7 @@ def test_comparison_of_unlike_types_is_false_not_unknown(comparison: str, select
         ("s IN ('4', '5')", True),
         ("s NOT IN ('4', '5')", False),
         ("n IN ('5')", False),
-        ("n NOT IN ('5')", False),  # unknown, as its opposite is
+        ("n NOT IN ('5')", False),  # unknown, like IN
         ("NOT (n IN ('5'))", False),
         ("n NOT LIKE '5'", True),
         ("n BETWEEN 5 AND 5", True),
@@ -146,7 +146,7 @@ def test_operators_respect_operand_types(text: str, expected: bool, selects: Sel
 
 
 class Size(enum.IntEnum):
-    """A number with a type of its own, as protocol libraries make them."""
+    """An int subclass, such as protocol libraries return."""
 
     LARGE = 3
 

@@ -27,7 +27,7 @@ on_both_loops = pytest.mark.parametrize("runner", ["asyncio", "uvloop"], indirec
 
 @contextmanager
 def holding(store: Path) -> Iterator[tuple[str, subprocess.Popen[bytes]]]:
-    """Another process that holds a store, and the URL that attaches to it."""
+    """Start a process that owns the store, and yield the URL that attaches to it together with the process."""
     url = f"embedded:held-{secrets.token_hex(4)}?store={store}"
     with subprocess.Popen([sys.executable, "-c", HOLDER, url], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
         try:
@@ -50,7 +50,7 @@ async def cancel(task: asyncio.Task[Any]) -> None:
 
 
 async def left_on(connection: aio.Connection, queue: str, at_least: int = 0) -> list[tuple[Any, int]]:
-    """Body and delivery count of all that another consumer gets; `at_least` so many are waited for."""
+    """Consume the queue and return the body and delivery count of each message. Wait for the first `at_least` messages."""
     async with connection.create_session() as session, session.create_consumer(queue) as consumer:
         found: list[tuple[Any, int]] = []
         while message := await consumer.receive(TIMEOUT if len(found) < at_least else 0):

@@ -1,4 +1,4 @@
-"""Simulates macOS on Linux: our code for it runs against Linux's SQLite and psutil, and `sysctl` is replaced."""
+"""Simulates macOS on Linux: the macOS code paths run against Linux's SQLite and psutil, with a fake `sysctl`."""
 
 import subprocess
 import sys

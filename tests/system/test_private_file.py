@@ -1,4 +1,4 @@
-"""Files that hold messages are their user's only, from their first byte; what is open already is told of once."""
+"""Files that hold messages are created with mode 600. An existing world-readable file causes one warning."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def store(file: Path) -> Callable[[], None]:
     session.create_producer("queue:///q").send("a")
     consumer = session.create_consumer("queue:///q")
     connection.start()
-    assert consumer.receive(30.0) is not None  # so that there is a hand-over journal
+    assert consumer.receive(30.0) is not None  # creates the delivery journal
     return connection.close
 
 
@@ -45,7 +45,7 @@ KINDS = [store, history, journal]
 
 @pytest.fixture
 def open_to_all() -> Iterator[None]:
-    """What a process makes without a thought can be read and written by everybody."""
+    """Clear the umask, so that new files are readable and writable by all users by default."""
     before = os.umask(0)
     yield
     os.umask(before)
@@ -71,19 +71,19 @@ def test_world_readable_file_keeps_its_mode_and_warns_once(tmp_path: Path, kind:
     for _ in range(2):
         kind(file)()
     assert stat.S_IMODE(file.stat().st_mode) == 0o664
-    file.chmod(0o660)  # a group shares it
+    file.chmod(0o660)  # group access causes no warning
     kind(file)()
     unsubscribe()
     (told,) = [event for event in events if event.name == "file_open_to_all"]
     assert "mode 664" in told.text
     command = told.text.partition("restrict it with: ")[2].partition(" (if")[0]
-    subprocess.run(command, shell=True, check=True)  # as it is copied
+    subprocess.run(command, shell=True, check=True)  # run the suggested command exactly as a user would paste it
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
 @pytest.mark.parametrize("beside", [".lock", ".handed-over", ".handed-over.new"])
 def test_symlinks_next_to_store_are_not_followed(tmp_path: Path, beside: str) -> None:
-    """Who may write to the directory must not have a file of ours written over."""
+    """A user who can write to the directory must not be able to make the store overwrite another file."""
     precious = tmp_path / "precious"
     precious.write_text("not to be touched")
     file = tmp_path / "shop.db"

@@ -1,4 +1,4 @@
-"""Who listens at a private socket neither dies nor spins, however few descriptors there are and however many."""
+"""A private socket's listener neither fails nor busy-loops when the process has very many file descriptors or none left."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def listen(path: Path) -> Iterator[Callable[..., list[Exception]]]:
-    """Have a thread answer each who comes; returns the troubles that it tells of."""
+    """Return a function that starts a listener thread and returns the list of errors that the listener reports."""
     running: list[tuple[PrivateListener, threading.Thread]] = []
 
     def listen(ears: Callable[[socket.socket], Any] = lambda ears: ears) -> list[Exception]:
@@ -77,7 +77,7 @@ def test_listener_works_with_more_than_1024_open_files(path: Path, listen: Calla
 
 
 class NoDescriptors:
-    """The ears of a process that has no descriptor left, the first few times."""
+    """Wraps an acceptor so that its first `times` accepts fail with EMFILE."""
 
     def __init__(self, ears: socket.socket, times: int) -> None:
         self._ears, self._times = ears, times
@@ -107,24 +107,24 @@ def test_listener_backs_off_and_reports_once_when_out_of_descriptors(
     troubles = listen(lambda ears: NoDescriptors(ears, 3))
     assert ask(path) == b"here"
     assert len(troubles) == 1
-    assert waits[:7] == [(None, 2), (0.01, 1)] * 3 + [(None, 2)]  # in the pause only a stop is listened to
+    assert waits[:7] == [(None, 2), (0.01, 1)] * 3 + [(None, 2)]  # during the delay, the listener polls only its stop socket
 
 
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns of a fork beside threads
 def test_forked_child_does_not_keep_parents_socket_listening(path: Path) -> None:
-    """Else a worker that was killed could not be started again while a process of its handlers' lives."""
+    """Otherwise a killed worker could not restart while a child process of one of its handlers is alive."""
     listener = PrivateListener(path, 8, lambda _: None)
     ours, childs = socket.socketpair()
     child = os.fork()
     if not child:
         ours.close()
         childs.send(b"I live")
-        childs.recv(1)  # until the parent has looked
+        childs.recv(1)  # wait until the parent has finished its check
         os._exit(0)
     childs.close()
     with ours:
         assert ours.recv(6) == b"I live"
-        listener.disown()  # as the end of the process does
+        listener.disown()  # simulates the exit of the parent process
         with pytest.raises(ConnectionRefusedError):
             connect_privately(path, TIMEOUT)
     assert os.waitpid(child, 0)[1] == 0
@@ -141,7 +141,7 @@ def test_socket_of_another_user_is_not_trusted(
 
 
 class Someone:
-    """What the system says of a listener that is neither this user nor root."""
+    """Fake peer credentials of a listener that runs as neither this user nor root."""
 
     size = unix_sockets._CREDENTIALS.size
 

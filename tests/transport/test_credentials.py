@@ -1,4 +1,4 @@
-"""Passwords are fetched again at each reconnect, and a reconnect that keeps failing says why."""
+"""Passwords are fetched again at each reconnect, and repeated reconnect failures are logged with their reason."""
 
 import asyncio
 import threading

@@ -1,4 +1,4 @@
-"""URLs of one place and of several: `failover:(url,url)?parameters`."""
+"""Parsing of `failover:(url,url)?parameters` and of the reconnect parameters."""
 
 from __future__ import annotations
 
@@ -87,5 +87,5 @@ def test_delays_double_up_to_maximum_with_jitter() -> None:
 
 
 def test_default_policy_retries_for_up_to_an_hour() -> None:
-    """TR-54: the outage that a history is kept for."""
+    """One hour is the outage that the history's retention is designed to cover (TR-54)."""
     assert 1700 < sum(ReconnectPolicy().delays(lambda: 0.0)) < sum(ReconnectPolicy().delays(lambda: 1.0)) < 3700

@@ -1,4 +1,4 @@
-"""URLs taken apart, backends found, and no secret in any text."""
+"""URL parsing and backend lookup. No error or repr reveals a secret."""
 
 from __future__ import annotations
 
