@@ -29,20 +29,20 @@ def backend() -> Iterator[ScriptedBackend]:
 @pytest.fixture
 def events() -> Iterator[list[Event]]:
     """Collect all events that are emitted during the test, in order."""
-    heard: list[Event] = []
-    unsubscribe = subscribe(heard.append)
-    yield heard
+    captured: list[Event] = []
+    unsubscribe = subscribe(captured.append)
+    yield captured
     unsubscribe()
 
 
 @pytest.fixture
-def when() -> Callable[[Callable[[], Any], Callable[[], Any]], None]:
+def call_when() -> Callable[[Callable[[], Any], Callable[[], Any]], None]:
     """Return a function that runs `call` on another thread as soon as `condition` is true."""
 
-    def when(condition: Callable[[], Any], call: Callable[[], Any]) -> None:
+    def call_when(condition: Callable[[], Any], call: Callable[[], Any]) -> None:
         threading.Thread(target=lambda: (wait_until(condition), call()), daemon=True).start()
 
-    return when
+    return call_when
 
 
 @pytest.fixture
@@ -51,22 +51,22 @@ def clock() -> ManualClock:
 
 
 @pytest.fixture
-def by_hand(clock: ManualClock) -> Callable[[Worker], Worker]:
+def with_manual_clock(clock: ManualClock) -> Callable[[Worker], Worker]:
     """Return a function that makes a worker use the manual clock. The worker must not have started yet."""
 
-    def by_hand(worker: Worker) -> Worker:
+    def with_manual_clock(worker: Worker) -> Worker:
         config_of(worker).clock = clock
         return worker
 
-    return by_hand
+    return with_manual_clock
 
 
-class Leased(MemoryHistory):
+class RenewalCountingHistory(MemoryHistory):
     """An in-memory history whose leases expire on the manual clock. It counts lease renewals."""
 
     def __init__(self, clock: ManualClock) -> None:
         super().__init__(clock=clock)
-        self._by_hand = clock
+        self._manual_clock = clock
         self._renewals = 0
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
@@ -74,7 +74,7 @@ class Leased(MemoryHistory):
         self._renewals += sum(isinstance(command, Renew) for command in commands)
         return replies
 
-    def outlast(self, lease: float) -> None:
+    def advance_past_lease(self, lease: float) -> None:
         """Advance the clock by more than twice `lease`, in four steps, and wait for a renewal after each step.
 
         The worker renews a lease after a third of its duration, measured from the reply to the claim. That reply may arrive
@@ -83,29 +83,29 @@ class Leased(MemoryHistory):
         for _ in range(4):
             before = self._renewals
             for _ in range(3):
-                self._by_hand.advance(lease * 0.2)
+                self._manual_clock.advance(lease * 0.2)
             wait_until(lambda: self._renewals > before)  # noqa: B023  # the lambda is called within this iteration
 
 
 @pytest.fixture
-def leased(clock: ManualClock) -> Leased:
-    return Leased(clock)
+def lease_history(clock: ManualClock) -> RenewalCountingHistory:
+    return RenewalCountingHistory(clock)
 
 
-class Switchable(DocumentHistory):
+class SwitchableHistory(DocumentHistory):
     """A history that raises `HistoryUnavailableError` for commands of the type `failing_command`."""
 
     def __init__(self, inner: DocumentHistory) -> None:
         self.inner = inner
-        self.off: type[Command] | None = None
+        self.failing_command: type[Command] | None = None
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
-        if self.off is not None and any(isinstance(command, self.off) for command in commands):
+        if self.failing_command is not None and any(isinstance(command, self.failing_command) for command in commands):
             raise HistoryUnavailableError("switched off")
         return self.inner.exchange(commands)
 
     def lookup_many(self, trigger: str, ids: Any) -> Any:
-        if self.off is not None:
+        if self.failing_command is not None:
             raise HistoryUnavailableError("switched off")
         return self.inner.lookup_many(trigger, ids)
 
@@ -113,7 +113,7 @@ class Switchable(DocumentHistory):
         return self.inner.in_doubt(trigger)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> Any:
-        if self.off is not None:
+        if self.failing_command is not None:
             raise HistoryUnavailableError("switched off")
         return self.inner.decided(trigger, limit=limit)
 
@@ -128,5 +128,5 @@ class Switchable(DocumentHistory):
 
 
 @pytest.fixture
-def switchable() -> type[Switchable]:
-    return Switchable
+def switchable() -> type[SwitchableHistory]:
+    return SwitchableHistory

@@ -22,21 +22,21 @@ from jmsclient.options import TriggerOptions
 
 FOLDER = Path(sys.argv[1])
 BODIES = ["return", "raise", "exit"]
-WARM = "warm"
+WARM_UP = "warm"
 """The body of warm-up messages. The handler returns immediately for them, so that the trigger switches to inline mode."""
 done: list[str] = []
 """The bodies whose handlers have finished in this process, or are about to finish."""
-NOTES = 50
+LOG_FD = 50
 """The file descriptor of the scenario's log."""
 
 
-def note(text: str) -> None:
-    os.write(NOTES, f"{text}\n".encode())
+def log(text: str) -> None:
+    os.write(LOG_FD, f"{text}\n".encode())
 
 
 def fork(body: str) -> bool:
     """Fork, and return True in the child. The parent waits for the child and logs its exit code."""
-    note(f"ran {body}")
+    log(f"ran {body}")
     child = os.fork()
     if not child:
         if body == "raise":
@@ -44,13 +44,13 @@ def fork(body: str) -> bool:
         if body == "exit":
             sys.exit(7)
         return True
-    note(f"{body} {os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])}")
+    log(f"{body} {os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])}")
     done.append(body)
     return False
 
 
 def plain(body: str) -> None:
-    if body != WARM:
+    if body != WARM_UP:
         fork(body)
 
 
@@ -79,18 +79,18 @@ async def asynchronous(body: str, delivery: Delivery) -> None:
 async def awaiting(body: str) -> None:
     if fork(body):
         await asyncio.sleep(0)  # yield to the event loop, which also holds the other handlers
-        note("went on in the child")
+        log("went on in the child")
 
 
 def pooled(body: str) -> None:
-    note(f"ran {body}")
+    log(f"ran {body}")
     context = multiprocessing.get_context("fork")
     with context.Pool(2) as pool:
         assert pool.map(abs, [-1, -2]) == [1, 2]
     process = context.Process(target=sys.exit, args=(len(body),))
     process.start()
     process.join()
-    note(f"{body} {process.exitcode}")
+    log(f"{body} {process.exitcode}")
     done.append(body)
 
 
@@ -122,7 +122,7 @@ def nothing(body: str) -> None:
     """Do nothing. In these scenarios the resolver or the activation function forks."""
 
 
-PLACES: dict[str, tuple[Callable[..., Any], dict[str, Any]]] = {
+SCENARIOS: dict[str, tuple[Callable[..., Any], dict[str, Any]]] = {
     "inline": (plain, {}),
     "threads": (plain, {"concurrency": 3}),
     "quick": (plain, {"concurrency": 3}),
@@ -140,16 +140,16 @@ PLACES: dict[str, tuple[Callable[..., Any], dict[str, Any]]] = {
 }
 
 
-def work(place: str, url: str) -> None:
-    history = None if place == "resolver" else f"sqlite:{FOLDER / place}.history"
+def work(scenario: str, url: str) -> None:
+    history = None if scenario == "resolver" else f"sqlite:{FOLDER / scenario}.history"
     worker = Worker(url, history=history, name="forks")
-    if place == "activation":
+    if scenario == "activation":
         worker.join(["queue:///q", "queue:///r"], "xor", activation=activation, name="join")(nothing)
     else:
-        function, settings = PLACES[place]
+        function, settings = SCENARIOS[scenario]
         worker.trigger("queue:///q", **settings)(function)
     with worker:
-        wait(2 * len(BODIES) if place == "monitor" else len(BODIES))
+        wait(2 * len(BODIES) if scenario == "monitor" else len(BODIES))
 
 
 def listen(url: str) -> None:
@@ -163,31 +163,31 @@ def wait(number: int) -> None:
         time.sleep(0.01)
 
 
-def left(url: str, queue: str) -> list[str]:
+def remaining_bodies(url: str, queue: str) -> list[str]:
     with jmsclient.connect(url) as connection, connection.create_session() as session:
         return sorted(str(message.body) for message in session.create_browser(queue))
 
 
-def run(place: str) -> None:
-    url = f"embedded:?store={FOLDER / place}.db"
+def run(scenario: str) -> None:
+    url = f"embedded:?store={FOLDER / scenario}.db"
     with jmsclient.connect(url) as connection, connection.create_session(AcknowledgeMode.CLIENT) as session:
-        session.create_producer("queue:///q").send_many([WARM] * 500 * (place == "quick") + BODIES)
-        if place == "resolver":  # the resolver is called only for redelivered messages
+        session.create_producer("queue:///q").send_many([WARM_UP] * 500 * (scenario == "quick") + BODIES)
+        if scenario == "resolver":  # the resolver is called only for redelivered messages
             consumer = session.create_consumer("queue:///q")
             assert all(consumer.receive(30.0) for _ in BODIES)
             session.recover()
-    if place == "listener":
+    if scenario == "listener":
         listen(url)
     else:
-        work(place, url)
-    note(f"left {left(url, 'queue:///q')}")
-    note(f"sent {left(url, 'queue:///sent')}")
+        work(scenario, url)
+    log(f"left {remaining_bodies(url, 'queue:///q')}")
+    log(f"sent {remaining_bodies(url, 'queue:///sent')}")
 
 
-for place in (*PLACES, "activation", "listener"):
+for scenario in (*SCENARIOS, "activation", "listener"):
     done.clear()
-    for name, descriptor in ((place, NOTES), (f"{place}.err", 2)):
+    for name, descriptor in ((scenario, LOG_FD), (f"{scenario}.err", 2)):
         opened = os.open(FOLDER / name, os.O_WRONLY | os.O_APPEND | os.O_CREAT)
         os.dup2(opened, descriptor)
         os.close(opened)
-    run(place)
+    run(scenario)

@@ -138,22 +138,22 @@ def declare(worker: Worker, effects: str, trigger: str, step: str) -> None:
     )({"retries": retries, "transacted": transacted}.get(MODE, plain))
 
 
-def main(store: str, history_url: str, effects: str, trigger: str, step: str, patience: str = "30") -> None:
+def main(store: str, history_url: str, effects: str, trigger: str, step: str, timeout: str = "30") -> None:
     history = DyingHistory(open_history(history_url), step)
     options = WorkerOptions(journal=Path(store).with_name("journal.jsonl"))
     worker = Worker(f"embedded:kill?store={store}", history=history, options=options)
     declare(worker, effects, trigger, step)
     with worker:
         counters = worker.triggers[trigger]
-        end = time.monotonic() + float(patience)
-        while time.monotonic() < end and (step == "work" or not ended(counters.counters)):
+        end = time.monotonic() + float(timeout)
+        while time.monotonic() < end and (step == "work" or not is_finished(counters.counters)):
             time.sleep(0.02)
         time.sleep(0.2)  # give unexpected further deliveries time to show up in the counters
         result = counters.counters
     print(json.dumps(result))
 
 
-def ended(counters: dict[str, float]) -> bool:
+def is_finished(counters: dict[str, float]) -> bool:
     """Return whether the message, or the whole set of a join, has reached a final state."""
     if MODE == "joins":  # two members plus their set, and one member may be a duplicate from the previous run
         return counters["completed"] + counters["duplicate"] > 2

@@ -32,23 +32,23 @@ Q, OUT, ERRORS = "queue:///orders", "queue:///invoices", "queue:///errors"
 T = "book"
 RUNS = int(os.environ.get("JMSCLIENT_TEST_RANDOM_RUNS") or tries(8))
 SECONDS = 1.0
-ByHand = Callable[[Worker], Worker]
+WithManualClock = Callable[[Worker], Worker]
 DECIDED_DUPLICATE = ("decided: duplicate", "resolver: duplicate")
 
 
-class Unreliable(MemoryHistory):
+class UnreliableHistory(MemoryHistory):
     """A history that is unavailable while `is_down` is true, and otherwise loses the fraction `losing` of its replies.
 
     It outlives the test's workers, so it counts as durable.
     """
 
     durable = True
-    off = False
+    is_down = False
     losing = 0.0
     random = random.Random()
 
     def _check(self) -> None:
-        if self.off:
+        if self.is_down:
             raise HistoryUnavailableError("switched off")
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
@@ -67,55 +67,55 @@ class Unreliable(MemoryHistory):
         return super().decided(trigger, limit=limit)
 
 
-class Run:
+class RandomRun:
     """A trigger with random settings, its handler and resolver, and the outcome of each message."""
 
-    def __init__(self, seed: int, clock: ManualClock, by_hand: ByHand) -> None:
-        self.random = draw = random.Random(seed)
-        self._of_handlers = random.Random(seed + 1)
+    def __init__(self, seed: int, clock: ManualClock, with_manual_clock: WithManualClock) -> None:
+        self.random = rng = random.Random(seed)
+        self._handler_random = random.Random(seed + 1)
         self._lock = threading.Lock()
-        self._by_hand = by_hand
-        self.history = Unreliable(clock=clock)
+        self._with_manual_clock = with_manual_clock
+        self.history = UnreliableHistory(clock=clock)
         self.history.random = random.Random(seed + 2)
         self.capabilities = replace(
-            DEFAULT_CAPABILITIES, delayed_release=draw.random() < 0.3, hold_limit=draw.choice((None, None, 20.0))
+            DEFAULT_CAPABILITIES, delayed_release=rng.random() < 0.3, hold_limit=rng.choice((None, None, 20.0))
         )
-        batch = draw.choice((1, 1, 1, 3))
-        self.transacted = draw.random() < 0.3
+        batch = rng.choice((1, 1, 1, 3))
+        self.transacted = rng.random() < 0.3
         self.settings: dict[str, Any] = {
-            "concurrency": draw.choice((1, 1, 2, 4)),
+            "concurrency": rng.choice((1, 1, 2, 4)),
             "batch": batch,
-            "micro_batch": 1 if self.transacted or batch > 1 else draw.choice((1, 1, 3)),
+            "micro_batch": 1 if self.transacted or batch > 1 else rng.choice((1, 1, 3)),
             "transacted": self.transacted,
-            "on_error": draw.choice(("dead_letter", "redeliver", "acknowledge")),
-            "retry": Retry(draw.choice((0, 1, 2)), factor=1),
-            "on_retry_failure": draw.choice(("throw", "throw", "suspend")),
+            "on_error": rng.choice(("dead_letter", "redeliver", "acknowledge")),
+            "retry": Retry(rng.choice((0, 1, 2)), factor=1),
+            "on_retry_failure": rng.choice(("throw", "throw", "suspend")),
             "lease": 30.0,
-            "prefetch": draw.choice((None, 1, 3, 20)),
-            "history_unavailable": draw.choice(("suspend", "suspend", "in_doubt")),
+            "prefetch": rng.choice((None, 1, 3, 20)),
+            "history_unavailable": rng.choice(("suspend", "suspend", "in_doubt")),
             "error_destination": ERRORS,
-            "resolver": self.resolve if draw.random() < 0.5 else None,
-            "order_by": "customer" if draw.random() < 0.3 and not self.transacted else None,
+            "resolver": self.resolve if rng.random() < 0.5 else None,
+            "order_by": "customer" if rng.random() < 0.3 and not self.transacted else None,
         }
-        self.is_async = draw.random() < 0.3
-        self.failover = draw.random() < 0.5
+        self.is_async = rng.random() < 0.3
+        self.failover = rng.random() < 0.5
         self.url = ""
-        self.calm = False
+        self.faults_stopped = False
         self.ids: list[str] = []
         self.done: Counter[str] = Counter()
-        self.said_new: Counter[str] = Counter()
+        self.decided_new: Counter[str] = Counter()
 
     # -- the application -------------------------------------------------------------------------------------------------
 
-    def _drawn(self) -> float:
+    def _next_random(self) -> float:
         with self._lock:
-            return self._of_handlers.random()
+            return self._handler_random.random()
 
     def handle(self, deliveries: list[Delivery]) -> None:
-        if not self.calm:
-            if self._drawn() < 0.15:
+        if not self.faults_stopped:
+            if self._next_random() < 0.15:
                 time.sleep(0.005)
-            outcome = self._drawn()
+            outcome = self._next_random()
             if outcome < 0.12:
                 raise TransientError("later", retry_after=0.5 if outcome < 0.05 else None)
             if outcome < 0.2:
@@ -128,22 +128,22 @@ class Run:
                 self.done[id_] += 1
 
     def resolve(self, request: Any) -> Any:
-        answer = self._drawn()
+        answer = self._next_random()
         if answer < 0.2:
             raise TransientError("later") if answer < 0.1 else ValueError("never")
         if answer < 0.5:
-            self.said_new[request.id] += 1
+            self.decided_new[request.id] += 1
             return Status.NEW
         return Status.DUPLICATE if answer < 0.75 else Status.IN_DOUBT
 
     def worker(self) -> Worker:
-        def one(delivery: Delivery) -> None:
+        def single(delivery: Delivery) -> None:
             self.handle([delivery])
 
         def many(deliveries: list[Delivery]) -> None:
             self.handle(deliveries)
 
-        async def one_async(delivery: Delivery) -> None:
+        async def single_async(delivery: Delivery) -> None:
             await asyncio.sleep(0)
             self.handle([delivery])
 
@@ -152,8 +152,8 @@ class Run:
             self.handle(deliveries)
 
         batch = self.settings["batch"] > 1
-        handler: Any = (many_async if batch else one_async) if self.is_async else (many if batch else one)
-        worker = self._by_hand(Worker(self.url, history=self.history))
+        handler: Any = (many_async if batch else single_async) if self.is_async else (many if batch else single)
+        worker = self._with_manual_clock(Worker(self.url, history=self.history))
         worker.trigger(Q, name=T, **self.settings)(handler)
         worker.start()
         return worker
@@ -172,63 +172,63 @@ class Run:
     def decide(self) -> None:
         for parked in self.history.in_doubt(T)[:2]:
             status = self.random.choice((Status.NEW, Status.DUPLICATE))
-            self.said_new[parked.id] += status is Status.NEW
+            self.decided_new[parked.id] += status is Status.NEW
             self.history.decide(T, parked.id, status, "ada", source=parked.source)
 
     def disturb(self, backend: ScriptedBackend, worker: Worker, clock: ManualClock) -> Worker:
         """Apply one random action and return the current worker, which is new after a restart."""
-        draw, what = self.random, self.random.random()
+        rng, roll = self.random, self.random.random()
         trigger = worker.triggers[T]
-        if what < 0.4 or not self.ids:
+        if roll < 0.4 or not self.ids:
             self.deliver_new(backend)
-        elif what < 0.6:
+        elif roll < 0.6:
             self.deliver_copies(backend)
-        elif what < 0.65:
-            self.history.off = not self.history.off
-        elif what < 0.68:
-            self.history.losing = draw.choice((0.0, 0.0, 0.3))
-        elif what < 0.73:
-            draw.choice((trigger.suspend, trigger.resume, trigger.resume))()
-        elif what < 0.77:
-            trigger.disable(grace=draw.choice((0.0, 0.01, 1.0)))
-        elif what < 0.83:
+        elif roll < 0.65:
+            self.history.is_down = not self.history.is_down
+        elif roll < 0.68:
+            self.history.losing = rng.choice((0.0, 0.0, 0.3))
+        elif roll < 0.73:
+            rng.choice((trigger.suspend, trigger.resume, trigger.resume))()
+        elif roll < 0.77:
+            trigger.disable(grace=rng.choice((0.0, 0.01, 1.0)))
+        elif roll < 0.83:
             trigger.enable()
-        elif what < 0.86 and self.failover:
-            draw.choice((backend.lose_link, backend.close_receivers))()
-        elif what < 0.90:
-            worker.stop(draw.choice((0.0, 0.05, 5.0)))
+        elif roll < 0.86 and self.failover:
+            rng.choice((backend.lose_link, backend.close_receivers))()
+        elif roll < 0.90:
+            worker.stop(rng.choice((0.0, 0.05, 5.0)))
             return self.worker()
-        elif what < 0.93:
+        elif roll < 0.93:
             self.decide()
         else:
-            clock.advance(draw.choice((0.5, 2.0, 6.0)))
+            clock.advance(rng.choice((0.5, 2.0, 6.0)))
         return worker
 
     # -- final checks ----------------------------------------------------------------------------------------------------
 
-    def faults(self, backend: ScriptedBackend) -> list[str]:
+    def find_violations(self, backend: ScriptedBackend) -> list[str]:
         """Return a description of each violated guarantee. All messages must be settled first."""
         done = Counter(str(content.properties()["uuid"]) for content in backend.waiting(OUT)) if self.transacted else self.done
         dead = {letter.properties()["uuid"] for letter in backend.waiting(ERRORS)}
         parked = {parked_message.id for parked_message in self.history.in_doubt(T)}
-        found = []
+        violations = []
         for id_ in self.ids:
             entry = self.history.lookup(T, id_, source="uuid")
-            if done[id_] > 1 + self.said_new[id_]:
-                found.append(f"{id_} was done {done[id_]} times, though New was said {self.said_new[id_]} times: {entry}")
+            if done[id_] > 1 + self.decided_new[id_]:
+                violations.append(f"{id_} was done {done[id_]} times, though New was said {self.decided_new[id_]} times: {entry}")
             if entry is None:
-                found.append(f"{id_} is not known: done {done[id_]} times")
+                violations.append(f"{id_} is not known: done {done[id_]} times")
             elif entry.state is State.COMPLETED:
                 settled = (
                     done[id_] or id_ in dead or entry.outcome in DECIDED_DUPLICATE or self.settings["on_error"] == "acknowledge"
                 )
-                found += [] if settled else [f"{id_} is completed, and nothing was done: {entry}"]
+                violations += [] if settled else [f"{id_} is completed, and nothing was done: {entry}"]
             elif entry.state is State.PROCESSING and self.transacted and done[id_] == 1:
                 pass  # committed but not recorded as completed, so a later copy would be In Doubt
             # A run of a message decided as New may have been interrupted, and becomes In Doubt again.
             elif id_ not in parked and entry.decision != "new":
-                found.append(f"{id_} is lost: {entry}")
-        return found
+                violations.append(f"{id_} is lost: {entry}")
+        return violations
 
 
 def message(uuid: str) -> Message:
@@ -236,12 +236,12 @@ def message(uuid: str) -> Message:
 
 
 @contextmanager
-def passing(clock: ManualClock) -> Iterator[None]:
+def running_clock(clock: ManualClock) -> Iterator[None]:
     """Advance the manual clock in the background at about twenty times real speed."""
-    over = threading.Event()
+    stopped = threading.Event()
 
     def tick() -> None:
-        while not over.wait(0.001):
+        while not stopped.wait(0.001):
             clock.advance(0.02)
 
     thread = threading.Thread(target=tick)
@@ -249,14 +249,16 @@ def passing(clock: ManualClock) -> Iterator[None]:
     try:
         yield
     finally:
-        over.set()
+        stopped.set()
         thread.join()
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_message_runs_once_or_is_in_doubt_despite_random_faults(clock: ManualClock, by_hand: ByHand, seed: int) -> None:
-    run = Run(seed, clock, by_hand)
-    with ScriptedBackend(run.capabilities) as backend, passing(clock):
+def test_message_runs_once_or_is_in_doubt_despite_random_faults(
+    clock: ManualClock, with_manual_clock: WithManualClock, seed: int
+) -> None:
+    run = RandomRun(seed, clock, with_manual_clock)
+    with ScriptedBackend(run.capabilities) as backend, running_clock(clock):
         settings = "initial_reconnect_delay=0.001&max_reconnect_delay=0.01"
         run.url = f"failover:({backend.url})?{settings}" if run.failover else backend.url
         worker = run.worker()
@@ -268,7 +270,7 @@ def test_message_runs_once_or_is_in_doubt_despite_random_faults(clock: ManualClo
             except (HistoryUnavailableError, IllegalStateError):
                 pass
             time.sleep(run.random.random() * 0.01)
-        run.calm, run.history.off, run.history.losing = True, False, 0.0
+        run.faults_stopped, run.history.is_down, run.history.losing = True, False, 0.0
         worker.triggers[T].enable()
         end = time.monotonic() + 60.0  # the current worker must finish all remaining messages
         while backend.waiting(Q) or backend.unsettled(Q) or run.history.decided(T):
@@ -278,5 +280,5 @@ def test_message_runs_once_or_is_in_doubt_despite_random_faults(clock: ManualClo
             time.sleep(0.003)
         assert worker.triggers[T].error is None
         assert worker.stop(200.0).clean
-        assert run.faults(backend) == [], run.settings
+        assert run.find_violations(backend) == [], run.settings
         assert backend.violations == []

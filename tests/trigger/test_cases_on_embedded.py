@@ -25,25 +25,25 @@ def test_dead_letter_at_redelivery_limit_has_error_properties() -> None:
         raise KeyError("k")
 
     body = bytes(range(256)) * 4096
-    url = f"embedded:r09-{secrets.token_hex(4)}?redelivery_limit=1"
+    url = f"embedded:error-properties-{secrets.token_hex(4)}?redelivery_limit=1"
     with TestBroker(worker, url=url) as broker:
         broker.send(Q, Message(body, properties={"a": 1}, correlation_id="c", reply_to="queue:///answers"))
         dead = broker.receive(DLQ)
         assert dead is not None
-        said = dict(dead.properties)
+        properties = dict(dead.properties)
         assert dead.body == body
-        assert (said["a"], dead.correlation_id, str(dead.reply_to)) == (1, "c", "queue:///answers")
-        assert said["JMS_jmsclient_original_destination"] == Q
-        assert said["JMS_jmsclient_error_type"] == "KeyError"
-        assert said["JMS_jmsclient_error_text"] == "'k'"
-        assert said["JMS_jmsclient_deliveries"] == 2
-        assert isinstance(said["JMS_jmsclient_failed_at"], float)
-        assert all(name.replace("_", "a").isalnum() for name in said)
+        assert (properties["a"], dead.correlation_id, str(dead.reply_to)) == (1, "c", "queue:///answers")
+        assert properties["JMS_jmsclient_original_destination"] == Q
+        assert properties["JMS_jmsclient_error_type"] == "KeyError"
+        assert properties["JMS_jmsclient_error_text"] == "'k'"
+        assert properties["JMS_jmsclient_deliveries"] == 2
+        assert isinstance(properties["JMS_jmsclient_failed_at"], float)
+        assert all(name.replace("_", "a").isalnum() for name in properties)
         # When the requeued message fails again, its error properties are replaced and not duplicated.
-        broker.send(Q, Message(body, properties=said, correlation_id="c"))
+        broker.send(Q, Message(body, properties=properties, correlation_id="c"))
         again = broker.receive(DLQ)
         assert again is not None
-        assert set(again.properties) - {"JMS_jmsclient_reason"} == set(said) - {"JMS_jmsclient_reason"}
+        assert set(again.properties) - {"JMS_jmsclient_reason"} == set(properties) - {"JMS_jmsclient_reason"}
         assert again.properties["JMS_jmsclient_deliveries"] == 2
 
 
@@ -54,7 +54,7 @@ def test_error_text_is_truncated_to_one_line() -> None:
     async def book(body: str) -> None:
         raise ValueError("bad iban é\n" + "x" * 5000)
 
-    with TestBroker(worker, url=f"embedded:r09-{secrets.token_hex(4)}?redelivery_limit=1") as broker:
+    with TestBroker(worker, url=f"embedded:error-properties-{secrets.token_hex(4)}?redelivery_limit=1") as broker:
         broker.send(Q, "a")
         dead = broker.receive(DLQ)
         assert dead is not None

@@ -111,9 +111,9 @@ def test_abandoned_message_is_new_with_same_transaction_or_retry_option(option: 
     [(Status.NEW, New(3)), (Status.DUPLICATE, Duplicate()), (Status.IN_DOUBT, InDoubt("resolver"))],
 )
 def test_resolver_result_determines_decision(answer: Status, decision: object) -> None:
-    asked = classify(2, ABANDONED, has_history=True, has_resolver=True)
-    assert isinstance(asked, AskResolver)
-    assert asked.after_resolver(answer) == decision
+    pending = classify(2, ABANDONED, has_history=True, has_resolver=True)
+    assert isinstance(pending, AskResolver)
+    assert pending.after_resolver(answer) == decision
 
 
 @pytest.mark.rule("TR-55")

@@ -61,13 +61,13 @@ def test_message_rolled_back_by_disable_is_new_and_not_failed(events: list[Event
 
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "transacted"])
 def test_stop_from_own_handler_raises_and_suggests_request_stop(mode: str) -> None:
-    told: list[str] = []
+    error_texts: list[str] = []
     worker = Worker(history="memory:", grace=600.0)  # a stop that waited for its own handler would block this long
 
     def stop() -> None:
         with pytest.raises(IllegalStateError, match="request_stop") as caught:
             worker.stop()
-        told.append(str(caught.value))
+        error_texts.append(str(caught.value))
         worker.request_stop()
 
     def book(body: str) -> None:
@@ -83,7 +83,7 @@ def test_stop_from_own_handler_raises_and_suggests_request_stop(mode: str) -> No
         broker.send(Q, "a")
         report = worker.run()
         assert report.clean
-        assert len(told) == 1
+        assert len(error_texts) == 1
         assert not broker.messages(Q)
 
 

@@ -111,7 +111,7 @@ def test_redelivery_delay_follows_each_messages_delivery_count() -> None:
         seen.setdefault(body, []).append((delivery.delivery_count, time.monotonic()))
         raise ValueError("always")
 
-    url = f"embedded:r06-{secrets.token_hex(4)}"
+    url = f"embedded:backoff-{secrets.token_hex(4)}"
     with connect(url) as connection:
         connection.administration.create_queue("E")
         connection.administration.create_queue(

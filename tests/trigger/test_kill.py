@@ -84,7 +84,7 @@ def test_kill_at_each_step_leads_to_expected_status(step: str, history_url: str,
 
 
 # step -> (the counter that the second worker increments, how often the handler's effect happened)
-CARRIED_OUT = {
+EXPECTED_AFTER_DECISION = {
     "before_claim": ("completed", 1),
     "after_claim": ("parked", 0),
     "after_effect": ("parked", 1),
@@ -93,7 +93,7 @@ CARRIED_OUT = {
 
 
 @pytest.mark.rule("TR-34")
-@pytest.mark.parametrize("step", CARRIED_OUT)
+@pytest.mark.parametrize("step", EXPECTED_AFTER_DECISION)
 def test_kill_during_decided_run_leaves_message_parked_or_completed(step: str, history_url: str, tmp_path: Path) -> None:
     trigger = f"orders-{uuid4().hex}"
     store, effects = tmp_path / "shop.db", tmp_path / "effects"
@@ -104,7 +104,7 @@ def test_kill_during_decided_run_leaves_message_parked_or_completed(step: str, h
 
     killed = run(store, history_url, effects, trigger, step)
     assert killed.returncode == -signal.SIGKILL, killed.stderr
-    counter, times = CARRIED_OUT[step]
+    counter, times = EXPECTED_AFTER_DECISION[step]
     # The message can be decided once the dead worker's lease expires, even with no worker running.
     with open_history(history_url) as history:
         if counter == "parked":
@@ -134,16 +134,16 @@ class Shop:
         with connect(f"embedded:kill?store={self._store}") as connection:
             connection.create_session().create_producer(queue).send(body, properties={"uuid": uuid, **properties})
 
-    def dies(self, step: str) -> None:
+    def kill_at(self, step: str) -> None:
         killed = run(self._store, self._history_url, self._effects, self.trigger, step, mode=self.mode)
         assert killed.returncode == -signal.SIGKILL, killed.stderr
 
-    def lives(self, patience: str = "10") -> dict[str, float]:
-        second = run(self._store, self._history_url, self._effects, self.trigger, "never", patience, mode=self.mode)
+    def run_to_completion(self, timeout: str = "10") -> dict[str, float]:
+        second = run(self._store, self._history_url, self._effects, self.trigger, "never", timeout, mode=self.mode)
         assert second.returncode == 0, second.stderr
         return {name: value for name, value in json.loads(second.stdout).items() if not name.endswith("_time")}
 
-    def works(self) -> None:
+    def run_briefly(self) -> None:
         """Run a worker for two seconds, whether or not it has messages."""
         done = run(self._store, self._history_url, self._effects, self.trigger, "work", "2", mode=self.mode)
         assert done.returncode == 0, done.stderr
@@ -160,10 +160,10 @@ class Shop:
         """Consume all messages of the queue and return their bodies."""
         with connect(f"embedded:kill?store={self._store}") as connection:
             consumer = connection.create_session().create_consumer(queue)
-            found = []
+            bodies = []
             while (message := consumer.receive_no_wait()) is not None:
-                found.append(message.text)
-            return found
+                bodies.append(message.text)
+            return bodies
 
     def state(self, uuid: str) -> State | None:
         with open_history(self._history_url) as history:
@@ -193,9 +193,9 @@ def shop(history_url: str, tmp_path: Path, request: pytest.FixtureRequest) -> Sh
 def test_kill_during_retry_delay_resumes_with_next_attempt(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
-    shop.dies("after_retrying")
+    shop.kill_at("after_retrying")
     assert (shop.state(uuid), shop.effects()) == (State.RETRYING, [])
-    counters = shop.lives()
+    counters = shop.run_to_completion()
     assert (counters["completed"], counters["retrying"], counters["in_doubt"]) == (1, 0, 0)  # attempt 2 runs without another delay
     assert len(shop.effects()) == 1
     assert shop.waiting("orders") == []
@@ -209,9 +209,9 @@ def test_dead_lettering_interrupted_by_kill_is_finished_without_rerun(shop: Shop
     """If the worker is killed after it sent the dead letter, the next worker sends a second copy."""
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
-    shop.dies(step)
+    shop.kill_at(step)
     assert (shop.state(uuid), len(shop.effects())) == (State.FAILED, 1)
-    assert shop.lives()["dead_lettered"] == 1
+    assert shop.run_to_completion()["dead_lettered"] == 1
     assert (shop.state(uuid), len(shop.effects())) == (State.COMPLETED, 1)
     assert shop.waiting("errors") == ["one"] * copies
     assert shop.waiting("orders") == []
@@ -225,12 +225,12 @@ def test_dead_letter_interrupted_by_kill_runs_once_when_requeued(shop: Shop, ste
     """The result does not depend on the number of dead letters or on when they are requeued."""
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
-    shop.dies(step)
+    shop.kill_at(step)
     shop.mode = "plain"
     for _ in range(3):
         shop.retry()
-        shop.works()
-    assert len(shop.effects()) == 2, "once in vain"
+        shop.run_briefly()
+    assert len(shop.effects()) == 2, "expected one failed run and one successful run"
     assert (shop.waiting("errors"), shop.waiting("orders"), shop.in_doubt()) == ([], [], [])
     assert shop.findings() == []
 
@@ -251,13 +251,13 @@ def test_dead_letter_interrupted_by_kill_runs_once_when_requeued(shop: Shop, ste
 def test_kill_while_requeued_dead_letter_runs_leads_to_expected_status(shop: Shop, step: str, effects: int, in_doubt: int) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
-    assert shop.lives()["dead_lettered"] == 1
+    assert shop.run_to_completion()["dead_lettered"] == 1
     shop.mode = "plain"
     shop.retry()
-    shop.dies(step)
-    shop.works()
+    shop.kill_at(step)
+    shop.run_briefly()
     shop.retry()
-    shop.works()
+    shop.run_briefly()
     assert (len(shop.effects()) - 1, len(shop.in_doubt())) == (effects, in_doubt)
     assert (shop.waiting("errors"), shop.waiting("orders")) == ([], [])
     assert shop.findings() == []
@@ -268,10 +268,10 @@ def test_kill_while_requeued_dead_letter_runs_leads_to_expected_status(shop: Sho
 def test_kill_between_parking_and_acknowledgement_counts_one_copy(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
-    shop.dies("after_claim")
-    shop.dies("after_park")
+    shop.kill_at("after_claim")
+    shop.kill_at("after_park")
     assert shop.in_doubt() == [(uuid, "abandoned", 0)]
-    shop.lives()
+    shop.run_to_completion()
     assert shop.in_doubt() == [(uuid, "abandoned", 1)]
     assert (shop.effects(), shop.waiting("orders")) == ([], [])
     assert shop.findings() == []
@@ -282,9 +282,9 @@ def test_kill_between_parking_and_acknowledgement_counts_one_copy(shop: Shop) ->
 def test_kill_before_commit_sends_nothing_and_leaves_message_in_doubt(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
-    shop.dies("after_effect")
+    shop.kill_at("after_effect")
     assert shop.state(uuid) is State.PROCESSING
-    assert shop.lives()["parked"] == 1
+    assert shop.run_to_completion()["parked"] == 1
     assert shop.in_doubt() == [(uuid, "abandoned", 0)]
     assert (len(shop.effects()), shop.waiting("invoices"), shop.waiting("orders")) == (1, [], [])
     assert shop.findings() == []
@@ -295,11 +295,11 @@ def test_kill_before_commit_sends_nothing_and_leaves_message_in_doubt(shop: Shop
 def test_kill_after_commit_makes_later_copy_in_doubt(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
-    shop.dies("before_complete")
+    shop.kill_at("before_complete")
     assert shop.state(uuid) is State.PROCESSING
     assert shop.waiting("orders") == []
     shop.send("orders", "one", uuid)
-    assert shop.lives()["parked"] == 1
+    assert shop.run_to_completion()["parked"] == 1
     assert shop.in_doubt() == [(uuid, "abandoned", 0)]
     assert (len(shop.effects()), shop.waiting("invoices"), shop.waiting("orders")) == (1, ["invoice of one"], [])
 
@@ -310,9 +310,9 @@ def test_kill_after_commit_makes_later_copy_in_doubt(shop: Shop) -> None:
 def test_kill_during_join_still_runs_set_once(shop: Shop, step: str) -> None:
     order, payment = uuid4().hex, uuid4().hex
     shop.send("orders", "order", order, activation="a1")
-    shop.dies(step)
+    shop.kill_at(step)
     assert shop.state(order) is State.PROCESSING
     shop.send("payments", "payment", payment, activation="a1")
-    assert shop.lives()["completed"] >= 1
+    assert shop.run_to_completion()["completed"] >= 1
     assert shop.effects() == ["order payment"]
     assert (shop.waiting("orders"), shop.waiting("payments"), shop.in_doubt()) == ([], [], [])

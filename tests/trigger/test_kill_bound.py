@@ -30,10 +30,10 @@ def test_kill_leaves_at_most_one_message_per_handler_in_doubt(tmp_path: Path, co
         producer = connection.create_session().create_producer(Q)
         sent = producer.send_many([str(number) for number in range(MESSAGES)])
     seed = random.randrange(1 << 30)
-    dice = random.Random(seed)
+    rng = random.Random(seed)
     doubtful: list[int] = []
     for _ in range(3):
-        _kill_while_it_works(store, url, effects, concurrency, dice.randrange(5, 60))
+        _kill_while_it_works(store, url, effects, concurrency, rng.randrange(5, 60))
         with open_history(url) as history:
             processing = history.statistics().get("processing", 0)
         assert processing <= concurrency * (len(doubtful) + 1), f"seed {seed}"  # the claims left by earlier kills are still counted

@@ -20,13 +20,13 @@ class Shop:
     """A worker whose handlers block until `proceed` is set."""
 
     def __init__(self, backend):
-        self.worker, self.go, self.started = Worker(backend.url, history="memory:"), threading.Event(), []
+        self.worker, self.proceed, self.started = Worker(backend.url, history="memory:"), threading.Event(), []
         self.deliver = lambda count: [backend.deliver(Q, str(number)) for number in range(count)]
 
         @self.worker.trigger(Q, transacted=True, concurrency=CONCURRENCY)
         def book(order: str):
             self.started.append(order)
-            assert self.go.wait(30)
+            assert self.proceed.wait(30)
 
     @property
     def trigger(self):
@@ -45,17 +45,17 @@ def shop(monkeypatch):
         shop = Shop(backend)
         with shop.worker:
             yield shop
-            shop.go.set()
+            shop.proceed.set()
 
 
 def test_lanes_scale_with_load_and_keep_their_counters(shop):
     for burst in (1, 2):
         assert shop.lanes == 1
-        shop.go.clear()
+        shop.proceed.clear()
         shop.deliver(10)
         wait_until(lambda: shop.trigger.calls == CONCURRENCY)
         assert shop.lanes == CONCURRENCY
-        shop.go.set()
+        shop.proceed.set()
         wait_until(lambda burst=burst: shop.trigger.counters["completed"] == 10 * burst and shop.lanes == 1)
     assert (len(shop.started), shop.trigger.buffer["fetched"], shop.trigger.running) == (20, 20, True)
 
@@ -70,7 +70,7 @@ def test_suspended_trigger_closes_spare_lanes_and_resumes(shop):
     wait_until(lambda: len(shop.started) == CONCURRENCY)
     shop.trigger.suspend()
     wait_until(lambda: all(pipeline.suspended for pipeline in shop.trigger.pipelines))
-    shop.go.set()
+    shop.proceed.set()
     wait_until(lambda: shop.lanes == 1)
     assert (shop.trigger.state, len(shop.started)) == ("suspended", CONCURRENCY)
     shop.trigger.resume()

@@ -20,25 +20,25 @@ from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 LANES = 3
-ByHand = Callable[[Worker], Worker]
+WithManualClock = Callable[[Worker], Worker]
 
 
-def told(events: list[Event], *names: str) -> list[tuple[str, Any]]:
+def state_changes(events: list[Event], *names: str) -> list[tuple[str, Any]]:
     return [(event.name, event.fields["reason"]) for event in events if event.name in names]
 
 
 @pytest.mark.rule("TR-59")
 def test_exhausted_retries_suspend_all_lanes_with_one_event_and_monitor(
-    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, events: list[Event]
+    backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock, events: list[Event]
 ) -> None:
     ready = threading.Event()
-    asked: list[int] = []
+    monitor_calls: list[int] = []
     ran: list[str] = []
-    worker = by_hand(Worker(backend.url, history="memory:"))
+    worker = with_manual_clock(Worker(backend.url, history="memory:"))
 
     def monitor() -> bool:
-        asked.append(1)
-        return len(asked) == 3
+        monitor_calls.append(1)
+        return len(monitor_calls) == 3
 
     options = TriggerOptions(monitor_interval=10.0)
 
@@ -53,16 +53,16 @@ def test_exhausted_retries_suspend_all_lanes_with_one_event_and_monitor(
         backend.deliver(Q, "1")
         wait_until(lambda: all(lane.pipeline.suspended for lane in trigger._lanes))
         assert (trigger.state, trigger.reason) == ("suspended", "retry_failure")
-        assert told(events, "suspended", "resumed") == [("suspended", "retry_failure")]
+        assert state_changes(events, "suspended", "resumed") == [("suspended", "retry_failure")]
         ready.set()
         for number in (1, 2, 3):
             wait_until(lambda: trigger.pipeline._parts.monitor.deadlines())
             clock.advance(10.0)
-            wait_until(lambda number=number: len(asked) == number)
+            wait_until(lambda number=number: len(monitor_calls) == number)
         wait_until(lambda: ran == ["1"])
         assert trigger.state == "enabled"
-    assert len(asked) == 3
-    assert told(events, "suspended", "resumed") == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
+    assert len(monitor_calls) == 3
+    assert state_changes(events, "suspended", "resumed") == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
 
 
 @pytest.mark.rule("TR-59")
@@ -76,14 +76,14 @@ def test_suspend_and_resume_emit_one_event_each(backend: ScriptedBackend, events
             wait_until(lambda: all(lane.pipeline.suspended for lane in trigger._lanes))
             trigger.resume("operator")
             wait_until(lambda: not any(lane.pipeline.suspended for lane in trigger._lanes))
-    assert told(events, "suspended", "resumed") == [("suspended", "application"), ("resumed", "application")] * 3
+    assert state_changes(events, "suspended", "resumed") == [("suspended", "application"), ("resumed", "application")] * 3
 
 
 @pytest.mark.rule("TR-49")
 @pytest.mark.parametrize(("policy", "names"), [("suspend", ("suspended", "resumed")), ("run", ("history_outage", "history_back"))])
 def test_history_outage_is_reported_once_for_all_lanes(
     backend: ScriptedBackend,
-    by_hand: ByHand,
+    with_manual_clock: WithManualClock,
     clock: ManualClock,
     events: list[Event],
     switchable: Any,
@@ -92,7 +92,7 @@ def test_history_outage_is_reported_once_for_all_lanes(
 ) -> None:
     """The outage begins when the first lane detects it, and ends when the last lane reaches the history again."""
     history = switchable(open_history("memory:"))
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
     all_busy = threading.Barrier(LANES)
 
     @worker.trigger(Q, transacted=True, concurrency=LANES, prefetch=1, history_unavailable=policy)
@@ -101,16 +101,16 @@ def test_history_outage_is_reported_once_for_all_lanes(
 
     with worker:
         trigger = worker.triggers[Q]
-        history.off = Claim
+        history.failing_command = Claim
         for number in range(LANES):  # one message per lane, because a suspended lane fetches nothing
             backend.deliver(Q, str(number))
             wait_until(lambda number=number: trigger.counters["store_errors"] >= number + 1 or policy == "run")
         wait_until(lambda: policy == "suspend" or trigger.counters["completed"] == LANES)
-        found_out = [lane for lane in trigger._lanes if lane.pipeline._parts.outage.deadlines()]
-        assert len(found_out) >= 2
+        affected_lanes = [lane for lane in trigger._lanes if lane.pipeline._parts.outage.deadlines()]
+        assert len(affected_lanes) >= 2
         assert (trigger.state == "suspended") is (policy == "suspend")
-        history.off = None
-        wait_until(lambda: clock.waiters >= len(found_out))
+        history.failing_command = None
+        wait_until(lambda: clock.waiters >= len(affected_lanes))
         clock.advance(1.0)
         wait_until(lambda: trigger.counters["completed"] == LANES)
         wait_until(lambda: not any(lane.pipeline._parts.outage.deadlines() for lane in trigger._lanes))
@@ -135,14 +135,16 @@ def test_trigger_is_suspended_if_any_lane_is_suspended(backend: ScriptedBackend,
 
 
 @pytest.mark.rule("TR-67")
-def test_deferred_copy_does_not_delay_concurrent_transacted_trigger(backend: ScriptedBackend, by_hand: ByHand) -> None:
+def test_deferred_copy_does_not_delay_concurrent_transacted_trigger(
+    backend: ScriptedBackend, with_manual_clock: WithManualClock
+) -> None:
     """A message that waits for a retry does not delay other messages either (TR-57). Each lane has one handler, but the trigger is
     not serial.
     """
     history = open_history("memory:")
     history.claim(Q, "held", source="uuid", lease=1000.0)
     ran: list[str] = []
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, transacted=True, concurrency=LANES, retry=Retry(1, first=600.0, factor=1))
     def book(body: str) -> None:
@@ -161,89 +163,89 @@ def test_deferred_copy_does_not_delay_concurrent_transacted_trigger(backend: Scr
 
 
 @pytest.mark.rule("TR-67")
-def test_copy_in_other_lane_is_decided_when_original_finishes(backend: ScriptedBackend, by_hand: ByHand) -> None:
-    go_on = threading.Event()
+def test_copy_in_other_lane_is_decided_when_original_finishes(backend: ScriptedBackend, with_manual_clock: WithManualClock) -> None:
+    proceed = threading.Event()
     ran: list[str] = []
-    worker = by_hand(Worker(backend.url, history="memory:"))
+    worker = with_manual_clock(Worker(backend.url, history="memory:"))
 
     @worker.trigger(Q, transacted=True, concurrency=LANES, prefetch=1)
     def book(body: str) -> None:
         ran.append(body)
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, [Message("first", properties={"uuid": "1"}) for _ in range(LANES)])
         wait_until(lambda: trigger.counters["in_progress"] == LANES - 1)
-        go_on.set()
+        proceed.set()
         wait_until(lambda: trigger.counters["duplicate"] == LANES - 1)  # without advancing the clock
         wait_until(lambda: not backend.unsettled(Q))
     assert ran == ["first"]
 
 
-class Slow(MemoryHistory):
+class StaleReplyHistory(MemoryHistory):
     """A history that calls `before_reply` before it returns an in-progress reply, so that the reply can become stale."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self.meanwhile: Callable[[], None] = lambda: None
+        self.before_reply: Callable[[], None] = lambda: None
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         replies = super().exchange(commands)
         late = any(reply.entry is not None and reply.entry.lease_alive and not reply.done for reply in replies)
         if late:
-            self.meanwhile()
+            self.before_reply()
         return replies
 
 
 @pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("kind", ["transacted", "join"])
 def test_stale_in_progress_reply_is_rechecked_immediately(
-    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock, kind: str
+    backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock, kind: str
 ) -> None:
     """The history reports the original as running, but the original finishes in another lane before that reply is read. No later
     completion will wake the copy.
     """
-    history = Slow(clock=clock)
-    go_on = threading.Event()
+    history = StaleReplyHistory(clock=clock)
+    proceed = threading.Event()
     ran: list[str] = []
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     def book(body: str) -> None:
         ran.append(body)
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     if kind == "transacted":
         worker.trigger(Q, name="t", transacted=True, concurrency=2, prefetch=1)(book)
     else:
         worker.join([Q, "queue:///others"], "or", "activation", name="t", concurrency=2)(book)
-    places = [Q, Q if kind == "transacted" else "queue:///others"]
+    queues = [Q, Q if kind == "transacted" else "queue:///others"]
     with worker:
         trigger = worker.triggers["t"]
 
-        def original_leaves() -> None:
-            go_on.set()
+        def finish_original() -> None:
+            proceed.set()
             wait_until(lambda: trigger.counters["completed"] == 1)
             wait_until(lambda: not any(lane.pipeline._parts.in_flight.running for lane in trigger._lanes))
 
-        history.meanwhile = original_leaves
-        backend.deliver(places[0], Message("first", properties={"uuid": "1"}))
+        history.before_reply = finish_original
+        backend.deliver(queues[0], Message("first", properties={"uuid": "1"}))
         wait_until(lambda: ran)
-        backend.deliver(places[1], Message("copy", properties={"uuid": "1"}))
+        backend.deliver(queues[1], Message("copy", properties={"uuid": "1"}))
         wait_until(lambda: trigger.counters["duplicate"] == 1)  # without advancing the clock
-        wait_until(lambda: not any(backend.unsettled(place) for place in places))
+        wait_until(lambda: not any(backend.unsettled(queue) for queue in queues))
         assert trigger.counters["in_progress"] == 1
     assert ran == ["first"]
 
 
 @pytest.mark.rule("TR-67")
 def test_entry_with_own_token_is_rechecked_once_then_deferred(
-    backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock
+    backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock
 ) -> None:
     """An entry with this trigger's own token is checked once more, in case its run has just ended, but not in a loop."""
     ran: list[str] = []
     history = MemoryHistory(clock=clock)
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, concurrency=2, lease=7.0)
     def book(body: str) -> None:

@@ -19,7 +19,7 @@ from jmsclient.worker.worker import config_of
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-When = Callable[[Callable[[], Any], Callable[[], Any]], None]
+CallWhen = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 
 @pytest.mark.rule("TR-45")
@@ -72,15 +72,15 @@ def test_copy_in_progress_waits_at_broker_then_is_duplicate() -> None:
 
 
 @pytest.mark.parametrize(("policy", "ran_all"), [("DELIVER_ALL", True), ("DELIVER_CURRENT", False)])
-def test_taken_messages_follow_close_policy(policy: str, ran_all: bool, when: When) -> None:
-    started, go_on = threading.Event(), threading.Event()
+def test_taken_messages_follow_close_policy(policy: str, ran_all: bool, call_when: CallWhen) -> None:
+    started, proceed = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker()
 
     @worker.trigger(f"{Q}?readAheadAllowed=YES&readAheadClosePolicy={policy}")
     def book(body: str) -> None:
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         ran.append(body)
 
     with TestBroker() as broker:
@@ -92,7 +92,7 @@ def test_taken_messages_follow_close_policy(policy: str, ran_all: bool, when: Wh
         assert started.wait(30)
         wait_until(lambda: broker.messages(Q) == [])
         pipeline = worker.triggers[Q].pipeline
-        when(lambda: pipeline._parts.shutdown.requested, go_on.set)
+        call_when(lambda: pipeline._parts.shutdown.requested, proceed.set)
         (report,) = worker.stop(30.0).triggers
         assert ran == (["1", "2", "3", "4", "5"] if ran_all else ["1"])
         assert report.discarded == (0 if ran_all else 4)
@@ -102,13 +102,13 @@ def test_taken_messages_follow_close_policy(policy: str, ran_all: bool, when: Wh
 @pytest.mark.rule("TR-28")
 def test_history_inhibits_read_ahead() -> None:
     """The broker still holds every buffered message of a trigger that has a history (TR-64)."""
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     worker = Worker(history="memory:")
 
     @worker.trigger(f"{Q}?readAheadAllowed=YES")
     def book(delivery: Delivery) -> None:
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with TestBroker() as broker:
         config_of(worker).url = broker.url
@@ -116,7 +116,7 @@ def test_history_inhibits_read_ahead() -> None:
             connection.create_session().create_producer(Q, persistent=False).send_many(["1", "2", "3"])
         worker.start()
         assert started.wait(30)
-        go_on.set()
+        proceed.set()
         wait_until(lambda: worker.triggers[Q].pipeline.counters.completed == 3)
         assert worker.triggers[Q].pipeline._parts.intake.counters.taken == 0
         worker.stop()

@@ -16,19 +16,19 @@ from jmsclient.testing import ScriptedBackend
 from tests.support.recorded import named
 
 Q = "queue:///orders"
-ASKED = f"{Q}?readAheadAllowed=YES"
+READ_AHEAD_QUEUE = f"{Q}?readAheadAllowed=YES"
 YES = WorkerOptions(default_read_ahead=DefaultReadAhead.YES)
 
 
 @pytest.mark.rule("RA-4")
 @pytest.mark.parametrize(
-    ("queue", "settings", "trigger", "status", "says", "level"),
+    ("queue", "settings", "trigger", "status", "expected_text", "level"),
     [
         (Q, {}, {}, "NO", "has no default", logging.DEBUG),
-        (ASKED, {}, {}, "YES", "readAheadAllowed=YES", logging.INFO),
+        (READ_AHEAD_QUEUE, {}, {}, "YES", "readAheadAllowed=YES", logging.INFO),
         (Q, {"options": YES}, {}, "YES", "whose default (DEFREADA) is YES", logging.INFO),
-        (ASKED, {"history": "memory:"}, {}, "INHIBITED", "the history decided", logging.INFO),
-        (ASKED, {"history": "memory:"}, {"non_persistent": "bypass"}, "YES", "readAheadAllowed=YES", logging.INFO),
+        (READ_AHEAD_QUEUE, {"history": "memory:"}, {}, "INHIBITED", "the history decided", logging.INFO),
+        (READ_AHEAD_QUEUE, {"history": "memory:"}, {"non_persistent": "bypass"}, "YES", "readAheadAllowed=YES", logging.INFO),
     ],
 )
 def test_trigger_reports_read_ahead_status_and_reason(
@@ -38,7 +38,7 @@ def test_trigger_reports_read_ahead_status_and_reason(
     settings: dict[str, Any],
     trigger: dict[str, Any],
     status: str,
-    says: str,
+    expected_text: str,
     level: int,
 ) -> None:
     worker = Worker(backend.url, **settings)
@@ -46,7 +46,7 @@ def test_trigger_reports_read_ahead_status_and_reason(
     with worker:
         read_ahead = worker.triggers["t"].read_ahead
         assert (read_ahead.status.name, read_ahead.buffered_messages) == (status, 0)
-        assert says in read_ahead.explain()
-    (told,) = named(events, "read_ahead")
-    assert (told.fields["status"], told.level) == (status, level)
-    assert says in told.text
+        assert expected_text in read_ahead.explain()
+    (event,) = named(events, "read_ahead")
+    assert (event.fields["status"], event.level) == (status, level)
+    assert expected_text in event.text

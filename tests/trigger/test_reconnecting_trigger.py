@@ -25,21 +25,21 @@ def url_of(backend: ScriptedBackend, more: str = "") -> str:
     return f"failover:({backend.url})?{SETTINGS}{more}"
 
 
-def link_of(worker: Worker) -> Any:
+def transport_of(worker: Worker) -> Any:
     return current_run(worker).transport
 
 
-def lose(backend: ScriptedBackend, worker: Worker) -> None:
-    dead = link_of(worker).present
+def force_reconnect(backend: ScriptedBackend, worker: Worker) -> None:
+    dead = transport_of(worker).present
     backend.lose_link()
-    wait_until(lambda: link_of(worker).present not in (None, dead))
+    wait_until(lambda: transport_of(worker).present not in (None, dead))
 
 
 def test_running_message_completes_after_reconnect_and_redelivery_is_duplicate(
     backend: ScriptedBackend, events: list[Event]
 ) -> None:
     ran: list[str] = []
-    running, go_on = threading.Event(), threading.Event()
+    running, proceed = threading.Event(), threading.Event()
     worker = Worker(url_of(backend), history="memory:")
 
     @worker.trigger("Q", prefetch=10)
@@ -47,13 +47,13 @@ def test_running_message_completes_after_reconnect_and_redelivery_is_duplicate(
         ran.append(text)
         if len(ran) == 3:
             running.set()
-            assert go_on.wait(60)
+            assert proceed.wait(60)
 
     backend.deliver("Q", [f"m{number}" for number in range(30)])
     with worker:
         assert running.wait(30)
-        lose(backend, worker)
-        go_on.set()
+        force_reconnect(backend, worker)
+        proceed.set()
         wait_until(lambda: len(ran) == 30)
         (trigger,) = worker.triggers.values()
         wait_until(lambda: trigger.counters["duplicate"] == 1)
@@ -69,7 +69,7 @@ def test_running_message_completes_after_reconnect_and_redelivery_is_duplicate(
 def test_each_message_runs_once_despite_many_reconnects(concurrency: int, backend: ScriptedBackend) -> None:
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     ran: list[str] = []
     worker = Worker(url_of(backend), history="memory:")
 
@@ -80,13 +80,13 @@ def test_each_message_runs_once_despite_many_reconnects(concurrency: int, backen
     sent: list[str] = []
     with worker:
         for number in range(60):
-            fresh = [f"m{number}-{index}" for index in range(chance.randrange(1, 8))]
+            fresh = [f"m{number}-{index}" for index in range(rng.randrange(1, 8))]
             sent += fresh
             # Compute the target before delivering, or it could count messages twice and never be reached.
-            enough = len(ran) + chance.randrange(len(fresh))
+            enough = len(ran) + rng.randrange(len(fresh))
             backend.deliver("Q", list(fresh))
             wait_until(lambda enough=enough: len(ran) >= enough)
-            lose(backend, worker)
+            force_reconnect(backend, worker)
         wait_until(lambda: len(ran) >= len(sent))
         wait_until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
     assert Counter(ran) == Counter(sent), seed
@@ -99,7 +99,7 @@ def test_transacted_trigger_sends_once_despite_many_reconnects(backend: Scripted
     """A transaction that spans a reconnect is rolled back. The message is redelivered and is New."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     ran: list[str] = []
     worker = Worker(url_of(backend), history="memory:")
 
@@ -111,13 +111,13 @@ def test_transacted_trigger_sends_once_despite_many_reconnects(backend: Scripted
     sent: list[str] = []
     with worker:
         for number in range(40):
-            fresh = [f"m{number}-{index}" for index in range(chance.randrange(1, 6))]
+            fresh = [f"m{number}-{index}" for index in range(rng.randrange(1, 6))]
             sent += fresh
             # Compute the target before delivering, or it could count messages twice and never be reached.
-            enough = len(ran) + chance.randrange(len(fresh))
+            enough = len(ran) + rng.randrange(len(fresh))
             backend.deliver("Q", list(fresh))
             wait_until(lambda enough=enough: len(ran) >= enough)
-            lose(backend, worker)
+            force_reconnect(backend, worker)
         wait_until(lambda: len(backend.waiting("R")) >= len(sent))
         wait_until(lambda: not backend.waiting("Q") and not backend.unsettled("Q"))
     assert Counter(content.body() for content in backend.waiting("R")) == Counter(sent), seed
@@ -132,7 +132,7 @@ def test_connection_loss_between_receive_and_send_rolls_back(backend: ScriptedBa
     def handle(text: str, delivery: Delivery) -> None:
         ran.append(delivery.delivery_count)
         if len(ran) == 1:
-            lose(backend, worker)
+            force_reconnect(backend, worker)
         delivery.send("R", text)
 
     backend.deliver("Q", "m")
@@ -155,7 +155,7 @@ def test_in_doubt_commit_is_not_repeated_after_reconnect(backend: ScriptedBacken
     with worker:
         wait_until(lambda: any(event.name == "commit_in_doubt" for event in events))
         backend.refuse_commits(None)
-        lose(backend, worker)
+        force_reconnect(backend, worker)
         assert len(backend.waiting("R")) == 1
 
 
@@ -173,7 +173,7 @@ def test_worker_stops_during_broker_outage(backend: ScriptedBackend) -> None:
         wait_until(lambda: ran)
         backend.refuse_connect(ConnectionLostError("nobody listens"))
         backend.lose_link()
-        wait_until(lambda: link_of(worker).present is None)
+        wait_until(lambda: transport_of(worker).present is None)
         report = worker.stop(20.0)
     assert report.clean
     wait_until(lambda: not [thread for thread in set(threading.enumerate()) - before if "reconnect" in thread.name])
@@ -198,7 +198,7 @@ def test_worker_fails_when_reconnect_attempts_are_exhausted(backend: ScriptedBac
 # -- the initial connection ------------------------------------------------------------------------------------------
 
 
-def counting(worker: Worker) -> list[str]:
+def add_one_shot_trigger(worker: Worker) -> list[str]:
     """Add a trigger that stops the worker after one message, and return the list of bodies that it receives."""
     ran: list[str] = []
 
@@ -212,15 +212,15 @@ def counting(worker: Worker) -> list[str]:
 
 def test_run_waits_for_initial_connection(backend: ScriptedBackend) -> None:
     worker = Worker(url_of(backend), history="memory:")
-    ran = counting(worker)
-    told: list[Event] = []
-    unsubscribe = subscribe(told.append)
+    ran = add_one_shot_trigger(worker)
+    captured: list[Event] = []
+    unsubscribe = subscribe(captured.append)
     backend.refuse_connect(ConnectionLostError("nobody listens"))
     backend.deliver("Q", "m")
     reports: list[Any] = []
     running = threading.Thread(target=lambda: reports.append(worker.run()))
     running.start()
-    wait_until(lambda: [event for event in told if event.name == "waiting"])
+    wait_until(lambda: [event for event in captured if event.name == "waiting"])
     backend.refuse_connect(RequestTimeoutError("no answer"))
     backend.refuse_connect(None)
     running.join(10.0)
@@ -228,21 +228,21 @@ def test_run_waits_for_initial_connection(backend: ScriptedBackend) -> None:
     assert not running.is_alive()
     assert ran == ["m"]
     assert reports[0].clean
-    waits = [event for event in told if event.name == "waiting"]
-    assert len(waits) == 1, "once, however long it lasts"
+    waits = [event for event in captured if event.name == "waiting"]
+    assert len(waits) == 1, "the event should be emitted only once"
     assert "nobody listens" in waits[0].text
 
 
 def test_stop_ends_wait_for_initial_connection(backend: ScriptedBackend) -> None:
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=1000&max_reconnect_delay=1000", history="memory:")
-    counting(worker)
-    told: list[str] = []
-    unsubscribe = subscribe(lambda event: told.append(event.name))
+    add_one_shot_trigger(worker)
+    captured: list[str] = []
+    unsubscribe = subscribe(lambda event: captured.append(event.name))
     backend.refuse_connect(ConnectionLostError("nobody listens"))
     reports: list[Any] = []
     running = threading.Thread(target=lambda: reports.append(worker.run()))
     running.start()
-    wait_until(lambda: "waiting" in told)
+    wait_until(lambda: "waiting" in captured)
     worker.request_stop()
     running.join(10.0)
     unsubscribe()
@@ -254,7 +254,7 @@ def test_stop_ends_wait_for_initial_connection(backend: ScriptedBackend) -> None
 
 
 @pytest.mark.parametrize(
-    ("parameters", "error", "says"),
+    ("parameters", "error", "expected_text"),
     [
         ("&max_reconnect_attempts=2", ConnectionLostError("nobody listens"), "3 attempts: nobody listens"),
         ("&reconnect=no", ConnectionLostError("nobody listens"), "^nobody listens"),
@@ -263,19 +263,19 @@ def test_stop_ends_wait_for_initial_connection(backend: ScriptedBackend) -> None
     ids=["tries used up", "not to be tried", "nothing that time mends"],
 )
 def test_initial_connection_error_is_raised_when_retrying_is_not_possible(
-    backend: ScriptedBackend, parameters: str, error: JmsClientError, says: str
+    backend: ScriptedBackend, parameters: str, error: JmsClientError, expected_text: str
 ) -> None:
     worker = Worker(url_of(backend, parameters), history="memory:")
-    ran = counting(worker)
+    ran = add_one_shot_trigger(worker)
     before = set(threading.enumerate())
     backend.refuse_connect(error)
-    with pytest.raises(type(error), match=says):
+    with pytest.raises(type(error), match=expected_text):
         worker.run()
     with pytest.raises(type(error), match=str(error)):
         worker.start()
     assert ran == []
-    left = set(threading.enumerate()) - before
-    assert [thread for thread in left if "reconnect" in thread.name or "pipeline" in thread.name] == []
+    new_threads = set(threading.enumerate()) - before
+    assert [thread for thread in new_threads if "reconnect" in thread.name or "pipeline" in thread.name] == []
 
 
 # -- failover to another broker product ------------------------------------------------------------------------------
@@ -285,23 +285,23 @@ def test_delayed_release_is_not_used_after_failover_to_provider_without_it() -> 
     """The trigger uses the capabilities of the current provider and not those of the first provider (TR-67)."""
     seen: list[str] = []
     with (
-        ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=True)) as one,
-        ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=False)) as two,
+        ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=True)) as first,
+        ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=False)) as second,
     ):
-        worker = Worker(f"failover:({one.url},{two.url})?{SETTINGS}")
+        worker = Worker(f"failover:({first.url},{second.url})?{SETTINGS}")
 
         @worker.trigger("Q", in_doubt="redeliver", error_destination="E", max_deliveries=4, on_error="acknowledge")
         def handle(text: str) -> None:
             seen.append(text)
 
         with worker:
-            one.deliver("Q", "a", 2)
-            wait_until(lambda: [settlement for settlement in one.settlements if settlement.outcome.back_off])
-            one.refuse_connect(ConnectionLostError("gone"))
-            one.lose_link()
-            wait_until(lambda: link_of(worker).present is not None and not link_of(worker).capabilities.delayed_release)
-            two.deliver("Q", "b", 2)
-            wait_until(lambda: two.settlements)
-            assert not [settled for settled in two.settlements if settled.outcome.back_off]
-        assert (one.violations, two.violations) == ([], [])
+            first.deliver("Q", "a", 2)
+            wait_until(lambda: [settlement for settlement in first.settlements if settlement.outcome.back_off])
+            first.refuse_connect(ConnectionLostError("gone"))
+            first.lose_link()
+            wait_until(lambda: transport_of(worker).present is not None and not transport_of(worker).capabilities.delayed_release)
+            second.deliver("Q", "b", 2)
+            wait_until(lambda: second.settlements)
+            assert not [settled for settled in second.settlements if settled.outcome.back_off]
+        assert (first.violations, second.violations) == ([], [])
     assert seen == []

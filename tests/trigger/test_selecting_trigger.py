@@ -38,6 +38,6 @@ def test_invalid_selector_error_names_trigger() -> None:
     def large(message: Message) -> None:
         raise AssertionError("never runs")
 
-    said = "trigger 'billing': selector, column 9: found '>', expected a value"
-    with pytest.raises(InvalidSelectorError, match=said), TestBroker(worker):
+    expected_text = "trigger 'billing': selector, column 9: found '>', expected a value"
+    with pytest.raises(InvalidSelectorError, match=expected_text), TestBroker(worker):
         pass

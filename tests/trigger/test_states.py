@@ -18,7 +18,7 @@ from jmsclient.transport.contract import Verb
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-When = Callable[[Callable[[], Any], Callable[[], Any]], None]
+CallWhen = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 
 def changes(events: list[Event]) -> list[tuple[str, str, str]]:
@@ -28,17 +28,17 @@ def changes(events: list[Event]) -> list[tuple[str, str, str]]:
 
 @pytest.mark.rule("TR-59")
 def test_suspended_trigger_stops_fetching_and_runs_buffered_messages(
-    backend: ScriptedBackend, when: When, events: list[Event]
+    backend: ScriptedBackend, call_when: CallWhen, events: list[Event]
 ) -> None:
     ran: list[str] = []
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q, prefetch=10)
     def book(body: str) -> None:
         ran.append(body)
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with worker:
         trigger = worker.triggers[Q]
@@ -51,7 +51,7 @@ def test_suspended_trigger_stops_fetching_and_runs_buffered_messages(
         assert (trigger.running, trigger.reason) == (False, "application")
         wait_until(lambda: backend.demand(Q) == 0)
         backend.deliver(Q, ["4"])
-        go_on.set()
+        proceed.set()
         wait_until(lambda: ran == ["1", "2", "3"])
         wait_until(lambda: len(backend.settlements) == 3)
         assert [content.body() for content in backend.waiting(Q)] == ["4"]
@@ -63,22 +63,22 @@ def test_suspended_trigger_stops_fetching_and_runs_buffered_messages(
 
 
 @pytest.mark.rule("TR-61")
-def test_disable_waits_for_handler_and_closes_receiver(backend: ScriptedBackend, when: When, events: list[Event]) -> None:
+def test_disable_waits_for_handler_and_closes_receiver(backend: ScriptedBackend, call_when: CallWhen, events: list[Event]) -> None:
     ran: list[str] = []
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q, prefetch=10)
     def book(body: str) -> None:
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         ran.append(body)
 
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, ["1", "2"])
         assert started.wait(30)
-        when(lambda: [content.body() for content in backend.waiting(Q)] == ["2"], go_on.set)
+        call_when(lambda: [content.body() for content in backend.waiting(Q)] == ["2"], proceed.set)
         assert trigger.disable() == 0
         assert trigger.disable() == 0
         assert (ran, trigger.state, trigger.running, trigger.reason) == (["1"], "disabled", False, "disabled")
@@ -98,23 +98,23 @@ def test_disable_waits_for_handler_and_closes_receiver(backend: ScriptedBackend,
 def test_handler_outlasting_disable_completes_and_redelivery_is_duplicate(
     backend: ScriptedBackend,
     events: list[Event],
-    by_hand: Callable[[Worker], Worker],
-    leased: Any,
+    with_manual_clock: Callable[[Worker], Worker],
+    lease_history: Any,
     clock: ManualClock,
     durable: bool,
     tmp_path: Path,
 ) -> None:
     """SQLite leases expire on the system clock, so the durable case waits in real time."""
     ran: list[int] = []
-    started, go_on = threading.Event(), threading.Event()
-    history = open_history(f"sqlite:{tmp_path / 'history.db'}") if durable else leased
-    worker = Worker(backend.url, history=history) if durable else by_hand(Worker(backend.url, history=history))
+    started, proceed = threading.Event(), threading.Event()
+    history = open_history(f"sqlite:{tmp_path / 'history.db'}") if durable else lease_history
+    worker = Worker(backend.url, history=history) if durable else with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, lease=2.0, concurrency=2)
     def book(delivery: Delivery) -> None:
         ran.append(delivery.delivery_count)
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with worker:
         trigger = worker.triggers[Q]
@@ -124,8 +124,8 @@ def test_handler_outlasting_disable_completes_and_redelivery_is_duplicate(
         assert len(backend.waiting(Q)) == 1
         trigger.enable()
         wait_until(lambda: trigger.counters["in_progress"] >= 1)
-        threading.Event().wait(2.5) if durable else leased.outlast(2.0)  # the lease is renewed during this time
-        go_on.set()
+        threading.Event().wait(2.5) if durable else lease_history.advance_past_lease(2.0)  # the lease is renewed during this time
+        proceed.set()
         # Advance the clock until the copy is checked again.
         wait_until(lambda: clock.advance(1.0) or trigger.counters["duplicate"] == 1)
         wait_until(lambda: backend.waiting(Q) == backend.unsettled(Q) == [])
@@ -140,35 +140,35 @@ def test_handler_outlasting_disable_completes_and_redelivery_is_duplicate(
 
 @pytest.mark.rule("TR-61")
 def test_stop_reports_handler_still_running_after_disable(backend: ScriptedBackend) -> None:
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q)
     def book(body: str) -> None:
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     worker.start()
     backend.deliver(Q, "1")
     assert started.wait(30)
     assert worker.triggers[Q].disable(grace=0.0) == 1
     report = worker.stop(0.05)
-    go_on.set()
+    proceed.set()
     assert (report.triggers[0].unfinished, report.clean) == (1, False)
 
 
 @pytest.mark.rule("TR-61")
 def test_handler_can_disable_its_own_trigger(backend: ScriptedBackend) -> None:
-    said: list[int] = []
+    results: list[int] = []
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q, prefetch=5)
     def book(body: str) -> None:
-        said.append(worker.triggers[Q].disable(grace=0.05))
+        results.append(worker.triggers[Q].disable(grace=0.05))
 
     with worker:
         backend.deliver(Q, ["1", "2"])
-        wait_until(lambda: said == [1])
+        wait_until(lambda: results == [1])
         wait_until(lambda: [content.body() for content in backend.waiting(Q)] == ["1", "2"])
 
 
@@ -213,13 +213,13 @@ def test_counters_report_store_time_and_swept_entries(backend: ScriptedBackend) 
 @pytest.mark.rule("TR-56")
 def test_hung_resolver_does_not_block_disable_or_stop(backend: ScriptedBackend) -> None:
     """The resolver has timed out, and its message has already been decided."""
-    go_on = threading.Event()
+    proceed = threading.Event()
     history = open_history("memory:")
     history.claim(Q, "1", source="uuid", lease=0.0)
     worker = Worker(backend.url, history=history)
     options = TriggerOptions(resolver_timeout=0.05)
 
-    @worker.trigger(Q, resolver=lambda request: go_on.wait(60), in_doubt="acknowledge", options=options, concurrency=2)
+    @worker.trigger(Q, resolver=lambda request: proceed.wait(60), in_doubt="acknowledge", options=options, concurrency=2)
     def book(body: str) -> None: ...
 
     try:
@@ -228,9 +228,9 @@ def test_hung_resolver_does_not_block_disable_or_stop(backend: ScriptedBackend) 
         backend.deliver(Q, Message("tea", properties={"uuid": "1"}))
         wait_until(lambda: trigger.counters["resolver_errors"] == 1)
         wait_until(lambda: backend.settlements)
-        began = time.monotonic()
+        started_at = time.monotonic()
         trigger.disable(0.1)
         assert worker.stop(0.1).clean
-        assert time.monotonic() - began < 30  # the resolver would block for 60 seconds
+        assert time.monotonic() - started_at < 30  # the resolver would block for 60 seconds
     finally:
-        go_on.set()
+        proceed.set()

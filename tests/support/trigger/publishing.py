@@ -22,7 +22,7 @@ class Shop:
 
     def __init__(self, backend, url, history):
         self.backend, self.url, self.history = backend, url, history
-        self.ran, self.attempts, self.lines = [], [], set()
+        self.ran, self.attempts, self.senders = [], [], set()
         self.fault = None
 
     def worker(self, kind="plain", **settings):
@@ -68,13 +68,13 @@ class Shop:
 def shop(backend, tmp_path, monkeypatch):
     url, real = f"sqlite:{tmp_path / 'history.db'}", SenderCache.send
 
-    def send(line, destination, contents, deadline=None):
+    def send(sender, destination, contents, deadline=None):
         fault = shop.fault
         shop.attempts.append([content.message_id for content in contents])
-        shop.lines.add(line)
+        shop.senders.add(sender)
         if fault and destination.name.startswith("bad"):
-            fault(contents, lambda some: real(line, destination, some))
-        real(line, destination, contents, deadline)
+            fault(contents, lambda subset: real(sender, destination, subset))
+        real(sender, destination, contents, deadline)
 
     monkeypatch.setattr(SenderCache, "send", send)
     monkeypatch.setattr(parked, "POLL_INTERVAL", 0.02)

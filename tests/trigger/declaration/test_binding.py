@@ -76,7 +76,7 @@ class ModelOrder(pydantic.BaseModel):
     lines: list[ModelLine] = []
 
 
-def taking(annotation: Any) -> Callable[[Any], Any]:
+def converter_for(annotation: Any) -> Callable[[Any], Any]:
     """Return a function that converts a body for a handler parameter with this annotation. A dict is sent as a MAP message."""
 
     def handler(body: Any) -> Any:
@@ -89,13 +89,13 @@ def taking(annotation: Any) -> Callable[[Any], Any]:
 
 
 def test_str_bytes_and_dict_bodies_are_passed_to_handler() -> None:
-    assert taking(str)("é") == "é"
-    assert taking(bytes)(b"\0") == b"\0"
-    assert taking(bytes)("é") == "é".encode()
-    assert taking(dict)({"a": 1}) == {"a": 1}
-    assert taking(dict)('{"a": [1]}') == {"a": [1]}
-    assert taking(dict)(b'{"a": null}') == {"a": None}
-    assert taking(dict[str, int])({"a": 1}) == {"a": 1}
+    assert converter_for(str)("é") == "é"
+    assert converter_for(bytes)(b"\0") == b"\0"
+    assert converter_for(bytes)("é") == "é".encode()
+    assert converter_for(dict)({"a": 1}) == {"a": 1}
+    assert converter_for(dict)('{"a": [1]}') == {"a": [1]}
+    assert converter_for(dict)(b'{"a": null}') == {"a": None}
+    assert converter_for(dict[str, int])({"a": 1}) == {"a": 1}
 
 
 ORDER = {
@@ -110,7 +110,7 @@ ORDER = {
 
 
 def test_dataclass_is_built_from_nested_json() -> None:
-    order = taking(Order)(json.dumps(ORDER))
+    order = converter_for(Order)(json.dumps(ORDER))
     assert order == Order(
         id=1,
         lines=[Line("tea", 2.0), Line("cup", 7.5, Colour.BLUE)],
@@ -120,7 +120,7 @@ def test_dataclass_is_built_from_nested_json() -> None:
         anything=[1, {"x": None}],
     )
     assert type(order.lines[0].price) is float
-    assert taking(Order)({"id": 3}) == Order(id=3)  # a MAP message
+    assert converter_for(Order)({"id": 3}) == Order(id=3)  # a MAP message
 
 
 @dataclasses.dataclass
@@ -138,10 +138,10 @@ BILL = {"id": "12345678-1234-5678-1234-567812345678", "when": "2026-01-31T10:20:
 
 
 def test_dates_times_decimals_and_uuids_are_read_from_text() -> None:
-    bill = taking(Bill)(json.dumps({**BILL, "day": "2026-02-01", "at": "08:30", "amount": "1.10"}))
+    bill = converter_for(Bill)(json.dumps({**BILL, "day": "2026-02-01", "at": "08:30", "amount": "1.10"}))
     when = datetime(2026, 1, 31, 10, 20, 30, tzinfo=timezone(timedelta(hours=1)))
     assert bill == Bill(UUID(BILL["id"]), when, date(2026, 2, 1), time(8, 30), Decimal("1.10"))
-    assert taking(Bill)({**BILL, "amount": 7}).amount == Decimal(7)  # a MAP message
+    assert converter_for(Bill)({**BILL, "amount": 7}).amount == Decimal(7)  # a MAP message
 
 
 class Place(TypedDict):
@@ -162,21 +162,21 @@ class Route:
 def test_tuples_sets_and_typed_dicts_are_read_from_json() -> None:
     """JSON has only arrays and objects, so these fields need a conversion."""
     text = {"places": [{"x": 1, "inside": {"x": 2, "name": "b"}}], "size": [1, 2], "tags": ["a", "a"], "days": ["2026-02-01"]}
-    assert taking(Route)(json.dumps({**text, "rest": [1, "x"]})) == Route(
+    assert converter_for(Route)(json.dumps({**text, "rest": [1, "x"]})) == Route(
         ({"x": 1, "inside": {"x": 2, "name": "b"}},), (1, 2.0), {"a"}, frozenset({date(2026, 2, 1)}), (1, "x")
     )
 
 
 @pytest.mark.parametrize("kind", [StructOrder, ModelOrder])
 def test_msgspec_struct_and_pydantic_model_are_built_from_body(kind: Any) -> None:
-    order = taking(kind)('{"id": 1, "lines": [{"article": "tea"}]}')
+    order = converter_for(kind)('{"id": 1, "lines": [{"article": "tea"}]}')
     assert type(order) is kind
     assert (order.id, order.lines[0].article) == (1, "tea")
-    assert taking(kind)({"id": 1}).lines == []
+    assert converter_for(kind)({"id": 1}).lines == []
 
 
 @pytest.mark.parametrize(
-    ("annotation", "body", "says"),
+    ("annotation", "body", "expected_text"),
     [
         (str, b"\xff", "the text of this message is not utf-8"),
         (bytes, {"a": 1}, "the body is a dict; the handler takes bytes"),
@@ -238,10 +238,10 @@ def test_msgspec_struct_and_pydantic_model_are_built_from_body(kind: Any) -> Non
         (ModelOrder, f'{{"id": 1, "lines": [{{"article": ["{SECRET}"]}}]}}', "field 'lines.0.article'"),
     ],
 )
-def test_invalid_body_error_names_field_but_not_value(annotation: Any, body: Any, says: str) -> None:
+def test_invalid_body_error_names_field_but_not_value(annotation: Any, body: Any, expected_text: str) -> None:
     with pytest.raises(MessageFormatError) as caught:
-        taking(annotation)(body)
-    assert says in str(caught.value)
+        converter_for(annotation)(body)
+    assert expected_text in str(caught.value)
     assert SECRET not in str(caught.value)
 
 
@@ -253,7 +253,7 @@ class Unresolved:
 @pytest.mark.parametrize("annotation", [int, list[str], object, Order | int, set, Unresolved])
 def test_unsupported_annotation_is_rejected_at_declaration(annotation: Any) -> None:
     with pytest.raises(ConfigurationError, match="annotat"):
-        taking(annotation)
+        converter_for(annotation)
 
 
 @pytest.mark.rule("TR-45")

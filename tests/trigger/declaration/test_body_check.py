@@ -29,7 +29,7 @@ def history(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Document
         yield opened
 
 
-def one(body: Any, **properties: Any) -> Message:
+def same_id_message(body: Any, **properties: Any) -> Message:
     return Message(body, properties={"uuid": "1", **properties})
 
 
@@ -47,7 +47,16 @@ def test_reused_id_with_different_body_is_parked_separately(
 
     with worker:
         counters = worker.triggers[Q].pipeline.counters
-        backend.deliver(Q, [one("tea"), one("tea"), one("coffee"), one("coffee"), one("milk")])
+        backend.deliver(
+            Q,
+            [
+                same_id_message("tea"),
+                same_id_message("tea"),
+                same_id_message("coffee"),
+                same_id_message("coffee"),
+                same_id_message("milk"),
+            ],
+        )
         wait_until(lambda: len(backend.settlements) == 5)
         assert (counters.new, counters.duplicate, counters.id_reused, counters.in_doubt) == (1, 1, 3, 3)
         listed = history.in_doubt(Q)
@@ -55,7 +64,7 @@ def test_reused_id_with_different_body_is_parked_separately(
         assert all(p.id.startswith("1#") for p in listed)
         history.decide(Q, listed[0].id, Status.NEW, "ada")
         wait_until(lambda: counters.completed == 2)
-        backend.deliver(Q, one("coffee"))  # this body has been decided and handled, so it is now a Duplicate
+        backend.deliver(Q, same_id_message("coffee"))  # this body has been decided and handled, so it is now a Duplicate
         wait_until(lambda: len(backend.settlements) == 6)
         assert counters.duplicate == 2
     assert ran == ["tea", "coffee"]
@@ -76,7 +85,15 @@ def test_body_check_function_selects_compared_parts(backend: ScriptedBackend, hi
 
     with worker:
         counters = worker.triggers[Q].pipeline.counters
-        backend.deliver(Q, [one("a", part="x"), one("other body", part="x"), one("a", part="y"), one("fails")])
+        backend.deliver(
+            Q,
+            [
+                same_id_message("a", part="x"),
+                same_id_message("other body", part="x"),
+                same_id_message("a", part="y"),
+                same_id_message("fails"),
+            ],
+        )
         wait_until(lambda: len(backend.settlements) == 4)
         assert (counters.duplicate, counters.id_reused, counters.failed) == (1, 1, 1)
     assert ran == ["a"]
@@ -94,7 +111,7 @@ def test_entry_of_unknown_version_is_preserved_and_message_parked(backend: Scrip
         worker = Worker(backend.url, history=history)
         worker.trigger(Q)(lambda: pytest.fail("it must not run"))
         with worker:
-            backend.deliver(Q, [one("tea"), one("tea")])
+            backend.deliver(Q, [same_id_message("tea"), same_id_message("tea")])
             wait_until(lambda: len(backend.settlements) == 2)
             counters = worker.triggers[Q].pipeline.counters
             assert (counters.in_progress, counters.parked) == (0, 2)
@@ -113,7 +130,7 @@ def test_in_doubt_redeliver_counts_towards_delivery_limit(backend: ScriptedBacke
     worker = Worker(backend.url, history=history)
     worker.trigger(Q, in_doubt="redeliver")(lambda: pytest.fail("it must not run"))
     with worker:
-        backend.deliver(Q, one("tea"))
+        backend.deliver(Q, same_id_message("tea"))
         wait_until(lambda: len(backend.settlements) >= 3)
         history.complete(Q, "1", source="uuid", token="gone")
         wait_until(lambda: worker.triggers[Q].pipeline.counters.duplicate == 1)

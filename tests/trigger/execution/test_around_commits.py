@@ -60,11 +60,11 @@ def test_stop_during_outage_leaves_only_busy_handler_in_doubt(shop, release, mon
         reruns.append(delivery.rerun_after_rollback)
 
     def worker():
-        made = Worker(f"failover:({backend.url})?max_reconnect_delay=0.05", history=shop.history)
-        made.trigger(Q, transacted=True, batch=2 if kind == "batch" else 1)(handlers(begin, release)[kind])
-        return made
+        new_worker = Worker(f"failover:({backend.url})?max_reconnect_delay=0.05", history=shop.history)
+        new_worker.trigger(Q, transacted=True, batch=2 if kind == "batch" else 1)(handlers(begin, release)[kind])
+        return new_worker
 
-    def waits():
+    def is_blocked():
         (work,) = pipeline._parts.in_flight.running.values()
         return (
             kind in ("async_session", "busy")
@@ -75,7 +75,7 @@ def test_stop_during_outage_leaves_only_busy_handler_in_doubt(shop, release, mon
     shop.order("order")
     with worker() as first:
         pipeline = first.triggers[Q].pipeline
-        wait_until(lambda: reruns and waits())
+        wait_until(lambda: reruns and is_blocked())
         first.stop(0)
     entry = shop.history.lookup(Q, "m0", source="uuid")
     assert entry.state.value == ("processing" if kind == "busy" else "retrying")
@@ -141,9 +141,9 @@ def committing(shop, tmp_path, monkeypatch):
                 shop.ran.append(delivery.message.body)
                 callbacks.latest = lambda: callback(delivery)
 
-            made = Worker(shop.backend.url, history=history)
-            made.trigger(Q, error_destination="DLQ", **settings)(book)
-            return made
+            new_worker = Worker(shop.backend.url, history=history)
+            new_worker.trigger(Q, error_destination="DLQ", **settings)(book)
+            return new_worker
 
         monkeypatch.setattr(history, "transaction", transaction)
         yield worker

@@ -44,16 +44,16 @@ def state(history: DocumentHistory, uuid: str) -> State | None:
 def test_async_handlers_share_one_thread_up_to_concurrency(backend: ScriptedBackend, history: DocumentHistory) -> None:
     before = set(threading.enumerate())
     threads: set[str] = set()
-    running = most = 0
+    running = max_running = 0
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, concurrency=3)
     async def book(body: str) -> None:
-        nonlocal running, most
+        nonlocal running, max_running
         threads.add(threading.current_thread().name)
         running += 1
-        most = max(most, running)
-        while most < 3:
+        max_running = max(max_running, running)
+        while max_running < 3:
             await asyncio.sleep(0.001)
         await asyncio.sleep(0.02)
         running -= 1
@@ -64,7 +64,7 @@ def test_async_handlers_share_one_thread_up_to_concurrency(backend: ScriptedBack
         names = {thread.name for thread in set(threading.enumerate()) - before}
         assert not any("handler" in name for name in names)
     assert threads == {f"jmsclient-{Q}-loop"}
-    assert most == 3
+    assert max_running == 3
     assert verbs(backend) == [Verb.ACCEPT] * 9
     assert state(history, "8") is State.COMPLETED
     assert not any(thread.name == f"jmsclient-{Q}-loop" for thread in set(threading.enumerate()) - before)
@@ -84,7 +84,7 @@ def test_serial_async_trigger_runs_messages_in_order(backend: ScriptedBackend) -
     with worker:
         backend.deliver(Q, ["1", "2", "3"])
         wait_until(lambda: len(backend.settlements) == 3)
-    assert log == [f"{what} {number}" for number in (1, 2, 3) for what in ("begin", "end")]
+    assert log == [f"{step} {number}" for number in (1, 2, 3) for step in ("begin", "end")]
 
 
 @pytest.mark.rule("TR-45")
@@ -132,10 +132,10 @@ def test_sync_and_async_resolvers_and_handlers_can_be_combined(
     history.claim(Q, "1", source="uuid", lease=0.0)
     ran: list[str] = []
 
-    def ask(request: Any) -> Status:
+    def resolve(request: Any) -> Status:
         return Status.NEW
 
-    async def ask_async(request: Any) -> Status:
+    async def resolve_async(request: Any) -> Status:
         await asyncio.sleep(0)
         return Status.NEW
 
@@ -147,7 +147,7 @@ def test_sync_and_async_resolvers_and_handlers_can_be_combined(
 
     worker = Worker(backend.url, history=history)
     handler: Callable[..., Any] = book_async if handler_is_async else book
-    worker.trigger(Q, resolver=ask_async if resolver_is_async else ask)(handler)
+    worker.trigger(Q, resolver=resolve_async if resolver_is_async else resolve)(handler)
     with worker:
         backend.deliver(Q, [message("abandoned", "1"), message("new", "2")])
         wait_until(lambda: len(backend.settlements) == 2)
@@ -164,7 +164,7 @@ def test_async_resolver_timeout_cancels_resolver_and_leaves_message_in_doubt(
     ended = threading.Event()
     ran: list[str] = []
 
-    async def ask(request: Any) -> Status:
+    async def resolve(request: Any) -> Status:
         try:
             await asyncio.sleep(60)
         finally:
@@ -173,7 +173,7 @@ def test_async_resolver_timeout_cancels_resolver_and_leaves_message_in_doubt(
 
     worker = Worker(backend.url, history=history)
 
-    @worker.trigger(Q, resolver=ask, in_doubt="acknowledge", options=TriggerOptions(resolver_timeout=0.05))
+    @worker.trigger(Q, resolver=resolve, in_doubt="acknowledge", options=TriggerOptions(resolver_timeout=0.05))
     async def book(body: str) -> None:
         ran.append(body)
 
@@ -187,22 +187,22 @@ def test_async_resolver_timeout_cancels_resolver_and_leaves_message_in_doubt(
 
 
 def test_async_handler_finishes_within_grace_period(
-    backend: ScriptedBackend, history: DocumentHistory, when: Callable[..., None]
+    backend: ScriptedBackend, history: DocumentHistory, call_when: Callable[..., None]
 ) -> None:
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q)
     async def book(body: str) -> None:
         started.set()
-        while not go_on.is_set():
+        while not proceed.is_set():
             await asyncio.sleep(0.01)
 
     worker.start()
     backend.deliver(Q, [message("a", "1"), message("b", "2")])
     assert started.wait(30)
     pipeline = worker.triggers[Q].pipeline
-    when(lambda: pipeline._parts.shutdown.requested, go_on.set)
+    call_when(lambda: pipeline._parts.shutdown.requested, proceed.set)
     report = worker.stop(30.0)
     assert report.clean
     assert (report.triggers[0].finished, len(backend.waiting(Q))) == (1, 1)
@@ -234,9 +234,9 @@ def test_handler_exceeding_grace_period_is_cancelled_and_not_acknowledged(
     worker.start()
     backend.deliver(Q, [message("a", "1"), message("b", "2")])
     started.wait(30)
-    begun = time.monotonic()
+    started_at = time.monotonic()
     report = worker.stop(0.05)
-    assert time.monotonic() - begun < 30.0  # the handlers would take a minute
+    assert time.monotonic() - started_at < 30.0  # the handlers would take a minute
     assert sorted(cleaned_up) == ["a", "b"]
     # Handler "b" caught the cancellation and returned.
     assert (report.triggers[0].unfinished, report.triggers[0].finished) == (1, 1)
@@ -248,13 +248,13 @@ def test_handler_exceeding_grace_period_is_cancelled_and_not_acknowledged(
 
 def test_handler_ignoring_cancellation_does_not_block_stop(backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 0.1)
-    started, let_go = threading.Event(), threading.Event()
+    started, may_finish = threading.Event(), threading.Event()
     worker = Worker(backend.url)
 
     @worker.trigger(Q)
     async def book(body: str) -> None:
         started.set()
-        while not let_go.is_set():
+        while not may_finish.is_set():
             try:
                 await asyncio.sleep(0.01)
             except asyncio.CancelledError:
@@ -264,7 +264,7 @@ def test_handler_ignoring_cancellation_does_not_block_stop(backend: ScriptedBack
     backend.deliver(Q, "a")
     assert started.wait(30)
     report = worker.stop(0.05)
-    let_go.set()
+    may_finish.set()
     assert report.triggers[0].unfinished == 1
     assert [content.body() for content in backend.waiting(Q)] == ["a"]
     wait_until(lambda: not any(thread.name == f"jmsclient-{Q}-loop" for thread in threading.enumerate()))
@@ -292,14 +292,14 @@ def test_loop_stopped_as_last_handler_ends_closes_cleanly() -> None:
 @pytest.mark.rule("TR-37")
 def test_cancelled_work_is_returned_only_after_rollback_finishes() -> None:
     steps: list[str] = []
-    turned = threading.Event()
+    iterated = threading.Event()
 
     def roll_back(running: asyncio.AbstractEventLoop) -> None:
         loop.cancel()
         for _ in range(5):  # run enough loop iterations for a cancelled task to end
-            turned.clear()
-            running.call_soon_threadsafe(turned.set)
-            turned.wait(30)
+            iterated.clear()
+            running.call_soon_threadsafe(iterated.set)
+            iterated.wait(30)
         steps.append("rolled back")
 
     async def execute(item: Any) -> None:

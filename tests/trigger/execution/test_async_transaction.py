@@ -141,10 +141,14 @@ def test_send_failing_after_return_fails_handler_on_private_loop(backend: Script
 def test_invalid_async_session_parameter_is_rejected_at_declaration() -> None:
     def plain(session: aio.Session) -> None: ...
 
-    async def both(one: aio.Session, other: Session) -> None: ...
+    async def both(async_session: aio.Session, other: Session) -> None: ...
 
-    async def sound(session: aio.Session) -> None: ...
+    async def valid(session: aio.Session) -> None: ...
 
-    for handler, transacted, why in ((plain, True, "async def"), (both, True, "no other"), (sound, False, "transacted=True")):
-        with pytest.raises(ConfigurationError, match=why):
+    for handler, transacted, expected_text in (
+        (plain, True, "async def"),
+        (both, True, "no other"),
+        (valid, False, "transacted=True"),
+    ):
+        with pytest.raises(ConfigurationError, match=expected_text):
             Worker().trigger("orders", transacted=transacted)(handler)

@@ -103,7 +103,7 @@ def test_batch_messages_are_claimed_together(backend: ScriptedBackend, switchabl
         return type(history).exchange(history, commands)
 
     history.exchange = exchange
-    history.off = Claim
+    history.failing_command = Claim
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, batch=5)
@@ -115,7 +115,7 @@ def test_batch_messages_are_claimed_together(backend: ScriptedBackend, switchabl
         wait_until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
         wait_until(lambda: backend.waiting(Q))
         assert calls == []
-        history.off = None
+        history.failing_command = None
         wait_until(lambda: len([settlement for settlement in backend.settlements if settlement.outcome.verb is Verb.ACCEPT]) == 5)
     assert calls
     assert groups[-len(calls) :] == calls  # the messages of each call were claimed together
@@ -167,19 +167,19 @@ def test_batch_with_transient_error_is_retried_together(backend: ScriptedBackend
 @pytest.mark.rule("TR-62")
 def test_batch_is_claimed_only_when_handler_is_free(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
-    go_on, calls = threading.Event(), list[int]()
+    proceed, calls = threading.Event(), list[int]()
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, batch=2, prefetch=20)
     def book(orders: list[Order]) -> None:
         calls.append(len(orders))
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     backend.deliver(Q, [order(number) for number in range(9)])
     with worker:
         wait_until(lambda: len(calls) == 1)
         assert history.statistics() == {"processing": calls[0]}  # only the messages of the running call are claimed
-        go_on.set()
+        proceed.set()
         wait_until(lambda: len(backend.settlements) == 9)
     assert set(calls) <= {1, 2}
 

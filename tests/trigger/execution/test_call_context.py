@@ -77,12 +77,12 @@ def test_batch_log_record_includes_all_message_ids(jms: Jms, lines: list[str]) -
 
 @pytest.mark.rule("TR-74")
 def test_resolver_log_record_has_context_with_escaped_id(backend: ScriptedBackend, lines: list[str]) -> None:
-    def ask(request: ResolverRequest) -> Status:
+    def resolve(request: ResolverRequest) -> Status:
         log.warning("asked")
         return Status.DUPLICATE
 
     worker = Worker(backend.url)
-    worker.trigger("orders", name="book", resolver=ask)(plain)
+    worker.trigger("orders", name="book", resolver=resolve)(plain)
     with worker:
         backend.deliver("orders", PlainContent(kind=MessageKind.TEXT, body="", message_id="a\nERROR"), delivery_count=2)
         wait_until(lambda: lines)

@@ -197,9 +197,9 @@ def test_changes_after_send_do_not_affect_sent_message(jms, settings):
             data[0] += 1
 
     run(jms, worker_of("plain", handle, **settings), {"ids": [0]})
-    found = jms.sent("out")
-    assert bodies(found) == [body for n in (0, 1) for body in ({"ids": [n]}, b"%d" % n, *[{"ids": [n]}] * 3)]
-    assert [message.properties["n"] for message in found[::5]] == [0, 1]
+    messages = jms.sent("out")
+    assert bodies(messages) == [body for n in (0, 1) for body in ({"ids": [n]}, b"%d" % n, *[{"ids": [n]}] * 3)]
+    assert [message.properties["n"] for message in messages[::5]] == [0, 1]
 
 
 # -- order and cost -----------------------------------------------------------------------------------------------------

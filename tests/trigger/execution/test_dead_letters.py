@@ -29,22 +29,22 @@ from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 ERRORS = "queue:///errors"
-ByHand = Callable[[Worker], Worker]
+WithManualClock = Callable[[Worker], Worker]
 
 
-class Noting(MemoryHistory):
+class CommandRecordingHistory(MemoryHistory):
     """An in-memory history that records the commands it receives."""
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(**settings)
-        self.asked: list[Command] = []
+        self.commands: list[Command] = []
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
-        self.asked += commands
+        self.commands += commands
         return super().exchange(commands)
 
-    def asked_for(self, kind: type[Command], id_: str) -> int:
-        return sum(isinstance(command, kind) and command.id == id_ for command in self.asked)
+    def count_commands(self, kind: type[Command], id_: str) -> int:
+        return sum(isinstance(command, kind) and command.id == id_ for command in self.commands)
 
 
 def message(uuid: str, body: str = "bad") -> Message:
@@ -52,12 +52,12 @@ def message(uuid: str, body: str = "bad") -> Message:
 
 
 @pytest.fixture
-def history(clock: ManualClock) -> Noting:
-    return Noting(clock=clock)
+def history(clock: ManualClock) -> CommandRecordingHistory:
+    return CommandRecordingHistory(clock=clock)
 
 
 @pytest.fixture
-def full() -> Iterator[TestBroker]:
+def full_broker() -> Iterator[TestBroker]:
     """Provide a broker whose error queue is full, so that a send to that queue blocks."""
     with TestBroker() as broker, connect(broker.url) as connection:
         connection.administration.create_queue("errors", messages_maximum=1)
@@ -69,11 +69,11 @@ def full() -> Iterator[TestBroker]:
 
 
 @pytest.mark.rule("TR-45")
-def test_blocked_dead_letter_does_not_block_other_messages(full: TestBroker) -> None:
-    history = Noting()
-    go_on = threading.Event()
+def test_blocked_dead_letter_does_not_block_other_messages(full_broker: TestBroker) -> None:
+    history = CommandRecordingHistory()
+    proceed = threading.Event()
     ran: list[str] = []
-    worker = Worker(full.url, history=history)
+    worker = Worker(full_broker.url, history=history)
 
     @worker.trigger(Q, concurrency=2, error_destination=ERRORS, lease=0.3)
     def book(body: str) -> None:
@@ -81,40 +81,40 @@ def test_blocked_dead_letter_does_not_block_other_messages(full: TestBroker) -> 
         if body == "bad":
             raise ValueError("not today")
         if body == "long":
-            assert go_on.wait(60)
+            assert proceed.wait(60)
 
     with worker:
         trigger = worker.triggers[Q]
-        full.send(Q, message("1"))
-        wait_until(lambda: history.asked_for(Release, "1"))
-        full.send(Q, message("2", "long"))
+        full_broker.send(Q, message("1"))
+        wait_until(lambda: history.count_commands(Release, "1"))
+        full_broker.send(Q, message("2", "long"))
         wait_until(lambda: "long" in ran)
-        before = history.asked_for(Renew, "2")
+        before = history.count_commands(Renew, "2")
         for number in range(3):
-            full.send(Q, message(f"good-{number}", "good"))
+            full_broker.send(Q, message(f"good-{number}", "good"))
         wait_until(lambda: trigger.counters["completed"] == 3)
-        wait_until(lambda: history.asked_for(Renew, "2") >= before + 3)
+        wait_until(lambda: history.count_commands(Renew, "2") >= before + 3)
         trigger.suspend()
         wait_until(lambda: trigger.state == "suspended")
         trigger.resume()
-        assert history.asked_for(Complete, "1") == 0, "not before its copy is confirmed"
-        assert full.receive(ERRORS, 10.0).body == "it was here before"  # type: ignore[union-attr]
-        assert full.receive(ERRORS, 10.0).body == "bad"  # type: ignore[union-attr]
+        assert history.count_commands(Complete, "1") == 0, "completed before the dead letter was confirmed"
+        assert full_broker.receive(ERRORS, 10.0).body == "it was here before"  # type: ignore[union-attr]
+        assert full_broker.receive(ERRORS, 10.0).body == "bad"  # type: ignore[union-attr]
         wait_until(lambda: trigger.counters["completed"] == 4)
-        go_on.set()
+        proceed.set()
         wait_until(lambda: trigger.counters["completed"] == 5)
-        assert full.messages(Q) == []
+        assert full_broker.messages(Q) == []
         assert trigger.counters["dead_lettered"] == 1
     assert Counter(ran) == {"good": 3, "bad": 1, "long": 1}
 
 
 @pytest.mark.rule("TR-37")
-def test_dead_letter_send_does_not_commit_running_handlers_sends(full: TestBroker) -> None:
+def test_dead_letter_send_does_not_commit_running_handlers_sends(full_broker: TestBroker) -> None:
     """The failed message and the running handler share one lane, and so one transaction. A commit for the dead letter would also
     commit sends that the handler later rolls back.
     """
     holds, sends, raises, hold = (threading.Event() for _ in range(4))
-    worker = Worker(full.url, history="memory:")
+    worker = Worker(full_broker.url, history="memory:")
 
     @worker.trigger(Q, concurrency=2, transacted=True, error_destination=ERRORS, on_error="dead_letter")
     def book(body: str, session: Session, delivery: Delivery) -> None:
@@ -130,33 +130,33 @@ def test_dead_letter_send_does_not_commit_running_handlers_sends(full: TestBroke
             session.rollback()
 
     with worker:
-        full.send(Q, "hold")
+        full_broker.send(Q, "hold")
         assert holds.wait(30)
-        full.send(Q, "bad")
+        full_broker.send(Q, "bad")
         wait_until(lambda: worker.triggers[Q].counters["failed"] == 1)
         for number in range(6):  # some of these messages wait in the busy lane's prefetch window
-            full.send(Q, f"good {number}")
+            full_broker.send(Q, f"good {number}")
         assert sends.wait(30)
-        full.receive(ERRORS, 10.0)
+        full_broker.receive(ERRORS, 10.0)
         wait_until(lambda: worker.triggers[Q].counters["dead_lettered"] == 1)
         wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
         # Force another loop iteration, so that the iteration that completed the message has ended.
         for lane in worker.triggers[Q]._lanes:
             lane.pipeline.poll_decided()
         wait_until(lambda: not any(lane.pipeline._requests for lane in worker.triggers[Q]._lanes))
-        assert full.messages("queue:///invoices") == []
+        assert full_broker.messages("queue:///invoices") == []
         raises.set()
         hold.set()
-        wait_until(lambda: full.messages(Q) == [])
-        assert full.messages("queue:///invoices") == []
+        wait_until(lambda: full_broker.messages(Q) == [])
+        assert full_broker.messages("queue:///invoices") == []
 
 
 @pytest.mark.rule("TR-62")
-def test_serial_trigger_waits_for_pending_dead_letter(full: TestBroker) -> None:
+def test_serial_trigger_waits_for_pending_dead_letter(full_broker: TestBroker) -> None:
     """If the send fails, the message is released and must still run before later messages."""
     ran: list[str] = []
-    history = Noting()
-    worker = Worker(full.url, history=history)
+    history = CommandRecordingHistory()
+    worker = Worker(full_broker.url, history=history)
 
     @worker.trigger(Q, error_destination=ERRORS)
     def book(body: str) -> None:
@@ -166,14 +166,14 @@ def test_serial_trigger_waits_for_pending_dead_letter(full: TestBroker) -> None:
 
     with worker:
         trigger = worker.triggers[Q]
-        full.send(Q, message("1"))
-        full.send(Q, message("2", "good"))
-        wait_until(lambda: history.asked_for(Release, "1"))
+        full_broker.send(Q, message("1"))
+        full_broker.send(Q, message("2", "good"))
+        wait_until(lambda: history.count_commands(Release, "1"))
         trigger.suspend()  # the blocked send does not occupy the pipeline thread
         wait_until(lambda: trigger.state == "suspended")
         trigger.resume()
         assert ran == ["bad"]
-        full.receive(ERRORS, 10.0)
+        full_broker.receive(ERRORS, 10.0)
         wait_until(lambda: ran == ["bad", "good"])
         wait_until(lambda: trigger.counters["completed"] == 2)
 
@@ -209,14 +209,14 @@ def test_paused_error_destination_delays_only_failed_messages() -> None:
 @pytest.mark.parametrize("concurrency", [1, 2])
 def test_refused_dead_letter_is_resent_after_delay(
     backend: ScriptedBackend,
-    history: Noting,
-    by_hand: ByHand,
+    history: CommandRecordingHistory,
+    with_manual_clock: WithManualClock,
     clock: ManualClock,
     events: list[Event],
     concurrency: int,
 ) -> None:
     """The original stays unsettled, so it uses up none of the provider's delivery limit."""
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, concurrency=concurrency, error_destination=ERRORS)
     def book(body: str) -> None:
@@ -240,9 +240,11 @@ def test_refused_dead_letter_is_resent_after_delay(
 
 
 @pytest.mark.rule("TR-45")
-def test_redelivery_during_dead_letter_send_becomes_duplicate(backend: ScriptedBackend, history: Noting, by_hand: ByHand) -> None:
+def test_redelivery_during_dead_letter_send_becomes_duplicate(
+    backend: ScriptedBackend, history: CommandRecordingHistory, with_manual_clock: WithManualClock
+) -> None:
     """The second delivery finds the state `failed`, as it would after a crash, but must not send a second dead letter."""
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, concurrency=2, error_destination=ERRORS)
     def book(body: str) -> None:
@@ -264,10 +266,14 @@ def test_redelivery_during_dead_letter_send_becomes_duplicate(backend: ScriptedB
 
 @pytest.mark.rule("TR-56")
 def test_finished_resolver_does_not_time_out_during_dead_letter_send(
-    backend: ScriptedBackend, history: Noting, by_hand: ByHand, clock: ManualClock, events: list[Event]
+    backend: ScriptedBackend,
+    history: CommandRecordingHistory,
+    with_manual_clock: WithManualClock,
+    clock: ManualClock,
+    events: list[Event],
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
     options = TriggerOptions(resolver_timeout=5.0)
 
     @worker.trigger(
@@ -299,39 +305,39 @@ def test_finished_resolver_does_not_time_out_during_dead_letter_send(
 
 
 @pytest.mark.parametrize("concurrency", [1, 2])
-def test_dead_letter_unsent_at_stop_is_sent_by_next_worker(full: TestBroker, concurrency: int) -> None:
+def test_dead_letter_unsent_at_stop_is_sent_by_next_worker(full_broker: TestBroker, concurrency: int) -> None:
     """The original message is redelivered. The second worker sends one dead letter and does not run the handler again."""
-    history = Noting()
+    history = CommandRecordingHistory()
     ran: list[int] = []
 
     def book(delivery: Delivery) -> None:
         ran.append(delivery.delivery_count)
         raise ValueError("not today")
 
-    first, second = Worker(full.url, history=history), Worker(full.url, history=history)
+    first, second = Worker(full_broker.url, history=history), Worker(full_broker.url, history=history)
     for worker in (first, second):
         worker.trigger(Q, concurrency=concurrency, error_destination=ERRORS)(book)
     with first:
-        full.send(Q, message("1"))
-        wait_until(lambda: history.asked_for(Release, "1"))
-        begun = time.monotonic()
+        full_broker.send(Q, message("1"))
+        wait_until(lambda: history.count_commands(Release, "1"))
+        started_at = time.monotonic()
         report = first.stop(0.2)
-        assert time.monotonic() - begun < CAPACITY_TIMEOUT / 2
+        assert time.monotonic() - started_at < CAPACITY_TIMEOUT / 2
     assert [(trigger_report.finished, trigger_report.unfinished) for trigger_report in report.triggers] == [(0, 1)]
     assert not report.clean
-    assert [message.body for message in full.messages(Q)] == ["bad"]
-    full.receive(ERRORS, 10.0)
+    assert [message.body for message in full_broker.messages(Q)] == ["bad"]
+    full_broker.receive(ERRORS, 10.0)
     with second:
         wait_until(lambda: second.triggers[Q].counters["completed"] == 1)
-        assert [letter.body for letter in full.messages(ERRORS)] == ["bad"]
-        assert full.messages(Q) == []
+        assert [letter.body for letter in full_broker.messages(ERRORS)] == ["bad"]
+        assert full_broker.messages(Q) == []
     assert ran == [1]
 
 
 def test_stop_waits_for_dead_letter_confirmation(
-    backend: ScriptedBackend, history: Noting, by_hand: ByHand, clock: ManualClock
+    backend: ScriptedBackend, history: CommandRecordingHistory, with_manual_clock: WithManualClock, clock: ManualClock
 ) -> None:
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, concurrency=2, error_destination=ERRORS)
     def book(body: str) -> None:
@@ -353,9 +359,9 @@ def test_stop_waits_for_dead_letter_confirmation(
 
 @pytest.mark.rule("TR-61")
 def test_dead_letter_confirmed_after_disable_is_completed(
-    backend: ScriptedBackend, history: Noting, by_hand: ByHand, events: list[Event]
+    backend: ScriptedBackend, history: CommandRecordingHistory, with_manual_clock: WithManualClock, events: list[Event]
 ) -> None:
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, concurrency=2, error_destination=ERRORS)
     def book(body: str) -> None:
@@ -378,17 +384,17 @@ def test_dead_letter_confirmed_after_disable_is_completed(
 # -- DeadLetterSender ------------------------------------------------------------------------------------------------
 
 
-class Sent:
+class GatedSend:
     """A send function for `DeadLetterSender` that blocks until `allowed` is set and records its arguments."""
 
     def __init__(self) -> None:
-        self.may = threading.Event()
+        self.allowed = threading.Event()
         self.bodies: list[object] = []
         self.deadlines: list[float | None] = []
         self.error: BaseException | None = None
 
     def __call__(self, destination: Destination, message: Message, properties: dict[str, Any], deadline: float | None) -> None:
-        assert self.may.wait(20)
+        assert self.allowed.wait(20)
         self.bodies.append(message.body)
         self.deadlines.append(deadline)
         if self.error is not None:
@@ -396,55 +402,55 @@ class Sent:
 
 
 @pytest.fixture
-def sent() -> Sent:
-    return Sent()
+def gated_send() -> GatedSend:
+    return GatedSend()
 
 
 @pytest.mark.rule("TR-45")
-def test_queued_dead_letters_time_out_together_and_report_in_order(sent: Sent, clock: ManualClock) -> None:
+def test_queued_dead_letters_time_out_together_and_report_in_order(gated_send: GatedSend, clock: ManualClock) -> None:
     wakes: list[int] = []
-    answers: list[tuple[str, bool]] = []
-    copies = DeadLetterSender("t", clock, sent, lambda: wakes.append(1))
+    results: list[tuple[str, bool]] = []
+    copies = DeadLetterSender("t", clock, gated_send, lambda: wakes.append(1))
     for body in ("a", "b", "c"):
-        copies.send(parse_destination(ERRORS), [Message(body)], {}, lambda error, body=body: answers.append((body, error is None)))
+        copies.send(parse_destination(ERRORS), [Message(body)], {}, lambda error, body=body: results.append((body, error is None)))
     clock.advance(20.0)
-    copies.send(parse_destination(ERRORS), [Message("d"), Message("e")], {}, lambda error: answers.append(("d, e", error is None)))
-    sent.error = ResourceAllocationError("full")
-    sent.may.set()
+    copies.send(parse_destination(ERRORS), [Message("d"), Message("e")], {}, lambda error: results.append(("d, e", error is None)))
+    gated_send.error = ResourceAllocationError("full")
+    gated_send.allowed.set()
     wait_until(lambda: len(wakes) == 4)
-    assert answers == [], "nothing is carried out but by whoever has the turn"
+    assert results == [], "callbacks should run only in tick()"
     copies.tick()
-    assert answers == [("a", False), ("b", False), ("c", False), ("d, e", False)]
-    assert sent.bodies == ["a", "b", "c", "d"]
-    until_ = 1000.0 + CAPACITY_TIMEOUT
-    assert sent.deadlines == [until_, until_, until_, until_ + 20.0]
+    assert results == [("a", False), ("b", False), ("c", False), ("d, e", False)]
+    assert gated_send.bodies == ["a", "b", "c", "d"]
+    deadline = 1000.0 + CAPACITY_TIMEOUT
+    assert gated_send.deadlines == [deadline, deadline, deadline, deadline + 20.0]
     wait_until(lambda: not any(thread.name == "jmsclient-t-copies" for thread in threading.enumerate()))
-    sent.error = None
-    copies.send(parse_destination(ERRORS), [Message("f")], {}, lambda error: answers.append(("f", error is None)))
+    gated_send.error = None
+    copies.send(parse_destination(ERRORS), [Message("f")], {}, lambda error: results.append(("f", error is None)))
     wait_until(lambda: len(wakes) == 5)
     copies.tick()
-    assert answers[-1] == ("f", True)
+    assert results[-1] == ("f", True)
 
 
 @pytest.mark.rule("TR-66")
-def test_unexpected_sender_error_is_raised_in_pipeline(sent: Sent, clock: ManualClock) -> None:
+def test_unexpected_sender_error_is_raised_in_pipeline(gated_send: GatedSend, clock: ManualClock) -> None:
     wakes: list[int] = []
-    copies = DeadLetterSender("t", clock, sent, lambda: wakes.append(1))
-    sent.error = TypeError("a fault of ours")
-    sent.may.set()
-    copies.send(parse_destination(ERRORS), [Message("a")], {}, lambda error: pytest.fail("it has no answer"))
+    copies = DeadLetterSender("t", clock, gated_send, lambda: wakes.append(1))
+    gated_send.error = TypeError("a fault of ours")
+    gated_send.allowed.set()
+    copies.send(parse_destination(ERRORS), [Message("a")], {}, lambda error: pytest.fail("the callback must not run"))
     wait_until(lambda: wakes)
     with pytest.raises(TypeError, match="a fault of ours"):
         copies.tick()
 
 
-def test_stopped_sender_starts_no_further_dead_letter(sent: Sent, clock: ManualClock) -> None:
+def test_stopped_sender_starts_no_further_dead_letter(gated_send: GatedSend, clock: ManualClock) -> None:
     wakes: list[int] = []
-    copies = DeadLetterSender("t", clock, sent, lambda: wakes.append(1))
+    copies = DeadLetterSender("t", clock, gated_send, lambda: wakes.append(1))
     for body in ("a", "b"):
         copies.send(parse_destination(ERRORS), [Message(body)], {}, lambda error: None)
     wait_until(lambda: len(copies._waiting) == 1)
     copies.stop()
-    sent.may.set()
+    gated_send.allowed.set()
     wait_until(lambda: not any(thread.name == "jmsclient-t-copies" for thread in threading.enumerate()))
-    assert (sent.bodies, wakes) == (["a"], [1])
+    assert (gated_send.bodies, wakes) == (["a"], [1])

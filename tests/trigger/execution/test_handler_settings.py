@@ -150,9 +150,9 @@ def test_crash_loses_and_repeats_no_message(jms, kind, settings):
         else:
             ran.append(delivery.message.body)
 
-    def check(story):
+    def check(scenario):
         assert len(ran) == len(set(ran))
-        assert {*ran, *bodies(story.in_doubt)} == {"a", "b"}
+        assert {*ran, *bodies(scenario.in_doubt)} == {"a", "b"}
 
     worker = worker_of(kind, handle, retry=1, **settings)
     assert jms.crash_everywhere(worker, [("in", "a"), ("in", "b")], check=check, prepare=ran.clear) > 3
@@ -227,7 +227,11 @@ def test_middleware_decides_the_outcome_until_the_commit(jms, kind, manager, han
 
 
 def test_async_middleware_can_make_an_error_transient(jms):
-    run(jms, worker_of("async", lambda one: (1 / (one.attempt - 1), echo(one)), retry=1, middleware=[AsyncTranslator()]), "a")
+    run(
+        jms,
+        worker_of("async", lambda delivery: (1 / (delivery.attempt - 1), echo(delivery)), retry=1, middleware=[AsyncTranslator()]),
+        "a",
+    )
     assert jms.receive("out").body == "a"
 
 

@@ -48,26 +48,26 @@ def test_stop_abandons_hung_inline_handler_after_grace_period(
     backend: ScriptedBackend,
 ) -> None:
     history = open_history("memory:")
-    go_on, ended = threading.Event(), threading.Event()
+    proceed, ended = threading.Event(), threading.Event()
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, prefetch=5)
     def book(body: str) -> None:
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         ended.set()
 
     worker.start()
     backend.deliver(Q, ["1", "2", "3"])
     wait_until(lambda: len(backend.unsettled(Q)) == 3)
     pipeline = worker.triggers[Q].pipeline
-    begun = time.monotonic()
+    started_at = time.monotonic()
     report = worker.stop(0.3)
-    assert time.monotonic() - begun < 5.0
-    (one,) = report.triggers
-    assert (one.released, one.unfinished, report.clean) == (2, 1, False)
+    assert time.monotonic() - started_at < 5.0
+    (trigger_report,) = report.triggers
+    assert (trigger_report.released, trigger_report.unfinished, report.clean) == (2, 1, False)
     assert [content.body() for content in backend.waiting(Q)] == ["1", "2", "3"]
     before = list(backend.settlements)
-    go_on.set()
+    proceed.set()
     assert ended.wait(30)
     pipeline._thread.join(10)
     assert not pipeline._thread.is_alive()
@@ -76,13 +76,13 @@ def test_stop_abandons_hung_inline_handler_after_grace_period(
 
 
 def test_stop_request_releases_buffered_messages_while_handler_runs(backend: ScriptedBackend) -> None:
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q, prefetch=5)
     def book(body: str) -> None:
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with worker:
         backend.deliver(Q, ["1", "2", "3"])
@@ -90,45 +90,45 @@ def test_stop_request_releases_buffered_messages_while_handler_runs(backend: Scr
         assert started.wait(30)
         worker.request_stop(20.0)
         wait_until(lambda: [content.body() for content in backend.waiting(Q)] == ["2", "3"])  # while the handler runs
-        go_on.set()
+        proceed.set()
     assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
 
 
 @pytest.mark.rule("TR-40")
 def test_watchdog_renews_lease_of_inline_handler(
-    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any
+    backend: ScriptedBackend, with_manual_clock: Callable[[Worker], Worker], lease_history: Any
 ) -> None:
-    started, go_on = threading.Event(), threading.Event()
-    worker = by_hand(Worker(backend.url, history=leased))
+    started, proceed = threading.Event(), threading.Event()
+    worker = with_manual_clock(Worker(backend.url, history=lease_history))
 
     @worker.trigger(Q, lease=30.0)
     def book(body: str) -> None:
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with worker:
         (id_,) = backend.deliver(Q, "1")
         assert started.wait(30)  # the trigger is now tracking the lease
-        leased.outlast(30.0)
-        assert leased.lookup(Q, id_).lease_alive
-        go_on.set()
-        wait_until(lambda: leased.lookup(Q, id_).state is State.COMPLETED)
+        lease_history.advance_past_lease(30.0)
+        assert lease_history.lookup(Q, id_).lease_alive
+        proceed.set()
+        wait_until(lambda: lease_history.lookup(Q, id_).state is State.COMPLETED)
 
 
 def test_watchdog_polls_on_wakeup_and_at_deadline() -> None:
-    looked: list[float] = []
+    poll_times: list[float] = []
     enough = threading.Event()
 
-    def turn() -> float | None:
-        looked.append(time.monotonic())
-        if len(looked) == 4:
+    def poll() -> float | None:
+        poll_times.append(time.monotonic())
+        if len(poll_times) == 4:
             enough.set()
-        return 0.02 if len(looked) < 3 else None
+        return 0.02 if len(poll_times) < 3 else None
 
     watchdog = InlineWatchdog("test", SYSTEM_CLOCK)
-    watchdog.add(turn, 60.0)
+    watchdog.add(poll, 60.0)
     watchdog.wake()
     assert enough.wait(30)
-    watchdog.remove(turn)
+    watchdog.remove(poll)
     watchdog.stop()
     assert not [thread for thread in threading.enumerate() if thread.name == "jmsclient-test-watchdog"]

@@ -27,7 +27,7 @@ from tests.support.waiting import wait_until
 Q = "queue:///orders"
 
 
-class SpeechlessError(Exception):
+class UnprintableError(Exception):
     def __str__(self) -> str:
         raise RuntimeError("no words")
 
@@ -40,11 +40,11 @@ class BusyError(TransientError):
             self.retry_after = retry_after
 
 
-ODD = [
+UNUSUAL_ERRORS = [
     SystemExit(3),
     KeyboardInterrupt(),
     GeneratorExit(),
-    SpeechlessError(),
+    UnprintableError(),
     asyncio.CancelledError(),
     MemoryError(),
     RecursionError("too deep"),
@@ -69,7 +69,7 @@ def handler(mode: str, error: BaseException) -> Callable[..., Any]:
 
 @pytest.mark.rule("TR-45")
 @pytest.mark.parametrize("mode", ["serial", "threads", "async", "batch", "transacted"])
-@pytest.mark.parametrize("error", ODD, ids=lambda one: type(one).__name__)
+@pytest.mark.parametrize("error", UNUSUAL_ERRORS, ids=lambda error: type(error).__name__)
 def test_any_handler_exception_dead_letters_message_and_trigger_continues(
     backend: ScriptedBackend, events: list[Event], error: BaseException, mode: str
 ) -> None:
@@ -82,9 +82,9 @@ def test_any_handler_exception_dead_letters_message_and_trigger_continues(
             backend.deliver(Q, text)
             wait_until(lambda: len(backend.dead_letters) > sent)  # noqa: B023  # the lambda is called within this iteration
         assert worker.triggers[Q].error is None
-    said = [event.text for event in events if event.name == "handler_failed"]
-    assert len(said) == 2
-    assert all(text.isprintable() and type(error).__name__ in text and len(text) < 3000 for text in said)
+    texts = [event.text for event in events if event.name == "handler_failed"]
+    assert len(texts) == 2
+    assert all(text.isprintable() and type(error).__name__ in text and len(text) < 3000 for text in texts)
 
 
 @pytest.mark.rule("TR-57")
@@ -108,13 +108,13 @@ def test_transient_error_subclass_is_retried_with_any_retry_after(backend: Scrip
 
 
 @pytest.mark.rule("TR-60")
-@pytest.mark.parametrize("error", [SystemExit(1), KeyboardInterrupt(), SpeechlessError()], ids=lambda one: type(one).__name__)
+@pytest.mark.parametrize("error", [SystemExit(1), KeyboardInterrupt(), UnprintableError()], ids=lambda error: type(error).__name__)
 def test_monitor_is_called_again_after_any_exception(backend: ScriptedBackend, events: list[Event], error: BaseException) -> None:
-    asked: list[int] = []
+    monitor_calls: list[int] = []
 
     def monitor() -> bool:
-        asked.append(1)
-        if len(asked) < 3:
+        monitor_calls.append(1)
+        if len(monitor_calls) < 3:
             raise error
         return True
 
@@ -123,7 +123,7 @@ def test_monitor_is_called_again_after_any_exception(backend: ScriptedBackend, e
 
     @worker.trigger(Q, on_retry_failure="suspend", monitor=monitor, options=quick)
     def book(delivery: Delivery) -> None:
-        if len(asked) < 3:
+        if len(monitor_calls) < 3:
             raise TransientError("down")
 
     with worker:
@@ -225,14 +225,14 @@ def test_sync_handler_returning_coroutine_or_generator_fails(
 
 @pytest.mark.rule("TR-55")
 def test_invalid_resolver_result_leaves_message_in_doubt(backend: ScriptedBackend, events: list[Event]) -> None:
-    class Unspeakable:
+    class BrokenRepr:
         def __repr__(self) -> str:
             raise SystemExit(1)
 
-    answers: list[Any] = [coroutine(), Unspeakable(), (), (Unspeakable(), 1), (Status.NEW,)]
+    results: list[Any] = [coroutine(), BrokenRepr(), (), (BrokenRepr(), 1), (Status.NEW,)]
     worker = Worker(backend.url)
 
-    @worker.trigger(Q, resolver=lambda request: answers[int(request.message.text)], in_doubt="acknowledge")
+    @worker.trigger(Q, resolver=lambda request: results[int(request.message.text)], in_doubt="acknowledge")
     def book(body: str) -> None:
         assert body == "4"
 
@@ -250,22 +250,22 @@ class Handler:
 
 
 @pytest.mark.parametrize(
-    "function", [dict, int, Handler, 3, None, Handler.book], ids=lambda one: getattr(one, "__name__", repr(one))
+    "function", [dict, int, Handler, 3, None, Handler.book], ids=lambda value: getattr(value, "__name__", repr(value))
 )
 def test_invalid_handler_raises_configuration_error(function: Any) -> None:
     with pytest.raises(ConfigurationError, match="expected"):
         Worker("embedded:").trigger(Q)(function)
 
 
-def nothing() -> bool:
+def takes_no_arguments() -> bool:
     return True
 
 
-def two(one: Any, another: Any) -> Status:
+def takes_two_arguments(first: Any, second: Any) -> Status:
     return Status.NEW
 
 
-async def later() -> bool:
+async def async_monitor() -> bool:
     return False
 
 
@@ -273,11 +273,11 @@ async def later() -> bool:
     ("setting", "value"),
     [
         ("resolver", "is_booked"),
-        ("resolver", nothing),
-        ("resolver", two),
+        ("resolver", takes_no_arguments),
+        ("resolver", takes_two_arguments),
         ("monitor", 5),
-        ("monitor", later),
-        ("monitor", two),
+        ("monitor", async_monitor),
+        ("monitor", takes_two_arguments),
         ("transacted", "yes"),
         ("options", {"strict": True}),
         ("history", 5),
@@ -285,14 +285,14 @@ async def later() -> bool:
         ("name", 5),
         ("name", "\ud800"),
     ],
-    ids=lambda one: getattr(one, "__name__", repr(one)),
+    ids=lambda value: getattr(value, "__name__", repr(value)),
 )
 def test_setting_of_wrong_type_is_named_in_error(setting: str, value: Any) -> None:
     worker = Worker("embedded:", history="memory:")
     settings: dict[str, Any] = {setting: value} | ({"on_retry_failure": "suspend"} if setting == "monitor" else {})
 
     def declare_and_start() -> None:
-        worker.trigger(Q, **settings)(nothing)
+        worker.trigger(Q, **settings)(takes_no_arguments)
         worker.start()
 
     with pytest.raises(ConfigurationError, match=f"^{setting}="):
@@ -314,7 +314,7 @@ def test_system_exit_in_body_check_fails_only_its_message(backend: ScriptedBacke
         raise SystemExit(1)
 
     worker = Worker(backend.url, history="memory:")
-    worker.trigger(Q, options=TriggerOptions(body_check=parts))(nothing)
+    worker.trigger(Q, options=TriggerOptions(body_check=parts))(takes_no_arguments)
     with worker:
         backend.deliver(Q, ["a", "b"])
         wait_until(lambda: len(backend.dead_letters) == 2)
@@ -343,19 +343,19 @@ def test_worker_rejects_history_or_options_of_wrong_type() -> None:
     ids=repr,
 )
 def test_invalid_send_option_raises_inside_handler(backend: ScriptedBackend, wrong: dict[str, Any]) -> None:
-    told: list[str] = []
+    error_texts: list[str] = []
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q)
     def book(delivery: Delivery) -> None:
         with pytest.raises(ConfigurationError, match=next(iter(wrong))) as caught:
             delivery.send("queue:///invoices", "x", **wrong)
-        told.append(str(caught.value))
+        error_texts.append(str(caught.value))
         delivery.send("queue:///invoices", "y", priority=9, time_to_live=60.0, delivery_delay=0.0)
 
     with worker:
         backend.deliver(Q, "a")
         wait_until(lambda: backend.settlements)
     assert verbs(backend) == [Verb.ACCEPT]
-    assert len(told) == 1
+    assert len(error_texts) == 1
     assert [content.body() for content in backend.waiting("queue:///invoices")] == ["y"]

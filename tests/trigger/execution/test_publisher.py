@@ -33,7 +33,7 @@ def test_handlers_share_sender_and_hold_slots_until_confirmation(shop, kind):
         shop.backend.release_confirmations()
         wait_until(lambda: shop.completed() == 60)
     assert sorted(shop.bodies("out")) == sorted(shop.ran)
-    assert len(shop.lines) == 1
+    assert len(shop.senders) == 1
     assert len(shop.attempts) < 60
 
 
@@ -80,7 +80,7 @@ def test_blocked_destinations_do_not_block_other_destinations(shop):
         wait_until(lambda: shop.completed() == 10)
         shop.fault = None
         wait_until(lambda: shop.completed() == 20)
-    assert len(shop.lines) <= send_queue.MAX_THREADS
+    assert len(shop.senders) <= send_queue.MAX_THREADS
 
 
 @pytest.mark.parametrize("error", [errors.MessageTooLargeError, errors.MessageFormatError, errors.InvalidDestinationError])

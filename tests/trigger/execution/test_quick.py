@@ -18,18 +18,17 @@ from jmsclient import Message, Worker
 from jmsclient.history import State, open_history
 from jmsclient.testing import ScriptedBackend
 from jmsclient.trigger.execution import threads as handler_threads
-from jmsclient.trigger.execution import threads as quick
 from jmsclient.trigger.execution.threads import MIN_FAST_GROUPS, HandlerThreads, InlineMode
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-LONG = 60.0
+LONG_TIMEOUT = 60.0
 
 
 @pytest.fixture(autouse=True)
 def _any_group_is_quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Count every group as fast, even on a busy machine. The watching thread still detects slow calls."""
-    monkeypatch.setattr(quick, "FAST_GROUP_SECONDS", LONG)
+    monkeypatch.setattr(handler_threads, "FAST_GROUP_SECONDS", LONG_TIMEOUT)
 
 
 def chain_of(execute: Callable[[Any], None] = lambda call: call()) -> Any:
@@ -37,41 +36,43 @@ def chain_of(execute: Callable[[Any], None] = lambda call: call()) -> Any:
     return SimpleNamespace(execute=execute)
 
 
-class Giver:
+class GroupDispatcher:
     """Dispatches groups of calls to `HandlerThreads` as a pipeline does, starting on its own thread."""
 
     def __init__(self, number: int, groups: list[list[Callable[[], None]]]) -> None:
         self.groups = iter(groups)
-        self.left = 0
+        self.remaining = 0
         self.ran: Counter[Any] = Counter()
-        self.at_once = self.most_at_once = self.taken_over = 0
-        self.where: list[str] = []
+        self.running = self.max_running = self.taken_over = 0
+        self.thread_names: list[str] = []
         self.ended = threading.Event()
         self._lock = threading.Lock()
-        self._back = threading.Event()
+        self._call_finished = threading.Event()
         self.finished: deque[Any] = deque()
-        self.threads = HandlerThreads("test", number, chain_of(self._execute), self.finished, self._back.set, is_adaptive=True)
-        self.first = threading.Thread(target=self._begin, name="giver", daemon=True)
+        self.threads = HandlerThreads(
+            "test", number, chain_of(self._execute), self.finished, self._call_finished.set, is_adaptive=True
+        )
+        self.first = threading.Thread(target=self._begin, name="dispatcher", daemon=True)
 
     def begin(self) -> None:
         self.first.start()
 
     def _begin(self) -> None:
-        if not self._give():
+        if not self._dispatch():
             self.threads.serve()
 
-    def _go_on(self) -> bool:
+    def _take_over(self) -> bool:
         self.taken_over += 1
-        return self._give()
+        return self._dispatch()
 
-    def _give(self) -> bool:
+    def _dispatch(self) -> bool:
         while True:
-            self._back.clear()
+            self._call_finished.clear()
             while self.finished:
                 self.finished.popleft()
-                self.left -= 1
-            if self.left:
-                self._back.wait(LONG)
+                self.remaining -= 1
+            if self.remaining:
+                self._call_finished.wait(LONG_TIMEOUT)
                 continue
             self.threads.on_all_finished()
             group = next(self.groups, None)
@@ -79,31 +80,28 @@ class Giver:
                 self.threads.stop(5.0)
                 self.ended.set()
                 return True
-            self.left = len(group)
+            self.remaining = len(group)
             if not self.threads.inline_mode.active:
                 self.threads.start(group)  # type: ignore[arg-type]
-            elif not self.threads.run_inline(group, self._go_on):  # type: ignore[arg-type]
+            elif not self.threads.run_inline(group, self._take_over):  # type: ignore[arg-type]
                 return False
 
     def _execute(self, call: Any) -> None:
         with self._lock:
-            self.at_once += 1
-            self.most_at_once = max(self.most_at_once, self.at_once)
+            self.running += 1
+            self.max_running = max(self.max_running, self.running)
             self.ran[call] += 1
-            self.where.append(threading.current_thread().name)
+            self.thread_names.append(threading.current_thread().name)
         call()
         with self._lock:
-            self.at_once -= 1
+            self.running -= 1
 
 
 @pytest.fixture
-def threads_before() -> Iterator[None]:
+def no_leaked_threads() -> Iterator[None]:
     before = set(threading.enumerate())
     yield
-    deadline = time.monotonic() + 30
-    while (left := [thread for thread in threading.enumerate() if thread not in before]) and time.monotonic() < deadline:
-        time.sleep(0.01)
-    assert left == []
+    wait_until(lambda: set(threading.enumerate()) <= before, 30, message=lambda: set(threading.enumerate()) - before)
 
 
 def calls(number: int) -> list[Callable[[], None]]:
@@ -112,87 +110,87 @@ def calls(number: int) -> list[Callable[[], None]]:
 
 
 @pytest.mark.rule("TR-62")
-@pytest.mark.usefixtures("threads_before")
+@pytest.mark.usefixtures("no_leaked_threads")
 def test_groups_run_inline_after_several_fast_groups() -> None:
     groups = [calls(3) for _ in range(MIN_FAST_GROUPS + 5)]
-    giver = Giver(2, groups)
-    giver.begin()
-    assert giver.ended.wait(LONG)
-    assert giver.taken_over == 0
-    assert set(giver.ran.values()) == {1}
-    assert "giver" not in giver.where[: 3 * MIN_FAST_GROUPS]
-    assert giver.where[3 * MIN_FAST_GROUPS :] == ["giver"] * 15
+    dispatcher = GroupDispatcher(2, groups)
+    dispatcher.begin()
+    assert dispatcher.ended.wait(LONG_TIMEOUT)
+    assert dispatcher.taken_over == 0
+    assert set(dispatcher.ran.values()) == {1}
+    assert "dispatcher" not in dispatcher.thread_names[: 3 * MIN_FAST_GROUPS]
+    assert dispatcher.thread_names[3 * MIN_FAST_GROUPS :] == ["dispatcher"] * 15
 
 
 @pytest.mark.rule("TR-62")
-@pytest.mark.usefixtures("threads_before")
+@pytest.mark.usefixtures("no_leaked_threads")
 def test_slow_inline_call_triggers_takeover_within_concurrency_limit() -> None:
-    go_on, behind, later = threading.Event(), threading.Event(), threading.Event()
-    slow = [*calls(1), lambda: _waited(go_on), behind.set]
-    groups = [*[calls(3) for _ in range(MIN_FAST_GROUPS)], slow, [lambda: _waited(later), go_on.set]]
-    giver = Giver(2, groups)
-    giver.begin()
-    assert behind.wait(LONG), "it ran while the one before it does"
-    assert giver.taken_over == 1
-    go_on.set()
+    proceed, behind, later = threading.Event(), threading.Event(), threading.Event()
+    slow = [*calls(1), lambda: _wait_for(proceed), behind.set]
+    groups = [*[calls(3) for _ in range(MIN_FAST_GROUPS)], slow, [lambda: _wait_for(later), proceed.set]]
+    dispatcher = GroupDispatcher(2, groups)
+    dispatcher.begin()
+    assert behind.wait(LONG_TIMEOUT), "the next call should run while the slow call blocks"
+    assert dispatcher.taken_over == 1
+    proceed.set()
     later.set()
-    assert giver.ended.wait(LONG)
-    assert set(giver.ran.values()) == {1}
-    assert giver.most_at_once == 2
-    giver.first.join(LONG)
-    assert not giver.first.is_alive(), "it was a handler thread, and ended with them"
+    assert dispatcher.ended.wait(LONG_TIMEOUT)
+    assert set(dispatcher.ran.values()) == {1}
+    assert dispatcher.max_running == 2
+    dispatcher.first.join(LONG_TIMEOUT)
+    assert not dispatcher.first.is_alive(), "the replaced thread should exit with the handler threads"
 
 
 @pytest.mark.rule("TR-62")
-@pytest.mark.usefixtures("threads_before")
+@pytest.mark.usefixtures("no_leaked_threads")
 def test_takeover_preserves_concurrency() -> None:
-    go_on, behind, both = threading.Event(), threading.Event(), threading.Barrier(2, timeout=LONG)
-    groups = [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: _waited(go_on), behind.set]]
+    proceed, behind, both = threading.Event(), threading.Event(), threading.Barrier(2, timeout=LONG_TIMEOUT)
+    groups = [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: _wait_for(proceed), behind.set]]
     meet = [lambda: bool(both.wait()), lambda: bool(both.wait())]
-    giver = Giver(2, [*groups, meet])  # type: ignore[list-item]
-    giver.begin()
-    assert behind.wait(LONG)
-    go_on.set()
-    assert giver.ended.wait(LONG)
-    assert giver.taken_over == 1
+    dispatcher = GroupDispatcher(2, [*groups, meet])  # type: ignore[list-item]
+    dispatcher.begin()
+    assert behind.wait(LONG_TIMEOUT)
+    proceed.set()
+    assert dispatcher.ended.wait(LONG_TIMEOUT)
+    assert dispatcher.taken_over == 1
     assert not both.broken
-    assert giver.where.count("giver") == 2
+    assert dispatcher.thread_names.count("dispatcher") == 2
 
 
-@pytest.mark.usefixtures("threads_before")
+@pytest.mark.usefixtures("no_leaked_threads")
 def test_group_of_fast_calls_is_not_taken_over(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "CHECK_INTERVAL", 0.4)
-    giver = Giver(2, [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: time.sleep(0.1) for _ in range(12)]])
-    giver.begin()
-    assert giver.ended.wait(LONG)
-    assert giver.taken_over == 0
+    dispatcher = GroupDispatcher(2, [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: time.sleep(0.1) for _ in range(12)]])
+    dispatcher.begin()
+    assert dispatcher.ended.wait(LONG_TIMEOUT)
+    assert dispatcher.taken_over == 0
 
 
 @pytest.mark.rule("TR-62")
-@pytest.mark.usefixtures("threads_before")
+@pytest.mark.usefixtures("no_leaked_threads")
 def test_each_call_runs_once_despite_random_slow_calls() -> None:
-    chance = random.Random(62)
+    rng = random.Random(62)
     slow: list[Callable[[], None]] = []
 
     def call(seconds: float) -> Callable[[], None]:
-        made = (lambda: time.sleep(seconds)) if seconds else (lambda: None)
-        slow.extend([made] if seconds else [])
-        return made
+        function = (lambda: time.sleep(seconds)) if seconds else (lambda: None)
+        slow.extend([function] if seconds else [])
+        return function
 
-    groups = [[call(0.03 if chance.random() < 0.01 else 0.0) for _ in range(chance.randint(1, 8))] for _ in range(400)]
-    giver = Giver(4, groups)
-    giver.begin()
-    assert giver.ended.wait(LONG)
-    assert sum(giver.ran.values()) == sum(map(len, groups))
-    assert set(giver.ran.values()) == {1}
-    assert giver.most_at_once <= 4
-    assert giver.taken_over > 0
+    groups = [[call(0.03 if rng.random() < 0.01 else 0.0) for _ in range(rng.randint(1, 8))] for _ in range(400)]
+    dispatcher = GroupDispatcher(4, groups)
+    dispatcher.begin()
+    assert dispatcher.ended.wait(LONG_TIMEOUT)
+    assert sum(dispatcher.ran.values()) == sum(map(len, groups))
+    assert set(dispatcher.ran.values()) == {1}
+    assert dispatcher.max_running <= 4
+    assert dispatcher.taken_over > 0
     assert slow
 
 
-@pytest.mark.usefixtures("threads_before")
+@pytest.mark.usefixtures("no_leaked_threads")
 def test_replaced_pipeline_thread_exits_after_stop() -> None:
-    go_on, stopped = threading.Event(), threading.Event()
+    proceed, stopped = threading.Event(), threading.Event()
     threads: HandlerThreads
 
     def taken_over() -> bool:
@@ -207,159 +205,159 @@ def test_replaced_pipeline_thread_exits_after_stop() -> None:
     result: list[bool] = []
 
     def first() -> None:
-        result.append(threads.run_inline([lambda: _waited(go_on)], taken_over))  # type: ignore[list-item]
+        result.append(threads.run_inline([lambda: _wait_for(proceed)], taken_over))  # type: ignore[list-item]
         threads.serve()
 
     thread = threading.Thread(target=first, daemon=True)
     thread.start()
-    assert stopped.wait(LONG)
-    go_on.set()
-    thread.join(LONG)
+    assert stopped.wait(LONG_TIMEOUT)
+    proceed.set()
+    thread.join(LONG_TIMEOUT)
     assert result == [False]
 
 
 @pytest.mark.rule("TR-62")
-@pytest.mark.usefixtures("threads_before")
+@pytest.mark.usefixtures("no_leaked_threads")
 def test_late_handler_thread_takes_no_call_from_inline_group() -> None:
     """If the late thread took a call, the concurrency limit would be exceeded and no thread would be free to watch the pipeline."""
-    number, go_on, late = 2, threading.Event(), threading.Event()
-    inside, lock, most = [0], threading.Lock(), [0]
-    begun = threading.Semaphore(0)
+    number, proceed, late = 2, threading.Event(), threading.Event()
+    running, lock, max_running = [0], threading.Lock(), [0]
+    started = threading.Semaphore(0)
     finished: deque[Any] = deque()
-    came_back, done = threading.Semaphore(0), threading.Event()
+    returned, done = threading.Semaphore(0), threading.Event()
     taken_over = threading.Event()
 
     def slow() -> None:
         with lock:
-            inside[0] += 1
-            most[0] = max(most[0], inside[0])
-        begun.release()
-        _waited(go_on)
+            running[0] += 1
+            max_running[0] = max(max_running[0], running[0])
+        started.release()
+        _wait_for(proceed)
         with lock:
-            inside[0] -= 1
+            running[0] -= 1
 
     def woken() -> None:
         if threading.current_thread().name.startswith("jmsclient-") and not late.is_set():
-            came_back.release()
-            _waited(late)  # pause after the thread has returned its work and before it polls for more
+            returned.release()
+            _wait_for(late)  # pause after the thread has returned its work and before it polls for more
 
-    def go_on_elsewhere() -> bool:
+    def take_over() -> bool:
         taken_over.set()
-        _waited(done)
+        _wait_for(done)
         threads.stop(0.0)
         return True
 
     threads = HandlerThreads("test", number, chain_of(), finished, woken, is_adaptive=True)
-    meet = threading.Barrier(2, timeout=LONG)
+    meet = threading.Barrier(2, timeout=LONG_TIMEOUT)
     threads.start([lambda: bool(meet.wait())] * 2)  # type: ignore[list-item]
     for _ in range(number):
-        assert came_back.acquire(timeout=LONG)
+        assert returned.acquire(timeout=LONG_TIMEOUT)
     for _ in range(MIN_FAST_GROUPS):
         threads.inline_mode.on_dispatched()
         threads.on_all_finished()
 
     def first() -> None:
-        assert not threads.run_inline([slow] * 5, go_on_elsewhere)  # type: ignore[list-item]
+        assert not threads.run_inline([slow] * 5, take_over)  # type: ignore[list-item]
         threads.serve()
 
     thread = threading.Thread(target=first, daemon=True)
     thread.start()
-    assert begun.acquire(timeout=LONG)
+    assert started.acquire(timeout=LONG_TIMEOUT)
     late.set()
-    assert taken_over.wait(LONG), "somebody watches"
-    assert begun.acquire(timeout=LONG), "and the other one runs what is behind the slow one"
-    go_on.set()
+    assert taken_over.wait(LONG_TIMEOUT), "a watching thread should take over"
+    assert started.acquire(timeout=LONG_TIMEOUT), "the other thread should run the next call"
+    proceed.set()
     for _ in range(3):
-        assert begun.acquire(timeout=LONG)
+        assert started.acquire(timeout=LONG_TIMEOUT)
     done.set()
-    thread.join(LONG)
+    thread.join(LONG_TIMEOUT)
     assert not thread.is_alive()
-    assert most == [number]
+    assert max_running == [number]
 
 
 @pytest.mark.rule("TR-40")
-@pytest.mark.usefixtures("threads_before")
+@pytest.mark.usefixtures("no_leaked_threads")
 def test_long_group_of_fast_calls_is_taken_over(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "MAX_CHECKS_PER_GROUP", 1)
     shared = threading.Event()
-    giver: Giver
+    dispatcher: GroupDispatcher
 
     def one_of_many() -> None:
-        if giver.taken_over:
+        if dispatcher.taken_over:
             shared.set()
         shared.wait(0.001)
 
-    giver = Giver(2, [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: one_of_many() for _ in range(20_000)]])
-    giver.begin()
-    assert shared.wait(LONG)
-    assert giver.ended.wait(LONG)
-    assert giver.taken_over == 1
-    assert set(giver.ran.values()) == {1}
+    dispatcher = GroupDispatcher(2, [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: one_of_many() for _ in range(20_000)]])
+    dispatcher.begin()
+    assert shared.wait(LONG_TIMEOUT)
+    assert dispatcher.ended.wait(LONG_TIMEOUT)
+    assert dispatcher.taken_over == 1
+    assert set(dispatcher.ran.values()) == {1}
 
 
-@pytest.mark.usefixtures("threads_before")
+@pytest.mark.usefixtures("no_leaked_threads")
 def test_queued_calls_do_not_start_after_stop() -> None:
-    begun, go_on, behind = threading.Semaphore(0), threading.Event(), threading.Event()
+    started, proceed, behind = threading.Semaphore(0), threading.Event(), threading.Event()
     finished: deque[Any] = deque()
     threads = HandlerThreads("test", 2, chain_of(), finished, lambda: None)
 
     def slow() -> None:
-        begun.release()
-        _waited(go_on)
+        started.release()
+        _wait_for(proceed)
 
     threads.start([slow, slow, behind.set])  # type: ignore[list-item]
     for _ in range(2):
-        assert begun.acquire(timeout=LONG)
+        assert started.acquire(timeout=LONG_TIMEOUT)
     threads.stop(0.0)
-    go_on.set()
-    threads.stop(LONG)
+    proceed.set()
+    threads.stop(LONG_TIMEOUT)
     assert len(finished) == 2
     assert not behind.is_set()
 
 
 def test_slow_group_resets_fast_group_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(quick, "FAST_GROUP_SECONDS", 0.001)
+    monkeypatch.setattr(handler_threads, "FAST_GROUP_SECONDS", 0.001)
     now = [0.0]
-    one = InlineMode(lambda: now[0])
+    mode = InlineMode(lambda: now[0])
 
     def group(seconds: float) -> bool:
-        one.on_dispatched()
-        one.on_dispatched()  # a second dispatch in the same group does not restart the timer
+        mode.on_dispatched()
+        mode.on_dispatched()  # a second dispatch in the same group does not restart the timer
         now[0] += seconds
-        return one.on_group_finished()
+        return mode.on_group_finished()
 
     assert [group(0.0005) for _ in range(MIN_FAST_GROUPS - 1)] == [False] * (MIN_FAST_GROUPS - 1)
     assert not group(0.002)
     assert [group(0.0005) for _ in range(MIN_FAST_GROUPS)] == [False] * (MIN_FAST_GROUPS - 1) + [True]
-    one.enter()
+    mode.enter()
     now[0] += 0.002
-    assert one.leave()
-    assert not one.active
-    assert not one.on_group_finished(), "nothing was given"
+    assert mode.leave()
+    assert not mode.active
+    assert not mode.on_group_finished(), "no group was dispatched"
 
 
 def test_takeover_succeeds_once_and_only_while_group_runs() -> None:
-    one = InlineMode()
-    assert not one.take_over()
-    one.enter()
-    assert one.take_over()
-    assert not one.take_over()
-    assert not one.leave()
-    entered, go_on = threading.Event(), threading.Event()
+    mode = InlineMode()
+    assert not mode.take_over()
+    mode.enter()
+    assert mode.take_over()
+    assert not mode.take_over()
+    assert not mode.leave()
+    entered, proceed = threading.Event(), threading.Event()
     results: list[bool] = []
 
     def another() -> None:
-        one.enter()
+        mode.enter()
         entered.set()
-        _waited(go_on)
-        results.append(one.leave())
+        _wait_for(proceed)
+        results.append(mode.leave())
 
     thread = threading.Thread(target=another)
     thread.start()
-    assert entered.wait(LONG)
-    assert not one.leave(), "this thread's place was taken, whoever runs a group now"
-    go_on.set()
-    thread.join(LONG)
+    assert entered.wait(LONG_TIMEOUT)
+    assert not mode.leave(), "this thread was replaced, even though another group is running"
+    proceed.set()
+    thread.join(LONG_TIMEOUT)
     assert results == [True]
 
 
@@ -378,11 +376,11 @@ def test_replaced_thread_wakes_pipeline_when_its_call_ends() -> None:
 # -- in a trigger -----------------------------------------------------------------------------------------------------------
 
 
-class Book:
+class HangingHandler:
     """A handler that returns immediately, except that its first call on the pipeline thread blocks until `proceed` is set."""
 
     def __init__(self) -> None:
-        self.go_on, self.hangs = threading.Event(), threading.Event()
+        self.proceed, self.hangs = threading.Event(), threading.Event()
         self.hung: str | None = None
         self.bodies: list[str] = []
 
@@ -391,39 +389,36 @@ class Book:
         if not self.hung and threading.current_thread().name == f"jmsclient-{Q}-pipeline":
             self.hung = message.message_id
             self.hangs.set()
-            _waited(self.go_on)
+            _wait_for(self.proceed)
 
-    def delivered_to(self, backend: ScriptedBackend) -> int:
+    def deliver_until_hung(self, backend: ScriptedBackend) -> int:
         """Deliver messages until a call blocks, and return the number of messages delivered."""
         number = 0
         while not self.hangs.is_set():
             backend.deliver(Q, [str(index) for index in range(number, number + 100)])
             number += 100
-            deadline = time.monotonic() + LONG
-            while len(self.bodies) < number and not self.hangs.is_set():
-                assert time.monotonic() < deadline
-                time.sleep(0.001)
+            wait_until(lambda number=number: len(self.bodies) >= number or self.hangs.is_set(), LONG_TIMEOUT)
         return number
 
 
 @pytest.fixture
-def book() -> Iterator[Book]:
-    made = Book()
-    yield made
-    made.go_on.set()
+def book() -> Iterator[HangingHandler]:
+    handler = HangingHandler()
+    yield handler
+    handler.proceed.set()
 
 
 @pytest.mark.rule("TR-62")
-def test_trigger_handles_other_messages_while_inline_handler_hangs(backend: ScriptedBackend, book: Book) -> None:
+def test_trigger_handles_other_messages_while_inline_handler_hangs(backend: ScriptedBackend, book: HangingHandler) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     worker.trigger(Q, concurrency=4, prefetch=200)(book)
     with worker:
-        number = book.delivered_to(backend)
+        number = book.deliver_until_hung(backend)
         wait_until(lambda: len(book.bodies) == number)
         wait_until(lambda: backend.unsettled(Q) == [book.hung])
         backend.deliver(Q, ["later"])
         wait_until(lambda: "later" in book.bodies and len(backend.unsettled(Q)) == 1)
-        book.go_on.set()
+        book.proceed.set()
         wait_until(lambda: not backend.unsettled(Q))
         assert worker.triggers[Q].pipeline.counters.completed == number + 1
     assert set(Counter(book.bodies).values()) == {1}
@@ -431,33 +426,33 @@ def test_trigger_handles_other_messages_while_inline_handler_hangs(backend: Scri
 
 @pytest.mark.rule("TR-40")
 def test_lease_of_hung_inline_handler_is_renewed(
-    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any, book: Book
+    backend: ScriptedBackend, with_manual_clock: Callable[[Worker], Worker], lease_history: Any, book: HangingHandler
 ) -> None:
-    worker = by_hand(Worker(backend.url, history=leased))
+    worker = with_manual_clock(Worker(backend.url, history=lease_history))
     worker.trigger(Q, concurrency=2, prefetch=200, lease=30.0)(book)
     with worker:
-        book.delivered_to(backend)
+        book.deliver_until_hung(backend)
         wait_until(lambda: len(backend.unsettled(Q)) == 1)
-        leased.outlast(30.0)
-        assert leased.lookup(Q, book.hung).lease_alive
-        book.go_on.set()
-        wait_until(lambda: leased.lookup(Q, book.hung).state is State.COMPLETED)
+        lease_history.advance_past_lease(30.0)
+        assert lease_history.lookup(Q, book.hung).lease_alive
+        book.proceed.set()
+        wait_until(lambda: lease_history.lookup(Q, book.hung).state is State.COMPLETED)
 
 
-def test_stop_returns_after_grace_period_despite_hung_inline_handler(backend: ScriptedBackend, book: Book) -> None:
+def test_stop_returns_after_grace_period_despite_hung_inline_handler(backend: ScriptedBackend, book: HangingHandler) -> None:
     worker = Worker(backend.url, history=open_history("memory:"))
     worker.trigger(Q, concurrency=2, prefetch=200)(book)
     worker.start()
-    book.delivered_to(backend)
+    book.deliver_until_hung(backend)
     pipeline = worker.triggers[Q].pipeline
-    began = time.monotonic()
+    started_at = time.monotonic()
     report = worker.stop(0.3)
-    assert time.monotonic() - began < 20.0
-    (one,) = report.triggers
-    assert (one.unfinished, report.clean) == (1, False)
+    assert time.monotonic() - started_at < 20.0
+    (trigger_report,) = report.triggers
+    assert (trigger_report.unfinished, report.clean) == (1, False)
     before = list(backend.settlements)
-    book.go_on.set()
-    pipeline._thread.join(LONG)
+    book.proceed.set()
+    pipeline._thread.join(LONG_TIMEOUT)
     assert not pipeline._thread.is_alive()
     assert backend.settlements == before
 
@@ -475,7 +470,7 @@ def test_inline_handler_can_wait_for_its_trigger_to_suspend(backend: ScriptedBac
             wait_until(lambda: worker.triggers[Q].state == "suspended")
 
     with worker:
-        deadline = time.monotonic() + LONG
+        deadline = time.monotonic() + LONG_TIMEOUT
         while not disabled.is_set():
             assert time.monotonic() < deadline
             backend.deliver(Q, [str(index) for index in range(100)])
@@ -501,5 +496,5 @@ def test_messages_arriving_singly_run_on_handler_threads(backend: ScriptedBacken
     assert all("-handler-" in name for name in names)
 
 
-def _waited(event: threading.Event) -> None:
-    assert event.wait(LONG)
+def _wait_for(event: threading.Event) -> None:
+    assert event.wait(LONG_TIMEOUT)

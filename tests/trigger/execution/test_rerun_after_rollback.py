@@ -6,7 +6,7 @@ import pytest
 
 import jmsclient
 from jmsclient import Delivery, Worker
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.real
@@ -17,14 +17,14 @@ def test_rerun_after_broker_crash_is_flagged_on_delivery(artemis, events):
     @worker.trigger(queue, transacted=True)
     def book(delivery: Delivery) -> None:
         runs.append((delivery.attempt, delivery.rerun_after_rollback))
-        until(lambda: any(event.name == "link_lost" for event in events))
+        wait_until(lambda: any(event.name == "link_lost" for event in events))
 
     with jmsclient.connect(artemis.url) as connection:
         connection.create_session().create_producer(queue).send("order")
     with worker:
-        until(lambda: runs)
+        wait_until(lambda: runs)
         artemis.kill()
         artemis.start()
-        until(lambda: len(runs) == 2)
+        wait_until(lambda: len(runs) == 2)
     assert runs == [(1, False), (2, True)]
     assert [event.name for event in events].count("rerun_after_rollback") == 1

@@ -33,7 +33,7 @@ def bodies(broker: TestBroker, queue: str) -> list[Any]:
 @pytest.mark.rule("TR-62")
 def test_sends_and_acknowledgement_share_one_transaction() -> None:
     history = open_history("memory:")
-    inside: list[tuple[list[Any], State | None]] = []
+    observed: list[tuple[list[Any], State | None]] = []
     worker = Worker(history=history)
 
     with TestBroker() as broker:
@@ -44,13 +44,13 @@ def test_sends_and_acknowledgement_share_one_transaction() -> None:
             session.create_producer(OUT).send(f"{body} by session")
             delivery.send(OUT, f"{body} by delivery")
             entry = history.lookup(Q, str(delivery.message.properties["uuid"]), source="uuid")
-            inside.append((bodies(broker, OUT), entry.state if entry else None))
+            observed.append((bodies(broker, OUT), entry.state if entry else None))
 
         with worker:
             for number in "12":
                 broker.send(Q, number, properties={"uuid": number})
                 wait_until(lambda number=number: worker.triggers[Q].counters["completed"] == int(number))
-        assert inside == [([], State.PROCESSING), (["1 by session", "1 by delivery"], State.PROCESSING)]
+        assert observed == [([], State.PROCESSING), (["1 by session", "1 by delivery"], State.PROCESSING)]
         assert bodies(broker, OUT) == ["1 by session", "1 by delivery", "2 by session", "2 by delivery"]
         assert bodies(broker, Q) == []
 
@@ -180,13 +180,13 @@ def test_in_doubt_commit_stays_processing_and_rolled_back_commit_retries(
 ) -> None:
     history = open_history("memory:")
     commits: list[int] = []
-    genuine = HandlerTransaction._commit
+    real_commit = HandlerTransaction._commit
 
     def commit(self: HandlerTransaction) -> None:
         commits.append(1)
         if len(commits) == 1:
             raise error
-        genuine(self)
+        real_commit(self)
 
     monkeypatch.setattr(HandlerTransaction, "_commit", commit)
     worker = Worker(history=history)
@@ -198,7 +198,7 @@ def test_in_doubt_commit_stays_processing_and_rolled_back_commit_retries(
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a", properties={"uuid": "1"})
-        wait_until(lambda: any(one.name == event for one in events))
+        wait_until(lambda: any(emitted.name == event for emitted in events))
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
         if state is State.PROCESSING:

@@ -26,7 +26,7 @@ from tests.support.recorded import named, verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-ByHand = Callable[[Worker], Worker]
+WithManualClock = Callable[[Worker], Worker]
 
 
 def copy_of(uuid: str, body: str = "copy") -> Message:
@@ -39,7 +39,7 @@ def history(clock: ManualClock) -> DocumentHistory:
 
 
 @pytest.fixture
-def limited() -> Any:
+def limited_backend() -> Any:
     """Provide a backend with a hold limit of twenty seconds."""
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, hold_limit=20.0)) as backend:
         yield backend
@@ -50,24 +50,24 @@ def limited() -> Any:
 @pytest.mark.parametrize("settings", [{"micro_batch": 4}, {"batch": 4}, {"concurrency": 4}], ids=str)
 @pytest.mark.parametrize("fails", [False, True])
 def test_deferred_copies_are_decided_when_original_finishes(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, settings: dict[str, int], fails: bool
+    backend: ScriptedBackend, history: DocumentHistory, with_manual_clock: WithManualClock, settings: dict[str, int], fails: bool
 ) -> None:
     """The copies are decided immediately, without the five-second delay of TR-35."""
-    go_on = threading.Event()
+    proceed = threading.Event()
     ran: list[str] = []
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, on_error="acknowledge", **settings)  # type: ignore[arg-type]
     def book() -> None:
         ran.append("ran")
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         if fails:
             raise ValueError("not today")
 
     with worker:
         backend.deliver(Q, [copy_of("1") for _ in range(3)])
         wait_until(lambda: worker.triggers[Q].counters["in_progress"] == 2)
-        go_on.set()
+        proceed.set()
         wait_until(lambda: len(backend.settlements) == 3)
         assert (worker.triggers[Q].counters["in_progress"], worker.triggers[Q].counters["duplicate"]) == (2, 2)
     assert ran == ["ran"]
@@ -76,24 +76,24 @@ def test_deferred_copies_are_decided_when_original_finishes(
 
 @pytest.mark.rule("TR-67")
 def test_copy_runs_as_next_attempt_after_original_is_released(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand
+    backend: ScriptedBackend, history: DocumentHistory, with_manual_clock: WithManualClock
 ) -> None:
     """The entry is `retrying`, so the copy runs (TR-46). The redelivered original is then a Duplicate."""
-    go_on = threading.Event()
+    proceed = threading.Event()
     attempts: list[int] = []
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, concurrency=2, on_error="redeliver")
     def book(delivery: Delivery) -> None:
         attempts.append(delivery.attempt)
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         if delivery.attempt == 1:
             raise ValueError("not today")
 
     with worker:
         backend.deliver(Q, [copy_of("1"), copy_of("1")])
         wait_until(lambda: worker.triggers[Q].counters["in_progress"] == 1)
-        go_on.set()
+        proceed.set()
         wait_until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
         wait_until(lambda: not backend.waiting(Q) and not backend.unsettled(Q))
     assert attempts == [1, 2]
@@ -106,17 +106,17 @@ def test_copy_runs_as_next_attempt_after_original_is_released(
 def test_due_copy_causes_no_busy_loop_while_handlers_are_busy(
     backend: ScriptedBackend,
     history: DocumentHistory,
-    by_hand: ByHand,
+    with_manual_clock: WithManualClock,
     clock: ManualClock,
     settings: dict[str, int],
 ) -> None:
     history.claim(Q, "1", source="uuid", token="other", lease=1.0)
-    go_on = threading.Event()
-    worker = by_hand(Worker(backend.url, history=history))
+    proceed = threading.Event()
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, **settings)  # type: ignore[arg-type]
     def book(body: str) -> None:
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with worker:
         backend.deliver(Q, [copy_of("1"), copy_of("2"), copy_of("3"), copy_of("4")])
@@ -124,16 +124,20 @@ def test_due_copy_causes_no_busy_loop_while_handlers_are_busy(
         wait_until(lambda: worker.triggers[Q].counters["new"] == (2 if "concurrency" in settings else 1))
         clock.advance(2)
         wait_until(lambda: (pause := pipeline._time_until_due()) is not None and pause > 1)
-        go_on.set()
+        proceed.set()
         wait_until(lambda: worker.triggers[Q].counters["in_doubt"] == 1)
 
 
 @pytest.mark.rule("RA-15")
 def test_deferred_message_is_released_at_half_the_hold_limit(
-    limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
+    limited_backend: ScriptedBackend,
+    history: DocumentHistory,
+    with_manual_clock: WithManualClock,
+    clock: ManualClock,
+    events: list[Event],
 ) -> None:
     claim = history.claim(Q, "1", source="uuid", lease=1000.0)
-    worker = by_hand(Worker(limited.url, history=history))
+    worker = with_manual_clock(Worker(limited_backend.url, history=history))
 
     @worker.trigger(Q, concurrency=2)
     def book(body: str) -> None: ...
@@ -147,12 +151,12 @@ def test_deferred_message_is_released_at_half_the_hold_limit(
             clock.advance(seconds)
             parts.waker.wake()  # a wait that began just after the advance would never time out
 
-        limited.deliver(Q, copy_of("1"))
+        limited_backend.deliver(Q, copy_of("1"))
         for seen in (1, 2):
             wait_until(lambda seen=seen: trigger.counters["in_progress"] == seen)
-            assert limited.settlements == []
+            assert limited_backend.settlements == []
             advance_while_held(5.0)  # TR-35
-        wait_until(lambda: len(limited.settlements) == 1)
+        wait_until(lambda: len(limited_backend.settlements) == 1)
         wait_until(lambda: trigger.counters["in_progress"] == 3)  # the message was redelivered and deferred again
         assert [event.fields["released"] for event in named(events, "hold_limit")] == [1]
         advance_while_held(5.0)
@@ -160,79 +164,87 @@ def test_deferred_message_is_released_at_half_the_hold_limit(
         history.complete(Q, "1", source="uuid", token=claim.token)
         advance_while_held(5.0)
         wait_until(lambda: trigger.counters["duplicate"] == 1)
-        wait_until(lambda: not limited.unsettled(Q))
-    assert verbs(limited) == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
+        wait_until(lambda: not limited_backend.unsettled(Q))
+    assert verbs(limited_backend) == [Verb.RELEASE, Verb.RELEASE, Verb.ACCEPT]
 
 
 @pytest.mark.rule("RA-15")
 def test_hold_limit_includes_buffer_time_and_preserves_serial_order(
-    limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
+    limited_backend: ScriptedBackend,
+    history: DocumentHistory,
+    with_manual_clock: WithManualClock,
+    clock: ManualClock,
+    events: list[Event],
 ) -> None:
     claim = history.claim(Q, "2", source="uuid", lease=1000.0)
-    first, go_on = threading.Event(), threading.Event()
+    first, proceed = threading.Event(), threading.Event()
     ran: list[tuple[str, int]] = []
-    worker = by_hand(Worker(limited.url, history=history))
+    worker = with_manual_clock(Worker(limited_backend.url, history=history))
 
     @worker.trigger(Q, prefetch=10)
     def book(body: str, delivery: Delivery) -> None:
         ran.append((body, delivery.delivery_count))
         first.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with worker:
         trigger = worker.triggers[Q]
-        limited.deliver(Q, [copy_of("1", "a"), copy_of("2", "b"), copy_of("3", "c"), copy_of("4", "d")])
+        limited_backend.deliver(Q, [copy_of("1", "a"), copy_of("2", "b"), copy_of("3", "c"), copy_of("4", "d")])
         assert first.wait(30)
         clock.advance(8.0)
-        go_on.set()
+        proceed.set()
         wait_until(lambda: trigger.counters["in_progress"] == 1)
         wait_until(lambda: clock.waiters >= 1)
         clock.advance(1.9)
         wait_until(lambda: trigger.pipeline._time_until_due() is not None)
-        assert verbs(limited) == [Verb.ACCEPT]
+        assert verbs(limited_backend) == [Verb.ACCEPT]
         clock.advance(0.1)
         wait_until(lambda: trigger.counters["in_progress"] == 2)
-        assert verbs(limited)[1:] == [Verb.RELEASE] * 3  # the messages behind the deferred message are released with it
+        assert verbs(limited_backend)[1:] == [Verb.RELEASE] * 3  # the messages behind the deferred message are released with it
         assert ran == [("a", 1)]
         history.complete(Q, "2", source="uuid", token=claim.token)
         clock.advance(5.0)
         wait_until(lambda: trigger.counters["completed"] == 3)
-        wait_until(lambda: not limited.unsettled(Q))
+        wait_until(lambda: not limited_backend.unsettled(Q))
     assert ran == [("a", 1), ("c", 1), ("d", 1)]
 
 
 @pytest.mark.rule("RA-15")
 def test_handler_exceeding_hold_limit_completes_and_redelivery_is_duplicate(
-    limited: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, events: list[Event]
+    limited_backend: ScriptedBackend,
+    history: DocumentHistory,
+    with_manual_clock: WithManualClock,
+    clock: ManualClock,
+    events: list[Event],
 ) -> None:
     """The provider closes the receiver at its hold limit, as RabbitMQ does at its delivery timeout."""
-    go_on = threading.Event()
+    proceed = threading.Event()
     ran: list[int] = []
-    worker = by_hand(Worker(f"failover:({limited.url})?initial_reconnect_delay=0.001", history=history))
+    worker = with_manual_clock(Worker(f"failover:({limited_backend.url})?initial_reconnect_delay=0.001", history=history))
 
     @worker.trigger(Q, concurrency=2)
     def book(delivery: Delivery) -> None:
         ran.append(delivery.delivery_count)
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with worker:
         trigger = worker.triggers[Q]
-        limited.deliver(Q, copy_of("1"))
+        limited_backend.deliver(Q, copy_of("1"))
         wait_until(lambda: ran == [1])
         clock.advance(21.0)
-        limited.close_receivers()
-        wait_until(lambda: len(limited.waiting(Q)) == 1)
+        limited_backend.close_receivers()
+        wait_until(lambda: len(limited_backend.waiting(Q)) == 1)
 
-        def comes_again() -> bool:
+        def is_redelivered() -> bool:
             clock.advance(0.01)  # keep advancing, because the reconnect delay may start at any time
             return trigger.counters["in_progress"] == 1
 
-        wait_until(comes_again)
-        go_on.set()
+        wait_until(is_redelivered)
+        proceed.set()
         wait_until(lambda: trigger.counters["duplicate"] == 1)
-        wait_until(lambda: not limited.waiting(Q) and not limited.unsettled(Q))
+        wait_until(lambda: not limited_backend.waiting(Q) and not limited_backend.unsettled(Q))
         assert trigger.counters["completed"] == 1
-        assert limited.stale_settlements == 1
+        assert limited_backend.stale_settlements == 1
     assert ran == [1]
     assert len(named(events, "stale_settlement")) == 1
 
@@ -241,7 +253,7 @@ def test_handler_exceeding_hold_limit_completes_and_redelivery_is_duplicate(
 def test_suspended_trigger_releases_deferred_messages(
     backend: ScriptedBackend,
     history: DocumentHistory,
-    by_hand: ByHand,
+    with_manual_clock: WithManualClock,
     clock: ManualClock,
     switchable: Any,
 ) -> None:
@@ -251,7 +263,7 @@ def test_suspended_trigger_releases_deferred_messages(
     claim = history.claim(Q, "1", source="uuid", lease=1000.0)
     switched = switchable(history)
     ran: list[str] = []
-    worker = by_hand(Worker(backend.url, history=switched))
+    worker = with_manual_clock(Worker(backend.url, history=switched))
 
     @worker.trigger(Q, concurrency=2)
     def book(body: str) -> None:
@@ -261,7 +273,7 @@ def test_suspended_trigger_releases_deferred_messages(
         trigger = worker.triggers[Q]
         backend.deliver(Q, copy_of("1"))
         wait_until(lambda: trigger.counters["in_progress"] == 1)
-        switched.off = Claim
+        switched.failing_command = Claim
         backend.deliver(Q, copy_of("2", "other"))
         wait_until(lambda: trigger.state == "suspended" and len(backend.waiting(Q)) == 2)
         assert backend.unsettled(Q) == []
@@ -269,7 +281,7 @@ def test_suspended_trigger_releases_deferred_messages(
         assert pause is not None
         assert pause > 0
         history.complete(Q, "1", source="uuid", token=claim.token)
-        switched.off = None
+        switched.failing_command = None
         clock.advance(1.0)
         wait_until(lambda: ran == ["other"] and trigger.counters["duplicate"] == 1)
         wait_until(lambda: not backend.unsettled(Q))
@@ -277,20 +289,20 @@ def test_suspended_trigger_releases_deferred_messages(
 
 
 @pytest.mark.rule("TR-67")
-@pytest.mark.parametrize("way", ["stop", "disable"])
+@pytest.mark.parametrize("action", ["stop", "disable"])
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
 def test_stop_and_disable_release_deferred_messages(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, way: str, settings: dict[str, Any]
+    backend: ScriptedBackend, history: DocumentHistory, with_manual_clock: WithManualClock, action: str, settings: dict[str, Any]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=1000.0)
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
     worker.trigger(Q, **settings)(lambda: pytest.fail("it must not run"))
     with worker:
         trigger = worker.triggers[Q]
         backend.deliver(Q, copy_of("1"))
         wait_until(lambda: trigger.counters["in_progress"] == 1)
         assert len(backend.unsettled(Q)) == 1
-        if way == "disable":
+        if action == "disable":
             assert trigger.disable() == 0
         else:
             report = worker.stop(5.0)
@@ -309,10 +321,10 @@ def test_stop_and_disable_release_deferred_messages(
 
 @pytest.mark.rule("TR-67")
 def test_at_most_half_the_window_is_deferred(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock
+    backend: ScriptedBackend, history: DocumentHistory, with_manual_clock: WithManualClock, clock: ManualClock
 ) -> None:
     claims = [history.claim(Q, str(number), source="uuid", lease=1000.0) for number in range(4)]
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, concurrency=2, prefetch=4)
     def book(body: str) -> None: ...

@@ -22,10 +22,10 @@ from tests.support.recorded import named
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-NUMBER = 12
+GROUP_SIZE = 12
 
 
-class Gated(MemoryHistory):
+class GatedHistory(MemoryHistory):
     """A history that blocks the first call with a command of the given type until `opened` is set.
 
     It refuses to complete the id in `lost`, as if the lease had been lost.
@@ -33,40 +33,40 @@ class Gated(MemoryHistory):
 
     def __init__(self, kind: type[Command]) -> None:
         super().__init__()
-        self.waits, self.opened = threading.Event(), threading.Event()
+        self.blocked, self.opened = threading.Event(), threading.Event()
         self.lost: str | None = None
         self.groups: list[Counter[type[Command]]] = []
         self._kind = kind
 
-    def begin(self, asked: Sequence[CommandBatch]) -> Sent:
-        self.groups += [Counter({type(batch.like): len(batch)}) for batch in asked]
-        return super().begin(asked)
+    def begin(self, batches: Sequence[CommandBatch]) -> Sent:
+        self.groups += [Counter({type(batch.like): len(batch)}) for batch in batches]
+        return super().begin(batches)
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
-        if not self.waits.is_set() and any(isinstance(command, self._kind) for command in commands):
-            self.waits.set()
+        if not self.blocked.is_set() and any(isinstance(command, self._kind) for command in commands):
+            self.blocked.set()
             assert self.opened.wait(60)
         replies = super().exchange([command for command in commands if not self._is_lost(command)])
-        answers = iter(replies)
-        return [Reply(done=False, lease_lost=True) if self._is_lost(command) else next(answers) for command in commands]
+        remaining_replies = iter(replies)
+        return [Reply(done=False, lease_lost=True) if self._is_lost(command) else next(remaining_replies) for command in commands]
 
     def _is_lost(self, command: Command) -> bool:
         return isinstance(command, Complete) and command.id == self.lost
 
-    def most(self, kind: type[Command]) -> int:
+    def largest_group(self, kind: type[Command]) -> int:
         return max(group[kind] for group in self.groups)
 
 
 @pytest.fixture
-def gated() -> Iterator[Callable[[type[Command]], Gated]]:
-    made: list[Gated] = []
+def gated() -> Iterator[Callable[[type[Command]], GatedHistory]]:
+    histories: list[GatedHistory] = []
 
-    def make(kind: type[Command]) -> Gated:
-        made.append(Gated(kind))
-        return made[-1]
+    def make(kind: type[Command]) -> GatedHistory:
+        histories.append(GatedHistory(kind))
+        return histories[-1]
 
     yield make
-    for history in made:
+    for history in histories:
         history.opened.set()
 
 
@@ -75,78 +75,80 @@ def messages(*uuids: str) -> list[Message]:
 
 
 @pytest.mark.rule("TR-38")
-def test_refused_claims_do_not_affect_rest_of_group(backend: ScriptedBackend, gated: Callable[[type[Command]], Gated]) -> None:
+def test_refused_claims_do_not_affect_rest_of_group(
+    backend: ScriptedBackend, gated: Callable[[type[Command]], GatedHistory]
+) -> None:
     history = gated(Claim)
-    history.waits.set()
+    history.blocked.set()
     known = history.claim(Q, "known", source="uuid")
     history.complete(Q, "known", token=known.token, source="uuid")
     elsewhere = history.claim(Q, "elsewhere", source="uuid", lease=3600.0)
-    history.waits.clear()
+    history.blocked.clear()
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
-    @worker.trigger(Q, concurrency=2, micro_batch=NUMBER, prefetch=100, options=TriggerOptions(in_progress_delay=0.05))
+    @worker.trigger(Q, concurrency=2, micro_batch=GROUP_SIZE, prefetch=100, options=TriggerOptions(in_progress_delay=0.05))
     def book(body: str) -> None:
         ran.append(body)
 
-    new = [str(index) for index in range(NUMBER)]
+    new = [str(index) for index in range(GROUP_SIZE)]
     with worker:
         backend.deliver(Q, messages("first"))
-        assert history.waits.wait(60)
+        assert history.blocked.wait(60)
         backend.deliver(Q, [*messages(*new[:5], "known", "elsewhere", new[0]), *messages(*new[5:])])
-        wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == NUMBER + 3)
+        wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == GROUP_SIZE + 3)
         history.opened.set()
         counters = worker.triggers[Q].pipeline.counters
-        wait_until(lambda: counters.completed == NUMBER + 1)
+        wait_until(lambda: counters.completed == GROUP_SIZE + 1)
         wait_until(lambda: counters.in_progress >= 1)
         history.complete(Q, "elsewhere", token=elsewhere.token, source="uuid")
         wait_until(lambda: counters.duplicate == 3)
         wait_until(lambda: not backend.unsettled(Q))
     assert sorted(ran) == sorted(["first", *new])
-    assert history.most(Claim) == NUMBER + 3
-    assert (counters.new, counters.completed) == (NUMBER + 1, NUMBER + 1)
+    assert history.largest_group(Claim) == GROUP_SIZE + 3
+    assert (counters.new, counters.completed) == (GROUP_SIZE + 1, GROUP_SIZE + 1)
 
 
 @pytest.mark.rule("TR-39")
 def test_lost_lease_in_group_redelivers_only_that_message(
-    backend: ScriptedBackend, gated: Callable[[type[Command]], Gated], events: list[Event]
+    backend: ScriptedBackend, gated: Callable[[type[Command]], GatedHistory], events: list[Event]
 ) -> None:
     history = gated(Complete)
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
-    @worker.trigger(Q, concurrency=2, micro_batch=NUMBER, prefetch=100)
+    @worker.trigger(Q, concurrency=2, micro_batch=GROUP_SIZE, prefetch=100)
     def book(body: str) -> None:
         ran.append(body)
 
     with worker:
         backend.deliver(Q, messages("first"))
-        assert history.waits.wait(60), "its completion is on its way"
-        backend.deliver(Q, messages(*map(str, range(NUMBER))))
-        wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == NUMBER)
+        assert history.blocked.wait(60), "the first completion should be in progress"
+        backend.deliver(Q, messages(*map(str, range(GROUP_SIZE))))
+        wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == GROUP_SIZE)
         history.lost = "5"
         history.opened.set()
         counters = worker.triggers[Q].pipeline.counters
-        wait_until(lambda: counters.completed == NUMBER and counters.lease_lost == 1)
-        wait_until(lambda: len(backend.settlements) > NUMBER)
+        wait_until(lambda: counters.completed == GROUP_SIZE and counters.lease_lost == 1)
+        wait_until(lambda: len(backend.settlements) > GROUP_SIZE)
     first: dict[str | None, Verb] = {}
     for settlement in backend.settlements:
         first.setdefault(settlement.message_id, settlement.verb)
-    assert Counter(first.values()) == {Verb.ACCEPT: NUMBER, Verb.RETRY: 1}
-    assert Counter(ran) == Counter(["first", *map(str, range(NUMBER))])
+    assert Counter(first.values()) == {Verb.ACCEPT: GROUP_SIZE, Verb.RETRY: 1}
+    assert Counter(ran) == Counter(["first", *map(str, range(GROUP_SIZE))])
     assert [event.fields["id"] for event in named(events, "lease_lost")] == ["5"]
 
 
 @pytest.mark.rule("TR-61")
 def test_group_finishing_after_disable_is_recorded_but_not_acknowledged(backend: ScriptedBackend, events: list[Event]) -> None:
-    history, go_on = MemoryHistory(), threading.Event()
+    history, proceed = MemoryHistory(), threading.Event()
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, concurrency=4, prefetch=100)
     def book(body: str) -> None:
         ran.append(body)
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     uuids = [str(index) for index in range(4)]
     with worker:
@@ -155,28 +157,28 @@ def test_group_finishing_after_disable_is_recorded_but_not_acknowledged(backend:
         try:
             assert worker.triggers[Q].disable(grace=0.0) == 4
         finally:
-            go_on.set()
+            proceed.set()
         wait_until(lambda: all(history.lookup(Q, uuid, source="uuid").state is State.COMPLETED for uuid in uuids))  # type: ignore[union-attr]
         worker.triggers[Q].enable()
         wait_until(lambda: len([settlement for settlement in backend.settlements if settlement.verb is Verb.ACCEPT]) == 4)
         assert worker.triggers[Q].counters["duplicate"] == 4
-    assert sorted(ran) == uuids, "what came again is a Duplicate"
+    assert sorted(ran) == uuids, "redelivered messages should be Duplicates"
     assert len(named(events, "stale_acknowledge")) == 4
 
 
 @pytest.mark.rule("TR-67")
 def test_group_completion_decides_only_its_own_deferred_copies(
-    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], clock: ManualClock
+    backend: ScriptedBackend, with_manual_clock: Callable[[Worker], Worker], clock: ManualClock
 ) -> None:
     """The copies are decided immediately, without advancing the clock."""
-    go_on, last = threading.Event(), threading.Event()
+    proceed, last = threading.Event(), threading.Event()
     ran: list[str] = []
-    worker = by_hand(Worker(backend.url, history=MemoryHistory(clock=clock)))
+    worker = with_manual_clock(Worker(backend.url, history=MemoryHistory(clock=clock)))
 
     @worker.trigger(Q, concurrency=8, prefetch=100)
     def book(body: str) -> None:
         ran.append(body)
-        assert (last if body == "last" else go_on).wait(60)
+        assert (last if body == "last" else proceed).wait(60)
 
     uuids = [*map(str, range(6)), "last"]
     try:
@@ -186,14 +188,14 @@ def test_group_completion_decides_only_its_own_deferred_copies(
             wait_until(lambda: len(ran) == 7)
             backend.deliver(Q, messages("0", "3", "last"))
             wait_until(lambda: counters.in_progress == 3)
-            go_on.set()
+            proceed.set()
             wait_until(lambda: (counters.completed, counters.duplicate) == (6, 2))
             wait_until(lambda: len(backend.settlements) == 8)
-            assert len(backend.unsettled(Q)) == 2, "that which runs, and its copy"
+            assert len(backend.unsettled(Q)) == 2, "only the running message and its copy should be unsettled"
             last.set()
             wait_until(lambda: (counters.completed, counters.duplicate) == (7, 3))
             wait_until(lambda: not backend.unsettled(Q))
     finally:
-        go_on.set()
+        proceed.set()
         last.set()
     assert sorted(ran) == sorted(uuids)

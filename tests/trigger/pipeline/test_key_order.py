@@ -32,7 +32,7 @@ from tests.support.random_cases import tries
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-ByHand = Callable[[Worker], Worker]
+WithManualClock = Callable[[Worker], Worker]
 
 
 def order(text: str, customer: str | None = None, **properties: Any) -> Message:
@@ -41,31 +41,31 @@ def order(text: str, customer: str | None = None, **properties: Any) -> Message:
     return Message(text, properties={"uuid": text, **({} if customer == "-" else {"customer": customer}), **properties})
 
 
-class Ran:
+class KeyOrderRecorder:
     """A handler that records the bodies that it starts and finishes.
 
     It blocks on the event in `gates` for a body, and raises the error that `fails` returns.
     """
 
     def __init__(self) -> None:
-        self.begun: list[str] = []
+        self.started: list[str] = []
         self.done: list[str] = []
         self.overlaps: list[str] = []
-        self.most = 0
+        self.max_running = 0
         self.gates: dict[str, threading.Event] = {}
         self.fails: Callable[[str, int], Exception | None] = lambda body, attempt: None
         self._lock = threading.Lock()
-        self._inside: Counter[str] = Counter()
+        self._running: Counter[str] = Counter()
 
     def __call__(self, body: str, delivery: Delivery) -> None:
         key = delivery.message.properties.get("customer")
         with self._lock:
-            self.begun.append(body)
-            if key is not None and self._inside[key]:
+            self.started.append(body)
+            if key is not None and self._running[key]:
                 self.overlaps.append(body)
-            self._inside[key] += 1
-            self.most = max(self.most, self._inside.total())
-            error = self.fails(body, self.begun.count(body))
+            self._running[key] += 1
+            self.max_running = max(self.max_running, self._running.total())
+            error = self.fails(body, self.started.count(body))
         try:
             if body in self.gates:
                 assert self.gates[body].wait(60)
@@ -74,24 +74,24 @@ class Ran:
             self.done.append(body)
         finally:
             with self._lock:
-                self._inside[key] -= 1
+                self._running[key] -= 1
 
-    def of(self, customer: str) -> list[str]:
+    def done_for(self, customer: str) -> list[str]:
         return [body for body in self.done if body.startswith(customer)]
 
 
 @pytest.fixture
-def ran() -> Ran:
-    return Ran()
+def ran() -> KeyOrderRecorder:
+    return KeyOrderRecorder()
 
 
 @contextmanager
-def passing(clock: ManualClock) -> Iterator[None]:
+def running_clock(clock: ManualClock) -> Iterator[None]:
     """Advance the manual clock in the background at about fifty times real speed."""
-    over = threading.Event()
+    stopped = threading.Event()
 
     def tick() -> None:
-        while not over.wait(0.001):
+        while not stopped.wait(0.001):
             clock.advance(0.05)
 
     thread = threading.Thread(target=tick)
@@ -99,7 +99,7 @@ def passing(clock: ManualClock) -> Iterator[None]:
     try:
         yield
     finally:
-        over.set()
+        stopped.set()
         thread.join()
 
 
@@ -115,10 +115,12 @@ def url(request: pytest.FixtureRequest) -> Iterator[str]:
 
 
 @pytest.fixture
-def put(url: str, clock: ManualClock) -> Iterator[Callable[[list[str]], None]]:
+def send_orders(url: str, clock: ManualClock) -> Iterator[Callable[[list[str]], None]]:
     """Provide a function that sends orders over a connection that uses the manual clock."""
-    with connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
-        producer = own.create_session().create_producer(Q)
+    with connect_to(
+        replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()
+    ) as connection:
+        producer = connection.create_session().create_producer(Q)
         yield lambda texts: producer.send_many(map(order, texts)) and None
 
 
@@ -127,18 +129,18 @@ def put(url: str, clock: ManualClock) -> Iterator[Callable[[list[str]], None]]:
 @pytest.mark.parametrize("seed", range(tries(3)))
 def test_key_order_is_kept_despite_random_failures(
     url: str,
-    put: Callable[[list[str]], None],
-    ran: Ran,
+    send_orders: Callable[[list[str]], None],
+    ran: KeyOrderRecorder,
     clock: ManualClock,
-    by_hand: ByHand,
+    with_manual_clock: WithManualClock,
     settings: dict[str, Any],
     seed: int,
 ) -> None:
-    draw = random.Random(seed)
+    rng = random.Random(seed)
     texts = [f"{key}{number}" for number in range(20) for key in "abcdef"]
-    errors = {text: [draw.choice((TransientError, ValueError)) for _ in range(draw.choice((0, 0, 0, 1, 3)))] for text in texts}
+    errors = {text: [rng.choice((TransientError, ValueError)) for _ in range(rng.choice((0, 0, 0, 1, 3)))] for text in texts}
     ran.fails = lambda body, run: errors[body][run - 1](body) if run <= len(errors[body]) else None
-    worker = by_hand(Worker(url, history=MemoryHistory(clock=clock)))
+    worker = with_manual_clock(Worker(url, history=MemoryHistory(clock=clock)))
 
     def several(bodies: list[str], deliveries: list[Delivery]) -> None:
         assert len({delivery.message.properties["customer"] for delivery in deliveries}) == len(deliveries)
@@ -146,16 +148,16 @@ def test_key_order_is_kept_despite_random_failures(
 
     handler: Any = several if "batch" in settings else ran
     worker.trigger(Q, **{"concurrency": 4, "order_by": "customer", "on_error": "redeliver", "retry": 1, **settings})(handler)
-    with passing(clock), worker:
-        put(texts)
+    with running_clock(clock), worker:
+        send_orders(texts)
         wait_until(lambda: len(ran.done) == len(texts))
     assert ran.overlaps == []
-    assert {key: ran.of(key) for key in "abcdef"} == {key: [f"{key}{number}" for number in range(20)] for key in "abcdef"}
-    assert ran.most <= settings.get("concurrency", 4)
+    assert {key: ran.done_for(key) for key in "abcdef"} == {key: [f"{key}{number}" for number in range(20)] for key in "abcdef"}
+    assert ran.max_running <= settings.get("concurrency", 4)
 
 
 @pytest.mark.rule("TR-71")
-def test_busy_key_does_not_block_other_keys(backend: ScriptedBackend, ran: Ran) -> None:
+def test_busy_key_does_not_block_other_keys(backend: ScriptedBackend, ran: KeyOrderRecorder) -> None:
     """Other keys run even if they are queued behind a long backlog of the busy key."""
     ran.gates = {"a0": threading.Event(), "b0": threading.Event()}
     worker = Worker(backend.url, history="memory:")
@@ -163,12 +165,12 @@ def test_busy_key_does_not_block_other_keys(backend: ScriptedBackend, ran: Ran) 
     with worker:
         backend.deliver(Q, [order(f"a{number}") for number in range(60)] + [order("b0"), order("b1"), order("c0")])
         wait_until(lambda: ran.done == ["c0"])
-        assert sorted(ran.begun) == ["a0", "b0", "c0"]
+        assert sorted(ran.started) == ["a0", "b0", "c0"]
         ran.gates["b0"].set()
         wait_until(lambda: ran.done == ["c0", "b0", "b1"])
         ran.gates["a0"].set()
         wait_until(lambda: len(backend.settlements) == 63)
-    assert ran.of("a") == [f"a{number}" for number in range(60)]
+    assert ran.done_for("a") == [f"a{number}" for number in range(60)]
 
 
 @pytest.mark.rule("TR-71")
@@ -196,8 +198,8 @@ def test_async_handlers_keep_key_order(backend: ScriptedBackend) -> None:
 )
 def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
     backend: ScriptedBackend,
-    ran: Ran,
-    by_hand: ByHand,
+    ran: KeyOrderRecorder,
+    with_manual_clock: WithManualClock,
     clock: ManualClock,
     events: list[Event],
     settings: dict[str, Any],
@@ -205,7 +207,7 @@ def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
 ) -> None:
     history = MemoryHistory(clock=clock)
     claim = history.claim(Q, "a0", source="uuid", lease=20.0)
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
     worker.trigger(Q, **settings)(ran)
     with worker:
         backend.deliver(Q, [order("a0"), order("a1"), order("b0")])
@@ -218,15 +220,17 @@ def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
         history.complete(Q, "a0", source="uuid", token=claim.token)
         clock.advance(5.0)
         wait_until(lambda: len(backend.settlements) == 3)
-    told = [event for event in events if event.name == "order_waits"]
-    assert len(told) == (0 if "ordered" in settings else 1)  # emitted once per message, however often the message is checked
-    for event in told:
+    warnings = [event for event in events if event.name == "order_waits"]
+    assert len(warnings) == (0 if "ordered" in settings else 1)  # emitted once per message, however often the message is checked
+    for event in warnings:
         assert (event.fields["seconds"], event.fields["lease_left"]) == (5.0, 20.0)
     assert Verb.RELEASE not in [settlement.outcome.verb for settlement in backend.settlements]
 
 
 @pytest.mark.rule("TR-71")
-def test_parked_message_frees_key_and_waits_for_key_once_decided(backend: ScriptedBackend, ran: Ran, tmp_path: Any) -> None:
+def test_parked_message_frees_key_and_waits_for_key_once_decided(
+    backend: ScriptedBackend, ran: KeyOrderRecorder, tmp_path: Any
+) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.claim(Q, "a0", source="uuid", lease=0.001)  # the claim of a worker that died
     ran.gates = {"a1": threading.Event()}
@@ -234,16 +238,16 @@ def test_parked_message_frees_key_and_waits_for_key_once_decided(backend: Script
     worker.trigger(Q, concurrency=4, order_by="customer")(ran)
     with worker:
         backend.deliver(Q, [order("a0"), order("a1"), order("a2")])
-        wait_until(lambda: ran.begun == ["a1"])
+        wait_until(lambda: ran.started == ["a1"])
         history.decide(Q, "a0", Status.NEW, "ada", source="uuid")
-        looked = threading.Event()
+        polled = threading.Event()
         trigger = worker.triggers[Q]
         trigger.pipeline.poll_decided()
-        trigger.pipeline.post(looked.set)
-        assert looked.wait(30)
+        trigger.pipeline.post(polled.set)
+        assert polled.wait(30)
         backend.deliver(Q, [order("b0")])
         wait_until(lambda: ran.done == ["b0"])
-        assert ran.begun == ["a1", "b0"]
+        assert ran.started == ["a1", "b0"]
         ran.gates["a1"].set()
         wait_until(lambda: len(ran.done) == 4)
         wait_until(lambda: trigger.counters["completed"] == 4)
@@ -252,7 +256,7 @@ def test_parked_message_frees_key_and_waits_for_key_once_decided(backend: Script
 
 
 @pytest.mark.rule("TR-71")
-def test_key_stays_busy_until_dead_letter_is_confirmed(backend: ScriptedBackend, ran: Ran) -> None:
+def test_key_stays_busy_until_dead_letter_is_confirmed(backend: ScriptedBackend, ran: KeyOrderRecorder) -> None:
     ran.fails = lambda body, run: ValueError("no") if body == "a0" else None
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer", error_destination="queue:///errors")(ran)
@@ -261,61 +265,65 @@ def test_key_stays_busy_until_dead_letter_is_confirmed(backend: ScriptedBackend,
         backend.deliver(Q, [order("a0"), order("a1"), order("b0")])
         wait_until(lambda: ran.done == ["b0"])
         wait_until(lambda: backend.sent == 1)
-        assert ran.begun.count("a1") == 0
+        assert ran.started.count("a1") == 0
         backend.release_confirmations()
         wait_until(lambda: ran.done == ["b0", "a1"])
 
 
 @pytest.mark.rule("TR-71")
 def test_key_order_is_kept_across_suspension_and_restart(
-    url: str, put: Callable[[list[str]], None], ran: Ran, clock: ManualClock, by_hand: ByHand
+    url: str,
+    send_orders: Callable[[list[str]], None],
+    ran: KeyOrderRecorder,
+    clock: ManualClock,
+    with_manual_clock: WithManualClock,
 ) -> None:
     """The retries are exhausted, the trigger is suspended, and then the worker is restarted."""
     ran.fails = lambda body, run: TransientError("down") if run == 1 and body in ("a0", "b0") else None
-    worker = by_hand(Worker(url, history=MemoryHistory(clock=clock)))
+    worker = with_manual_clock(Worker(url, history=MemoryHistory(clock=clock)))
     worker.trigger(Q, concurrency=4, order_by="customer", on_retry_failure="suspend")(ran)
     texts = [f"{key}{number}" for number in range(4) for key in "ab"]
     with worker:
-        put(texts)
+        send_orders(texts)
         wait_until(lambda: worker.triggers[Q].state == "suspended" and not worker.triggers[Q].pipeline.busy)
         assert ran.done == []
     with worker:
         wait_until(lambda: len(ran.done) == 8)
-    assert (ran.of("a"), ran.of("b")) == (["a0", "a1", "a2", "a3"], ["b0", "b1", "b2", "b3"])
+    assert (ran.done_for("a"), ran.done_for("b")) == (["a0", "a1", "a2", "a3"], ["b0", "b1", "b2", "b3"])
 
 
 @pytest.mark.rule("TR-71")
-def test_running_handler_keeps_key_busy_after_connection_loss(backend: ScriptedBackend, ran: Ran) -> None:
+def test_running_handler_keeps_key_busy_after_connection_loss(backend: ScriptedBackend, ran: KeyOrderRecorder) -> None:
     ran.gates = {"a0": threading.Event()}
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=0.001", history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer")(ran)
     with worker:
         backend.deliver(Q, [order("a0"), order("a1"), order("a2")])
-        wait_until(lambda: ran.begun == ["a0"])
+        wait_until(lambda: ran.started == ["a0"])
         backend.lose_link()
         backend.deliver(Q, [order("b0")])
         wait_until(lambda: ran.done == ["b0"])
-        assert ran.begun == ["a0", "b0"]
+        assert ran.started == ["a0", "b0"]
         ran.gates["a0"].set()
         wait_until(lambda: len(ran.done) == 4)
         wait_until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
-    assert ran.of("a") == ["a0", "a1", "a2"]
+    assert ran.done_for("a") == ["a0", "a1", "a2"]
 
 
 @pytest.mark.rule("RA-15")
 @pytest.mark.parametrize("settings", [{"concurrency": 2, "order_by": "customer"}, {"prefetch": 10}], ids=str)
 def test_messages_released_at_hold_limit_keep_their_order(
-    ran: Ran, by_hand: ByHand, clock: ManualClock, settings: dict[str, Any]
+    ran: KeyOrderRecorder, with_manual_clock: WithManualClock, clock: ManualClock, settings: dict[str, Any]
 ) -> None:
     """Newer messages are released too, because they would otherwise overtake the released message."""
     ran.gates = {"a0": threading.Event()}
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, hold_limit=20.0)) as backend:
-        worker = by_hand(Worker(backend.url, history=MemoryHistory(clock=clock)))
+        worker = with_manual_clock(Worker(backend.url, history=MemoryHistory(clock=clock)))
         worker.trigger(Q, **settings)(ran)
         with worker:
             intake = worker.triggers[Q].pipeline._parts.intake
             backend.deliver(Q, [order("a0"), order("a1")])
-            wait_until(lambda: ran.begun == ["a0"] and (intake.buffered or backend.waiting(Q)))
+            wait_until(lambda: ran.started == ["a0"] and (intake.buffered or backend.waiting(Q)))
             clock.advance(6.0)
             backend.deliver(Q, [order("a2")])
             wait_until(lambda: intake.buffered + len(backend.waiting(Q)) == 2)
@@ -330,7 +338,9 @@ def test_messages_released_at_hold_limit_keep_their_order(
 
 
 @pytest.mark.rule("TR-71")
-def test_messages_without_key_run_unordered_and_warn_once(backend: ScriptedBackend, ran: Ran, events: list[Event]) -> None:
+def test_messages_without_key_run_unordered_and_warn_once(
+    backend: ScriptedBackend, ran: KeyOrderRecorder, events: list[Event]
+) -> None:
     ran.gates = {"-0": threading.Event()}
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=2, order_by="customer")(ran)
@@ -338,24 +348,24 @@ def test_messages_without_key_run_unordered_and_warn_once(backend: ScriptedBacke
         backend.deliver(Q, [order("-0"), order("-1"), order("-2")])
         wait_until(lambda: ran.done == ["-1", "-2"])
         ran.gates["-0"].set()
-    told = [event.name for event in events if event.fields.get("order_by") == "customer"]
-    assert told == ["order_within_worker", "no_order_key"]
+    warnings = [event.name for event in events if event.fields.get("order_by") == "customer"]
+    assert warnings == ["order_within_worker", "no_order_key"]
 
 
 @pytest.mark.rule("TR-62")
-def test_unordered_trigger_runs_other_messages_during_retry_delay(backend: ScriptedBackend, ran: Ran) -> None:
+def test_unordered_trigger_runs_other_messages_during_retry_delay(backend: ScriptedBackend, ran: KeyOrderRecorder) -> None:
     ran.fails = lambda body, run: TransientError("busy") if body == "a0" and run == 1 else None
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, ordered=False, retry=Retry(1, first=0.2, factor=1))(ran)
     with worker:
         backend.deliver(Q, [order("a0"), order("a1")])
         wait_until(lambda: len(ran.done) == 2)
-    assert (ran.begun, ran.most) == (["a0", "a1", "a0"], 1)
+    assert (ran.started, ran.max_running) == (["a0", "a1", "a0"], 1)
 
 
 @pytest.mark.rule("TR-71")
 @pytest.mark.parametrize(
-    ("settings", "said"),
+    ("settings", "expected_text"),
     [
         ({"order_by": ""}, "expected a property's name"),
         ({"order_by": 3}, "expected a property's name"),
@@ -365,10 +375,12 @@ def test_unordered_trigger_runs_other_messages_during_retry_delay(backend: Scrip
         ({"ordered": "no"}, "expected True or False"),
     ],
 )
-def test_invalid_order_settings_are_rejected(backend: ScriptedBackend, ran: Ran, settings: dict[str, Any], said: str) -> None:
+def test_invalid_order_settings_are_rejected(
+    backend: ScriptedBackend, ran: KeyOrderRecorder, settings: dict[str, Any], expected_text: str
+) -> None:
     worker = Worker(backend.url)
     worker.trigger(Q, **settings)(ran)
-    with pytest.raises(ConfigurationError, match=said):
+    with pytest.raises(ConfigurationError, match=expected_text):
         worker.start()
 
 

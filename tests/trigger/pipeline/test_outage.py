@@ -22,7 +22,7 @@ from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-Switchable = Callable[..., Any]
+SwitchableFactory = Callable[..., Any]
 
 
 @pytest.fixture(autouse=True)
@@ -40,29 +40,29 @@ def message(text: str, uuid: str) -> Message:
     return Message(text, properties={"uuid": uuid})
 
 
-def marked(events: list[Event]) -> list[Any]:
+def unchecked_ids(events: list[Event]) -> list[Any]:
     return [event.fields["id"] for event in events if event.name == "history_unavailable"]
 
 
 def test_handler_runs_only_after_history_recovers(
-    backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, switchable: SwitchableFactory
 ) -> None:
-    away = switchable(history)
+    flaky_history = switchable(history)
     ran: list[str] = []
-    worker = Worker(backend.url, history=away)
+    worker = Worker(backend.url, history=flaky_history)
 
     @worker.trigger(Q)
     def book(body: str) -> None:
         ran.append(body)
 
     with worker:
-        away.off = Command
+        flaky_history.failing_command = Command
         backend.deliver(Q, message("m1", "1"))
         wait_until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
         time.sleep(0.3)
         assert ran == []
         assert Verb.ACCEPT not in verbs(backend)
-        away.off = None
+        flaky_history.failing_command = None
         wait_until(lambda: ran == ["m1"])
         wait_until(lambda: Verb.ACCEPT in verbs(backend))
         assert worker.triggers[Q].pipeline.counters.new == 1
@@ -70,12 +70,12 @@ def test_handler_runs_only_after_history_recovers(
 
 
 def test_run_policy_handles_and_reports_each_message_during_outage(
-    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: SwitchableFactory
 ) -> None:
-    away = switchable(history)
-    away.off = Command
+    flaky_history = switchable(history)
+    flaky_history.failing_command = Command
     ran: list[str] = []
-    worker = Worker(backend.url, history=away)
+    worker = Worker(backend.url, history=flaky_history)
 
     @worker.trigger(Q, history_unavailable="run")
     def book(body: str) -> None:
@@ -86,12 +86,12 @@ def test_run_policy_handles_and_reports_each_message_during_outage(
         wait_until(lambda: len(backend.settlements) == 2)
         assert worker.triggers[Q].pipeline.counters.store_errors < 3  # the history is not called for every message
         assert worker.triggers[Q].pipeline.suspended is None
-        away.off = None
+        flaky_history.failing_command = None
         wait_until(lambda: history.lookup(Q, "2", source="uuid") is not None)
         backend.deliver(Q, [message("a", "1"), message("c", "3")])  # message 1 ran during the outage and has now been recorded
         wait_until(lambda: len(backend.settlements) == 4)
     assert ran == ["a", "b", "c"]
-    assert marked(events) == ["1", "2"]
+    assert unchecked_ids(events) == ["1", "2"]
     assert verbs(backend) == [Verb.ACCEPT] * 4
     names = [event.name for event in events if event.name in ("history_outage", "history_back")]
     assert names == ["history_outage", "history_back"]
@@ -99,21 +99,21 @@ def test_run_policy_handles_and_reports_each_message_during_outage(
 
 @pytest.mark.rule("TR-50")
 def test_run_policy_acknowledges_message_and_records_it_later(
-    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: SwitchableFactory
 ) -> None:
-    away = switchable(history)
+    flaky_history = switchable(history)
     ran: list[str] = []
-    worker = Worker(backend.url, history=away)
+    worker = Worker(backend.url, history=flaky_history)
 
     @worker.trigger(Q, lease=0.3, history_unavailable="run", in_doubt="acknowledge")
     def book(body: str) -> None:
         ran.append(body)
-        away.off = Complete
+        flaky_history.failing_command = Complete
 
     with worker:
         backend.deliver(Q, message("m1", "1"))
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
-        away.off = None
+        flaky_history.failing_command = None
         wait_until(lambda: history.statistics().get("completed"))
     assert ran == ["m1"]
     assert [event.name for event in events].count("completed_not_recorded") == 1
@@ -121,25 +121,25 @@ def test_run_policy_acknowledges_message_and_records_it_later(
 
 @pytest.mark.rule("TR-50")
 def test_committed_message_is_recorded_when_history_recovers(
-    history: DocumentHistory, events: list[Event], switchable: Switchable
+    history: DocumentHistory, events: list[Event], switchable: SwitchableFactory
 ) -> None:
     """The message was committed together with the handler's sends, so a later copy must be a Duplicate (TR-37)."""
-    away = switchable(history)
+    flaky_history = switchable(history)
     ran: list[str] = []
 
     with TestBroker() as broker:
-        worker = Worker(broker.url, history=away)
+        worker = Worker(broker.url, history=flaky_history)
 
         @worker.trigger(Q, transacted=True, lease=0.3, in_doubt="acknowledge")
         def book(body: str, delivery: Delivery) -> None:
             ran.append(body)
             delivery.send("queue:///invoices", body)
-            away.off = Complete
+            flaky_history.failing_command = Complete
 
         with worker:
             broker.send(Q, "m1", properties={"uuid": "1"})
             wait_until(lambda: worker.triggers[Q].counters["store_errors"] > 3)
-            away.off = None
+            flaky_history.failing_command = None
             wait_until(lambda: worker.triggers[Q].state == "enabled")
             broker.send(Q, "m1", properties={"uuid": "1"})
             wait_until(lambda: worker.triggers[Q].counters["duplicate"] == 1)
@@ -150,11 +150,11 @@ def test_committed_message_is_recorded_when_history_recovers(
 
 @pytest.mark.rule("TR-49")
 def test_outage_applies_in_doubt_policy_if_configured(
-    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: SwitchableFactory
 ) -> None:
-    away = switchable(history)
-    away.off = Command
-    worker = Worker(backend.url, history=away)
+    flaky_history = switchable(history)
+    flaky_history.failing_command = Command
+    worker = Worker(backend.url, history=flaky_history)
 
     @worker.trigger(Q, history_unavailable="in_doubt", error_destination="queue:///errors")
     def book(body: str) -> None:
@@ -166,18 +166,18 @@ def test_outage_applies_in_doubt_policy_if_configured(
     assert verbs(backend) == [Verb.ACCEPT] * 2
     copies = backend.waiting("queue:///errors")
     assert [copy.properties()["JMS_jmsclient_reason"] for copy in copies] == ["in_doubt: history_unavailable"] * 2
-    assert marked(events) == ["1", "2"]
+    assert unchecked_ids(events) == ["1", "2"]
 
 
 @pytest.mark.rule("TR-49")
 def test_message_is_parked_and_acknowledged_only_after_history_recovers(
-    backend: ScriptedBackend, tmp_path: Path, switchable: Switchable
+    backend: ScriptedBackend, tmp_path: Path, switchable: SwitchableFactory
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
-    away = switchable(history)
-    away.durable = True
-    away.off = Command
-    worker = Worker(backend.url, history=away)
+    flaky_history = switchable(history)
+    flaky_history.durable = True
+    flaky_history.failing_command = Command
+    worker = Worker(backend.url, history=flaky_history)
 
     @worker.trigger(Q, history_unavailable="in_doubt")
     def book(body: str) -> None:
@@ -187,7 +187,7 @@ def test_message_is_parked_and_acknowledged_only_after_history_recovers(
         backend.deliver(Q, message("a", "1"))
         wait_until(lambda: worker.triggers[Q].pipeline.counters.in_doubt == 1)
         assert backend.settlements == []
-        away.off = None
+        flaky_history.failing_command = None
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     (parked,) = history.in_doubt(Q)
     history.close()
@@ -197,18 +197,18 @@ def test_message_is_parked_and_acknowledged_only_after_history_recovers(
 @pytest.mark.rule("TR-49")
 @pytest.mark.parametrize("answer", [Status.NEW, Status.DUPLICATE])
 def test_resolver_policy_calls_resolver_for_each_message(
-    backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable, answer: Status
+    backend: ScriptedBackend, history: DocumentHistory, switchable: SwitchableFactory, answer: Status
 ) -> None:
-    away = switchable(history)
-    away.off = Command
-    asked: list[ResolverRequest] = []
+    flaky_history = switchable(history)
+    flaky_history.failing_command = Command
+    requests: list[ResolverRequest] = []
     ran: list[str] = []
 
     def resolver(request: ResolverRequest) -> Status:
-        asked.append(request)
+        requests.append(request)
         return answer
 
-    worker = Worker(backend.url, history=away)
+    worker = Worker(backend.url, history=flaky_history)
 
     @worker.trigger(Q, history_unavailable="resolver", resolver=resolver)
     def book(body: str) -> None:
@@ -218,25 +218,25 @@ def test_resolver_policy_calls_resolver_for_each_message(
         backend.deliver(Q, [message("a", "1"), message("b", "2")])
         wait_until(lambda: len(backend.settlements) == 2)
     assert verbs(backend) == [Verb.ACCEPT] * 2
-    assert [(request.id, request.delivery_count, request.entry) for request in asked] == [("1", 1, None), ("2", 1, None)]
+    assert [(request.id, request.delivery_count, request.entry) for request in requests] == [("1", 1, None), ("2", 1, None)]
     assert ran == (["a", "b"] if answer is Status.NEW else [])
 
 
 @pytest.mark.rule("TR-56")
 def test_resolver_is_not_called_again_if_claim_hits_outage(
-    backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, switchable: SwitchableFactory
 ) -> None:
-    away = switchable(history)
+    flaky_history = switchable(history)
     history.claim(Q, "1", source="uuid", lease=0.0)
-    asked: list[ResolverRequest] = []
+    requests: list[ResolverRequest] = []
     ran: list[str] = []
 
     def resolver(request: ResolverRequest) -> Status:
-        asked.append(request)
-        away.off = Command
+        requests.append(request)
+        flaky_history.failing_command = Command
         return Status.NEW
 
-    worker = Worker(backend.url, history=away)
+    worker = Worker(backend.url, history=flaky_history)
 
     @worker.trigger(Q, history_unavailable="resolver", resolver=resolver)
     def book(body: str) -> None:
@@ -245,15 +245,15 @@ def test_resolver_is_not_called_again_if_claim_hits_outage(
     with worker:
         backend.deliver(Q, message("a", "1"))
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
-    assert (len(asked), ran) == (1, ["a"])
+    assert (len(requests), ran) == (1, ["a"])
 
 
 def test_stop_does_not_wait_for_best_effort_history_writes(
-    backend: ScriptedBackend, history: DocumentHistory, switchable: Switchable
+    backend: ScriptedBackend, history: DocumentHistory, switchable: SwitchableFactory
 ) -> None:
-    away = switchable(history)
-    away.off = Command
-    worker = Worker(backend.url, history=away)
+    flaky_history = switchable(history)
+    flaky_history.failing_command = Command
+    worker = Worker(backend.url, history=flaky_history)
 
     @worker.trigger(Q, history_unavailable="run")
     def book(body: str) -> None: ...
@@ -261,9 +261,9 @@ def test_stop_does_not_wait_for_best_effort_history_writes(
     worker.start()
     backend.deliver(Q, message("a", "1"))
     wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
-    begun = time.monotonic()
+    started_at = time.monotonic()
     assert worker.stop(60.0).clean
-    assert time.monotonic() - begun < 30.0
+    assert time.monotonic() - started_at < 30.0
 
 
 def test_messages_without_id_run_unrecorded_with_one_warning(
@@ -282,9 +282,9 @@ def test_messages_without_id_run_unrecorded_with_one_warning(
 
     with worker:
         for text in ("1", "2", "3", "4"):
-            one = Message(text, properties={"uuid": ""} if text == "4" else {})
-            one.content.message_id = ""  # providers report an empty id if the sender disabled message ids
-            backend.deliver(Q, one)
+            without_id = Message(text, properties={"uuid": ""} if text == "4" else {})
+            without_id.content.message_id = ""  # providers report an empty id if the sender disabled message ids
+            backend.deliver(Q, without_id)
         backend.deliver(Q, message("5", "X"))
         backend.deliver("queue:///other", message("6", "X"))
         wait_until(lambda: len(backend.settlements) == 6)
@@ -312,9 +312,9 @@ def test_strict_mode_dead_letters_messages_without_id(
 
     with worker:
         for text in ("1", "2"):
-            one = Message(text)
-            one.content.message_id = ""
-            backend.deliver(Q, one)
+            without_id = Message(text)
+            without_id.content.message_id = ""
+            backend.deliver(Q, without_id)
         backend.deliver(Q, message("3", "X"))
         wait_until(lambda: len(backend.settlements) == 3)
     assert ran == ["3"]

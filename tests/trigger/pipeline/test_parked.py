@@ -27,7 +27,7 @@ Q = "queue:///orders"
 
 
 @pytest.fixture(autouse=True)
-def look_often(monkeypatch: pytest.MonkeyPatch) -> None:
+def poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parked, "POLL_INTERVAL", 0.03)
 
 
@@ -80,8 +80,8 @@ def test_decision_new_runs_parked_message_with_original_id(
     assert ran == [("ID:1", "tea", "1", 2, 2)]
     assert [content.body() for content in backend.waiting("queue:///invoices")] == ["bill"]
     assert (history.in_doubt(Q), history.decided(Q)) == ([], [])
-    (said,) = [event for event in events if event.name == "decision"]
-    assert (said.fields["by"], said.fields["answer"], said.fields["id"]) == ("ada", "new", "1")
+    (decision_event,) = [event for event in events if event.name == "decision"]
+    assert (decision_event.fields["by"], decision_event.fields["answer"], decision_event.fields["id"]) == ("ada", "new", "1")
     assert worker.triggers == {}
 
 
@@ -107,7 +107,7 @@ def test_decision_duplicate_completes_message_without_running_handler(backend: S
 def test_only_one_of_two_workers_runs_decided_message(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
 
-    def make() -> Worker:
+    def create_worker() -> Worker:
         worker = Worker(backend.url, history=history)
 
         @worker.trigger(Q, concurrency=4)
@@ -118,11 +118,11 @@ def test_only_one_of_two_workers_runs_decided_message(backend: ScriptedBackend, 
 
     for number in range(30):
         park(history, str(number), str(number))
-    with make() as one, make() as other:
+    with create_worker() as first, create_worker() as second:
         for number in range(30):
             history.decide(Q, str(number), Status.NEW, "ada")
         wait_until(lambda: len(ran) >= 30)
-        wait_until(lambda: sum(w.triggers[Q].pipeline.counters.completed for w in (one, other)) == 30)
+        wait_until(lambda: sum(w.triggers[Q].pipeline.counters.completed for w in (first, second)) == 30)
     assert sorted(ran) == sorted(str(number) for number in range(30))
     assert history.decided(Q) == []
 
@@ -149,7 +149,7 @@ def test_decided_message_is_retried_after_transient_error(backend: ScriptedBacke
 def test_next_worker_retries_decided_message_after_stop(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[int] = []
 
-    def make() -> Worker:
+    def create_worker() -> Worker:
         worker = Worker(backend.url, history=history)
 
         @worker.trigger(Q, retry=Retry(1, first=60.0, factor=1))
@@ -162,10 +162,10 @@ def test_next_worker_retries_decided_message_after_stop(backend: ScriptedBackend
 
     park(history)
     history.decide(Q, "1", Status.NEW, "ada")
-    with make() as worker:
+    with create_worker() as worker:
         wait_until(lambda: worker.triggers[Q].pipeline.counters.retrying == 1)
     assert state(history) is State.RETRYING
-    with make():
+    with create_worker():
         wait_until(lambda: state(history) is State.COMPLETED)
     assert ran == [2, 3]
 
@@ -187,8 +187,8 @@ def test_failed_decided_message_is_parked_again_without_error_destination(
         config_of(worker).url = backend.url
         with worker:
             wait_until(lambda: worker.triggers[Q].pipeline.counters.parked == 1)
-            (one,) = history.in_doubt(Q)
-            assert (one.reason, one.decision, one.attempt) == ("failed", None, 2)
+            (parked_message,) = history.in_doubt(Q)
+            assert (parked_message.reason, parked_message.decision, parked_message.attempt) == ("failed", None, 2)
             assert backend.settlements == []
             wait_until(lambda: f"(failed). Review it with `jmsclient in-doubt show 1 --trigger {Q}" in caplog.text)
 
@@ -221,21 +221,21 @@ def test_decision_new_overrides_delivery_limit(backend: ScriptedBackend, history
 
 @pytest.mark.rule("TR-36")
 def test_abandoned_decided_message_is_parked_again_or_resolved(backend: ScriptedBackend, history: DocumentHistory) -> None:
-    def die_with_it() -> None:
+    def abandon_decided_run() -> None:
         park(history)
         history.decide(Q, "1", Status.NEW, "ada")
         claim = Claim(trigger=Q, id="1", source="uuid", token="dead", lease=0.0, decided=True)
         assert history.exchange([claim])[0].done
 
-    die_with_it()
+    abandon_decided_run()
     ran: list[int] = []
     plain = Worker(backend.url, history=history)
     # The message is parked despite this policy, because the history has the only copy.
     plain.trigger(Q, in_doubt="acknowledge")(lambda: None)
     with plain:
         wait_until(lambda: plain.triggers[Q].pipeline.counters.parked == 1)
-    (one,) = history.in_doubt(Q)
-    assert (one.reason, one.decision) == ("abandoned", None)
+    (parked_message,) = history.in_doubt(Q)
+    assert (parked_message.reason, parked_message.decision) == ("abandoned", None)
     history.decide(Q, "1", Status.NEW, "ada")
     claim = Claim(trigger=Q, id="1", source="uuid", token="dead again", lease=0.0, decided=True)
     assert history.exchange([claim])[0].done
@@ -252,13 +252,13 @@ def test_abandoned_decided_message_is_parked_again_or_resolved(backend: Scripted
 
 @pytest.mark.rule("TR-34")
 def test_decided_message_waits_for_free_handler(backend: ScriptedBackend, history: DocumentHistory) -> None:
-    go_on, ran = threading.Event(), list[str]()
+    proceed, ran = threading.Event(), list[str]()
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q)
     def book(body: str) -> None:
         ran.append(body)
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     park(history)
     with worker:
@@ -267,7 +267,7 @@ def test_decided_message_waits_for_free_handler(backend: ScriptedBackend, histor
         history.decide(Q, "1", Status.NEW, "ada")
         wait_until(lambda: bool(worker.triggers[Q].pipeline._parts.decided))
         assert ran == ["first"]
-        go_on.set()
+        proceed.set()
         wait_until(lambda: state(history) is State.COMPLETED)
     assert ran == ["first", "tea"]
     assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.ACCEPT]
@@ -285,12 +285,12 @@ def test_decided_message_runs_after_history_recovers(backend: ScriptedBackend, s
         ran.append(body)
 
     park(history)
-    failing.off = Claim
+    failing.failing_command = Claim
     with worker:
         backend.deliver(Q, "other")
         wait_until(lambda: ran == ["other"])  # decided without the history
         history.decide(Q, "1", Status.NEW, "ada")
-        failing.off = None
+        failing.failing_command = None
         wait_until(lambda: state(history) is State.COMPLETED)
     assert ran == ["other", "tea"]
 

@@ -24,7 +24,7 @@ from tests.support.recorded import verbs
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-When = Callable[[Callable[[], Any], Callable[[], Any]], None]
+CallWhen = Callable[[Callable[[], Any], Callable[[], Any]], None]
 
 
 @pytest.fixture
@@ -138,8 +138,8 @@ def test_failed_message_is_settled_according_to_on_error(
     if history is not None:
         entry = history.lookup(Q, "1", source="uuid")
         assert entry is not None
-        wanted = {"dead_letter": State.RETRYING, "redeliver": State.COMPLETED, "acknowledge": State.COMPLETED}
-        assert entry.state is wanted[on_error]
+        expected = {"dead_letter": State.RETRYING, "redeliver": State.COMPLETED, "acknowledge": State.COMPLETED}
+        assert entry.state is expected[on_error]
 
 
 @pytest.mark.rule("TR-45")
@@ -170,10 +170,10 @@ def test_resolver_decides_abandoned_message(backend: ScriptedBackend, answer: St
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.claim(Q, "1", source="uuid", lease=0.0)
     ran: list[int] = []
-    asked: list[ResolverRequest] = []
+    requests: list[ResolverRequest] = []
 
     def resolver(request: ResolverRequest) -> tuple[Status, str]:
-        asked.append(request)
+        requests.append(request)
         return answer, "because"
 
     worker = Worker(backend.url, history=history)
@@ -189,9 +189,9 @@ def test_resolver_decides_abandoned_message(backend: ScriptedBackend, answer: St
         backend.deliver(Q, again)
         wait_until(lambda: len(backend.settlements) == 2)
     assert verbs(backend) == [Verb.ACCEPT] * 2
-    assert len(asked) == 1  # the resolver's result is in the history when the second copy arrives
-    assert asked[0].entry is not None
-    assert (asked[0].id, asked[0].source, asked[0].delivery_count) == ("1", "uuid", 2)
+    assert len(requests) == 1  # the resolver's result is in the history when the second copy arrives
+    assert requests[0].entry is not None
+    assert (requests[0].id, requests[0].source, requests[0].delivery_count) == ("1", "uuid", 2)
     assert ran == ([2] if answer is Status.NEW else [])
     parked = history.in_doubt(Q)
     history.close()
@@ -286,9 +286,11 @@ def test_message_with_lost_lease_is_neither_completed_nor_accepted(
 
 
 @pytest.mark.rule("TR-40")
-def test_lease_is_renewed_while_handler_runs(backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any) -> None:
+def test_lease_is_renewed_while_handler_runs(
+    backend: ScriptedBackend, with_manual_clock: Callable[[Worker], Worker], lease_history: Any
+) -> None:
     started, release = threading.Event(), threading.Event()
-    worker = by_hand(Worker(backend.url, history=leased))
+    worker = with_manual_clock(Worker(backend.url, history=lease_history))
 
     @worker.trigger(Q, lease=30.0, concurrency=2)
     def book(body: str) -> None:
@@ -298,8 +300,8 @@ def test_lease_is_renewed_while_handler_runs(backend: ScriptedBackend, by_hand: 
     with worker:
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})])
         assert started.wait(30)  # the trigger is now tracking the lease
-        leased.outlast(30.0)
-        assert leased.lookup(Q, "1", source="uuid").lease_alive
+        lease_history.advance_past_lease(30.0)
+        assert lease_history.lookup(Q, "1", source="uuid").lease_alive
         release.set()
         wait_until(lambda: len(backend.settlements) == 1)
     assert verbs(backend) == [Verb.ACCEPT]
@@ -310,7 +312,7 @@ def test_trigger_suspends_during_history_outage_and_resumes(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: Callable[..., Any]
 ) -> None:
     failing = switchable(history)
-    failing.off = Claim
+    failing.failing_command = Claim
     ran: list[int] = []
     worker = Worker(backend.url, history=failing)
 
@@ -323,7 +325,7 @@ def test_trigger_suspends_during_history_outage_and_resumes(
         wait_until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
         assert ran == []
         wait_until(lambda: len(backend.waiting(Q)) == 2)  # released without increasing the delivery count
-        failing.off = None
+        failing.failing_command = None
         wait_until(lambda: len(ran) == 2)
     assert ran == [1, 1]
     assert Verb.RETRY not in verbs(backend)
@@ -341,7 +343,7 @@ def test_acknowledgement_waits_until_completion_is_recorded(
     monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.FIRST_PROBE_DELAY", 0.1)
     monkeypatch.setattr("jmsclient.trigger.pipeline.history_outage.RECORD_TIMEOUT", 0.0)
     failing = switchable(history)
-    failing.off = Complete
+    failing.failing_command = Complete
     worker = Worker(backend.url, history=failing)
 
     @worker.trigger(Q, lease=0.1, in_doubt="acknowledge")
@@ -352,26 +354,26 @@ def test_acknowledgement_waits_until_completion_is_recorded(
         backend.deliver(Q, [Message("a", properties={"uuid": "1"})])
         wait_until(lambda: counters(worker).store_errors > 2)
         assert verbs(backend) == []
-        failing.off = None
+        failing.failing_command = None
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     assert "completed_not_recorded" not in [event.name for event in events]
 
 
 @pytest.mark.rule("TR-32")
 def test_history_id_is_uuid_property_or_message_id() -> None:
-    def of(**properties: Any) -> Any:
+    def id_for(**properties: Any) -> Any:
         message = Message("x", properties=properties)
         message.content.message_id = "ID:1"
         return history_id(message.content)
 
-    assert of(uuid="u") == ("u", "uuid")
-    assert of(uuid=7) == ("7", "uuid")
-    assert of(uuid="") == ("ID:1", "JMSMessageID")
-    assert of(uuid=" ") == ("ID:1", "JMSMessageID")
-    assert of(uuid=True) == ("ID:1", "JMSMessageID")
-    assert of() == ("ID:1", "JMSMessageID")
-    assert of(uuid="x" * 201)[0].startswith("sha256:")
-    assert of(uuid="sha256:abc")[0] != "sha256:abc"
+    assert id_for(uuid="u") == ("u", "uuid")
+    assert id_for(uuid=7) == ("7", "uuid")
+    assert id_for(uuid="") == ("ID:1", "JMSMessageID")
+    assert id_for(uuid=" ") == ("ID:1", "JMSMessageID")
+    assert id_for(uuid=True) == ("ID:1", "JMSMessageID")
+    assert id_for() == ("ID:1", "JMSMessageID")
+    assert id_for(uuid="x" * 201)[0].startswith("sha256:")
+    assert id_for(uuid="sha256:abc")[0] != "sha256:abc"
     assert history_id(Message("x").content) is None
 
 
@@ -392,7 +394,7 @@ def test_handler_messages_are_sent_only_on_success(backend: ScriptedBackend) -> 
 
 
 def test_stop_releases_buffered_messages_without_running_them(backend: ScriptedBackend) -> None:
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker(backend.url)
 
@@ -400,42 +402,42 @@ def test_stop_releases_buffered_messages_without_running_them(backend: ScriptedB
     def book(body: str) -> None:
         ran.append(body)
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     worker.start()
     backend.deliver(Q, ["1", "2", "3", "4"])
     assert started.wait(30)
     wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered == 3)
     worker.request_stop(10.0)
-    go_on.set()
+    proceed.set()
     report = worker.stop(10.0)
     assert report.clean
     assert ran == ["1"]
-    (one,) = report.triggers
-    assert (one.finished, one.released, one.unfinished) == (1, 3, 0)
+    (trigger_report,) = report.triggers
+    assert (trigger_report.finished, trigger_report.released, trigger_report.unfinished) == (1, 3, 0)
     assert [content.body() for content in backend.waiting(Q)] == ["2", "3", "4"]
 
 
 def test_handler_exceeding_grace_period_is_not_acknowledged(backend: ScriptedBackend) -> None:
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     worker = Worker(backend.url)
 
     @worker.trigger(Q)
     def book(body: str) -> None:
         started.set()
-        go_on.wait(60)
+        proceed.wait(60)
 
     worker.start()
     backend.deliver(Q, "1")
     assert started.wait(30)
     report = worker.stop(0.1)
-    go_on.set()
+    proceed.set()
     assert not report.clean
     assert report.triggers[0].unfinished == 1
     assert [content.body() for content in backend.waiting(Q)] == ["1"]
 
 
-def test_connection_loss_ends_run_with_error(backend: ScriptedBackend, when: When) -> None:
+def test_connection_loss_ends_run_with_error(backend: ScriptedBackend, call_when: CallWhen) -> None:
     from jmsclient.errors import ConnectionLostError
 
     worker = Worker(backend.url)
@@ -443,7 +445,7 @@ def test_connection_loss_ends_run_with_error(backend: ScriptedBackend, when: Whe
     @worker.trigger(Q)
     def book(body: str) -> None: ...
 
-    when(lambda: worker.triggers and worker.triggers[Q].running, backend.lose_link)
+    call_when(lambda: worker.triggers and worker.triggers[Q].running, backend.lose_link)
     with pytest.raises(ConnectionLostError):
         worker.run()
 
@@ -485,20 +487,20 @@ def test_bad_handlers_and_destinations_are_refused_when_declared(backend: Script
 
 
 def test_later_stop_cannot_extend_grace_period(backend: ScriptedBackend) -> None:
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     worker = Worker(backend.url)
 
     @worker.trigger(Q)
     def book(body: str) -> None:
         started.set()
-        go_on.wait(60)
+        proceed.wait(60)
 
     worker.start()
     backend.deliver(Q, "1")
     assert started.wait(30)
     worker.request_stop(0.0)
     report = worker.stop(60.0)  # the first request set the grace period to zero, so this call does not wait
-    go_on.set()
+    proceed.set()
     assert report.triggers[0].unfinished == 1
 
 

@@ -67,19 +67,19 @@ def test_suspension_releases_messages_in_order_until_monitor_resumes_trigger(
         available.set()
         wait_until(lambda: len(ran) == 2)
     assert ran == [("first", max_retries + 2), ("second", 1)]
-    told = [(event.name, event.fields["reason"]) for event in events if event.name in ("suspended", "resumed")]
-    assert told == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
+    changes = [(event.name, event.fields["reason"]) for event in events if event.name in ("suspended", "resumed")]
+    assert changes == [("suspended", "retry_failure"), ("resumed", "retry_failure")]
 
 
 @pytest.mark.rule("TR-60")
 def test_shared_monitor_resumes_all_its_triggers(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     ready = threading.Event()
-    asked: list[int] = []
+    monitor_calls: list[int] = []
     worker = Worker(backend.url)
 
     def monitor() -> bool:
-        asked.append(1)
+        monitor_calls.append(1)
         return ready.is_set()
 
     def work(body: str) -> None:
@@ -93,7 +93,7 @@ def test_shared_monitor_resumes_all_its_triggers(backend: ScriptedBackend) -> No
     with worker:
         backend.deliver(Q, "a")
         backend.deliver(OTHER, "b")
-        wait_until(lambda: suspended(worker, Q) and suspended(worker, OTHER) and asked)
+        wait_until(lambda: suspended(worker, Q) and suspended(worker, OTHER) and monitor_calls)
         ready.set()
         wait_until(lambda: suspended(worker, Q) is None and suspended(worker, OTHER) is None)
         wait_until(lambda: "b" in ran)
@@ -101,10 +101,10 @@ def test_shared_monitor_resumes_all_its_triggers(backend: ScriptedBackend) -> No
 
 @pytest.mark.rule("TR-60")
 def test_failing_monitor_is_called_at_most_monitor_tries_times(backend: ScriptedBackend, events: list[Event]) -> None:
-    asked: list[int] = []
+    monitor_calls: list[int] = []
 
     def monitor() -> bool:
-        asked.append(1)
+        monitor_calls.append(1)
         raise OSError("no route")
 
     worker = Worker(backend.url)
@@ -116,9 +116,9 @@ def test_failing_monitor_is_called_at_most_monitor_tries_times(backend: Scripted
 
     with worker:
         backend.deliver(Q, "a")
-        wait_until(lambda: len(asked) == 2)
+        wait_until(lambda: len(monitor_calls) == 2)
         threading.Event().wait(0.1)
-        assert len(asked) == 2
+        assert len(monitor_calls) == 2
         assert suspended(worker) == "retry_failure"
     assert [event.name for event in events].count("monitor_failed") == 2
 

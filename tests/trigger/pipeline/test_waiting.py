@@ -26,13 +26,13 @@ def test_idle_buffered_messages_are_released_and_fetching_resumes(
     events: list[Event], monkeypatch: pytest.MonkeyPatch, concurrency: int
 ) -> None:
     monkeypatch.setattr("jmsclient.jms.settings.destinations.ConsumerOptions", partial(ConsumerOptions, idle_timeout=0.2))
-    go_on = threading.Event()
+    proceed = threading.Event()
     counts: list[tuple[str, int]] = []
     slow, quick = Worker(history="memory:"), Worker(history="memory:")
 
     @slow.trigger(Q, prefetch=10, concurrency=concurrency)
     def hoard(body: str) -> None:
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     @quick.trigger(Q)
     def book(body: str, delivery: Delivery) -> None:
@@ -47,7 +47,7 @@ def test_idle_buffered_messages_are_released_and_fetching_resumes(
             with quick:
                 wait_until(lambda: len(counts) == 6 - concurrency)
                 assert all(count == 1 for _, count in counts)
-            go_on.set()
+            proceed.set()
             broker.send(Q, "again")
             wait_until(lambda: slow.triggers[Q].counters["completed"] == concurrency + 1)
             assert broker.messages(Q) == []
@@ -56,12 +56,12 @@ def test_idle_buffered_messages_are_released_and_fetching_resumes(
 
 @pytest.mark.rule("RA-15")
 def test_buffered_messages_are_released_at_half_the_hold_limit(events: list[Event]) -> None:
-    go_on = threading.Event()
+    proceed = threading.Event()
     worker = Worker(history="memory:")
 
     @worker.trigger(Q, prefetch=5, concurrency=2)
     def book(body: str) -> None:
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     capabilities = Capabilities(drain="yes", reject="dead_letter", release_without_count=True, hold_limit=0.4)
     with ScriptedBackend(capabilities=capabilities) as backend:
@@ -70,7 +70,7 @@ def test_buffered_messages_are_released_at_half_the_hold_limit(events: list[Even
         with worker:
             wait_until(lambda: any(event.name == "hold_limit" for event in events))
             wait_until(lambda: len(backend.settlements) >= 2)
-            go_on.set()
+            proceed.set()
             wait_until(lambda: worker.triggers[Q].counters["completed"] == 4)
         assert backend.violations == []
 
@@ -78,13 +78,13 @@ def test_buffered_messages_are_released_at_half_the_hold_limit(events: list[Even
 @pytest.mark.rule("RA-9")
 def test_slow_handler_prefetches_few_messages() -> None:
     """A slow worker must not prefetch most of the queue while another worker is idle."""
-    go_on = threading.Event()
+    proceed = threading.Event()
     done: list[str] = []
     slow, free = Worker(history="memory:"), Worker(history="memory:")
 
     @slow.trigger(Q)
     def wait(body: str) -> None:
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     @free.trigger(Q)
     def book(body: str) -> None:
@@ -98,20 +98,20 @@ def test_slow_handler_prefetches_few_messages() -> None:
             wait_until(lambda: slow.triggers[Q].pipeline._parts.intake.counters.delivered == 1)
             with free:
                 wait_until(lambda: len(done) == 10)
-                go_on.set()
+                proceed.set()
 
 
 @pytest.mark.rule("RA-9")
 def test_fast_handler_gets_full_prefetch_window() -> None:
-    go_on, all_there = threading.Event(), threading.Event()
+    proceed, halfway = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker(history="memory:")
 
     @worker.trigger(Q)
     def book(body: str) -> None:
         if len(ran) == 50:
-            all_there.set()
-            assert go_on.wait(60)
+            halfway.set()
+            assert proceed.wait(60)
         ran.append(body)
 
     with TestBroker() as broker:
@@ -119,7 +119,7 @@ def test_fast_handler_gets_full_prefetch_window() -> None:
         for number in range(100):
             broker.send(Q, str(number))
         with worker:
-            assert all_there.wait(30)
+            assert halfway.wait(30)
             wait_until(lambda: worker.triggers[Q].pipeline._parts.intake.buffered > 5)
-            go_on.set()
+            proceed.set()
             wait_until(lambda: len(ran) == 100)

@@ -47,7 +47,7 @@ def test_stop_runs_prefetched_messages(backend, history, settings):
     worker, ran, failures = Worker(backend.url, history=history), [], ["03"] if "retry" in settings else []
 
     def book(order: str):
-        go.wait(30)
+        proceed.wait(30)
         if order in failures:
             raise TransientError(failures.pop())
         ran.append(order)
@@ -56,12 +56,12 @@ def test_stop_runs_prefetched_messages(backend, history, settings):
         for order in orders:
             book(order)
 
-    go = threading.Event()
+    proceed = threading.Event()
     worker.trigger(Q, prefetch=10, **settings)(book_all if "batch" in settings else book)
     with worker:
         wait_until(lambda: worker.triggers[Q].buffer["fetched"] == 10)
         worker.request_stop()
-        go.set()
+        proceed.set()
     assert verbs(backend) == {Verb.ACCEPT}
     assert (sorted(ran) if settings == {"concurrency": 3} else ran) == ORDERS[: max(10, len(ran))]
     assert len(backend.waiting(Q)) == len(ORDERS) - len(ran) > 0
@@ -69,23 +69,23 @@ def test_stop_runs_prefetched_messages(backend, history, settings):
 
 def test_stop_decides_deferred_copies(backend):
     backend.deliver(Q, [Message("tea", properties={"uuid": "same"}) for _ in range(2)])
-    worker, go = Worker(backend.url, history="memory:"), threading.Event()
+    worker, proceed = Worker(backend.url, history="memory:"), threading.Event()
 
     @worker.trigger(Q, concurrency=2)
     def book(message: Message):
-        go.wait(30)
+        proceed.wait(30)
 
     with worker:
         wait_until(lambda: worker.triggers[Q].counters["in_progress"])
         worker.request_stop()
-        go.set()
+        proceed.set()
     assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.ACCEPT] * 2
 
 
 @pytest.mark.slow
 def test_suspension_keeps_prefetched_messages(backend, events, switchable):
     history, ran = switchable(MemoryHistory()), []
-    history.off = Claim
+    history.failing_command = Claim
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, prefetch=10)
@@ -95,24 +95,24 @@ def test_suspension_keeps_prefetched_messages(backend, events, switchable):
     with worker:
         backend.deliver(Q, ORDERS)
         wait_until(lambda: any(event.name == "suspended" for event in events))
-        history.off = None
+        history.failing_command = None
         wait_until(lambda: len(ran) == len(ORDERS))
     assert (ran, verbs(backend)) == (ORDERS, {Verb.ACCEPT})
 
 
-def test_handler_does_not_start_if_remaining_grace_is_too_short(backend, events, clock, by_hand):
+def test_handler_does_not_start_if_remaining_grace_is_too_short(backend, events, clock, with_manual_clock):
     backend.deliver(Q, ORDERS)
-    worker, go = by_hand(Worker(backend.url, grace=10)), threading.Event()
+    worker, proceed = with_manual_clock(Worker(backend.url, grace=10)), threading.Event()
 
     @worker.trigger(Q, prefetch=20)
     def book(message: Message):
-        go.wait(30)
+        proceed.wait(30)
         clock.advance(3)
 
     with worker:
         wait_until(lambda: worker.triggers[Q].buffer["fetched"] == 20)
         worker.request_stop()
-        go.set()
+        proceed.set()
         report = worker.stop()
     [warning] = [event.fields for event in events if event.name == "release_counted"]
     assert (warning["count"], warning["prefetch"], warning["grace"], warning["seconds"]) == (18, 20, 10, 3)

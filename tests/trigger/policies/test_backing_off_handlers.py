@@ -24,7 +24,7 @@ from jmsclient.transport.registry import parse_url
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-ByHand = Callable[[Worker], Worker]
+WithManualClock = Callable[[Worker], Worker]
 
 
 @pytest.fixture(params=["scripted", "embedded"])
@@ -38,64 +38,66 @@ def url(request: pytest.FixtureRequest) -> Iterator[str]:
             assert backend.violations == []
 
 
-class Ran:
+class FailingHandler:
     """A handler that records its calls. While `broken` is true, it raises for bodies that start with `!`."""
 
     def __init__(self) -> None:
         self.broken = True
-        self._ran: queues.Queue[tuple[str, int]] = queues.Queue()
+        self._calls: queues.Queue[tuple[str, int]] = queues.Queue()
 
     def __call__(self, message: Message) -> None:
         text = str(message.body)
-        self._ran.put((text, message.delivery_count))
+        self._calls.put((text, message.delivery_count))
         if self.broken and text.startswith("!"):
             raise ValueError("no")
 
     def next(self) -> tuple[str, int]:
-        return self._ran.get(timeout=30)
+        return self._calls.get(timeout=30)
 
-    def several(self, number: int) -> list[tuple[str, int]]:
+    def next_calls(self, number: int) -> list[tuple[str, int]]:
         return [self.next() for _ in range(number)]
 
     @property
-    def silent(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether no new call has been recorded after a short wait."""
         time.sleep(0.03)
-        return self._ran.empty()
+        return self._calls.empty()
 
 
 @pytest.fixture
-def put(url: str, clock: ManualClock) -> Iterator[Callable[..., None]]:
+def send_texts(url: str, clock: ManualClock) -> Iterator[Callable[..., None]]:
     """Provide a function that sends texts over a connection that uses the manual clock."""
-    with connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
-        producer = own.create_session().create_producer(Q)
+    with connect_to(
+        replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()
+    ) as connection:
+        producer = connection.create_session().create_producer(Q)
         yield lambda *texts: producer.send_many(texts) and None
 
 
-def until_next(ran: Ran, clock: ManualClock, wait: float) -> tuple[str, int]:
+def advance_to_next_call(handler: FailingHandler, clock: ManualClock, wait: float) -> tuple[str, int]:
     """Advance the clock until the handler runs again, and return that call. Assert that at least `wait` seconds passed."""
     passed = 0.0
-    while ran.silent:
-        assert passed < 2 * wait + 1, "it was not run again"
+    while handler.is_idle:
+        assert passed < 2 * wait + 1, "the handler did not run again"
         clock.advance(wait / 8)
         passed += wait / 8
     assert passed >= wait - 1e-6
-    return ran.next()
+    return handler.next()
 
 
 @pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
 def test_redelivery_backs_off_from_second_failure(
-    url: str, put: Callable[..., None], by_hand: ByHand, clock: ManualClock, settings: dict[str, Any]
+    url: str, send_texts: Callable[..., None], with_manual_clock: WithManualClock, clock: ManualClock, settings: dict[str, Any]
 ) -> None:
-    ran = Ran()
-    worker = by_hand(Worker(url, history=MemoryHistory(clock=clock)))
-    worker.trigger(Q, on_error="redeliver", **settings)(ran)
+    handler = FailingHandler()
+    worker = with_manual_clock(Worker(url, history=MemoryHistory(clock=clock)))
+    worker.trigger(Q, on_error="redeliver", **settings)(handler)
     with worker:
-        put("!")
-        assert ran.several(2) == [("!", 1), ("!", 2)]
+        send_texts("!")
+        assert handler.next_calls(2) == [("!", 1), ("!", 2)]
         for count, wait in enumerate((0.1, 0.2, 0.4, 0.8, 1.6), 3):
-            assert until_next(ran, clock, wait) == ("!", count)
+            assert advance_to_next_call(handler, clock, wait) == ("!", count)
 
 
 @pytest.mark.rule("TR-62")
@@ -103,37 +105,44 @@ def test_redelivery_backs_off_from_second_failure(
     ("settings", "others_wait"), [({}, True), ({"concurrency": 2, "prefetch": 1}, True), ({"concurrency": 2}, False)]
 )
 def test_backoff_blocks_later_messages_only_on_ordered_trigger(
-    url: str, put: Callable[..., None], by_hand: ByHand, clock: ManualClock, settings: dict[str, Any], others_wait: bool
+    url: str,
+    send_texts: Callable[..., None],
+    with_manual_clock: WithManualClock,
+    clock: ManualClock,
+    settings: dict[str, Any],
+    others_wait: bool,
 ) -> None:
     """Order is kept by a serial trigger or a prefetch of one. Otherwise later messages continue."""
-    ran = Ran()
-    worker = by_hand(Worker(url, history=MemoryHistory(clock=clock)))
-    worker.trigger(Q, on_error="redeliver", **settings)(ran)
+    handler = FailingHandler()
+    worker = with_manual_clock(Worker(url, history=MemoryHistory(clock=clock)))
+    worker.trigger(Q, on_error="redeliver", **settings)(handler)
     with worker:
-        put("!a", "b")
-        first = ran.several(2 if others_wait else 3)
+        send_texts("!a", "b")
+        first = handler.next_calls(2 if others_wait else 3)
         assert sorted(first) == [("!a", 1), ("!a", 2)] + ([] if others_wait else [("b", 1)])
-        assert ran.silent
-        ran.broken = False
-        assert until_next(ran, clock, 0.1) == ("!a", 3)
+        assert handler.is_idle
+        handler.broken = False
+        assert advance_to_next_call(handler, clock, 0.1) == ("!a", 3)
         if others_wait:
-            assert ran.next() == ("b", 1)
+            assert handler.next() == ("b", 1)
 
 
 @pytest.mark.rule("TR-67")
-def test_at_most_half_the_window_backs_off_in_client(backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock) -> None:
+def test_at_most_half_the_window_backs_off_in_client(
+    backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock
+) -> None:
     """Further failed messages are released immediately and counted as deliveries. Fetching pauses until a held message is due."""
-    ran = Ran()
-    worker = by_hand(Worker(backend.url, history=MemoryHistory(clock=clock)))
-    worker.trigger(Q, on_error="redeliver", concurrency=2, prefetch=8, resolver=lambda _: Status.NEW)(ran)
+    handler = FailingHandler()
+    worker = with_manual_clock(Worker(backend.url, history=MemoryHistory(clock=clock)))
+    worker.trigger(Q, on_error="redeliver", concurrency=2, prefetch=8, resolver=lambda _: Status.NEW)(handler)
     with worker:
         backend.deliver(Q, [f"!{number}" for number in range(40)], delivery_count=7)
-        assert [count for _, count in ran.several(8)] == [7] * 8
+        assert [count for _, count in handler.next_calls(8)] == [7] * 8
         wait_until(lambda: len(backend.waiting(Q)) == 36)
-        assert ran.silent
+        assert handler.is_idle
         assert (len(backend.unsettled(Q)), backend.demand(Q)) == (4, 0)
         clock.advance(3.3)
-        assert ran.next()
+        assert handler.next()
 
 
 @pytest.mark.rule("TR-57")
@@ -141,11 +150,11 @@ def test_at_most_half_the_window_backs_off_in_client(backend: ScriptedBackend, b
 def test_release_on_suspend_or_stop_does_not_count_as_redelivery(how: str) -> None:
     """The redelivery limit is zero, so a single counted redelivery would dead-letter the message."""
     url = f"embedded:uncounted-{secrets.token_hex(6)}?redelivery_limit=0"
-    ran = Ran()
+    handler = FailingHandler()
 
     def book(message: Message) -> None:
         try:
-            ran(message)
+            handler(message)
         except ValueError as error:
             raise TransientError("the till is down") from error
 
@@ -158,52 +167,60 @@ def test_release_on_suspend_or_stop_does_not_count_as_redelivery(how: str) -> No
         connection.create_session().create_producer(Q).send("!")
         for _ in range(3):
             with worker:
-                assert ran.next() == ("!", 1)
+                assert handler.next() == ("!", 1)
                 if how == "a suspension":
                     wait_until(lambda: worker.triggers[Q].reason == "retry_failure")
                     wait_until(lambda: connection.administration.statistics(Q).messages_current == 1)
                     worker.triggers[Q].resume()
-                    assert ran.next() == ("!", 1)
+                    assert handler.next() == ("!", 1)
                 wait_until(lambda: worker.triggers[Q].counters["retrying"] or how == "a suspension")
-        ran.broken = False
+        handler.broken = False
         with worker:
-            assert ran.next() == ("!", 1)
+            assert handler.next() == ("!", 1)
         wait_until(lambda: connection.administration.statistics(Q).messages_pending == 0)
         assert connection.administration.statistics(Q).messages_acknowledged == 1
 
 
 @pytest.mark.parametrize("with_history", [True, False])
-def test_trigger_does_not_dead_letter_to_its_own_queue(by_hand: ByHand, clock: ManualClock, with_history: bool) -> None:
+def test_trigger_does_not_dead_letter_to_its_own_queue(
+    with_manual_clock: WithManualClock, clock: ManualClock, with_history: bool
+) -> None:
     """A copy to the same queue would loop forever, or be discarded as a Duplicate."""
     url = f"embedded:own-{secrets.token_hex(6)}"
-    ran = Ran()
-    worker = by_hand(Worker(url, history=MemoryHistory(clock=clock) if with_history else None))
-    worker.trigger("queue:///DLQ")(ran)
-    with connect_to(replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
-        own.create_session().create_producer("DLQ").send("!")
+    handler = FailingHandler()
+    worker = with_manual_clock(Worker(url, history=MemoryHistory(clock=clock) if with_history else None))
+    worker.trigger("queue:///DLQ")(handler)
+    with connect_to(
+        replace(parse_url(url), clock=clock), start=True, request_timeout=10.0, options=ConnectionOptions()
+    ) as connection:
+        connection.create_session().create_producer("DLQ").send("!")
         with worker:
-            assert ran.next() == ("!", 1)
+            assert handler.next() == ("!", 1)
             for wait in (0.0, 0.1, 0.2, 0.4) if with_history else ():
-                assert until_next(ran, clock, wait)[0] == "!"
+                assert advance_to_next_call(handler, clock, wait)[0] == "!"
             for _ in range(20):
                 clock.advance(1.0)
                 time.sleep(0.005)
-        found = own.administration.statistics("DLQ")
-        assert (found.messages_received, found.messages_acknowledged, found.messages_current) == (1, 0, 1)
+        statistics = connection.administration.statistics("DLQ")
+        assert (statistics.messages_received, statistics.messages_acknowledged, statistics.messages_current) == (1, 0, 1)
 
 
 def test_repeated_failure_of_message_is_logged_once(
-    url: str, put: Callable[..., None], by_hand: ByHand, clock: ManualClock, caplog: pytest.LogCaptureFixture
+    url: str,
+    send_texts: Callable[..., None],
+    with_manual_clock: WithManualClock,
+    clock: ManualClock,
+    caplog: pytest.LogCaptureFixture,
 ) -> None:
-    ran = Ran()
-    worker = by_hand(Worker(url, history=MemoryHistory(clock=clock)))
-    worker.trigger(Q, on_error="redeliver")(ran)
+    handler = FailingHandler()
+    worker = with_manual_clock(Worker(url, history=MemoryHistory(clock=clock)))
+    worker.trigger(Q, on_error="redeliver")(handler)
     with worker:
-        put("!")
-        ran.several(2)
+        send_texts("!")
+        handler.next_calls(2)
         for wait in (0.1, 0.2, 0.4):
-            until_next(ran, clock, wait)
-    told = [
+            advance_to_next_call(handler, clock, wait)
+    records = [
         record for record in caplog.records if getattr(record, "event", "") == "handler_failed" and record.levelno >= logging.INFO
     ]
-    assert [record.exc_info is not None for record in told] == [True]
+    assert [record.exc_info is not None for record in records] == [True]

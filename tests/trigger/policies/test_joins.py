@@ -26,7 +26,7 @@ J = "booking"
 
 
 @pytest.fixture(autouse=True)
-def look_often(monkeypatch: pytest.MonkeyPatch) -> None:
+def poll_often(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(parked, "POLL_INTERVAL", 0.05)
 
 
@@ -79,7 +79,7 @@ def test_and_join_runs_complete_set_once_in_declared_order(backend: ScriptedBack
 def test_set_survives_restart_and_transient_error(backend: ScriptedBackend, history: DocumentHistory) -> None:
     attempts: list[int] = []
 
-    def make() -> Worker:
+    def create_worker() -> Worker:
         worker = Worker(backend.url, history=history)
 
         @worker.join(
@@ -92,10 +92,10 @@ def test_set_survives_restart_and_transient_error(backend: ScriptedBackend, hist
 
         return worker
 
-    with make():
+    with create_worker():
         backend.deliver(A, part("a", "a1"))
         wait_until(lambda: len(backend.settlements) == 1)
-    with make() as worker:
+    with create_worker() as worker:
         backend.deliver(B, part("b", "b1"))
         wait_until(lambda: worker.triggers[J].counters["completed"] == 2)  # the member and the set each count once
     assert attempts == [1, 2]
@@ -286,16 +286,16 @@ def test_dead_lettered_set_runs_once_when_members_are_requeued(
         wait_until(lambda: len(backend.waiting(errors)) == size)
         wait_until(lambda: worker.triggers[J].counters["completed"] >= size + 1)
         # The members may have joined in any order.
-        dead = sorted(backend.waiting(errors), key=lambda one: str(one.properties()["uuid"]))
+        dead = sorted(backend.waiting(errors), key=lambda letter: str(letter.properties()["uuid"]))
         assert [letter.properties()[ORIGINAL_DESTINATION] for letter in dead] == [A, B][:size]
         broken = False
         copies = [Message(str(letter.body()), properties=dict(letter.properties())) for letter in dead]
-        for message, where in zip(copies, (A, B), strict=False):
-            backend.deliver(where, [message])
+        for message, destination in zip(copies, (A, B), strict=False):
+            backend.deliver(destination, [message])
         wait_until(lambda: len(ran) == 2)
         wait_until(lambda: history.decided(J) == [])
-        for message, where in zip(copies, (A, B), strict=False):  # requeue the members a second time
-            backend.deliver(where, [message])
+        for message, destination in zip(copies, (A, B), strict=False):  # requeue the members a second time
+            backend.deliver(destination, [message])
         wait_until(lambda: worker.triggers[J].counters["duplicate"] == size)
     assert ran == [["a1", "b1"][:size]] * 2
     assert history.in_doubt(J) == []

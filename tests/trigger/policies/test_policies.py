@@ -30,7 +30,7 @@ from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
 ERRORS = "queue:///errors"
-ByHand = Callable[[Worker], Worker]
+WithManualClock = Callable[[Worker], Worker]
 
 
 def message(uuid: str, body: str = "a") -> Message:
@@ -77,9 +77,9 @@ def test_abandoned_message_follows_in_doubt_policy(
     entry = history.lookup(Q, "1", source="uuid")
     assert entry is not None
     assert entry.state is state
-    left = backend.waiting(ERRORS)
-    assert [letter.body() for letter in left] == ["a"] * copies
-    assert all("in_doubt: abandoned" in letter.properties().values() for letter in left)
+    letters = backend.waiting(ERRORS)
+    assert [letter.body() for letter in letters] == ["a"] * copies
+    assert all("in_doubt: abandoned" in letter.properties().values() for letter in letters)
 
 
 @pytest.mark.rule("TR-34")
@@ -106,8 +106,8 @@ def test_in_progress_message_can_be_treated_as_in_doubt(
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
         counters = worker.triggers[Q].counters
         assert (counters["in_progress"], counters["in_doubt"], counters["parked"]) == (1, 1, durable)
-    (told,) = named(events, "in_doubt")
-    assert "(in_progress)" in told.text
+    (in_doubt_event,) = named(events, "in_doubt")
+    assert "(in_progress)" in in_doubt_event.text
     assert [parked_message.reason for parked_message in history.in_doubt(Q)] == ["in_progress"] * durable
     assert len(backend.waiting(ERRORS)) == (not durable)
     history.complete(Q, "1", source="uuid", token=claim.token)
@@ -123,7 +123,7 @@ def test_abandoned_retry_option_reruns_message_and_reports_it(
     attempts: list[int] = []
     worker = Worker(backend.url, history=history)
 
-    @worker.trigger(Q, options=TriggerOptions(abandoned="retry"), resolver=lambda _: pytest.fail("nobody is asked"))
+    @worker.trigger(Q, options=TriggerOptions(abandoned="retry"), resolver=lambda _: pytest.fail("the resolver must not be called"))
     def book(delivery: Delivery) -> None:
         attempts.append(delivery.attempt)
 
@@ -138,15 +138,15 @@ def test_abandoned_retry_option_reruns_message_and_reports_it(
 @pytest.mark.rule("TR-40")
 @pytest.mark.parametrize("taken_over", [False, True])
 def test_lease_is_renewed_only_until_max_run_time(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, taken_over: bool
+    backend: ScriptedBackend, history: DocumentHistory, with_manual_clock: WithManualClock, clock: ManualClock, taken_over: bool
 ) -> None:
     """A run can still complete after its lease has expired, unless another worker has taken over the entry (TR-39)."""
-    go_on = threading.Event()
-    worker = by_hand(Worker(backend.url, history=history))
+    proceed = threading.Event()
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, concurrency=2, lease=30.0, options=TriggerOptions(max_run_time=45.0))
     def book(body: str) -> None:
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     with worker:
         pipeline = worker.triggers[Q].pipeline
@@ -165,7 +165,7 @@ def test_lease_is_renewed_only_until_max_run_time(
         assert (entry.state, entry.lease_alive) == (State.PROCESSING, False)
         if taken_over:
             assert history.claim(Q, "1", source="uuid", token="other", take_over=True).claimed
-        go_on.set()
+        proceed.set()
         wait_until(lambda: backend.settlements)
         assert worker.triggers[Q].counters["lease_lost"] == taken_over
     assert verbs(backend)[0] is (Verb.RETRY if taken_over else Verb.ACCEPT)
@@ -177,13 +177,13 @@ def test_lease_is_renewed_only_until_max_run_time(
 @pytest.mark.rule("TR-34")
 def test_late_completion_removes_copy_parked_by_other_worker(backend: ScriptedBackend, tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     first, second = Worker(backend.url, history=history), Worker(backend.url, history=history)
 
     @first.trigger(Q, name="book", lease=0.1, options=TriggerOptions(max_run_time=0.0))
     def book(body: str) -> None:
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     second.trigger("queue:///copies", name="book")(lambda: pytest.fail("it must not run"))
     with first, second:
@@ -191,7 +191,7 @@ def test_late_completion_removes_copy_parked_by_other_worker(backend: ScriptedBa
         assert started.wait(30)
         backend.deliver("queue:///copies", message("1"), delivery_count=2)
         wait_until(lambda: [parked_message.reason for parked_message in history.in_doubt("book")] == ["abandoned"])
-        go_on.set()
+        proceed.set()
         wait_until(lambda: first.triggers["book"].counters["completed"] == 1)
         assert history.in_doubt("book") == []
         backend.deliver("queue:///copies", message("1"))
@@ -228,11 +228,11 @@ def test_non_persistent_messages_are_checked_unless_bypassed(
 def test_message_without_id_reaches_resolver_and_is_not_recorded(
     backend: ScriptedBackend, history: DocumentHistory, with_history: bool
 ) -> None:
-    asked: list[ResolverRequest] = []
+    requests: list[ResolverRequest] = []
     ran: list[str] = []
 
     def resolver(request: ResolverRequest) -> Status:
-        asked.append(request)
+        requests.append(request)
         return Status.NEW
 
     worker = Worker(backend.url, history=history if with_history else None)
@@ -246,10 +246,10 @@ def test_message_without_id_reaches_resolver_and_is_not_recorded(
         nameless.content.message_id = ""
         backend.deliver(Q, nameless, delivery_count=2)
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
-    assert [(request.id, request.source, request.trigger, request.delivery_count, request.entry) for request in asked] == [
+    assert [(request.id, request.source, request.trigger, request.delivery_count, request.entry) for request in requests] == [
         (None, None, Q, 2, None)
     ]
-    assert asked[0].message.text == "a"
+    assert requests[0].message.text == "a"
     assert ran == ["a"]
     assert history.statistics() == {}
 
@@ -286,7 +286,7 @@ def test_triggers_on_same_topic_have_separate_histories() -> None:
     history.close()
 
 
-class LosesReplies(MemoryHistory):
+class ReplyLosingHistory(MemoryHistory):
     """A history that executes the next `losing` claim calls and then raises as if their replies were lost."""
 
     losing = 0
@@ -300,14 +300,16 @@ class LosesReplies(MemoryHistory):
 
 
 @pytest.mark.rule("TR-39")
-def test_unconfirmed_claim_is_released_by_token(backend: ScriptedBackend, by_hand: ByHand, clock: ManualClock) -> None:
+def test_unconfirmed_claim_is_released_by_token(
+    backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock
+) -> None:
     """The claim was stored but its reply was lost. Without the release, the message would be in progress until the lease expires,
     and then In Doubt.
     """
-    history = LosesReplies(clock=clock)
+    history = ReplyLosingHistory(clock=clock)
     history.losing = 1
     attempts: list[int] = []
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     @worker.trigger(Q, lease=3600.0)
     def book(delivery: Delivery) -> None:
@@ -329,19 +331,19 @@ def test_unconfirmed_claim_is_released_by_token(backend: ScriptedBackend, by_han
 @pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("answer", [Status.NEW, Status.DUPLICATE])
 def test_message_resolved_by_two_workers_runs_at_most_once(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, answer: Status
+    backend: ScriptedBackend, history: DocumentHistory, with_manual_clock: WithManualClock, clock: ManualClock, answer: Status
 ) -> None:
     """Both resolvers are called for the same abandoned run, so the claim decides which worker runs it. Each delivery is counted
     once (TR-65).
     """
     history.claim("book", "1", source="uuid", lease=0.0)
-    both_asked = threading.Barrier(2)
-    go_on = threading.Event()
+    both_resolving = threading.Barrier(2)
+    proceed = threading.Event()
     attempts: list[int] = []
-    workers = [by_hand(Worker(backend.url, history=history)) for _ in range(2)]
+    workers = [with_manual_clock(Worker(backend.url, history=history)) for _ in range(2)]
 
     def resolver(request: ResolverRequest) -> Status:
-        both_asked.wait(60)
+        both_resolving.wait(60)
         return answer
 
     for number, worker in enumerate(workers):
@@ -349,7 +351,7 @@ def test_message_resolved_by_two_workers_runs_at_most_once(
         @worker.trigger(f"queue:///copies{number}", name="book", resolver=resolver)
         def book(delivery: Delivery) -> None:
             attempts.append(delivery.attempt)
-            assert go_on.wait(60)
+            assert proceed.wait(60)
 
     def total(name: str) -> float:
         return sum(worker.triggers["book"].counters[name] for worker in workers)
@@ -359,7 +361,7 @@ def test_message_resolved_by_two_workers_runs_at_most_once(
             backend.deliver(f"queue:///copies{number}", message("1"), delivery_count=2)
         if answer is Status.NEW:
             wait_until(lambda: total("in_progress") == 1 and attempts == [2])
-        go_on.set()
+        proceed.set()
         wait_until(lambda: total("completed") + total("duplicate") >= 1)
         clock.advance(5.0)
         wait_until(lambda: len(backend.settlements) == 2)
@@ -374,19 +376,19 @@ def test_message_resolved_by_two_workers_runs_at_most_once(
 @pytest.mark.rule("TR-40")
 @pytest.mark.parametrize("is_async", [False, True])
 def test_leases_of_long_running_handlers_are_renewed(
-    backend: ScriptedBackend, history: DocumentHistory, by_hand: ByHand, clock: ManualClock, is_async: bool
+    backend: ScriptedBackend, history: DocumentHistory, with_manual_clock: WithManualClock, clock: ManualClock, is_async: bool
 ) -> None:
-    go_on = threading.Event()
+    proceed = threading.Event()
     started: list[str] = []
-    worker = by_hand(Worker(backend.url, history=history))
+    worker = with_manual_clock(Worker(backend.url, history=history))
 
     def book(body: str) -> None:
         started.append(body)
-        assert go_on.wait(60)
+        assert proceed.wait(60)
 
     async def book_async(body: str) -> None:
         started.append(body)
-        assert await asyncio.to_thread(go_on.wait, 20)
+        assert await asyncio.to_thread(proceed.wait, 20)
 
     worker.trigger(Q, lease=30.0, concurrency=2)(book_async if is_async else book)
     with worker:
@@ -399,7 +401,7 @@ def test_leases_of_long_running_handlers_are_renewed(
         wait_until(lambda: min(leases.deadlines(), default=0.0) == 1200.0)
         entries = history.lookup_many(Q, [("1", "uuid"), ("2", "uuid")])
         assert [(entry.state, entry.lease_alive) for entry in entries if entry] == [(State.PROCESSING, True)] * 2
-        go_on.set()
+        proceed.set()
         wait_until(lambda: verbs(backend) == [Verb.ACCEPT] * 2)
 
 
@@ -413,13 +415,13 @@ def test_resolver_explanation_is_included_in_event(backend: ScriptedBackend, his
     with worker:
         backend.deliver(Q, [message(id_) for id_ in "123"], delivery_count=2)
         wait_until(lambda: len(backend.settlements) == 3)
-    told = named(events, "resolved")
-    assert [(event.fields["answer"], event.fields["said"]) for event in told] == [
+    resolved = named(events, "resolved")
+    assert [(event.fields["answer"], event.fields["said"]) for event in resolved] == [
         ("duplicate", "booked on Monday"),
         ("new", None),
         ("new", None),
     ]
-    assert "booked on Monday" in told[0].text
+    assert "booked on Monday" in resolved[0].text
 
 
 @pytest.mark.rule("TR-58")

@@ -55,17 +55,17 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 ORDERS, ERRORS = Queue("orders"), Queue("errors")
 BUSY = TransientError("busy")
-WRONG = ValueError("wrong")
+FATAL = ValueError("wrong")
 NO_QUEUE = InvalidDestinationError("there is no such queue")
 
 
-class Durable(MemoryHistory):
+class DurableMemoryHistory(MemoryHistory):
     """An in-memory history that claims to be durable."""
 
     durable = True
 
 
-class Life:
+class PolicyDriver:
     """Runs the policies for one message and records the requested effects in `steps`."""
 
     def __init__(
@@ -84,7 +84,7 @@ class Life:
         **settings: Any,
     ) -> None:
         self.clock = ManualClock()
-        self.history = (Durable if durable else MemoryHistory)(clock=self.clock)
+        self.history = (DurableMemoryHistory if durable else MemoryHistory)(clock=self.clock)
         settings = {"name": "t", "destination": ORDERS, "function": lambda body: None, "history": self.history, **settings}
         if resolver is not None:
             settings["resolver"] = lambda request: None
@@ -109,7 +109,7 @@ class Life:
             self.in_flight,
             error_destination=error_destination,
             rejects=lambda: rejects,
-            suspend=lambda why: self.steps.append("suspended"),
+            suspend=lambda reason: self.steps.append("suspended"),
             set_completed=lambda: self.steps.append("set completed"),
         )
         content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="1", properties=properties or {})
@@ -118,45 +118,45 @@ class Life:
         self.work = WorkItem(self.arrival, Message.received(content, count, None, self.arrival), "1", "uuid", "mine")
         self._handler, self._resolver, self._copy, self._stops = iter(handler), resolver, copy, stops
 
-    def lead(self) -> FinalAction | MarkCompleted | Redeliver | Defer:
+    def process(self) -> FinalAction | MarkCompleted | Redeliver | Defer:
         """Claim the message, run its policies and handler, and return the final outcome."""
         claim = self.context.commands.claim(self.work, take_over=False, despite_loss=False)
-        way = self.processing.decide(self.work, self._exchange(claim))
-        while (end := self.along(way)) is FinalAction.RUN:
+        policy_steps = self.processing.decide(self.work, self._exchange(claim))
+        while (end := self.run_policy(policy_steps)) is FinalAction.RUN:
             self.steps.append("run")
             error = next(self._handler, None)
             if error is None:
                 return MarkCompleted("done")
             self.arrival.handed_over = True
-            way = self.processing.failure_policy.handler_failed(self.work, error)
+            policy_steps = self.processing.failure_policy.handler_failed(self.work, error)
         return end
 
-    def along(self, way: PolicySteps) -> FinalAction | MarkCompleted | Redeliver | Defer:
+    def run_policy(self, policy_steps: PolicySteps) -> FinalAction | MarkCompleted | Redeliver | Defer:
         """Run one policy generator to completion and return its outcome."""
-        came: Any = None
+        result: Any = None
         while True:
             try:
-                wanted = way.send(came)
+                effect = policy_steps.send(result)
             except StopIteration as end:
                 return end.value  # type: ignore[no-any-return]
-            match wanted:
+            match effect:
                 case QueryHistory(command=command):
                     self.steps.append(type(command).__name__.lower())
-                    came = self._exchange(command)
-                    if came.lease_lost:
+                    result = self._exchange(command)
+                    if result.lease_lost:
                         return FinalAction.LEASE_LOST
                 case Resolve(request=request):
                     self.steps.append("resolve")
-                    came = ResolverCall(self.work, request, 0.0)
-                    came.timed_out = self._resolver is TimeoutError
-                    came.error = self._resolver if isinstance(self._resolver, Exception) else None
-                    came.result = self._resolver
+                    result = ResolverCall(self.work, request, 0.0)
+                    result.timed_out = self._resolver is TimeoutError
+                    result.error = self._resolver if isinstance(self._resolver, Exception) else None
+                    result.result = self._resolver
                 case SendCopy(destination=destination):
                     self.steps.append(f"copy to {destination.name}")
-                    came = self._copy
+                    result = self._copy
                 case Wait(seconds=seconds):
                     self.steps.append(f"pause {seconds:g}")
-                    came = not self._stops
+                    result = not self._stops
                     self.in_flight.stopping = self._stops
 
     def _exchange(self, command: Any) -> Reply:
@@ -170,24 +170,24 @@ class Life:
     @property
     def entry(self) -> str | None:
         """The state of the message's history entry, or None if there is no entry."""
-        found = self.history.lookup("t", "1", source="uuid")
-        return None if found is None else found.state.value
+        entry = self.history.lookup("t", "1", source="uuid")
+        return None if entry is None else entry.state.value
 
 
 @pytest.fixture
-def told() -> Iterator[list[str]]:
-    heard: list[str] = []
+def event_names() -> Iterator[list[str]]:
+    names: list[str] = []
 
-    def hear(event: Event) -> None:
+    def record(event: Event) -> None:
         if event.name not in ("claimed", "new", "released"):
-            heard.append(event.name)
+            names.append(event.name)
 
-    unsubscribe = subscribe(hear)
-    yield heard
+    unsubscribe = subscribe(record)
+    yield names
     unsubscribe()
 
 
-def brief(end: FinalAction | MarkCompleted | Redeliver | Defer) -> str:
+def describe(end: FinalAction | MarkCompleted | Redeliver | Defer) -> str:
     """Return a short description of a final outcome."""
     match end:
         case MarkCompleted(outcome=outcome):
@@ -200,69 +200,69 @@ def brief(end: FinalAction | MarkCompleted | Redeliver | Defer) -> str:
             return end.value
 
 
-def claimed_before(lease: float) -> Callable[[Life], None]:
+def claimed_before(lease: float) -> Callable[[PolicyDriver], None]:
     """Return a setup function that adds another worker's unfinished claim with this lease."""
 
-    def before(life: Life) -> None:
-        life.history.claim("t", "1", source="uuid", token="theirs", lease=lease)
+    def before(driver: PolicyDriver) -> None:
+        driver.history.claim("t", "1", source="uuid", token="theirs", lease=lease)
 
     return before
 
 
-def claimed_by(owner: str) -> Callable[[Life], None]:
+def claimed_by(owner: str) -> Callable[[PolicyDriver], None]:
     """Return a setup function that adds a claim owned by the process `owner`."""
 
-    def before(life: Life) -> None:
-        life.history.exchange([Claim(trigger="t", id="1", source="uuid", token="theirs", owner=owner)])
+    def before(driver: PolicyDriver) -> None:
+        driver.history.exchange([Claim(trigger="t", id="1", source="uuid", token="theirs", owner=owner)])
 
     return before
 
 
-def nothing(_: Life) -> None:
+def empty_history(_: PolicyDriver) -> None:
     """Leave the history empty."""
 
 
-def completed_before(life: Life) -> None:
-    life.history.claim("t", "1", source="uuid", token="theirs")
-    life.history.complete("t", "1", source="uuid", token="theirs")
+def completed_before(driver: PolicyDriver) -> None:
+    driver.history.claim("t", "1", source="uuid", token="theirs")
+    driver.history.complete("t", "1", source="uuid", token="theirs")
 
 
-def taken_over_meanwhile(life: Life) -> None:
+def taken_over_during_run(driver: PolicyDriver) -> None:
     """Make another worker take over the claim while the handler runs."""
 
     def handler() -> Iterator[BaseException]:
-        life.clock.advance(100.0)
-        life.history.claim("t", "1", source="uuid", token="theirs", take_over=True)
-        yield WRONG
+        driver.clock.advance(100.0)
+        driver.history.claim("t", "1", source="uuid", token="theirs", take_over=True)
+        yield FATAL
 
-    life._handler = handler()
+    driver._handler = handler()
 
 
-def tried_before(times: int) -> Callable[[Life], None]:
+def tried_before(times: int) -> Callable[[PolicyDriver], None]:
     """Return a setup function that records `times` attempts by other workers and leaves the entry `retrying`."""
 
-    def before(life: Life) -> None:
+    def before(driver: PolicyDriver) -> None:
         for _ in range(times):
-            life.history.claim("t", "1", source="uuid", token="theirs")
-            life.history.release("t", "1", source="uuid", token="theirs", to=State.RETRYING)
+            driver.history.claim("t", "1", source="uuid", token="theirs")
+            driver.history.release("t", "1", source="uuid", token="theirs", to=State.RETRYING)
 
     return before
 
 
-DEAD = this_process() + "0"
+DEAD_PROCESS = this_process() + "0"
 """The identity of a dead process: the current process id with a different start time."""
 ABANDONED, ELSEWHERE = claimed_before(0.0), claimed_before(9.0)
 RETRY_ONCE = ["run", "release", "pause 10", "claim", "run"]
 ONCE = Retry(1, first=10.0)
 SUSPENDS = {"retry": ONCE, "on_retry_failure": "suspend"}
 
-WAYS = {
-    "new": ({}, nothing, ["run"], "completed: done", []),
+SCENARIOS = {
+    "new": ({}, empty_history, ["run"], "completed: done", []),
     "duplicate": ({}, completed_before, [], "accept", ["duplicate"]),
     "tr35-in-progress": ({}, ELSEWHERE, [], "later: 5 s", ["in_progress"]),
     "tr35-in-progress-is-in-doubt": ({"in_progress": "in_doubt"}, ELSEWHERE, ["park"], "accept", ["in_doubt", "parked"]),
     "tr69-in-progress": ({}, claimed_by(this_process()), [], "later: 5 s", ["in_progress"]),
-    "tr69-its-owner-is-dead": ({}, claimed_by(DEAD), ["abandon"], "later: 5 s", ["owner_died", "in_progress"]),
+    "tr69-its-owner-is-dead": ({}, claimed_by(DEAD_PROCESS), ["abandon"], "later: 5 s", ["owner_died", "in_progress"]),
     "tr34-parked": ({}, ABANDONED, ["park"], "accept", ["in_doubt", "parked"]),
     "tr34-acknowledged": ({"in_doubt": "acknowledge"}, ABANDONED, [], "accept", ["in_doubt"]),
     "tr34-redelivered": ({"in_doubt": "redeliver"}, ABANDONED, [], "retry in 1 s", ["in_doubt"]),
@@ -270,56 +270,56 @@ WAYS = {
     "tr34-dead-lettered": ({"in_doubt": "dead_letter"}, ABANDONED, ["copy to errors"], "accept", ["in_doubt", "dead_lettered"]),
     "tr58-delivered-too-often": (
         {"count": 101},
-        nothing,
+        empty_history,
         ["release", "copy to errors"],
         "completed: dead_lettered",
         ["delivery_limit", "dead_lettered"],
     ),
     "tr58-acknowledged": (
         {"count": 101, "options": TriggerOptions(on_max_deliveries="acknowledge")},
-        nothing,
+        empty_history,
         [],
         "completed: delivery_limit",
         ["delivery_limit"],
     ),
     "tr45-dead-lettered": (
-        {"handler": [WRONG]},
-        nothing,
+        {"handler": [FATAL]},
+        empty_history,
         ["run", "release", "copy to errors"],
         "completed: dead_lettered",
         ["handler_failed", "dead_lettered"],
     ),
     "tr45-no-room-for-the-copy": (
-        {"handler": [WRONG], "copy": ConnectionLostError("gone")},
-        nothing,
+        {"handler": [FATAL], "copy": ConnectionLostError("gone")},
+        empty_history,
         ["run", "release", "copy to errors"],
         "retry",
         ["handler_failed", "dead_letter_failed"],
     ),
     "tr45-rejected": (
-        {"handler": [WRONG], "error_destination": None, "rejects": True},
-        nothing,
+        {"handler": [FATAL], "error_destination": None, "rejects": True},
+        empty_history,
         ["run", "release"],
         "dead_letter",
         ["handler_failed", "dead_lettered"],
     ),
     "tr45-no-such-queue": (
-        {"handler": [WRONG], "copy": NO_QUEUE},
-        nothing,
+        {"handler": [FATAL], "copy": NO_QUEUE},
+        empty_history,
         ["run", "release", "copy to errors", "park"],
         "accept",
         ["handler_failed", "error_destination_refused", "parked"],
     ),
     "tr45-no-such-queue-rejected": (
-        {"handler": [WRONG], "copy": NO_QUEUE, "rejects": True},
-        nothing,
+        {"handler": [FATAL], "copy": NO_QUEUE, "rejects": True},
+        empty_history,
         ["run", "release", "copy to errors", "release"],
         "dead_letter",
         ["handler_failed", "error_destination_refused", "dead_lettered"],
     ),
     "tr45-no-such-queue-and-nothing-durable": (
-        {"handler": [WRONG], "copy": NO_QUEUE, "durable": False, "stops": True},
-        nothing,
+        {"handler": [FATAL], "copy": NO_QUEUE, "durable": False, "stops": True},
+        empty_history,
         ["run", "release", "copy to errors", "pause 1"],
         "release",
         ["handler_failed", "error_destination_refused", "dead_letter_failed"],
@@ -332,39 +332,45 @@ WAYS = {
         ["in_doubt", "error_destination_refused", "parked"],
     ),
     "tr45-nowhere-to-go": (
-        {"handler": [WRONG], "error_destination": None},
-        nothing,
+        {"handler": [FATAL], "error_destination": None},
+        empty_history,
         ["run", "park"],
         "accept",
         ["handler_failed", "parked"],
     ),
     "tr45-on-its-own-error-destination": (
-        {"handler": [WRONG], "error_destination": ORDERS},
-        nothing,
+        {"handler": [FATAL], "error_destination": ORDERS},
+        empty_history,
         ["run", "release"],
         "retry",
         ["handler_failed"],
     ),
-    "tr45-redelivered": ({"handler": [WRONG], "on_error": "redeliver"}, nothing, ["run", "release"], "retry", ["handler_failed"]),
+    "tr45-redelivered": (
+        {"handler": [FATAL], "on_error": "redeliver"},
+        empty_history,
+        ["run", "release"],
+        "retry",
+        ["handler_failed"],
+    ),
     "tr45-acknowledged": (
-        {"handler": [WRONG], "on_error": "acknowledge"},
-        nothing,
+        {"handler": [FATAL], "on_error": "acknowledge"},
+        empty_history,
         ["run"],
         "completed: given_up",
         ["handler_failed"],
     ),
-    "tr39-lease-lost": ({}, taken_over_meanwhile, ["run", "release"], "lease_lost", ["handler_failed"]),
-    "tr57-tried-again": ({"handler": [BUSY], "retry": ONCE}, nothing, RETRY_ONCE, "completed: done", ["retrying"]),
+    "tr39-lease-lost": ({}, taken_over_during_run, ["run", "release"], "lease_lost", ["handler_failed"]),
+    "tr57-tried-again": ({"handler": [BUSY], "retry": ONCE}, empty_history, RETRY_ONCE, "completed: done", ["retrying"]),
     "tr57-stopped-meanwhile": (
         {"handler": [BUSY], "retry": ONCE, "stops": True},
-        nothing,
+        empty_history,
         ["run", "release", "pause 10", "release"],
         "release",
         ["retrying"],
     ),
     "tr57-used-up": (
         {"handler": [BUSY, BUSY], "retry": ONCE},
-        nothing,
+        empty_history,
         [*RETRY_ONCE, "release", "copy to errors"],
         "completed: dead_lettered",
         ["retrying", "handler_failed", "dead_lettered"],
@@ -378,7 +384,7 @@ WAYS = {
     ),
     "tr57-used-up-suspends": (
         {"handler": [BUSY, BUSY], **SUSPENDS},
-        nothing,
+        empty_history,
         [*RETRY_ONCE, "suspended", "release"],
         "release",
         ["retrying"],
@@ -415,42 +421,42 @@ WAYS = {
     ),
     "tr36-not-recorded": (
         {"handler": [UnrecordedError("no answer")]},
-        nothing,
+        empty_history,
         ["run", "release", "pause 0", "claim", "run"],
         "completed: done",
         ["not_recorded"],
     ),
     "tr36-another-recorded-it": (
         {"handler": [UnrecordedError("taken over", lease_lost=True)]},
-        nothing,
+        empty_history,
         ["run"],
         "lease_lost",
         [],
     ),
     "tr36-what-it-sent-is-in-doubt": (
         {"handler": [SendInDoubtError("?")]},
-        nothing,
+        empty_history,
         ["run", "release"],
         "retry",
         ["send_in_doubt"],
     ),
     "tr37-rolled-back-by-the-handler": (
         {"handler": [RolledBackError("asked for")], "transacted": True},
-        nothing,
+        empty_history,
         ["run", "release"],
         "retry",
         [],
     ),
     "tr37-rolled-back-by-the-provider": (
         {"handler": [TransactionRolledBackError("lost")], "transacted": True, "committing": True},
-        nothing,
+        empty_history,
         ["run", "release"],
         "settled",
         ["commit_rolled_back"],
     ),
     "tr37-commit-in-doubt": (
         {"handler": [TransactionInDoubtError("?")], "transacted": True, "committing": True},
-        nothing,
+        empty_history,
         ["run"],
         "settled",
         ["commit_in_doubt"],
@@ -458,32 +464,37 @@ WAYS = {
 }
 
 
-@pytest.mark.parametrize(("settings", "before", "steps", "end", "events"), WAYS.values(), ids=WAYS)
+@pytest.mark.parametrize(("settings", "before", "steps", "end", "events"), SCENARIOS.values(), ids=SCENARIOS)
 def test_policy_produces_expected_steps_outcome_and_events(
-    settings: dict[str, Any], before: Callable[[Life], None], steps: list[str], end: str, events: list[str], told: list[str]
+    settings: dict[str, Any],
+    before: Callable[[PolicyDriver], None],
+    steps: list[str],
+    end: str,
+    events: list[str],
+    event_names: list[str],
 ) -> None:
-    life = Life(**settings)
-    before(life)
-    ended = brief(life.lead())
-    assert (life.steps, ended, told) == (steps, end, events)
+    driver = PolicyDriver(**settings)
+    before(driver)
+    ended = describe(driver.process())
+    assert (driver.steps, ended, event_names) == (steps, end, events)
 
 
 @pytest.mark.rule("TR-69")
 def test_claim_of_dead_process_is_abandoned_after_five_seconds() -> None:
     """The five seconds start when the dead process is first detected. A completion that arrives during that time is honoured."""
-    life = Life()
-    claimed_by(DEAD)(life)
-    assert brief(life.lead()) == "later: 5 s"
-    life.clock.advance(4.0)
-    assert brief(life.lead()) == "later: 1 s"
-    life.clock.advance(1.0)
-    assert (brief(life.lead()), life.entry) == ("accept", "in_doubt")
+    driver = PolicyDriver()
+    claimed_by(DEAD_PROCESS)(driver)
+    assert describe(driver.process()) == "later: 5 s"
+    driver.clock.advance(4.0)
+    assert describe(driver.process()) == "later: 1 s"
+    driver.clock.advance(1.0)
+    assert (describe(driver.process()), driver.entry) == ("accept", "in_doubt")
 
-    life = Life()
-    claimed_by(DEAD)(life)
-    life.lead()
-    life.history.complete("t", "1", source="uuid", token="theirs")
-    assert (brief(life.lead()), life.entry) == ("accept", "completed")
+    driver = PolicyDriver()
+    claimed_by(DEAD_PROCESS)(driver)
+    driver.process()
+    driver.history.complete("t", "1", source="uuid", token="theirs")
+    assert (describe(driver.process()), driver.entry) == ("accept", "completed")
 
 
 ENTRIES = {
@@ -499,11 +510,11 @@ ENTRIES = {
 
 @pytest.mark.parametrize(("name", "state"), ENTRIES.items())
 def test_policy_leaves_expected_history_state_before_final_action(name: str, state: str) -> None:
-    settings, before, *_ = WAYS[name]
-    life = Life(**settings)
-    before(life)
-    life.lead()
-    assert life.entry == state
+    settings, before, *_ = SCENARIOS[name]
+    driver = PolicyDriver(**settings)
+    before(driver)
+    driver.process()
+    assert driver.entry == state
 
 
 @pytest.mark.rule("TR-49")
@@ -517,10 +528,10 @@ def test_policy_leaves_expected_history_state_before_final_action(name: str, sta
     ],
 )
 def test_message_follows_history_unavailable_policy(policy: str, count: int, resolver: Any, steps: list[str], end: str) -> None:
-    life = Life(history_unavailable=policy, count=count, resolver=resolver, in_doubt="dead_letter")
-    assert brief(life.along(life.processing.without_history(life.work))) == end
-    assert life.steps == steps
-    assert life.work.unrecorded
+    driver = PolicyDriver(history_unavailable=policy, count=count, resolver=resolver, in_doubt="dead_letter")
+    assert describe(driver.run_policy(driver.processing.without_history(driver.work))) == end
+    assert driver.steps == steps
+    assert driver.work.unrecorded
 
 
 def join(kind: str) -> dict[str, Any]:
@@ -538,27 +549,27 @@ def join(kind: str) -> dict[str, Any]:
     ],
 )
 def test_join_message_is_added_to_set_instead_of_run(
-    kind: str, properties: dict[str, Any], steps: list[str], end: str, events: list[str], told: list[str]
+    kind: str, properties: dict[str, Any], steps: list[str], end: str, events: list[str], event_names: list[str]
 ) -> None:
-    life = Life(properties=properties, **join(kind))
-    assert (brief(life.lead()), life.steps, told) == (end, steps, events)
+    driver = PolicyDriver(properties=properties, **join(kind))
+    assert (describe(driver.process()), driver.steps, event_names) == (end, steps, events)
 
 
 @pytest.mark.rule("TR-63")
-def test_second_message_for_filled_join_slot_is_in_doubt(told: list[str]) -> None:
-    first = Life(properties={"order": "7"}, **join("and"))
-    first.lead()
-    second = Life(properties={"order": "7"}, **join("and"))
+def test_second_message_for_filled_join_slot_is_in_doubt(event_names: list[str]) -> None:
+    first = PolicyDriver(properties={"order": "7"}, **join("and"))
+    first.process()
+    second = PolicyDriver(properties={"order": "7"}, **join("and"))
     second.history = first.history
     second.work.id = "2"
-    assert brief(second.lead()) == "accept"
+    assert describe(second.process()) == "accept"
     assert second.steps == ["join", "park"]
-    assert told == ["joined", "in_doubt", "parked"]
+    assert event_names == ["joined", "in_doubt", "parked"]
 
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize(
-    ("error", "retry", "steps", "said"),
+    ("error", "retry", "steps", "expected_text"),
     [
         (ConnectionResetError("till"), ONCE, RETRY_ONCE, "retry 1 of 1"),
         (TimeoutError("till"), ONCE, RETRY_ONCE, "retry 1 of 1"),
@@ -572,25 +583,25 @@ def test_second_message_for_filled_join_slot_is_in_doubt(told: list[str]) -> Non
     ids=str,
 )
 def test_retry_depends_on_error_type_and_reason_is_logged(
-    error: Exception, retry: Retry | None, steps: list[str], said: str, caplog: pytest.LogCaptureFixture
+    error: Exception, retry: Retry | None, steps: list[str], expected_text: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    life = Life(handler=[error], retry=retry, on_error="acknowledge")
-    life.lead()
-    assert life.steps == steps
-    assert said in caplog.text
+    driver = PolicyDriver(handler=[error], retry=retry, on_error="acknowledge")
+    driver.process()
+    assert driver.steps == steps
+    assert expected_text in caplog.text
 
 
 @pytest.mark.rule("TR-57")
 def test_late_release_does_not_end_next_attempt() -> None:
-    life = Life(handler=[BUSY], retry=Retry(1))
-    overtaken = life.context.commands.release(life.work, State.RETRYING, 30.0)
-    exchange = life.history.exchange
+    driver = PolicyDriver(handler=[BUSY], retry=Retry(1))
+    overtaken = driver.context.commands.release(driver.work, State.RETRYING, 30.0)
+    exchange = driver.history.exchange
 
     def after_a_time_out(commands: Any) -> list[Reply]:
-        life.context.counters.store_errors += commands == [overtaken]
+        driver.context.counters.store_errors += commands == [overtaken]
         return exchange(commands)
 
-    life.history.exchange = after_a_time_out  # type: ignore[method-assign]
-    assert life.lead() == MarkCompleted("done")
+    driver.history.exchange = after_a_time_out  # type: ignore[method-assign]
+    assert driver.process() == MarkCompleted("done")
     (reply,) = exchange([overtaken])
     assert (reply.done, reply.entry.state, reply.entry.attempt) == (False, State.PROCESSING, 2)

@@ -30,7 +30,7 @@ def history(request: pytest.FixtureRequest, tmp_path: Path) -> Any:
         yield opened
 
 
-def put_back(broker: TestBroker, dead: Message, body: str) -> None:
+def requeue(broker: TestBroker, dead: Message, body: str) -> None:
     """Requeue a dead letter as any client would, by sending `body` with the dead letter's properties."""
     properties = {name: value for name, value in dead.properties.items() if not name.startswith("JMSX")}
     broker.send(Q, Message(body, properties=properties))
@@ -38,9 +38,9 @@ def put_back(broker: TestBroker, dead: Message, body: str) -> None:
 
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize("level", [logging.WARNING, logging.INFO])  # a duplicate takes a faster path if its event is not logged
-@pytest.mark.parametrize("mended", ["as it was", "mended"])
+@pytest.mark.parametrize("requeued_body", ["as it was", "mended"])
 def test_requeued_dead_letter_runs_once(
-    history: DocumentHistory, caplog: pytest.LogCaptureFixture, level: int, mended: str
+    history: DocumentHistory, caplog: pytest.LogCaptureFixture, level: int, requeued_body: str
 ) -> None:
     caplog.set_level(level, "jmsclient.trigger")
     ran: list[str] = []
@@ -59,17 +59,17 @@ def test_requeued_dead_letter_runs_once(
         first = broker.receive(DLQ)
         assert first is not None
         wait_until(lambda: counters.completed == 1)
-        put_back(broker, first, "as it was")  # the handler is still broken
+        requeue(broker, first, "as it was")  # the handler is still broken
         second = broker.receive(DLQ)
         assert second is not None
         wait_until(lambda: counters.completed == 2)
         assert first.properties[FAILED_RUN] != second.properties[FAILED_RUN]
         broken = False
         for dead in (first, second, second):
-            put_back(broker, dead, mended)
+            requeue(broker, dead, requeued_body)
         wait_until(lambda: counters.completed == 3 and counters.duplicate + counters.id_reused == 2)
         wait_until(lambda: broker.messages(Q) == [])
-    assert ran == ["as it was", "as it was", mended]
+    assert ran == ["as it was", "as it was", requeued_body]
 
 
 @pytest.mark.rule("TR-70")
@@ -78,7 +78,7 @@ def test_dead_letter_requeued_during_outage_runs_after_recovery(
 ) -> None:
     with switchable(open_history("memory:")) as history:
         history.complete(Q, "1", source="uuid", token="failed", outcome="dead_lettered")
-        history.durable, history.off = True, Claim
+        history.durable, history.failing_command = True, Claim
         ran: list[str] = []
         worker = Worker(backend.url, history=history)
 
@@ -89,7 +89,7 @@ def test_dead_letter_requeued_during_outage_runs_after_recovery(
         with worker:
             backend.deliver(Q, [Message("tea", properties={"uuid": "1", FAILED_AT: 1.0, FAILED_RUN: "failed"})])
             wait_until(lambda: named(events, "in_doubt"))
-            history.off = None
+            history.failing_command = None
             wait_until(lambda: named(events, "acknowledged"))
     assert ran == ["tea"]
 
@@ -107,7 +107,7 @@ def test_message_dead_lettered_again_during_outage_can_be_requeued(
     with switchable(open_history("memory:")) as history:
         if known:
             history.complete(Q, "1", source="uuid", token="failed", outcome="dead_lettered" if named_run else "failed")
-        history.off = Claim
+        history.failing_command = Claim
         ran: list[int] = []
         worker = Worker(history=history)
 
@@ -119,9 +119,9 @@ def test_message_dead_lettered_again_during_outage_can_be_requeued(
             broker.send(Q, Message("seven", properties={"uuid": "1", FAILED_AT: 1.0, **named_run}))
             dead = broker.receive(DLQ, 30)
             assert dead is not None
-            history.off = None
+            history.failing_command = None
             wait_until(lambda: named(events, "history_back"))
-            put_back(broker, dead, "7")
+            requeue(broker, dead, "7")
             wait_until(lambda: ran or named(events, "duplicate"))
     assert ran == [7]
 
@@ -198,13 +198,13 @@ def test_rejection_reaches_provider_before_history(backend: ScriptedBackend) -> 
     """In the opposite order, a crash between the two steps would make the failed message run again."""
     settled_before: list[int] = []
 
-    class Noting(type(open_history("memory:"))):  # type: ignore[misc]
+    class OrderRecordingHistory(type(open_history("memory:"))):  # type: ignore[misc]
         def exchange(self, commands: Any) -> Any:
             if any(isinstance(command, Release) and command.to is State.RETRYING for command in commands):
                 settled_before.append(len(backend.settlements))
             return super().exchange(commands)
 
-    worker = Worker(backend.url, history=Noting())
+    worker = Worker(backend.url, history=OrderRecordingHistory())
 
     @worker.trigger(Q)
     def book(body: str) -> None:
@@ -233,7 +233,7 @@ def test_requeued_in_doubt_dead_letter_is_new() -> None:
         dead = broker.receive(DLQ)
         assert dead is not None
         assert dead.properties[FAILED_RUN] == "killed"
-        put_back(broker, dead, "a")
+        requeue(broker, dead, "a")
         wait_until(lambda: worker.triggers[Q].pipeline.counters.completed == 1)
     assert ran == ["a"]
 
@@ -279,24 +279,24 @@ def test_dead_letter_has_stack_locations_without_values(events: list[Event]) -> 
         wait_until(lambda: worker.triggers[Q].pipeline.counters.dead_lettered == 1)
     assert dead is not None
     frames = str(dead.properties[ERROR_AT])
-    assert re.fullmatch(r"test_put_back.py:\d+ book > test_put_back.py:\d+ price_of", frames)
-    (failed,), (told,) = named(events, "handler_failed"), named(events, "dead_lettered")
+    assert re.fullmatch(r"test_requeued_dead_letters.py:\d+ book > test_requeued_dead_letters.py:\d+ price_of", frames)
+    (failed,), (dead_lettered,) = named(events, "handler_failed"), named(events, "dead_lettered")
     assert " > ".join(failed.fields["at"]) == frames
-    assert (told.fields["reason"], told.fields["destination"]) == ("handler_failed", DLQ)
+    assert (dead_lettered.fields["reason"], dead_lettered.fields["destination"]) == ("handler_failed", DLQ)
 
 
 @pytest.mark.rule("TR-45")
 def test_stop_does_not_wait_to_record_rejection_during_outage(backend: ScriptedBackend) -> None:
-    asked: list[int] = []
+    failed_calls: list[int] = []
 
-    class Leaving(type(open_history("memory:"))):  # type: ignore[misc]
+    class FailingReleaseHistory(type(open_history("memory:"))):  # type: ignore[misc]
         def exchange(self, commands: Any) -> Any:
-            if asked or any(isinstance(command, Release) and command.to is State.RETRYING for command in commands):
-                asked.append(len(commands))
+            if failed_calls or any(isinstance(command, Release) and command.to is State.RETRYING for command in commands):
+                failed_calls.append(len(commands))
                 raise HistoryUnavailableError("gone")
             return super().exchange(commands)
 
-    worker = Worker(backend.url, history=Leaving())
+    worker = Worker(backend.url, history=FailingReleaseHistory())
 
     @worker.trigger(Q)
     def book(body: str) -> None:
@@ -304,5 +304,5 @@ def test_stop_does_not_wait_to_record_rejection_during_outage(backend: ScriptedB
 
     with worker:
         backend.deliver(Q, "a")
-        wait_until(lambda: asked)
+        wait_until(lambda: failed_calls)
     assert [settlement.outcome.verb for settlement in backend.settlements] == [Verb.DEAD_LETTER]

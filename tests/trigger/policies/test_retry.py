@@ -63,10 +63,10 @@ def test_transient_error_is_retried_before_settlement(backend: ScriptedBackend, 
 
 @pytest.mark.rule("TR-57")
 def test_entry_is_retrying_with_live_lease_during_retry_delay(
-    backend: ScriptedBackend, by_hand: Callable[[Worker], Worker], leased: Any, clock: ManualClock
+    backend: ScriptedBackend, with_manual_clock: Callable[[Worker], Worker], lease_history: Any, clock: ManualClock
 ) -> None:
     attempts: list[int] = []
-    worker = by_hand(Worker(backend.url, history=leased))
+    worker = with_manual_clock(Worker(backend.url, history=lease_history))
 
     @worker.trigger(Q, retry=Retry(1, first=600, factor=1), lease=30.0)
     def book(delivery: Delivery) -> None:
@@ -75,14 +75,14 @@ def test_entry_is_retrying_with_live_lease_during_retry_delay(
             raise TransientError("busy")
 
     def state() -> Any:
-        entry = leased.lookup(Q, "1", source="uuid")
+        entry = lease_history.lookup(Q, "1", source="uuid")
         return entry and entry.state
 
     with worker:
         backend.deliver(Q, message("a", "1"))
         wait_until(lambda: state() is State.RETRYING)
-        leased.outlast(30.0)
-        entry = leased.lookup(Q, "1", source="uuid")
+        lease_history.advance_past_lease(30.0)
+        entry = lease_history.lookup(Q, "1", source="uuid")
         assert (entry.state, entry.lease_alive, attempts) == (State.RETRYING, True, [1])
         clock.advance(900.0)  # the 600 s delay plus the maximum jitter
         wait_until(lambda: len(backend.settlements) == 1)
@@ -199,9 +199,9 @@ def test_stop_interrupts_retry_delay_and_releases_message(backend: ScriptedBacke
     worker.start()
     backend.deliver(Q, message("a", "1"))
     wait_until(lambda: worker.triggers[Q].pipeline.counters.retrying == 1)
-    begun = time.monotonic()
+    started_at = time.monotonic()
     report = worker.stop(60.0)
-    assert time.monotonic() - begun < 30.0
+    assert time.monotonic() - started_at < 30.0
     assert report.clean
     assert verbs(backend) == [Verb.RELEASE]  # a stop does not count towards the redelivery limit
     if history is None:
@@ -217,20 +217,20 @@ def test_stop_interrupts_retry_delay_and_releases_message(backend: ScriptedBacke
 
 @pytest.mark.rule("TR-57")
 def test_transient_error_during_stop_releases_message_immediately(backend: ScriptedBackend, history: DocumentHistory) -> None:
-    started, go_on = threading.Event(), threading.Event()
+    started, proceed = threading.Event(), threading.Event()
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, retry=Retry(1, first=600, factor=1))
     def book(body: str) -> None:
         started.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         raise TransientError("busy")
 
     worker.start()
     backend.deliver(Q, message("a", "1"))
     assert started.wait(30)
     worker.request_stop(10.0)
-    go_on.set()
+    proceed.set()
     assert worker.stop(10.0).clean
     assert verbs(backend) == [Verb.RELEASE]  # a stop does not count towards the redelivery limit
     entry = history.lookup(Q, "1", source="uuid")

@@ -57,7 +57,7 @@ def test_message_is_copied_when_send_is_called(jms, settings):
     assert [message.correlation_id for message in jms.sent("audit")] == [None, "1"]
 
 
-def made(name: str = "t") -> Delivery:
+def new_delivery(name: str = "t") -> Delivery:
     return Delivery(message=Message("a"), trigger=name, status=Status.NEW, attempt=1, history_entry=None, fencing_token=0)
 
 
@@ -65,7 +65,7 @@ def sent(broker: TestBroker) -> list[Any]:
     return [message.body for message in broker.messages(OUT)]
 
 
-def refused(kept: list[Delivery]) -> None:
+def assert_send_rejected(kept: list[Delivery]) -> None:
     """Assert that each delivery rejects a send because its handler has returned."""
     assert kept
     for delivery in kept:
@@ -86,13 +86,13 @@ def test_send_after_handler_returned_raises() -> None:
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
         wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
-        refused(kept)
+        assert_send_rejected(kept)
         assert sent(broker) == ["a"]
 
 
 @pytest.mark.rule("TR-37")
 def test_send_from_task_outliving_async_handler_raises() -> None:
-    told: list[Exception] = []
+    errors: list[Exception] = []
     tasks: list[asyncio.Task[None]] = []
     worker = Worker()
 
@@ -103,7 +103,7 @@ def test_send_from_task_outliving_async_handler_raises() -> None:
         try:
             delivery.send(OUT, "late")
         except IllegalStateError as error:
-            told.append(error)
+            errors.append(error)
 
     @worker.trigger(Q)
     async def book(body: str, delivery: Delivery) -> None:
@@ -114,7 +114,7 @@ def test_send_from_task_outliving_async_handler_raises() -> None:
 
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
-        wait_until(lambda: told)
+        wait_until(lambda: errors)
         wait_until(lambda: sent(broker) == ["in time"])
 
 
@@ -139,7 +139,7 @@ def test_send_after_batch_handler_returned_raises() -> None:
             broker.send("queue:///async", body)
         wait_until(lambda: sum(trigger.counters["completed"] for trigger in worker.triggers.values()) == 6)
         assert len(kept) == 6
-        refused(kept)
+        assert_send_rejected(kept)
         assert sent(broker) == ["a", "b", "c"]
 
 
@@ -157,7 +157,7 @@ def test_send_after_join_handler_returned_raises(tmp_path: Path) -> None:
         for side in ("left", "right"):
             broker.send(f"queue:///{side}", side, properties={"activation": "1"})
         wait_until(lambda: sent(broker) == ["both"])
-        refused(kept)
+        assert_send_rejected(kept)
 
 
 @pytest.mark.rule("TR-57")
@@ -167,7 +167,7 @@ def test_delivery_of_failed_attempt_rejects_sends() -> None:
 
     @worker.trigger(Q, retry=Retry(1, first=0.01, factor=1))
     def book(body: str, delivery: Delivery) -> None:
-        refused(kept) if kept else None
+        assert_send_rejected(kept) if kept else None
         kept.append(delivery)
         delivery.send(OUT, f"attempt {len(kept)}")
         if len(kept) == 1:
@@ -176,28 +176,28 @@ def test_delivery_of_failed_attempt_rejects_sends() -> None:
     with TestBroker(worker) as broker:
         broker.send(Q, "a")
         wait_until(lambda: worker.triggers[Q].counters["completed"] == 1)
-        refused(kept)
+        assert_send_rejected(kept)
         assert sent(broker) == ["attempt 2"]
 
 
 @pytest.mark.rule("TR-37")
 def test_send_losing_race_with_return_raises_and_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
-    delivery = made()
-    gone: list[Any] = []
+    delivery = new_delivery()
+    outgoing: list[Any] = []
 
     def overtaken(text: Any) -> Any:
-        gone.extend(delivery.mark_returned())
+        outgoing.extend(delivery.mark_returned())
         return parse_destination(text)
 
     monkeypatch.setattr("jmsclient.trigger.delivery.parse_destination", overtaken)
     with pytest.raises(IllegalStateError, match="has returned"):
         delivery.send(OUT, "late")
-    assert gone == []
+    assert outgoing == []
 
 
 @pytest.mark.rule("TR-37")
 def test_send_winning_race_with_return_is_sent() -> None:
-    delivery = made()
+    delivery = new_delivery()
 
     early = PendingMessage(
         destination=parse_destination(OUT),
@@ -208,20 +208,20 @@ def test_send_winning_race_with_return_is_sent() -> None:
         delivery_delay=None,
     )
 
-    class Overtaken(list[Any]):
-        def append(self, one: Any) -> None:
+    class RacingList(list[Any]):
+        def append(self, pending: Any) -> None:
             super().append(early)
             assert not delivery._was_queued_after_return(early)
-            super().append(one)
+            super().append(pending)
 
-    delivery._pending = Overtaken()
+    delivery._pending = RacingList()
     assert [pending.message.body for pending in delivery.mark_returned()] == ["in time"]
 
 
 @pytest.mark.rule("TR-37")
 def test_sends_concurrent_with_return_are_sent_or_raise() -> None:
     for _ in range(100):
-        delivery = made()
+        delivery = new_delivery()
         begin = threading.Barrier(4)
         accepted: list[Message] = []
 
@@ -248,7 +248,7 @@ def test_sends_concurrent_with_return_are_sent_or_raise() -> None:
 # -- the session of a transacted trigger --------------------------------------------------------------------------
 
 
-def not_lent(call: Callable[[], object]) -> None:
+def assert_session_unusable(call: Callable[[], object]) -> None:
     with pytest.raises(IllegalStateError, match="valid only until the handler returns"):
         call()
 
@@ -271,12 +271,12 @@ def test_session_is_unusable_after_handler_returns() -> None:
             wait_until(lambda body=body: sent(broker) == list("ab"[: "ab".index(body) + 1]))
             wait_until(lambda body=body: worker.triggers[Q].counters["completed"] == "ab".index(body) + 1)
             for session, delivery, producer, consumer in kept:
-                not_lent(lambda: producer.send("stray"))  # noqa: B023  # the lambdas are called within this iteration
-                not_lent(lambda: producer.send_many(["stray"]))  # noqa: B023
-                not_lent(lambda: session.create_producer(OUT))  # noqa: B023
-                not_lent(lambda: session.create_consumer(OUT))  # noqa: B023
-                not_lent(session.rollback)
-                not_lent(lambda: consumer.receive(0))  # noqa: B023
+                assert_session_unusable(lambda: producer.send("stray"))  # noqa: B023  # the lambdas are called within this iteration
+                assert_session_unusable(lambda: producer.send_many(["stray"]))  # noqa: B023
+                assert_session_unusable(lambda: session.create_producer(OUT))  # noqa: B023
+                assert_session_unusable(lambda: session.create_consumer(OUT))  # noqa: B023
+                assert_session_unusable(session.rollback)
+                assert_session_unusable(lambda: consumer.receive(0))  # noqa: B023
                 with pytest.raises(IllegalStateError, match="has returned"):
                     _ = delivery.session
         assert sent(broker) == ["a", "b"]
@@ -286,7 +286,7 @@ def test_session_is_unusable_after_handler_returns() -> None:
 @pytest.mark.rule("TR-62")
 def test_thread_outliving_handler_cannot_join_next_transaction() -> None:
     kept: list[Session] = []
-    told: list[Exception] = []
+    errors: list[Exception] = []
     worker = Worker()
 
     @worker.trigger(Q, transacted=True)
@@ -302,20 +302,20 @@ def test_thread_outliving_handler_cannot_join_next_transaction() -> None:
         try:
             kept[0].create_producer(OUT).send("stray")
         except IllegalStateError as error:
-            told.append(error)
+            errors.append(error)
 
     with TestBroker(worker) as broker:
         for body in "ab":
             broker.send(Q, body)
         wait_until(lambda: worker.triggers[Q].counters["completed"] == 2)
         assert sent(broker) == ["b"]
-    assert ["valid only until the handler returns" in str(error) for error in told] == [True]
+    assert ["valid only until the handler returns" in str(error) for error in errors] == [True]
 
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.parametrize("batch", [1, 2])
 def test_async_handlers_threads_can_use_session_but_stale_task_cannot(batch: int) -> None:
-    told: list[Exception] = []
+    errors: list[Exception] = []
     tasks: list[asyncio.Task[None]] = []
     second = asyncio.Event()
     worker = Worker()
@@ -325,7 +325,7 @@ def test_async_handlers_threads_can_use_session_but_stale_task_cannot(batch: int
         try:
             await asyncio.to_thread(session.create_producer(OUT).send, "stray")
         except IllegalStateError as error:
-            told.append(error)
+            errors.append(error)
 
     async def work(body: str, session: Session) -> None:
         if body == "a":
@@ -351,7 +351,7 @@ def test_async_handlers_threads_can_use_session_but_stale_task_cannot(batch: int
         broker.send(Q, "b")
         wait_until(lambda: worker.triggers[Q].counters["completed"] == 2)
         assert sent(broker) == ["b", "b", "b"]
-    assert ["valid only until the handler returns" in str(error) for error in told] == [True]
+    assert ["valid only until the handler returns" in str(error) for error in errors] == [True]
 
 
 @pytest.mark.rule("TR-46")
@@ -359,7 +359,7 @@ def test_session_call_in_progress_is_rolled_back_when_handler_raises() -> None:
     """A thread started by an async handler is still using the session when the handler raises. The rollback waits for that thread
     and undoes its send.
     """
-    inside, ended = threading.Event(), threading.Event()
+    in_session, ended = threading.Event(), threading.Event()
     threads: list[threading.Thread] = []
     attempts: list[str] = []
     worker = Worker(history="memory:")
@@ -369,17 +369,17 @@ def test_session_call_in_progress_is_rolled_back_when_handler_raises() -> None:
         attempts.append(body)
         if len(attempts) > 1:
             return
-        line = SenderCache(session._core.transport_session, session._core.resources.clock)
+        sender = SenderCache(session._core.transport_session, session._core.resources.clock)
 
         def send_late() -> None:
-            inside.set()
+            in_session.set()
             wait_until(lambda: session._core.guard.owner == NO_THREAD)
-            line.send(parse_destination(OUT), [PlainContent(kind=MessageKind.TEXT, body="late", message_id="ID:1")])
+            sender.send(parse_destination(OUT), [PlainContent(kind=MessageKind.TEXT, body="late", message_id="ID:1")])
             ended.set()
 
         threads.append(threading.Thread(target=session._core.guard.run, args=(send_late,), daemon=True))
         threads[0].start()
-        inside.wait(30)
+        in_session.wait(30)
         raise ValueError("no")
 
     with TestBroker(worker) as broker:

@@ -12,15 +12,15 @@ from jmsclient.history.entries import Command
 from jmsclient.trigger.state.history_client import HistoryCommands
 from jmsclient.trigger.state.work_item import WorkItem
 
-ASKING = HistoryCommands(
+COMMANDS = HistoryCommands(
     cast(Any, SimpleNamespace(name="t", lease=5.0, history_ttl=50.0, outbox=False, same_transaction=False)), "host:1"
 )
 
 
 def work(count: int = 1, *, source: str = "uuid", body_hash: bytes | None = None) -> WorkItem:
-    made = WorkItem(cast(Any, SimpleNamespace(delivery_count=count)), cast(Any, None), "1", source, "a")
-    made.body_hash = body_hash
-    return made
+    item = WorkItem(cast(Any, SimpleNamespace(delivery_count=count)), cast(Any, None), "1", source, "a")
+    item.body_hash = body_hash
+    return item
 
 
 @pytest.mark.parametrize("body_hash", [None, b"hash"])
@@ -28,7 +28,7 @@ def work(count: int = 1, *, source: str = "uuid", body_hash: bytes | None = None
 @pytest.mark.parametrize("count", [1, 2, -1])
 def test_claim_command_has_all_fields(count: int, flag: str | None, body_hash: bytes | None) -> None:
     flags = {"take_over": False, "despite_loss": False, "decided": False} | ({flag: True} if flag else {})
-    assert ASKING.claim(work(count, body_hash=body_hash), **flags) == Claim(
+    assert COMMANDS.claim(work(count, body_hash=body_hash), **flags) == Claim(
         trigger="t",
         id="1",
         source="uuid",
@@ -45,37 +45,37 @@ def test_claim_command_has_all_fields(count: int, flag: str | None, body_hash: b
 
 def test_complete_command_has_all_fields() -> None:
     expected = Complete(trigger="t", id="1", source="uuid", token="a", history_ttl=50.0, outcome="rejected")
-    assert ASKING.complete(work(), "rejected") == expected
+    assert COMMANDS.complete(work(), "rejected") == expected
 
 
 def test_batch_template_is_reused_only_for_equal_settings() -> None:
-    def like(*works: WorkItem, take_over: bool = False, despite_loss: bool = False) -> Command:
-        asked = ASKING.claims(works, take_over=take_over, despite_loss=despite_loss)
-        assert asked.lasting
-        return asked.like
+    def like(*items: WorkItem, take_over: bool = False, despite_loss: bool = False) -> Command:
+        batch = COMMANDS.claims(items, take_over=take_over, despite_loss=despite_loss)
+        assert batch.lasting
+        return batch.like
 
-    usual = like(work())
-    assert like(work(), work()) is usual
+    default = like(work())
+    assert like(work(), work()) is default
     others = [
         like(work(2)),
         like(work(source="JMSMessageID")),
         like(work(), take_over=True),
         like(work(), despite_loss=True),
-        ASKING.completions([work()], "done").like,
-        ASKING.completions([work()], "joined").like,
-        ASKING.completions([work(source="JMSMessageID")], "done").like,
+        COMMANDS.completions([work()], "done").like,
+        COMMANDS.completions([work()], "joined").like,
+        COMMANDS.completions([work(source="JMSMessageID")], "done").like,
     ]
-    assert len({id(command) for command in [usual, *others]}) == len(others) + 1
+    assert len({id(command) for command in [default, *others]}) == len(others) + 1
 
 
 @pytest.mark.rule("TR-39")
 @pytest.mark.parametrize("count", [1, 2, -1])
 def test_batched_commands_equal_individual_commands(count: int) -> None:
-    works = [work(count), work(count)]
-    works[1].id, works[1].token = "2", "b"
-    claims = ASKING.claims(works, take_over=True, despite_loss=False)
-    assert list(claims.commands()) == [ASKING.claim(item, take_over=True, despite_loss=False) for item in works]
+    items = [work(count), work(count)]
+    items[1].id, items[1].token = "2", "b"
+    claims = COMMANDS.claims(items, take_over=True, despite_loss=False)
+    assert list(claims.commands()) == [COMMANDS.claim(item, take_over=True, despite_loss=False) for item in items]
     assert list(claims.part(1, 2).commands()) == list(claims.commands())[1:]
-    completions = ASKING.completions(works, "done")
-    assert list(completions.commands()) == [ASKING.complete(item, "done") for item in works]
+    completions = COMMANDS.completions(items, "done")
+    assert list(completions.commands()) == [COMMANDS.complete(item, "done") for item in items]
     assert len(claims) == len(completions) == 2
