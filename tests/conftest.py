@@ -1,6 +1,6 @@
-"""Real servers for the tests that need them: found by URL, or started here on a free port.
+"""Shared pytest setup, and fixtures for real servers. A server is either given by URL or started on a free port.
 
-Where neither is possible the test is skipped with the reason; with JMSCLIENT_REQUIRE_REAL=1, as in CI, it fails instead.
+If neither is possible, the test is skipped with the reason. With JMSCLIENT_REQUIRE_REAL=1, as in CI, it fails instead.
 """
 
 from __future__ import annotations
@@ -39,19 +39,19 @@ from tests.support.rule_option import pytest_addoption, pytest_collection_modify
 with contextlib.suppress(ImportError):
     from tests.support.xdist_scheduler import pytest_xdist_make_scheduler  # noqa: F401  a hook; without pytest-xdist there is one process
 
-# What a shell starts in the background ignores Ctrl-C, and so would all programs that tests start and interrupt.
+# A background job of a shell ignores SIGINT. The programs that tests start and interrupt would inherit that.
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-# No worker of a test is to reach the broker or the history that the developer's shell names.
+# Workers in tests must not connect to a broker or history that is configured in the developer's environment.
 for variable in (*VARIABLES.values(), CONFIG_VARIABLE):
     os.environ.pop(variable, None)
 
-# How long an example takes says nothing on a shared machine.
+# Hypothesis deadlines are meaningless on a shared machine.
 settings.register_profile("unhurried", max_examples=tries(100), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 settings.load_profile("unhurried")
 
-# Between the phases of a test pytest walks through all loggers, and fails where a thread of the library makes one just then.
+# pytest iterates over all loggers between test phases, and fails if a library thread creates a logger at that moment.
 for area in ("amqp", "background", "connection", "consumer", "embedded", "history", "intake", "session", "transport", "trigger"):
     logger_of(area)
 
@@ -60,7 +60,7 @@ REDIS_URL = "JMSCLIENT_TEST_REDIS_URL"
 
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
-    """Keep the garbage collector away from the modules and the thousands of tests, which stay until the end of the run."""
+    """Exclude the collected modules and tests from garbage collection, because they live until the end of the run."""
     gc.disable()
     try:
         return (yield)
@@ -71,7 +71,10 @@ def pytest_collection() -> Generator[None, object, object]:
 
 @pytest.fixture(autouse=True, scope="module")
 def _brokers_in_memory_end() -> Iterator[None]:
-    """End the brokers that a file's tests leave: each has a thread, which looks at a manual clock a thousand times a second."""
+    """Close the in-memory brokers that a test file leaves open.
+
+    Each has a thread that may poll a manual clock every millisecond.
+    """
     yield
     for broker in list(registry._brokers.values()):
         if broker.store is None:
@@ -80,7 +83,7 @@ def _brokers_in_memory_end() -> Iterator[None]:
 
 @pytest.fixture(scope="session")
 def redis_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    """A real Redis whose data may be changed: the one of JMSCLIENT_TEST_REDIS_URL, else one started for this run."""
+    """Yield the URL of a Redis that tests may modify: JMSCLIENT_TEST_REDIS_URL, or a server started for this run."""
     given = os.environ.get(REDIS_URL)
     if given:
         yield given
@@ -104,7 +107,7 @@ def redis_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 
 @pytest.fixture(scope="session")
 def java() -> None:
-    """A Java 17 compiler and Maven are there."""
+    """Require a Java 17 compiler and Maven."""
     missing = [tool for tool in ("mvn", "javac", "java") if shutil.which(tool) is None]
     if missing:
         unavailable(f"{', '.join(missing)} is not installed (Java 17 and Maven)")

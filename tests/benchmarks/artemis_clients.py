@@ -1,7 +1,7 @@
-"""What each client does in a measurement against a real Artemis: ours, proton's three, and the two Java ones.
+"""The clients that are measured against a real Artemis: jmsclient, three proton clients and two Java clients.
 
-Each function gives a measurement: how many messages a second, and the client's CPU a message. A queue is filled by our sender for
-whoever receives from it, so all get the same messages. Must not know targets.
+Each client function returns a measurement of messages per second and client CPU time per message. jmsclient fills the queue for
+every receiver, so all clients receive the same messages.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ import jmsclient
 
 WINDOW = 1000
 SHARES = {100: 1.0, 1024: 1.0, 10240: 0.25}
-"""Of the messages of a measurement, by their size: 10 KB each would need gigabytes."""
+"""The fraction of the message count to use, by body size. The full count of 10 KB messages would need gigabytes."""
 AUTO, DUPS_OK = jmsclient.AcknowledgeMode.AUTO, jmsclient.AcknowledgeMode.DUPS_OK
 TAKEN = "?readAheadAllowed=YES"
 
 
 class Figures(NamedTuple):
-    """Messages a second, and microseconds of the client's CPU, of all its threads, for one."""
+    """Messages per second, and microseconds of client CPU time per message, summed over all threads."""
 
     rate: float
     cpu: float
@@ -35,7 +35,7 @@ Measured = Callable[[Size], Figures]
 
 
 class Side:
-    """One side of a pair. Each measurement is made once, for its rate; the line about its CPU, which comes after, gets the same."""
+    """One side of a pair. `rate` runs the measurement, and a later call of `cpu` reuses its result."""
 
     def __init__(self, measured: Measured) -> None:
         self._measured = measured
@@ -51,12 +51,12 @@ class Side:
 
 
 def messages(size: Size, bytes_: int, most: int) -> int:
-    """How many: of a slow client no more than `most`."""
+    """Return the number of messages for this body size. `max_count` limits it for slow clients."""
     return min(max(50, int(size.messages * SHARES.get(bytes_, 1.0))), most)
 
 
 def ready(size: Size, *, persistent: bool = False) -> BenchArtemis:
-    """The broker; a new one is warm, for a cold one is five times slower and would hide the client."""
+    """Return the broker, after warming it up if it is new. A cold broker is five times slower and would hide the client's cost."""
     place = broker(persistent=persistent)
     if not place.warm:
         place.warm = True
@@ -66,14 +66,14 @@ def ready(size: Size, *, persistent: bool = False) -> BenchArtemis:
 
 
 def fill(queue: str, count: int, bytes_: int, *, persistent: bool = False) -> None:
-    """Put so many messages with two properties into a queue."""
+    """Send `count` messages with two properties to a queue."""
     message = jmsclient.Message(b"x" * bytes_, properties={"kind": "order", "n": 7})
     with jmsclient.connect(broker(persistent=persistent).url) as connection:
         connection.create_session().create_producer(f"queue:///{queue}", persistent=persistent).send_many([message] * count)
 
 
 def empty(place: BenchArtemis, queue: str, count: int) -> None:
-    """Take what was sent out again: a broker that is full has other things to do than to listen."""
+    """Consume the sent messages, because a full broker would slow down later measurements."""
     with jmsclient.connect(place.url) as connection:
         stream = iter(connection.create_session().create_consumer(f"queue:///{queue}", prefetch=WINDOW))
         for _ in range(count):
@@ -81,7 +81,7 @@ def empty(place: BenchArtemis, queue: str, count: int) -> None:
 
 
 class Clock:
-    """Time and CPU time between a start and an end."""
+    """Measures elapsed time and CPU time since `start`."""
 
     def start(self) -> None:
         self._began, self._busy = time.perf_counter(), time.process_time()
@@ -104,7 +104,7 @@ def ours(
     persistent: bool = False,
     tls: bool = False,
 ) -> Measured:
-    """`for message in consumer`, from the second message on, its id and body read."""
+    """Measure `for message in consumer`, reading each id and body. Timing starts after the first message."""
 
     def measured(size: Size) -> Figures:
         count, queue = messages(size, bytes_, most), new_queue()
@@ -132,7 +132,7 @@ def ours(
 
 
 def java_receiving(bytes_: int, client: str, mode: str) -> Measured:
-    """The same in Java: `qpid` or `core`, `auto` or `dups`."""
+    """Measure receiving in Java. `client` is `qpid` or `core`, and `mode` is `auto` or `dups`."""
 
     def measured(size: Size) -> Figures:
         count, queue = messages(size, bytes_, 1_000_000), new_queue()
@@ -148,7 +148,7 @@ def java_receiving(bytes_: int, client: str, mode: str) -> Measured:
 
 @cache
 def _warm_java(client: str, mode: str) -> None:
-    """Four times what the pairs begin with anyway: the compiler of a virtual machine takes its time."""
+    """Warm up the JIT compiler with four runs, in addition to the usual warm-up run."""
     url = _java_url(client, broker().port)
     for _ in range(4):
         queue = new_queue()
@@ -165,7 +165,7 @@ def _java_url(client: str, port: int) -> str:
 
 
 def handler(bytes_: int) -> Measured:
-    """proton's MessagingHandler with the same window."""
+    """Measure proton's MessagingHandler with the same prefetch window."""
 
     def measured(size: Size) -> Figures:
         with_peers()
@@ -204,7 +204,7 @@ def handler(bytes_: int) -> Measured:
 
 
 def blocking_receiver(bytes_: int) -> Measured:
-    """proton's BlockingReceiver with the same window, each message accepted."""
+    """Measure proton's BlockingReceiver with the same prefetch window, accepting each message."""
 
     def measured(size: Size) -> Figures:
         with_peers()
@@ -238,7 +238,7 @@ def blocking_receiver(bytes_: int) -> Measured:
 
 
 def our_sending(bytes_: int, *, persistent: bool = False, tls: bool = False) -> Measured:
-    """`send_many`: every outcome has come when it returns."""
+    """Measure `send_many`, which returns when the broker has confirmed every message."""
 
     def measured(size: Size) -> Figures:
         count, queue = messages(size, bytes_, 1_000_000), new_queue()
@@ -248,7 +248,7 @@ def our_sending(bytes_: int, *, persistent: bool = False, tls: bool = False) -> 
 
         def run() -> None:
             producer = connection.create_session().create_producer(f"queue:///{queue}", persistent=persistent)
-            producer.send(bodies[0])  # attached
+            producer.send(bodies[0])  # attaches the link before timing starts
             clock.start()
             producer.send_many(bodies)
             found.append(clock.figures(count))
@@ -262,7 +262,7 @@ def our_sending(bytes_: int, *, persistent: bool = False, tls: bool = False) -> 
 
 
 def blocking_sender(bytes_: int) -> Measured:
-    """proton's BlockingSender: one after the other, for it waits for each outcome."""
+    """Measure proton's BlockingSender, which waits for the outcome of each message."""
 
     def measured(size: Size) -> Figures:
         with_peers()
@@ -291,7 +291,7 @@ def blocking_sender(bytes_: int) -> Measured:
 
 
 def java_sending(bytes_: int, client: str) -> Measured:
-    """The same in Java, which does not wait for the outcome of a non-persistent message."""
+    """Measure sending in Java, which does not wait for the outcome of a non-persistent message."""
 
     def measured(size: Size) -> Figures:
         count, queue, place = messages(size, bytes_, 1_000_000), new_queue(), ready(size)

@@ -1,7 +1,6 @@
-"""Where ratios to a real broker are measured: an Artemis of the bench's own, the Java client beside it, and the cores they run on.
+"""Starts Artemis and the Java client for the broker benchmarks, and pins them to CPU cores.
 
-Owns what is started, and ends it with the program. Must not know what is measured. Raises LeftOut where something is missing
-that only these ratios need (Java, Maven, openssl).
+Both processes are stopped when the program exits. If Java, Maven or openssl is missing, the functions raise BenchmarkSkipped.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ _numbers = itertools.count(1)
 
 @contextmanager
 def on(cores: Sequence[int]) -> Iterator[None]:
-    """What this thread does, and the threads and programs that it starts, on these cores; anywhere where there is no second one."""
+    """Pin this thread, and the threads and processes that it starts, to `cores`. Do nothing on a single-core machine."""
     if len(CORES) < 2:
         yield
         return
@@ -42,15 +41,16 @@ def on(cores: Sequence[int]) -> Iterator[None]:
 
 
 class BenchArtemis(Artemis):
-    """Nothing between a client and its messages: nobody logs in, no duplicates are looked for, and without `persistent` there is
-    no disk (with it, a send is confirmed when the disk has it). A virtual machine with the usual compilers, and room for a queue
-    that is full."""
+    """An Artemis that is tuned for speed: no authentication, no duplicate detection, the default JIT compilers and a large heap.
+
+    With `persistent`, a send is confirmed once it is on disk. Otherwise the broker does not use the disk.
+    """
 
     def __init__(self, folder: Path, *, persistent: bool) -> None:
         super().__init__(folder)
         self._persistent = persistent
         self.warm = False
-        """Somebody has seen to it that its compiler has done its work."""
+        """Whether the broker's JIT compiler has been warmed up."""
 
     @property
     def url(self) -> str:
@@ -85,7 +85,7 @@ _running: dict[bool, BenchArtemis] = {}
 
 
 def broker(*, persistent: bool = False) -> BenchArtemis:
-    """The one that runs; where another is wanted, that takes its place."""
+    """Return the running broker. Replace it first if its persistence setting differs."""
     if persistent in _running:
         return _running[persistent]
     _stop()
@@ -110,12 +110,12 @@ def _stop() -> None:
 
 
 def new_queue() -> str:
-    """A name that no measurement has used."""
+    """Return a queue name that no measurement has used."""
     return f"bench.{next(_numbers)}"
 
 
 class JavaPeer:
-    """One virtual machine for all that is measured, so that its compiler is warm."""
+    """The Java client. One JVM runs all measurements, so that its JIT compiler stays warm."""
 
     def __init__(self) -> None:
         classpath = compiled(_JAVA / "pom-bench.xml", _JAVA / "BenchPeer.java", "bench-peer-2.10.0-2.40.0")
@@ -125,7 +125,7 @@ class JavaPeer:
         atexit.register(self._end)
 
     def run(self, *words: object) -> tuple[float, float]:
-        """Seconds and CPU seconds of a task that BenchPeer.java describes."""
+        """Run a task of BenchPeer.java, and return its elapsed seconds and CPU seconds."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         self._process.stdin.write(" ".join(map(str, words)) + "\n")
@@ -141,7 +141,7 @@ class JavaPeer:
 
 @lru_cache(maxsize=1)
 def java() -> JavaPeer:
-    """Started when it is first needed."""
+    """Return the Java client, starting it on first use."""
     try:
         return JavaPeer()
     except NotAvailable as reason:

@@ -1,7 +1,7 @@
-"""`make bench`: how fast this is, as ratios against something measured in the same breath.
+"""`make bench`: measures performance as ratios to baselines that are measured in the same run.
 
-Each ratio is the median of interleaved pairs (bench_pairs.py). Prints a table and writes `bench.jsonl`, a line a ratio: name,
-ratio, target, better, and the figures behind it. docs/explanation/performance.md says how to read it.
+Each ratio is the median of interleaved pairs (bench_pairs.py). The program prints a table and writes `bench.jsonl`, with one line
+per ratio: its name, value, target, direction and raw measurements. docs/explanation/performance.md explains the output.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ RATIOS = (
 
 
 def table(lines: list[dict[str, Any]]) -> Table:
-    """The lines for people."""
+    """Format the results as a table."""
     shown = Table(title="medians of interleaved pairs")
     shown.add_column("ratio", min_width=56)
     for heading in ("median", "low", "high", "target", ""):
@@ -72,7 +72,7 @@ def table(lines: list[dict[str, Any]]) -> Table:
 
 
 def chosen(only: list[str], without: list[str]) -> list[Ratio]:
-    """Those whose name has one of the words of `only` in it, all where none is given; and none of `without`."""
+    """Return the ratios whose name contains a string from `only` and none from `without`. An empty `only` matches all names."""
     wanted = [ratio for ratio in RATIOS if not only or any(word in ratio.name for word in only)]
     return [ratio for ratio in wanted if not any(word in ratio.name for word in without)]
 
@@ -90,7 +90,8 @@ def main(arguments: list[str] | None = None) -> int:
     if not ratios:
         parser.error(f"no ratio has {' or '.join(given.only)} in its name")
     size = QUICK if given.quick else Size() if given.messages is None else Size(messages=given.messages)
-    logging.getLogger("jmsclient").setLevel(logging.ERROR)  # a close that discards names thousands of messages here
+    # Closing a consumer would log the ids of thousands of discarded messages.
+    logging.getLogger("jmsclient").setLevel(logging.ERROR)
     progress = Console(stderr=True, width=120)
     lines = []
     for ratio in ratios:

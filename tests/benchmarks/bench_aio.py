@@ -1,6 +1,6 @@
-"""`jmsclient.aio` against the synchronous face, and on Artemis against proton: messages a second of the process's CPU.
+"""Compares `jmsclient.aio` with the synchronous API, and with proton on Artemis, in messages per CPU second.
 
-Both sides of a pair run on the same kind of thread, for the main thread hands its work to others (decision 3).
+Both sides of a pair run on the same kind of thread, because calls on the main thread delegate their work to other threads.
 """
 
 from __future__ import annotations
@@ -36,14 +36,14 @@ def by_cpu(measured: Measured) -> Measurement:
 
 
 async def iterate(url: str, queue: str, count: int, prefetch: int | None = None) -> float:
-    """`async for`, from the second message on, its id and body read."""
+    """Measure `async for`, reading each id and body. Timing starts after the first message."""
     clock, left = Clock(), count - 1
     async with aio.connect(url) as connection:
         consumer = await (await connection.create_session()).create_consumer(queue, prefetch=prefetch)
         await consumer.receive()
         clock.start()
         async for message in consumer:
-            message.message_id, message.body  # noqa: B018  reading them is what is measured
+            message.message_id, message.body  # noqa: B018  # the reads are being measured
             left -= 1
             if not left:
                 break
@@ -51,7 +51,7 @@ async def iterate(url: str, queue: str, count: int, prefetch: int | None = None)
 
 
 def iterate_embedded(size: Size, *, awaited: bool) -> float:
-    """Out of a full queue, on the main thread, where an application's loop is."""
+    """Measure iteration over a full queue on the main thread, where applications run their event loop."""
     url = f"embedded:{new_queue()}"
     with jmsclient.connect(url) as connection:
         bench_embedded.fill(connection, [bench_embedded.BODY] * size.messages)
@@ -79,7 +79,7 @@ def gathered(producer: aio.MessageProducer, bodies: list[bytes]) -> Awaitable[ob
 
 
 def send_artemis(sends: Sends, size: Size) -> float:
-    """A thousand at a time; each is confirmed before the next thousand begin."""
+    """Measure sending in batches of 1,000. Each batch is confirmed before the next begins."""
     place, queue = clients.ready(size), new_queue()
     rounds, bodies = max(1, size.messages // TOGETHER), [b"x" * BYTES] * TOGETHER
 
@@ -87,7 +87,7 @@ def send_artemis(sends: Sends, size: Size) -> float:
         clock = Clock()
         async with aio.connect(place.url) as connection:
             producer = await (await connection.create_session()).create_producer(queue, persistent=False)
-            await producer.send(bodies[0])  # attached
+            await producer.send(bodies[0])  # attaches the link before timing starts
             clock.start()
             for _ in range(rounds):
                 await sends(producer, bodies)

@@ -1,7 +1,7 @@
-"""Receiving over AMQP from a peer that only sends: messages for a second of the client's CPU, so no broker and no neighbour
-counts.
+"""Measures receiving over AMQP from a peer that only sends (firehose.py).
 
-Against the engine driven bare (no session, no buffer, no acknowledge modes), and against proton's own handler.
+The unit is messages per second of client CPU time, so brokers and other processes do not affect the result. The baselines are the
+bare engine (no JMS session, buffer or acknowledge modes) and proton's MessagingHandler.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ SIZES = (100, 1024, 10240)
 
 @lru_cache
 def firehose(size: int) -> str:
-    """The URL of one that runs until we end, killed or not."""
+    """Start firehose.py and return its URL. It exits when this process ends, even if this process is killed."""
     program = Path(__file__).with_name("firehose.py")
     process = subprocess.Popen([sys.executable, str(program), str(size)], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     assert process.stdout is not None
@@ -48,7 +48,7 @@ def firehose(size: int) -> str:
 
 
 def _rate(count: int, read: Callable[[int], None]) -> float:
-    """Messages for a second of CPU, of all threads."""
+    """Return messages per second of CPU time, summed over all threads."""
 
     def timed() -> float:
         started = time.process_time()
@@ -78,7 +78,7 @@ def ours(bytes_: int, *, taken: bool) -> Callable[[Size], float]:
 
 
 def bare(bytes_: int) -> Callable[[Size], float]:
-    """The engine, a blocking socket, and the same decoding: nothing that a client needs besides."""
+    """Measure the engine alone, with a blocking socket and the same message decoding as the client."""
 
     def measured(size: Size) -> float:
         settings = parse_endpoint(jmsclient.transport.registry.parse_url(firehose(bytes_)))
@@ -122,7 +122,7 @@ def bare(bytes_: int) -> Callable[[Size], float]:
 
 
 def handler(bytes_: int) -> Callable[[Size], float]:
-    """proton's MessagingHandler with the same window, reading the same."""
+    """Measure proton's MessagingHandler with the same prefetch window, reading each id and body."""
 
     def measured(size: Size) -> float:
         with_peers()

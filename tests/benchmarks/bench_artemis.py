@@ -1,7 +1,7 @@
-"""Against a real broker: an ActiveMQ Artemis of the bench's own, the client pinned to one core and the broker to the other.
+"""Compares throughput and CPU time per message with other clients on a real ActiveMQ Artemis.
 
-Rates, and the client's CPU a message, to what other clients do with the same queue in the same breath. Needs Java and Maven, and
-some lines python-qpid-proton; what cannot be measured is left out, each line by its name. Source: docs/explanation/performance.md.
+The client is pinned to one core and the broker to another. These benchmarks need Java and Maven, and some need python-qpid-proton.
+A ratio that cannot be measured is reported as left out. See docs/explanation/performance.md.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ def pair(
     cpu: float | Literal[False] | None = False,
     mode: str = "AUTO",
 ) -> list[Ratio]:
-    """The line about the rate, and unless `cpu` is False, that about the CPU of the same measurements; `cpu` is its target."""
+    """Return the throughput ratio and, unless `cpu` is False, the CPU ratio of the same runs with `cpu` as its target."""
     one, other = Side(ours), Side(theirs)
     about = {"bytes": bytes_, "window": WINDOW, "acknowledge": mode}
     named = f"Artemis {bytes_} B, {name}"

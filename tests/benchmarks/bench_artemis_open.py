@@ -1,6 +1,7 @@
-"""Against a real Artemis, without targets: TLS, several consumers, latency, and persistent messages.
+"""Artemis benchmarks that have no target: TLS, several consumers, latency and persistent messages.
 
-The last of these start another broker, one with a disk, so they come last. Needs what bench_artemis.py needs.
+The persistent benchmarks come last, because they replace the broker with one that uses the disk. The requirements are those of
+bench_artemis.py.
 """
 
 from __future__ import annotations
@@ -20,13 +21,13 @@ from bench_pairs import Ratio, Size, on_a_thread
 import jmsclient
 
 PACE = 0.001
-"""Seconds between two messages whose latency is measured."""
+"""Seconds between sends while latency is measured."""
 _SILENCE = 0.5
 _FEW = 3
 
 
 def consumers(number: int) -> Callable[[Size], float]:
-    """Messages a second of so many consumers of one queue, each with a session and a thread, on one connection."""
+    """Measure the total rate of `number` consumers of one queue. They share a connection, and each has a session and a thread."""
 
     def measured(size: Size) -> float:
         count, queue = clients.messages(size, 100, 1_000_000), new_queue()
@@ -59,8 +60,10 @@ def consumers(number: int) -> Callable[[Size], float]:
 
 
 class Latency:
-    """Milliseconds from before a send to after its receive, a thousand messages a second. Measured once for its median; the line
-    about its 99th percentile, which comes after, gets the same."""
+    """Measures milliseconds from send to receive, at 1,000 messages per second.
+
+    `median` runs the measurement, and a later call of `tail` reuses its samples for the 99th percentile.
+    """
 
     def __init__(self) -> None:
         self._found: deque[list[float]] = deque()
@@ -90,7 +93,7 @@ class Latency:
 
         def send() -> float:
             producer = sending.create_session().create_producer(queue, persistent=False)
-            producer.send(b"")  # attached
+            producer.send(b"")  # attaches the link before timing starts
             ready.wait()
             began = time.perf_counter()
             for number in range(count):

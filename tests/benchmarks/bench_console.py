@@ -1,4 +1,4 @@
-"""What the console costs a busy worker, and how fast its page is in front of 100,000 dead letters and 1,000 destinations."""
+"""Measures the console's overhead on a busy worker, and its page's speed with 100,000 dead letters and 1,000 destinations."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from jmsclient.web.server import HttpServer
 
 URL, TOKEN = "embedded:console?private=yes", "0123456789abcdef"
 HANDLER_SECONDS = 50e-6
-"""With the trigger's own work, about 10,000 messages a second keep one core busy."""
+"""The handler's run time. With the trigger's overhead, about 10,000 messages per second keep one core busy."""
 VIEWER = f"""
 import sys, time, urllib.request
 while True:
@@ -32,13 +32,15 @@ while True:
             print(flush=True)
     time.sleep(1)
 """
-"""Asks what an open page asks, from a process of its own."""
+"""A program that makes the same requests as an open console page."""
 
 
 @contextmanager
 def shop(*, with_console: bool, servers: bool = False) -> Iterator[tuple[Connection, str, threading.Event]]:
-    """A worker, the address of its console, and what is set when it has handled the order `last`. With `servers` it works on
-    Artemis, which has a page full of other queues, and claims each order in Redis."""
+    """Run a worker, and yield a connection, the console's URL and an event that is set when the order `last` is handled.
+
+    With `servers`, the worker uses an Artemis that has a full page of other queues, and claims each order in Redis.
+    """
     done = threading.Event()
 
     def book(order: str) -> None:
@@ -58,7 +60,8 @@ def shop(*, with_console: bool, servers: bool = False) -> Iterator[tuple[Connect
             worker.trigger("orders", history=f"redis://127.0.0.1:{redis_port()}/0", micro_batch=16, prefetch=1000)(book)
         else:
             worker.trigger("orders")(book)
-            worker.trigger("quiet", history=f"sqlite:{folder}/history.db")(book)  # so there is a history to ask, and a heartbeat
+            # This trigger gives the console a history to query and a heartbeat.
+            worker.trigger("quiet", history=f"sqlite:{folder}/history.db")(book)
         stack.enter_context(worker)
         address = ""
         if with_console:
@@ -69,7 +72,7 @@ def shop(*, with_console: bool, servers: bool = False) -> Iterator[tuple[Connect
 
 
 def rate(page: str | None, size: Size, *, servers: bool = False) -> float:
-    """Messages a second with the page `open`, `closed`, or without console and heartbeat."""
+    """Return messages per second. `page` is "open", "closed", or None for a worker without console and heartbeat."""
     with shop(with_console=page is not None, servers=servers) as (connection, address, done), ExitStack() as stack:
         connection.administration.pause_consumption("orders")
         connection.create_session().create_producer("orders").send_many(["x"] * size.messages + ["last"])
@@ -87,7 +90,7 @@ def rate(page: str | None, size: Size, *, servers: bool = False) -> float:
 
 @cache
 def crowded_page(size: Size) -> tuple[float, float]:
-    """Seconds until the first dead letters show, and how many tasks take over 50 ms while 2,000 rows are open and used."""
+    """Return the seconds until the first dead letters appear, and the number of browser tasks over 50 ms with 2,000 rows open."""
     if shutil.which("chromium") is None or find_spec("playwright") is None:
         raise LeftOut("chromium or the package playwright is not installed")
     from playwright.sync_api import sync_playwright

@@ -1,4 +1,4 @@
-"""Messages that survive a power cut, against a bare `sqlite3` program with the same bodies, batches and settings."""
+"""Compares the embedded broker's durable store with a plain `sqlite3` program that uses the same bodies, batches and settings."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from bench_pairs import Ratio, Size, on_a_thread
 
 from jmsclient import AcknowledgeMode
 
-SHARE = 5  # one in so many of the messages of other measurements: each batch is a round trip to the disk
+SHARE = 5  # These benchmarks use fewer messages, because each batch waits for the disk.
 
 
 def _messages(size: Size) -> int:
@@ -20,7 +20,7 @@ def _messages(size: Size) -> int:
 
 
 def durable(size: Size) -> float:
-    """`send_many` of 64 until all are stored, then 64 received and acknowledged at a time."""
+    """Measure sending all messages in batches of 64, then receiving and acknowledging them in batches of 64."""
     messages = _messages(size)
     with TemporaryDirectory() as folder, connection(f"?store={Path(folder) / 'bench.db'}") as made:
 
@@ -43,7 +43,7 @@ def durable(size: Size) -> float:
 
 
 def bare_sqlite(size: Size, synchronous: str = "FULL") -> float:
-    """Insert 64 and commit, then select 64, delete them and commit."""
+    """Measure inserting all rows in transactions of 64, then selecting and deleting them in transactions of 64."""
     messages = _messages(size)
     with TemporaryDirectory() as folder:
 

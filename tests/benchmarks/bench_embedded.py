@@ -1,6 +1,6 @@
-"""The embedded broker and the consumer, in memory: sending, receiving, read ahead, iterating, through the public calls.
+"""Measures sending, receiving, read ahead and iteration on the in-memory embedded broker, through the public API.
 
-What one thread does alone is measured by its CPU time, so that neighbours on the machine do not count; what two do, by the clock.
+Single-threaded benchmarks use CPU time, so that other processes do not affect them. Benchmarks with two threads use elapsed time.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ _brokers = count(1)
 
 @contextmanager
 def connection(parameters: str = "") -> Iterator[Connection]:
-    """A connection to an embedded broker that nothing else uses."""
+    """Yield a connection to a new embedded broker."""
     with jmsclient.connect(f"embedded:bench-{next(_brokers)}{parameters}") as made:
         yield made
 
 
 def fill(made: Connection, bodies: Iterable[str]) -> None:
-    """Put these on the queue, and return when they are there: what the main thread sends may still be on its way."""
+    """Send the bodies and return once they are queued. This uses another thread, because main-thread sends may return earlier."""
 
     def send() -> float:
         made.create_session().create_producer("queue:///bench", persistent=False).send_many(bodies)
@@ -45,7 +45,7 @@ def fill(made: Connection, bodies: Iterable[str]) -> None:
 
 
 def standard_queue(size: Size, timer: Timer = time.perf_counter) -> float:
-    """`queue.Queue`, put and get, one by one."""
+    """Measure `queue.Queue` with one `put` and one `get` per message."""
     line: queue.Queue[str] = queue.Queue()
 
     def produce() -> None:
@@ -60,7 +60,7 @@ def standard_queue(size: Size, timer: Timer = time.perf_counter) -> float:
 
 
 def send_one_receive_one(size: Size, timer: Timer = time.perf_counter) -> float:
-    """A session and a thread on either side; `send` and `receive` one by one."""
+    """Measure one `send` and one `receive` per message. Producer and consumer each have a session and a thread."""
     with connection() as made:
         producer = made.create_session().create_producer("queue:///bench", persistent=False)
         consumer = made.create_session().create_consumer("queue:///bench")
@@ -79,7 +79,7 @@ def send_one_receive_one(size: Size, timer: Timer = time.perf_counter) -> float:
 
 
 def send_many_iterate(size: Size, timer: Timer = time.perf_counter) -> float:
-    """`send_many` of 64 on one side, `for message in consumer` on the other."""
+    """Measure `send_many` in batches of 64 on one thread and `for message in consumer` on another."""
     with connection() as made:
         producer = made.create_session().create_producer("queue:///bench", persistent=False)
         consumer = made.create_session().create_consumer("queue:///bench")
@@ -96,15 +96,15 @@ def send_many_iterate(size: Size, timer: Timer = time.perf_counter) -> float:
 
 
 def by_cpu(measured: Callable[[Size, Timer], float]) -> Measurement:
-    """The same by the CPU time of both threads: messages a second of it."""
+    """Return a variant of the measurement that uses the CPU time of both threads instead of elapsed time."""
     return lambda size: measured(size, time.process_time)
 
 
-# -- out of a full queue ----------------------------------------------------------------------------------------------------------
+# -- receiving from a full queue -------------------------------------------------------------------------------------
 
 
 def _receive_all(size: Size, open_consumer: Callable[[Connection], MessageConsumer]) -> float:
-    """Messages a second out of a queue that is full."""
+    """Return the messages per second that a consumer receives from a full queue."""
     with connection() as made:
         fill(made, [BODY] * size.messages)
 
@@ -121,19 +121,19 @@ def _receive_all(size: Size, open_consumer: Callable[[Connection], MessageConsum
 
 
 def taken(size: Size) -> float:
-    """With read ahead: non-persistent messages are settled as they arrive."""
+    """Measure receiving with read ahead, which settles non-persistent messages on arrival."""
     where = Queue("bench", read_ahead_allowed="yes")
     return _receive_all(size, lambda made: made.create_session().create_consumer(where))
 
 
 def kept(size: Size) -> float:
-    """The same window without read ahead: each message is settled when it is handed over."""
+    """Measure receiving with the same window but without read ahead, which settles each message on delivery."""
     where = Queue("bench", read_ahead_allowed="no")
     return _receive_all(size, lambda made: made.create_session().create_consumer(where, prefetch=WINDOW))
 
 
 def pull(size: Size) -> float:
-    """Each message is asked for when it is wanted."""
+    """Measure receiving without prefetch, which requests each message separately."""
     return _receive_all(size, lambda made: made.create_session().create_consumer("queue:///bench", prefetch=0))
 
 
@@ -141,7 +141,7 @@ def pull(size: Size) -> float:
 
 
 def iterate_consumer(size: Size) -> float:
-    """Seconds a message of `for message in consumer: message.body`, out of a full queue."""
+    """Return the seconds per message of `for message in consumer: message.body` on a full queue."""
     with connection() as made:
         fill(made, [BODY] * size.messages)
 
@@ -149,14 +149,14 @@ def iterate_consumer(size: Size) -> float:
             messages = islice(made.create_session().create_consumer("queue:///bench"), size.messages)
             started = time.thread_time()
             for message in messages:
-                message.body  # noqa: B018  reading it is what is measured
+                message.body  # noqa: B018  # the read is being measured
             return time.thread_time() - started
 
         return on_a_thread(iterate) / size.messages
 
 
 def iterate_deque(size: Size) -> float:
-    """Seconds a message of the same loop over a deque of the same objects, whose bodies nobody has read either."""
+    """Return the seconds per message of a loop that reads the bodies of unread messages in a deque."""
     with connection() as made:
         fill(made, [BODY] * size.messages)
 
@@ -187,12 +187,12 @@ def _send_all(size: Size, run: Callable[[Callable[[], float]], float]) -> float:
 
 
 def send_on_main_thread(size: Size) -> float:
-    """`send` one by one where signal handlers may raise (decision 3)."""
+    """Measure single sends on the main thread, where the library must guard against exceptions from signal handlers."""
     return _send_all(size, lambda send: send())
 
 
 def send_on_a_thread(size: Size) -> float:
-    """`send` one by one on any other thread."""
+    """Measure single sends on a thread other than the main thread."""
     return _send_all(size, on_a_thread)
 
 

@@ -22,7 +22,7 @@ from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, fetch
 from tests.support.brokers.launching import NotAvailable
 
 READ_AHEAD = "READ_AHEAD"
-"""A mode beside the acknowledge modes: AUTO with `readAheadAllowed=YES`."""
+"""A pseudo acknowledge mode: AUTO with `readAheadAllowed=YES`."""
 
 
 def core_url() -> str:

@@ -1,7 +1,6 @@
-"""Interleaved pairs: what is measured against what, how often, and when a ratio passes.
+"""Measures a benchmark and its baseline in interleaved pairs, and checks their ratio against a target.
 
-Knows nothing of what it measures. Source: a rate says more about the machine than about the code; the ratio of two rates that were
-measured in turns says something about the code.
+An absolute rate depends mostly on the machine. The ratio of two rates that are measured alternately depends mostly on the code.
 """
 
 from __future__ import annotations
@@ -16,22 +15,22 @@ from importlib.util import find_spec
 from typing import Any
 
 PAIRS = 9
-ENOUGH_PAIRS = 6  # of nine
+ENOUGH_PAIRS = 6  # out of PAIRS
 
 
-class LeftOut(Exception):  # noqa: N818  it is a reason, not a failure
-    """Why a ratio cannot be measured here."""
+class LeftOut(Exception):  # noqa: N818  # a skip is not an error
+    """Raised if a ratio cannot be measured on this machine. The message gives the reason."""
 
 
 def with_peers() -> None:
-    """What is measured next needs proton, which only comparisons do. Raises LeftOut where it is not installed."""
+    """Raise BenchmarkSkipped if python-qpid-proton is not installed."""
     if find_spec("proton") is None:
         raise LeftOut("python-qpid-proton is not installed; it is compiled by: .venv/bin/pip install -e '.[peers]'")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Size:
-    """How much is measured: `messages` a measurement; `few` and `many` wait where growth is measured."""
+    """The size of a run. `messages` is the count per measurement. `few` and `many` are the backlog sizes of growth benchmarks."""
 
     messages: int = 50_000
     few: int = 1_000
@@ -39,7 +38,7 @@ class Size:
 
 
 QUICK = Size(messages=200, few=50, many=500)
-"""To see that it runs; its figures say nothing."""
+"""The size for smoke tests. Its results are meaningless."""
 
 Measurement = Callable[[Size], float]
 Timer = Callable[[], float]
@@ -47,9 +46,9 @@ Timer = Callable[[], float]
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Ratio:
-    """`ours` over `theirs`; without `theirs`, `ours` itself. `better` says which way is good; without `target` it only informs.
+    """One benchmark: the value of `ours` divided by `theirs`, or `ours` alone if there is no baseline.
 
-    `pairs`: of a slow one, fewer than the others.
+    `better` is "higher" or "lower". A ratio without a `target` is informational. Slow benchmarks set fewer `pairs`.
     """
 
     name: str
@@ -62,17 +61,20 @@ class Ratio:
     about: dict[str, Any] = field(default_factory=dict)
 
     def reaches(self, value: float) -> bool:
-        """Whether a value is as good as its target."""
+        """Return whether a value meets the target."""
         return self.target is None or (value >= self.target if self.better == "higher" else value <= self.target)
 
 
 def measure(ratio: Ratio, size: Size, pairs: int) -> dict[str, Any]:
-    """One line of bench.jsonl. The two sides take turns in going first, so that a drift of the machine hits both. It passes when
-    the median reaches its target and six of nine pairs do."""
+    """Measure a ratio and return its line for bench.jsonl.
+
+    The two sides alternate in going first, so that drift in the machine's speed affects both. The ratio passes if the median and at
+    least six of nine pairs meet the target.
+    """
     theirs = ratio.theirs
     for side in (ratio.ours, theirs):
         if side is not None and ratio.pairs == PAIRS:
-            side(size)  # to warm up; not counted
+            side(size)  # warm-up run, not counted
     found: list[tuple[float, float]] = []
     for number in range(pairs if ratio.pairs == PAIRS else min(pairs, ratio.pairs)):
         if theirs is None:
@@ -100,8 +102,10 @@ def measure(ratio: Ratio, size: Size, pairs: int) -> dict[str, Any]:
 
 
 def between_threads(produce: Callable[[], None], consume: Callable[[], None], timer: Timer = time.perf_counter) -> float:
-    """Seconds from the first send of one thread to the last receive of the other; with `time.process_time`, of both their CPU.
-    Neither is the main thread, which hands its work to others (decision 3)."""
+    """Run `produce` and `consume` on two threads, and return the seconds on `timer` until both finish.
+
+    Neither runs on the main thread, because calls on the main thread delegate their work to other threads.
+    """
     threads = [threading.Thread(target=consume, name="bench-consumer"), threading.Thread(target=produce, name="bench-producer")]
     gc.collect()
     started = timer()
@@ -113,7 +117,7 @@ def between_threads(produce: Callable[[], None], consume: Callable[[], None], ti
 
 
 def on_a_thread(call: Callable[[], float]) -> float:
-    """What `call` returns on a thread that is not the main one."""
+    """Run `call` on a new thread and return its result."""
     found: list[float] = []
     thread = threading.Thread(target=lambda: found.append(call()), name="bench-thread")
     gc.collect()

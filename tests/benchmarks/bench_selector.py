@@ -1,4 +1,4 @@
-"""A compiled selector against a lambda written by hand."""
+"""Compares a compiled selector with a hand-written lambda."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ CONTENTS = [
 
 
 def compiled(size: Size) -> float:
-    """Seconds an evaluation of the compiled selector, as the broker evaluates it."""
+    """Return the seconds per evaluation of the compiled selector, called as the broker calls it."""
     selector = compile_selector(TEXT)
     assert selector is not None
     rounds = range(max(1, size.messages // len(CONTENTS)))
@@ -32,7 +32,7 @@ def compiled(size: Size) -> float:
 
 
 def by_hand(size: Size) -> float:
-    """Seconds an evaluation of a lambda on the same properties."""
+    """Return the seconds per evaluation of an equivalent lambda."""
     select: Callable[[Mapping[str, Any]], bool] = lambda one: one.get("region") == "EU" and one.get("amount", 0) > 100  # noqa: E731
     rounds = range(max(1, size.messages // len(CONTENTS)))
     started = time.thread_time()

@@ -1,4 +1,4 @@
-"""What a crash costs in `jms.crash_everywhere`, without a database of the user's."""
+"""Measures the time per simulated crash in `jms.crash_everywhere`, without an application database."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from jmsclient.testing import Jms
 
 
 def a_thousand_crashes(size: Size) -> float:
-    """Seconds for a thousand crashes of a handler that sends an invoice, each with its restart and its check."""
+    """Return the seconds for 1,000 crashes of a handler that sends an invoice, including each restart and check."""
     worker = Worker("amqp://production.invalid", history="redis://production.invalid")
 
     @worker.trigger("orders")

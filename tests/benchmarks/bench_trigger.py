@@ -1,7 +1,7 @@
-"""A trigger with its history on a real Redis, against what people write by hand with redis-py, and against the bare script.
+"""Compares a trigger that has a Redis history with hand-written redis-py loops and with the history's Lua script alone.
 
-The handlers do nothing, the messages wait on an embedded broker, and the history is a Redis server that this file starts, in memory
-only. A duplicate that the history knows is measured against a new message.
+The handlers do nothing, and the messages wait on an embedded broker. This file starts a Redis server without persistence. It also
+compares the cost of a duplicate with the cost of a new message.
 """
 
 from __future__ import annotations
@@ -28,14 +28,14 @@ from jmsclient.history.redis.encoding import escaped
 from jmsclient.history.redis.scripts import SCRIPT, SHA
 
 Q = "queue:///bench"
-SHARE = 10  # one in so many of the messages of other measurements: each is a round trip for the other side
+SHARE = 10  # These benchmarks use fewer messages, because the baselines make round trips for each.
 GROUP = 32
 _names = count(1)
 
 
 @cache
 def redis_port() -> int:
-    """Of a server that ends with this process."""
+    """Start a Redis server that stops with this process, and return its port."""
     with socket.create_server(("127.0.0.1", 0)) as free:
         port = int(free.getsockname()[1])
     folder = tempfile.mkdtemp(prefix="bench-redis-")
@@ -59,7 +59,7 @@ def redis_port() -> int:
 
 
 def client() -> redis.Redis:
-    """As an application would make it."""
+    """Return a Redis client with default settings."""
     return redis.Redis(port=redis_port())
 
 
@@ -73,14 +73,14 @@ def messages(size: Size) -> int:
     return max(100, size.messages // SHARE)
 
 
-# -- ours ---------------------------------------------------------------------------------------------------------------
+# -- jmsclient -------------------------------------------------------------------------------------------------------
 
 
 class Run:
-    """What a trigger took for `number` messages that wait, from the first that its handler sees to the last `completed`."""
+    """Times a trigger on `number` queued messages, from the first handler call to the last completion."""
 
     def __init__(self, number: int, *, history: bool = True, copies: int = 1, look: float = 0.001, **settings: Any) -> None:
-        """`look`: seconds from one look whether it has ended to the next; each costs processor time."""
+        """Run the trigger. `poll_interval` is the seconds between checks for completion, each of which costs CPU time."""
         flushed().close()
         url = f"redis://127.0.0.1:{redis_port()}/0"
         name = f"bench-{next(_names)}"
@@ -115,17 +115,17 @@ class Run:
 
 
 def trigger(**settings: Any) -> Callable[[Size], float]:
-    """Messages a second."""
+    """Return a measurement of messages per second."""
     return lambda size: messages(size) / Run(messages(size), **settings).seconds
 
 
 def trigger_cpu(**settings: Any) -> Callable[[Size], float]:
-    """Seconds of this process's processor a message."""
+    """Return a measurement of this process's CPU seconds per message."""
     return lambda size: Run(messages(size), look=0.02, **settings).cpu / messages(size)
 
 
 def duplicate_cost(size: Size) -> float:
-    """Seconds a message that the history knows already; each was sent twice, the second time after all."""
+    """Return the seconds per duplicate. All messages are sent once, and then all are sent again."""
     run = Run(messages(size), copies=2, concurrency=32)
     return (run.seconds - run.seconds_of_new) / messages(size)
 
@@ -134,11 +134,11 @@ def new_cost(size: Size) -> float:
     return Run(messages(size), concurrency=32).seconds / messages(size)
 
 
-# -- theirs -------------------------------------------------------------------------------------------------------------
+# -- baselines -------------------------------------------------------------------------------------------------------
 
 
 def set_and_set(size: Size) -> float:
-    """The loop that people write: SET NX, the work, SET."""
+    """Measure the usual hand-written loop: SET NX before the work and SET after it."""
 
     def loop() -> float:
         made, number = flushed(), messages(size)
@@ -161,7 +161,7 @@ return 0"""
 
 
 def with_token(size: Size) -> float:
-    """The same done right: a token, the store's time and two lifetimes, in two scripts, two round trips a message."""
+    """Measure a correct hand-written loop, with an owner token, server time and two TTLs. It runs two scripts per message."""
 
     def loop() -> float:
         made, number = flushed(), messages(size)
@@ -177,8 +177,10 @@ def with_token(size: Size) -> float:
 
 
 def bare_script(group: int, measure: Callable[[], float]) -> Callable[[Size], float]:
-    """The history's own script called through redis-py with groups of so many completions and claims; what `measure` says it took
-    for each message."""
+    """Return a measurement of the history's Lua script alone, in seconds per message on the timer `measure`.
+
+    Each call through redis-py carries `group` completions and `group` claims.
+    """
 
     def loop(size: Size) -> float:
         made, number = flushed(), messages(size)

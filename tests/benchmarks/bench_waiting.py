@@ -1,7 +1,7 @@
-"""Many messages wait: what each costs in memory, and how much dearer the next one becomes, against a bare deque.
+"""Measures a large backlog: the memory per message, and how the cost per message grows compared with a plain deque.
 
-The cost of a message is the CPU time of sending one and receiving one while so many wait. With them: delayed messages on the same
-queue, other destinations that hold messages, consumers that wait elsewhere.
+The cost is the CPU time to send one message and receive one while the backlog waits. Variants add delayed messages on the same
+queue, other destinations with messages, or idle consumers on another queue.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ONE_DAY = 86_400.0
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Beside:
-    """What else the broker has while growth is measured."""
+    """The additional load on the broker while growth is measured."""
 
     delayed: int = 0
     destinations: int = 0
@@ -35,7 +35,7 @@ class Beside:
 
 
 class Like:
-    """As many references as a message has on the broker."""
+    """An object with as many references as a message has in the broker."""
 
     __slots__ = ("body", "message_id", "priority", "state")
 
@@ -65,7 +65,7 @@ def _beside(made: Connection, beside: Beside) -> Iterator[None]:
 
 
 def _cost(waiting: int, cycles: int, beside: Beside) -> float:
-    """Seconds a message, sent and received while `waiting` wait."""
+    """Return the seconds to send and receive one message with a backlog of `waiting` messages."""
     with connection() as made, _beside(made, beside):
         producer = made.create_session().create_producer("queue:///bench", persistent=False)
         fill(made, map(_body, range(waiting)))
@@ -99,7 +99,7 @@ def _cycles(size: Size) -> int:
 
 
 def growth_of_deque(size: Size) -> float:
-    """How many times dearer a message is with many in a deque than with few."""
+    """Return the cost per message of a long deque divided by that of a short deque."""
     return _cost_of_deque(size.many, _cycles(size)) / _cost_of_deque(size.few, _cycles(size))
 
 
@@ -123,7 +123,7 @@ def _growth(name: str, beside: Beside) -> Ratio:
 
 
 def _resident() -> int:
-    """Bytes that this process has in memory. Linux."""
+    """Return the resident memory of this process in bytes. This works only on Linux."""
     for line in Path("/proc/self/status").read_text(encoding="ascii").splitlines():
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) * 1024
@@ -131,7 +131,7 @@ def _resident() -> int:
 
 
 def _fill_and_tell(waiting: int) -> None:
-    """In a process of its own: print the bytes each message takes beyond its body."""
+    """Print the bytes per queued message, excluding its body. This runs in a separate process."""
     with connection() as made:
         fill(made, [BODY] * 100)
         before = _resident()
@@ -140,7 +140,7 @@ def _fill_and_tell(waiting: int) -> None:
 
 
 def bytes_beyond_body(size: Size) -> float:
-    """Bytes a waiting message takes beyond its body, by what the operating system says of a fresh process."""
+    """Return the resident bytes per queued message, excluding its body, measured in a new process."""
     command = [sys.executable, __file__, str(size.many)]
     done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True)
     return max(float(done.stdout), 1.0)

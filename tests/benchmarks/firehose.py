@@ -1,7 +1,7 @@
-"""A broker that only sends: transfers of one message, made in advance, as fast as the link's credit allows.
+"""A fake broker that only sends. It repeats one pre-encoded message as fast as link credit allows.
 
-It takes the broker out of a measurement of a client. Run as a program it listens on a free port, prints it, and serves
-connections one after the other until its stdin ends, as it does with whoever started it. `firehose.py BYTES`: the size of bodies.
+It removes the broker's cost from a client benchmark. Run it as `firehose.py BYTES`, where BYTES is the body size. It listens on a
+free port, prints the port, and serves one connection at a time. It exits when stdin closes, which happens when its parent exits.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ BLOCK_BYTES = 400_000
 
 
 def message(size: int) -> tuple[bytes, int]:
-    """A message as a producer of ours makes it, and where the digits of its id are."""
+    """Return a message encoded as jmsclient would send it, and the offset of the digits in its id."""
     content = PlainContent(
         kind=MessageKind.BYTES,
         body=b"x" * size,
@@ -45,7 +45,7 @@ def message(size: int) -> tuple[bytes, int]:
 
 @dataclass
 class Link:
-    """One link that a client receives on: its block of ready frames, and where in a frame the numbers are."""
+    """A link to a receiving client, with a block of pre-encoded frames and the offsets of the counters in each frame."""
 
     channel: int
     handle: int
@@ -69,7 +69,7 @@ class Link:
         self.block = bytearray(one * self.count)
 
     def fill(self) -> memoryview:
-        """The next frames, as many as there is credit for."""
+        """Return the next frames, up to the available credit."""
         count = min(self.count, self.credit)
         identity, tag, digits = self.places
         pack, block, start = struct.Struct(">I").pack_into, self.block, 0
@@ -88,7 +88,7 @@ def frame(kind: int, channel: int, body: bytes) -> bytes:
 
 
 class Conversation:
-    """One connection."""
+    """Serves one client connection."""
 
     def __init__(self, connection: socket.socket, size: int) -> None:
         self._connection = connection
@@ -191,7 +191,7 @@ def serve(size: int) -> None:
                 try:
                     Conversation(connection, size).run()
                 except (OSError, EOFError):
-                    pass  # a client that left in its own way
+                    pass  # the client disconnected without closing
 
 
 def end_with_stdin() -> None:

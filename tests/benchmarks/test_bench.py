@@ -1,4 +1,4 @@
-"""The benchmark itself: it runs, and writes what it says it writes. Its figures are not judged here."""
+"""Smoke tests of the benchmark program and its output format. They do not check the measured values."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def test_bench_prints_a_table_and_writes_a_line_a_ratio(tmp_path: Path) -> None:
     shown, lines = run(tmp_path, "--without", "frameworks", "--without", "Artemis")  # these start brokers
     assert len(lines) >= 15
     for line in lines:
-        assert line["ratio"] >= 0  # rounded
+        assert line["ratio"] >= 0  # rounding can give 0
         assert line["target"] is None or line["target"] > 0
         assert line["better"] in ("higher", "lower")
         assert len(line["pairs"]) == 1

@@ -1,8 +1,10 @@
-"""Python programs as processes of their own that need not import the library first: each is forked from one that has.
+"""Runs Python programs in processes that are forked from a server which has already imported the library.
 
-Most of the time of a short program goes into imports, and the tests run hundreds. `run_python` is `subprocess.run` for them;
-a program that has to be told something while it runs is started as usual. The process that forks is this file, run as a program:
-a line on its stdin is what to run, as JSON, its answer the exit code, or the signal that ended it as a negative number.
+A short program spends most of its time on imports, and the tests run hundreds of programs. `run_python` replaces `subprocess.run`
+for them. Use `subprocess` for a program that needs input while it runs.
+
+The server is this file, run as a program. Each line on its stdin describes a program as JSON. The server responds with the exit
+code, or with the negated number of the signal that ended the program.
 """
 
 from __future__ import annotations
@@ -39,8 +41,8 @@ PATIENCE = 100
 def run_python(
     *arguments: str, folder: Path | None = None, environment: dict[str, str] | None = None, stdin: bytes = b""
 ) -> subprocess.CompletedProcess[str]:
-    """Run a program to its end. `arguments` as for Python: `-m MODULE`, `-c TEXT` or a file, then the program's own."""
-    if sys.platform != "linux":  # Windows cannot fork, and the system libraries of macOS do not survive it
+    """Run a program until it exits. `arguments` are `-m MODULE`, `-c TEXT` or a file, followed by the program's own arguments."""
+    if sys.platform != "linux":  # Windows cannot fork, and the system libraries of macOS are not fork-safe.
         command = [*PYTHON, *arguments]
         done = subprocess.run(command, cwd=folder, env=environment, input=stdin, capture_output=True, timeout=PATIENCE)
         output = (data.decode().replace("\r\n", "\n") for data in (done.stdout, done.stderr))
@@ -56,7 +58,7 @@ def run_python(
 
 
 class _Forking:
-    """The process that forks, from outside."""
+    """Starts the fork server and sends programs to it."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
@@ -78,7 +80,7 @@ def _forking() -> _Forking:
 
 
 def _next_program() -> tuple[list[str], str, dict[str, str], list[str]] | None:
-    """In a new process what it is to run; None in this one, when nothing more is asked for."""
+    """Fork a child for each request. Return the request in the child, and None in the server when stdin ends."""
     for line in sys.stdin:
         child = os.fork()
         if not child:
@@ -93,7 +95,7 @@ def _next_program() -> tuple[list[str], str, dict[str, str], list[str]] | None:
 
 
 def _become(arguments: list[str], folder: str, environment: dict[str, str], files: list[str]) -> None:
-    """Run a program here as if Python had been started for it."""
+    """Run a program in this process as if Python had been started for it."""
     os.chdir(folder)
     os.environ.clear()
     os.environ.update(environment)
@@ -117,9 +119,9 @@ def _become(arguments: list[str], folder: str, environment: dict[str, str], file
 
 
 def _end_at_once(codes: list[int]) -> None:
-    """End a program that has its exit code. Taking the interpreter apart would cost more than most programs do."""
+    """Exit immediately if the program has set an exit code. Interpreter shutdown takes longer than most programs do."""
     if codes:
-        gc.collect()  # what was left open still warns
+        gc.collect()  # unclosed resources must still cause warnings
         sys.stdout.flush()
         sys.stderr.flush()
         os._exit(codes[0])
@@ -127,14 +129,14 @@ def _end_at_once(codes: list[int]) -> None:
 
 if __name__ == "__main__":
     exit_codes: list[int] = []
-    atexit.register(_end_at_once, exit_codes)  # before the library registers anything, so that it is called last
+    atexit.register(_end_at_once, exit_codes)  # Register this before the library registers its handlers, so that it runs last.
     for name in IMPORTED:
         importlib.import_module(name)
     from jmsclient.cli.main import COMMANDS
 
     for place in COMMANDS.values():
         importlib.import_module(place.partition(":")[0])
-    gc.freeze()  # else each process copies the memory that its garbage collector looks at
+    gc.freeze()  # Otherwise each child copies the memory pages that its garbage collector scans.
     program = _next_program()
     if program is not None:
         try:

@@ -1,9 +1,11 @@
-"""That every test ends, whatever it does: what pytest-timeout leaves open.
+"""Ends hanging tests in the cases that pytest-timeout misses.
 
-Its timer by SIGALRM needs the main thread to run Python again, and a test may lose the signal. Its timer by a thread says nothing
-of what hangs under pytest-xdist. And a failure ends either, so that nothing bounds the end of the fixtures, which hang easily then.
-So there is a watch below it that needs no Python (faulthandler): it writes all stacks to the real stderr and ends the process, one
-failed test under pytest-xdist (`processes.py`). It strikes when a test has had its own time and `GRACE`.
+The SIGALRM timer of pytest-timeout works only if the main thread runs Python code again, and a test may lose the signal. Its thread
+timer prints no stacks under pytest-xdist. A test failure cancels both timers, so fixture teardown has no time limit just when it is
+most likely to hang.
+
+This watchdog uses faulthandler, which needs no Python code to run. It fires `GRACE` seconds after the test's own timeout, writes
+all stacks to the real stderr and ends the process. Under pytest-xdist that counts as one failed test (see `xdist_scheduler.py`).
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ except ImportError:  # without pytest-timeout nothing calls the hooks below
     is_debugging = lambda: False  # noqa: E731
 
 GRACE = 60.0
-"""Seconds more than its own limit that a test has before its process is ended; twice as many for the end of the process."""
+"""Seconds between a test's own timeout and the end of its process. Process exit may take twice this long."""
 
 _STDERR = pytest.StashKey[int]()
 _LIMIT = pytest.StashKey[Any]()
@@ -31,18 +33,21 @@ _ENDED = pytest.StashKey[bool]()
 def pytest_configure(config: pytest.Config) -> None:
     config.stash[_STDERR] = os.dup(
         sys.__stderr__.fileno() if sys.__stderr__ is not None else 2
-    )  # what is written is not captured yet
+    )  # pytest does not capture output yet
 
 
 def pytest_unconfigure(config: pytest.Config) -> None:
-    """The process has to end as well, which a thread that a test left may keep it from; one of several waits for the others."""
+    """Limit the time until the process exits, because a leftover thread may block the exit.
+
+    Workers of pytest-xdist are exempt, because they wait for each other.
+    """
     if not is_debugging() and not hasattr(config, "workerinput"):
         faulthandler.dump_traceback_later(2 * GRACE, file=config.stash[_STDERR], exit=True)
 
 
 @pytest.hookimpl(tryfirst=True, optionalhook=True)
 def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> bool | None:
-    """Set the watch; in place of the timer of pytest-timeout where that would be a thread, which ends the process as well."""
+    """Start the watchdog. It replaces the thread timer of pytest-timeout, which would also end the process."""
     if is_debugging():
         return None
     item.stash[_LIMIT] = settings
@@ -60,7 +65,7 @@ def pytest_timeout_cancel_timer(item: pytest.Item) -> None:
 
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_teardown(item: pytest.Item) -> None:
-    """Set both anew where a failure ended them."""
+    """Restart the timer and the watchdog if a test failure cancelled them."""
     settings = item.stash.get(_LIMIT, None)
     if settings is not None and item.stash[_ENDED] and not settings.func_only:
         item.config.pluginmanager.hook.pytest_timeout_set_timer(item=item, settings=settings)

@@ -1,4 +1,4 @@
-"""What a test has seen, for its assertions: how deliveries were settled, which events were heard."""
+"""Helpers for assertions about recorded settlements and events."""
 
 from __future__ import annotations
 
@@ -8,10 +8,10 @@ from jmsclient.transport.contract import Verb
 
 
 def verbs(backend: ScriptedBackend) -> list[Verb]:
-    """Of every settlement, in order."""
+    """Return the verb of each settlement, in order."""
     return [settlement.verb for settlement in backend.settlements]
 
 
 def named(events: list[Event], name: str) -> list[Event]:
-    """Those with this name, in order."""
+    """Return the events with this name, in order."""
     return [one for one in events if one.name == name]

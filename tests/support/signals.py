@@ -1,8 +1,10 @@
-"""An exception that a signal handler raises on the main thread at a random moment: what the tests of IF-40 have in common.
+"""Raises an exception from a signal handler on the main thread at a random moment, for the tests of IF-40.
 
-A strike that hits a finaliser, or a callback of the collector, is swallowed: Python reports it and goes on. So each is repeated
-until the test says that it is over; a loop that waits for ever would otherwise never be left. The timer is also the one that bounds
-the time of a test: a file that strikes marks its tests `THREAD_TIMEOUT`, so that what hangs is seen without it (`ending.py`).
+If the exception is raised in a finaliser or a garbage collector callback, Python reports it and continues. The signal therefore
+repeats until the test disarms the injector, because an endless loop would otherwise never be interrupted.
+
+pytest-timeout normally uses the same timer (SIGALRM). A file that injects signals must therefore mark its tests with
+`THREAD_TIMEOUT`, so that `hang_watchdog.py` detects a hang without that timer.
 """
 
 from __future__ import annotations
@@ -25,22 +27,26 @@ THREAD_TIMEOUT = pytest.mark.timeout(120, method="thread")
 IGNORE_UNRAISABLE = pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 REPEAT_INTERVAL = 1.0
 MIN_INTERRUPTS = 20
-"""So many strikes show something."""
+"""The number of interrupts that a test must exceed to be meaningful."""
 
 
-class SignalInterrupt(Exception):  # noqa: N818  it is what the handler raises, no error
+class SignalInterrupt(Exception):  # noqa: N818  # an interruption, not an error
     """Raised by the signal handler."""
 
 
 def _enters_with_block(frame: FrameType) -> bool:
-    """CPython 3.14 runs signal handlers between `__enter__` and the block, where an exception skips `__exit__` of any lock."""
-    while frame.f_code is SignalInjector.interrupt.__code__ and frame.f_back:  # a postponed strike may interrupt the handler itself
+    """Return whether the frame is between `__enter__` and the body of a `with` statement.
+
+    CPython 3.14 runs signal handlers at that point, and an exception there skips the `__exit__` of any lock.
+    """
+    # A postponed signal may interrupt the signal handler itself.
+    while frame.f_code is SignalInjector.interrupt.__code__ and frame.f_back:
         frame = frame.f_back
     return dis.opname[frame.f_code.co_code[frame.f_lasti - 2]] == "LOAD_SPECIAL"
 
 
 class SignalInjector:
-    """Strikes once it is armed; main thread only."""
+    """Raises an exception from a SIGALRM handler while it is armed. Use it only on the main thread."""
 
     def __init__(self, min_delay: float, max_delay: float, raises: type[BaseException] = SignalInterrupt) -> None:
         self._delay_range = (min_delay, max_delay)
@@ -48,16 +54,19 @@ class SignalInjector:
         self._armed = False
 
     def arm(self) -> None:
-        """Strike at a random moment from now, and again each second until disarmed."""
+        """Schedule an interrupt after a random delay, and repeat it every second until `disarm` is called."""
         self._armed = True
         signal.setitimer(signal.ITIMER_REAL, random.uniform(*self._delay_range), REPEAT_INTERVAL)
 
     def disarm(self) -> None:
-        self._armed = False  # a plain store, before which no signal handler runs
+        self._armed = False  # This comes first, because no signal handler runs before a plain assignment.
         signal.setitimer(signal.ITIMER_REAL, 0)
 
     def interrupts_call(self, call: Callable[[], object]) -> bool:
-        """Call it under fire; whether it was struck, be it at the last moment. What it raises itself is raised, without fire."""
+        """Run `call` with the injector armed, and return whether it was interrupted, even at the last moment.
+
+        An exception that `call` raises itself propagates after the injector is disarmed.
+        """
         try:
             try:
                 self.arm()
@@ -72,8 +81,9 @@ class SignalInjector:
     def interrupt(self, number: int, frame: FrameType | None) -> None:
         if frame is not None and (frame.f_code.co_filename == logging.__file__ or _enters_with_block(frame)):
             signal.setitimer(signal.ITIMER_REAL, self._delay_range[1] if self._armed else 0, REPEAT_INTERVAL)
-            return  # struck in there, a lock may stay held, and later tests of this process would hang
-        if self._armed and not isinstance(sys.exc_info()[1], self._raises):  # whoever has caught it is about to disarm
+            return  # An exception here could leave a lock held, and later tests in this process would hang.
+        # Code that is already handling the exception is about to disarm the injector.
+        if self._armed and not isinstance(sys.exc_info()[1], self._raises):
             raise self._raises
 
 
@@ -81,7 +91,7 @@ class SignalInjector:
 def inject_signals(
     min_delay: float = 0.00005, max_delay: float = 0.002, raises: type[BaseException] = SignalInterrupt
 ) -> Iterator[SignalInjector]:
-    """Strikes between `min_delay` and `max_delay` seconds after each `arm`."""
+    """Yield an injector that interrupts between `min_delay` and `max_delay` seconds after each `arm`."""
     injector = SignalInjector(min_delay, max_delay, raises)
     previous_handler = signal.signal(signal.SIGALRM, injector.interrupt)
     try:
@@ -92,8 +102,10 @@ def inject_signals(
 
 
 class InjectionPeriod:
-    """How long a test strikes: for its seconds, or a share of them in the quick tests; on a busy machine, which strikes less, until
-    there were enough or its patience ends."""
+    """The period during which a test injects signals: `seconds`, or a fraction of it in the quick tests.
+
+    A busy machine produces fewer interrupts, so the period is extended by up to `max_extension` seconds until there are enough.
+    """
 
     def __init__(self, seconds: float, max_extension: float = 30.0) -> None:
         self._deadline = time.monotonic() + seconds * SHARE

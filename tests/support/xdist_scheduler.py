@@ -1,10 +1,10 @@
-"""Which test runs in which process, where pytest-xdist runs several: a file stays together, and so do the tests of one real broker.
+"""Assigns tests to pytest-xdist workers. The tests of one file stay together, and so do the tests of one real broker.
 
-So a broker is started once as a rule, for most are a virtual machine. Redis and PostgreSQL are there in a second, and each process
-has its own.
+Most brokers are slow to start, and this way each normally starts only once. Redis and PostgreSQL start within a second, so each
+worker has its own.
 
-A process that dies, as the one of a test that had to be ended does (`ending.py`), is one failed test: another process goes on
-behind it. What pytest-xdist itself does then would run that test again and again, and may wait for ever for tests that nobody has.
+If a worker dies, for example because `hang_watchdog.py` ended it, its current test fails and another worker runs its remaining
+tests. The default scheduler would repeat the fatal test, and could wait forever for tests that no worker has.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from xdist.scheduler.protocol import Scheduling
 from xdist.workermanage import WorkerController
 
 BROKERS = {"RabbitMQ": re.compile("(?i)rabbitmq"), "Broker-J and Classic": re.compile("(?i)broker[-_]?j|classic")}
-"""The groups beside that of Artemis. Their tests mostly wait, so the three run side by side."""
+"""The test groups other than Artemis. Their tests mostly wait, so all three groups run in parallel."""
 
 
 class BrokersTogether(LoadFileScheduling):
-    """By file, but the files with a test that needs a broker are shared out by the broker that a test's id names."""
+    """Groups tests by file. Files that need a broker are grouped by the broker name in each test's id instead."""
 
     def __init__(self, config: pytest.Config, log: object = None) -> None:
         super().__init__(config, log)  # type: ignore[arg-type]
         self._with_brokers: dict[str, bool] = {}
         self._root = config.rootpath
-        self._apart = "not real" not in config.option.markexpr  # else no test of this run needs a server
+        self._apart = "not real" not in config.option.markexpr  # with "not real", no test needs a server
 
     def remove_node(self, node: WorkerController) -> str | None:
-        """Forget a process, and return the test that it died of; its other tests go to whoever is free."""
+        """Remove a worker, requeue its remaining tests, and return the test that it crashed in."""
         left = {scope: unit for scope, tests in self.assigned_work.pop(node).items() if (unit := _not_run(tests))}
         if not left:
             return None
@@ -42,9 +42,9 @@ class BrokersTogether(LoadFileScheduling):
         return died_of
 
     def _reschedule(self, node: WorkerController) -> None:
-        """Give a process work until it has two tests: it begins one only when it knows of the next, or that there is none."""
+        """Assign work until the worker has two tests. A worker starts a test only when it has the next test or is shutting down."""
         if node not in self.registered_collections:
-            return  # it has yet to say what there is
+            return  # the worker has not reported its collected tests yet
         super()._reschedule(node)
         while self.workqueue and not node.shutting_down and self._pending_of(self.assigned_work[node]) < 2:
             self._assign_work_unit(node)

@@ -28,7 +28,10 @@ TIMEOUT = 90.0
 
 @dataclass(frozen=True, kw_only=True)
 class Result:
-    """`paused` is the longest idle time of a trigger in seconds; `resumed` excludes the outage itself (see `Chain.recover`)."""
+    """The outcome of a scene. `paused` is a trigger's longest idle time in seconds, and `resumed` excludes the outage itself.
+
+    See `Chain.recover` for how `resumed` is measured.
+    """
 
     orders: int
     lost: int
@@ -193,7 +196,10 @@ class Chain:
         )
 
     def _send(self) -> None:
-        """Send batches until each is confirmed. Each repeats an earlier order, which would run again if its entry was lost."""
+        """Send batches, retrying each until it is confirmed.
+
+        Each batch repeats an earlier order, which would run again if the history had lost its entry.
+        """
         while not self._stopping.wait(BATCH_INTERVAL):
             with suppress(JmsClientError), jmsclient.connect(self._url, request_timeout=2.0) as connection:
                 while not self._stopping.wait(BATCH_INTERVAL):
@@ -204,7 +210,7 @@ class Chain:
         producer = session.create_producer(f"{self._prefix}.orders", send_timeout=2.0)
         while not self._stopping.wait(BATCH_INTERVAL):
             numbers = [*range(self._confirmed, self._confirmed + self.BATCH), max(0, self._confirmed - 100)]
-            if self._confirmed % 2:  # in a fixed pattern, the broker would deal one worker nothing but repeats
+            if self._confirmed % 2:  # With a fixed order, the broker would deliver only repeated orders to one worker.
                 numbers.reverse()
             producer.send_many(jmsclient.Message({"number": one}, properties={"uuid": str(one)}) for one in numbers)
             self._confirmed += self.BATCH

@@ -14,11 +14,11 @@ from tests.support.servers.postgresql_proxy import PostgresqlProxy
 
 OUTAGE = 90.0
 STEP_TIMEOUT = 30.0
-"""Seconds without a new kind of statement after which all have had their turn."""
+"""Seconds without a new kind of statement after which the scene assumes that it has covered all kinds."""
 
 
 class PostgresqlPair:
-    """Workers reach both servers through `proxy`. `folder` is for the logs."""
+    """A primary and a standby, which workers connect to through `proxy`. Logs go to `folder`."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -58,7 +58,7 @@ def outage(chain, pair):
 
 
 def silence_each_statement(chain, pair):
-    """Lose the reply to each statement that running workers send, and also each COMMIT itself. The server is never told."""
+    """Drop the reply to each kind of statement that workers send, and also each COMMIT request. The server sees no disconnect."""
     report = pair.folder / "silence.txt"
     with report.open("w", buffering=1) as lines:
         while silence := pair.proxy.silence_next(STEP_TIMEOUT):
@@ -69,7 +69,7 @@ def silence_each_statement(chain, pair):
 
 
 def reach_standby(chain, pair):
-    """Send the workers to the standby. Each must show the standstill and its cause, and log it once per trigger."""
+    """Route the workers to the read-only standby. Each must report the standstill and its cause, and log it once per trigger."""
     start = [len(log) for log in chain.logs()]
     pair.proxy.switch(pair.standby.port)
     chain.wait(lambda: all("read-only" in body for body in chain.get("/readyz")), "readiness does not name the cause")
@@ -78,7 +78,7 @@ def reach_standby(chain, pair):
         assert max(map(float, seconds)) > 10, metrics
     for log, offset in zip(chain.logs(), start, strict=True):
         assert "read-only" in log[offset:], log
-        for trigger in TRIGGERS:  # one without messages has nothing to report
+        for trigger in TRIGGERS:  # a trigger without messages logs nothing
             lines = [line for line in log[offset:].splitlines() if f".{trigger}'" in line and "': message " not in line]
             assert sum("read-only" in line for line in lines) <= 1, log
             assert len(lines) <= 2, log  # the outage may begin with a lost connection
@@ -89,7 +89,7 @@ def reach_standby(chain, pair):
 
 
 def promote_standby(chain, pair):
-    """This scene comes last, because it leaves one server."""
+    """Crash the primary and promote the standby. This scene must come last, because it leaves only one server."""
     pair.primary.crash()
     pair.standby.promote()
     pair.proxy.switch(pair.standby.port)
@@ -97,6 +97,6 @@ def promote_standby(chain, pair):
 
 
 def _recover(chain):
-    """Wait for work to resume on a database that has just returned. None of these faults may look like a loss."""
+    """Wait for work to resume after the database has returned, and check that no worker reports data loss."""
     chain.recover(lambda: True)
     assert not any("may have lost" in log for log in chain.logs()), chain.output()

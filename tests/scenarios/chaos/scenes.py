@@ -61,7 +61,7 @@ def kill_primary(chain, pair):
 
 
 def freeze_primary(chain, pair):
-    """A frozen primary keeps its lock on the store, so no server is available until it continues."""
+    """Freeze the primary. It keeps its lock on the store, so no server is available until it continues."""
     pair.primary.send_signal(signal.SIGSTOP)
     time.sleep(2 * IDLE_TIMEOUT)
     pair.primary.send_signal(signal.SIGCONT)

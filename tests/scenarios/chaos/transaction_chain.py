@@ -16,7 +16,7 @@ from tests.support.brokers.launching import free_port
 
 
 class TransactionChain(Chain):
-    """Its workers serve readiness and metrics."""
+    """A chain whose workers use `HistoryTransaction` and serve readiness and metrics over HTTP."""
 
     BATCH = 1
 

@@ -8,7 +8,7 @@ import pytest
 
 @pytest.fixture
 def unpack(tmp_path_factory, monkeypatch):
-    """`unpack(*names)` changes to a new directory that holds the files of these archives."""
+    """Return a function that extracts the named archives into a new directory and changes to it."""
 
     def unpack(*names):
         monkeypatch.chdir(tmp_path_factory.mktemp("formats"))

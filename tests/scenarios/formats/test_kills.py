@@ -1,4 +1,4 @@
-"""A file opens with all confirmed data after a kill during its creation, its migration or a checkpoint."""
+"""Tests that a store or history keeps all confirmed data after a kill during creation, migration or a checkpoint."""
 
 import signal
 from pathlib import Path

@@ -1,4 +1,4 @@
-"""Commands that only read leave a file in the format that an older worker can open."""
+"""Tests that read-only commands do not migrate a file, so that an older worker can still open it."""
 
 from pathlib import Path
 

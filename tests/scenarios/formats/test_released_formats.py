@@ -1,4 +1,4 @@
-"""Data that each released format wrote opens whole."""
+"""Tests that data in every released storage format can still be read completely."""
 
 import json
 import queue
@@ -75,7 +75,7 @@ def test_redis_history(unpack):
     unpack("redis")
     client = fakeredis.FakeRedis()
     for command, *arguments in json.loads(Path("commands.json").read_bytes()):
-        if arguments[1] == "l":  # the lease has ended, whatever this machine's date is
+        if arguments[1] == "l":  # Make the lease expired, regardless of this machine's date.
             arguments[2] = "1"
         client.execute_command(command, *[one.encode("latin-1") for one in arguments])
     with RedisHistory(client) as history:

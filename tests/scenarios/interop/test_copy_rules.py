@@ -1,4 +1,4 @@
-"""What copies and forwards keep, how XML and incomplete bodies are read, and which header names can be sent. No server runs."""
+"""Tests the headers that copies and forwards keep, XML and truncated bodies, and valid property names, without a server."""
 
 from types import SimpleNamespace
 from uuid import UUID

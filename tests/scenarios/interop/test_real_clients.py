@@ -26,7 +26,10 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarn
 
 @dataclass
 class Form:
-    """`value` is what a handler reads and sends. Python clients send `data`; the others build the form from its name."""
+    """A body form. `value` is the body that a handler reads and sends.
+
+    Python clients send `data`. The other clients build the body from `name`.
+    """
 
     name: str
     value: object
@@ -83,7 +86,7 @@ PER_DELIVERY = {"message_id", "to", "destination", "subscription", "redelivered"
 PER_JOURNEY = {"__AMQ_CID", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE"}
 """Headers that a client library adds for the broker, and that no copy keeps."""
 PER_SEND = {"timestamp", "priority", "delivery_mode", "persistent", "JMSXUserID"}
-"""Headers that every send sets, so a forward has its own."""
+"""Headers that every send sets, so a forwarded message has new values."""
 DELAY = 0.2
 
 
@@ -188,11 +191,11 @@ def test_exchange(connect, broker_name, client_type, form):
             assert {name: forward.get(name) for name in expected} == expected
 
     with worker:
-        # They send, and a handler reads.
+        # The client sends, and the handler receives.
         client.send(orders, form)
         check_next_run()
 
-        # The handler sends, and they read.
+        # The handler replies, and the client receives.
         reply = client.receive(replies)
         assert reply["body"] == reference["body"]
         for name in (
@@ -200,14 +203,14 @@ def test_exchange(connect, broker_name, client_type, form):
         ):  # the reply's content type names the charset
             assert reference.get(name) in (None, reply.get(name))
 
-        # The handler forwards the message twice, and then with a delay. They read each copy.
+        # The handler forwards the message twice, and then with a delay. The client receives each copy.
         check_forwards(2)
         if has_delays:
             started_at = time.time()
             check_forwards(1)
             assert time.time() - started_at >= DELAY - 0.01
 
-        # The handler fails twice. One dead letter is requeued and runs, and they read the other.
+        # The handler fails twice. One dead letter is requeued and handled, and the client receives the other.
         for _ in range(2):
             client.send(orders, form)
             check_next_run()

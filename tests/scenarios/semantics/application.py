@@ -1,8 +1,8 @@
-"""The application: the verbs of `model.py`, done with the public API, in three ways.
+"""Performs the operations of `model.py` through the public API, with `receive`, iteration or a listener.
 
-An application has one session and one consumer at a time. The test's own thread says what is done with each message, also where a
-listener has it: that hands its message over to the test and then does what it is told. So a story reads the same whichever way
-messages come.
+An application has one session and one consumer at a time. The test thread always decides what happens to each message. A listener
+passes its message to the test thread and then runs the commands that it receives. A scenario is therefore the same for all three
+styles.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from tests.scenarios.semantics.providers import Provider
 from tests.scenarios.semantics.table import Case, Mode, Place, Way, Window
 
 IDLE = 30.0
-"""Seconds after which a consumer gives back what it does not take."""
+"""Seconds after which an idle consumer releases its buffered messages."""
 
 _subscriptions = count(1)
 PREFETCH = {Window.MANY: None, Window.ONE: 1, Window.NONE: 0}
 
 
 class ApplicationError(Exception):
-    """What the application raises."""
+    """The exception that the application raises on purpose."""
 
 
 class Application:
-    """Receives. It consumes what `selector` selects; what it recovers or rolls back comes again after `delay` seconds."""
+    """An application that calls `receive`, with an optional `selector` and a redelivery delay of `delay` seconds."""
 
     def __init__(self, case: Case, provider: Provider, destination: Destination, selector: str | None, delay: float) -> None:
         self._case = case
@@ -46,14 +46,14 @@ class Application:
         self._open()
 
     def _open(self) -> None:
-        """A session and its consumer."""
+        """Open a session and its consumer."""
         self._session: Session = self._provider.connection.create_session(
             self._case.mode, redelivery_delay=self._delay * self._provider.pace
         )
         self._consumer = self._opened()
 
     def _opened(self) -> MessageConsumer | QueueBrowser:
-        """What the case looks at its messages with."""
+        """Create the consumer or browser for the case."""
         if self._case.place is Place.BROWSER:
             return self._session.create_browser(self._destination.address, self._selector)
         return self._consuming(self._session, self._selector, PREFETCH[self._case.window])
@@ -62,20 +62,20 @@ class Application:
         options = ConsumerOptions(idle_timeout=IDLE * self._provider.pace)
         if self._case.place is Place.DURABLE:
             assert isinstance(self._destination, Topic)
-            name, selector = self._subscription, self._selector  # with another selector it would be another subscription
+            name, selector = self._subscription, self._selector  # A different selector would replace the subscription.
             return session.create_durable_consumer(self._destination, name, selector, prefetch=prefetch, options=options)
         return session.create_consumer(self._destination, selector, prefetch=prefetch, options=options)
 
     def _reopen(self) -> None:
-        """Go on with another session where the application closed its consumer."""
+        """Open a new session if the application has closed its consumer."""
         if self._consumer.closed:
             self._session.close()
             self._open()
 
-    # -- getting messages ---------------------------------------------------------------------------------------------
+    # -- receiving -------------------------------------------------------------------------------------------------------
 
     def take(self) -> Delivery | None:
-        """The next message, waited for; None where none comes."""
+        """Wait for the next message and return it, or return None if none arrives."""
         self._reopen()
         with self._provider.watching(self._consumer):
             self._message = self._next()
@@ -85,53 +85,53 @@ class Application:
         return self._consumer.receive()
 
     def surplus(self) -> Delivery | None:
-        """What comes although nothing has to."""
+        """Return a message that is available although none is expected, or None. Do not wait."""
         self._reopen()
         message = self._consumer.receive(0)
         return None if message is None else seen(message)
 
-    # -- what the application does with the message it has ------------------------------------------------------------
+    # -- operations on the current message -------------------------------------------------------------------------------
 
     def _do(self, call: Callable[[], object]) -> None:
-        """In the thread that has the message."""
+        """Run `call` on the thread that is processing the current message."""
         call()
 
     def finish(self) -> None:
-        """Go on to the next message."""
+        """Finish processing the current message. Only a listener has anything to do."""
 
     def acknowledge(self) -> None:
-        """As the mode has it."""
+        """Acknowledge the current message, or commit in a transacted session."""
         assert self._message is not None
         self._do(self._session.commit if self._case.mode is Mode.TRANSACTED else self._message.acknowledge)
 
     def recover(self) -> None:
-        """Or roll back."""
+        """Recover the session, or roll back in a transacted session."""
         self._do(self._session.rollback if self._case.mode is Mode.TRANSACTED else self._session.recover)
 
     def fail(self) -> None:
-        """Raise: the exception leaves the session's `with` block."""
+        """Raise an exception out of the session's `with` block, and open a new session."""
         with suppress(ApplicationError), self._session:
             raise ApplicationError
         self._open()
 
     def close(self) -> None:
-        """The consumer; its session follows when it has given back or delivered what it had."""
+        """Close the consumer. Its session is closed later, after the buffered messages are released or delivered."""
         self._do(self._consumer.close)
 
     def stop_and_start(self) -> None:
-        """The connection."""
+        """Stop and restart the connection."""
         self._do(self._provider.connection.stop)
         self._do(self._provider.connection.start)
 
     def idle(self) -> None:
-        """Take nothing for so long that what waits in the buffer goes back (RA-13)."""
+        """Stay idle until the consumer releases its buffered messages (RA-13)."""
         if self._case.place is not Place.BROWSER and not self._case.taken:
             intake = self._consumer._core.intake
             self._provider.until(lambda: not intake.holds_messages, IDLE / 4)
         else:
             self._provider.wait(IDLE)
 
-    # -- the end ------------------------------------------------------------------------------------------------------
+    # -- cleanup ---------------------------------------------------------------------------------------------------------
 
     def end(self) -> None:
         """Close the session, whatever state it is in."""
@@ -139,7 +139,7 @@ class Application:
 
     @contextmanager
     def another(self, selector: str | None) -> Iterator[Callable[[float | None], Delivery | None]]:
-        """Another consumer of the same place, which takes no more than it is asked for: its `receive`."""
+        """Open a second consumer of the same source, without prefetch, and yield its `receive` function."""
         with self._provider.connection.create_session() as session:
             consumer = self._consuming(session, selector, prefetch=0)
 
@@ -151,7 +151,7 @@ class Application:
             yield receive
 
     def unsubscribe(self) -> None:
-        """Leave no durable subscription behind."""
+        """Delete the durable subscription, if the case has one."""
         if self._case.place is Place.DURABLE:
             with self._provider.connection.create_session() as session:
                 session.unsubscribe(self._subscription)
@@ -170,12 +170,12 @@ class Looping(Application):
         return next(self._loop, None)
 
     def surplus(self) -> Delivery | None:
-        """A browser's; a consumer would wait for more."""
+        """Return a browser's next message. Return None for a consumer, because its iterator would block."""
         return self.take() if self._case.place is Place.BROWSER else None
 
 
 class Listening(Application):
-    """Has a listener, which does what the test tells it: a call, an exception, or to return."""
+    """An application whose listener runs commands from the test thread: make a call, raise an exception, or return."""
 
     def __init__(self, *arguments: Any) -> None:
         self._calls: SimpleQueue[Message] = SimpleQueue()
@@ -200,7 +200,7 @@ class Listening(Application):
                 done.set_exception(error)
 
     def take(self) -> Delivery | None:
-        """What the listener is called with; a consumer that was closed may still have some for it (RA-18)."""
+        """Wait for the listener's next message. A closed consumer may still deliver buffered messages to it (RA-18)."""
         for _ in range(int(self._provider.patience / 0.01)):
             with suppress(Empty):
                 self._message = self._calls.get(timeout=0 if self._consumer.closed else 0.01)
@@ -209,7 +209,7 @@ class Listening(Application):
         return None
 
     def surplus(self) -> Delivery | None:
-        """What it was called with by now."""
+        """Return a message that the listener has already received, or None."""
         return None if self._calls.empty() else self.take()
 
     def _do(self, call: Callable[[], object]) -> None:
@@ -226,12 +226,12 @@ class Listening(Application):
         self._await_return()
 
     def _await_return(self) -> None:
-        """Until the session has done what follows from that; or has called the listener with the next message."""
+        """Wait until the session has handled the listener's result, or has called the listener with the next message."""
         while self._session._core.guard.serving is not None and self._calls.empty():
             time.sleep(0.0001)
 
     def end(self) -> None:
-        self._over = True  # whatever it is still called with, nobody answers
+        self._over = True  # The test sends no commands for later listener calls.
         self._orders.put(None)
         super().end()
 
@@ -240,6 +240,6 @@ APPLICATIONS = {Way.RECEIVE: Application, Way.ITERATE: Looping, Way.LISTEN: List
 
 
 def seen(message: Message) -> Delivery:
-    """What the model says of a message, as it came."""
+    """Convert a received message to the model's `Delivery`."""
     assert message.redelivered == (message.delivery_count > 1)
     return Delivery(str(message.text), message.delivery_count)

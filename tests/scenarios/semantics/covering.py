@@ -1,8 +1,7 @@
-"""Few cases in which every pair of settings meets: a covering array, found greedily.
+"""Builds a covering array with a greedy algorithm: a small set of cases that contains every pair of setting values.
 
-Of all possible cases, `covering` keeps those that have the most combinations which no kept one has yet. Most faults show where two
-settings meet, some where three do: that number is `strength`. The answer is the same in every process, so that pytest-xdist finds
-the same tests everywhere.
+`covering` repeatedly keeps the cases that add the most new combinations. Most bugs need a combination of two settings, and some
+need three. That number is the `strength`. The result is deterministic, so that every pytest-xdist worker collects the same tests.
 """
 
 from __future__ import annotations
@@ -16,13 +15,12 @@ Row = TypeVar("Row", bound=tuple[object, ...])
 
 
 def covering(possible: Iterable[Row], strength: int = 2) -> list[Row]:
-    """Some of the `possible` rows, which together have every combination of `strength` values that any of them has."""
+    """Return a subset of the rows that contains every combination of `strength` values found in `possible`."""
     rows = list(possible)
-    random.Random(1).shuffle(rows)  # neighbours are alike, and would be kept together
+    random.Random(1).shuffle(rows)  # Adjacent rows are similar, so the greedy search would keep too many of them.
     values: dict[tuple[int, object], int] = {}
     bits: dict[tuple[int, ...], int] = {}
-    """A number for each value of a column, and for each combination of them. The combinations of a row are the bits of one number,
-    which is what makes this fast."""
+    """The bit number of each combination of values. For speed, a row's combinations are stored as the bits of one integer."""
 
     def combined(row: Row) -> int:
         found = 0

@@ -1,6 +1,6 @@
-"""The two faces of the library, so that the same story is played on each.
+"""Adapters that run the same scenario on the synchronous API and on the asyncio API.
 
-The story is told by plain calls. On the asyncio face, each is awaited by one task, the application, on a loop of its own.
+A scenario makes blocking calls. With the asyncio adapter, one application task on a separate event loop awaits each call.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from jmsclient import Connection, aio
 from jmsclient.jms.connection import core_of
 
 Face = Callable[[Connection], AbstractContextManager[Connection]]
-"""A connection as the application has it."""
+"""A function that wraps a connection in the API that the application uses."""
 synchronous: Face = nullcontext
 
 
@@ -32,7 +32,7 @@ def asynchronous(connection: Connection) -> Iterator[Any]:
 
 
 class ApplicationTask:
-    """A task that does what the test's thread says."""
+    """An asyncio task that runs the calls which the test thread submits."""
 
     def __init__(self) -> None:
         self._loop = asyncio.new_event_loop()
@@ -57,7 +57,7 @@ class ApplicationTask:
         order = partial(call, *arguments, **named), done
         if threading.current_thread() is self._test:
             self._loop.call_soon_threadsafe(self._orders.put_nowait, order)
-        else:  # a watchdog, for the application waits for ever
+        else:  # The watchdog thread needs a separate task, because the application task is blocked.
             asyncio.run_coroutine_threadsafe(self._obey(*order), self._loop)
         result = done.result()
         return Awaited(result, self) if type(result).__module__.startswith("jmsclient.aio.") else result
@@ -70,14 +70,14 @@ class ApplicationTask:
 
 
 class Awaited:
-    """An object of `jmsclient.aio` whose calls return when the application has awaited them."""
+    """A blocking proxy for a `jmsclient.aio` object. Each call returns after the application task has awaited it."""
 
     def __init__(self, inner: Any, application: ApplicationTask) -> None:
         self._inner = inner
         self._do = application.do
 
     def __getattr__(self, name: str) -> Any:
-        looked_into = name in ("intake", "transport")  # by the test, for what no application sees
+        looked_into = name in ("intake", "transport")  # internals that only the test reads
         found = getattr(self._inner._core if looked_into else self._inner, name)
         return partial(self._do, found) if inspect.ismethod(found) else found
 

@@ -1,7 +1,7 @@
-"""The model: what one application must see of one destination, by docs/rules.md and Jakarta Messaging 3.1.
+"""A reference model of the deliveries from one destination to one application, by docs/rules/ and Jakarta Messaging 3.1.
 
-It has the verbs of `application.py` and plays along: `possible` says which delivery may come now, `hand_over` hears which one came,
-and each other verb changes what comes next. It knows neither threads nor the library.
+The model has the same operations as `application.py`. `possible` returns the deliveries that are allowed now, and `deliver` records
+the delivery that happened. The other operations change what comes next. The model uses no threads and no library code.
 """
 
 from __future__ import annotations
@@ -13,13 +13,13 @@ from math import inf
 from tests.scenarios.semantics.table import Case, Mode, Place, Way, Window
 
 FIRST_PAUSE = 0.1
-"""Seconds that a message waits whose listener has raised twice; doubled each time, at most `LONGEST_PAUSE` (IF-12)."""
+"""Seconds before redelivery after a listener's second failure. The delay then doubles up to `MAX_BACKOFF` (IF-12)."""
 LONGEST_PAUSE = 10.0
 
 
 @dataclass(frozen=True)
 class Delivery:
-    """What the application sees of a message; it is marked as redelivered where the count is above 1 (IF-11)."""
+    """A message as the application sees it. It is marked as redelivered if `count` is above 1 (IF-11)."""
 
     text: str
     count: int
@@ -30,7 +30,7 @@ class Delivery:
 
 @dataclass(eq=False)
 class Sent:
-    """One message at the provider."""
+    """A message that the provider holds."""
 
     text: str
     number: int
@@ -38,12 +38,12 @@ class Sent:
     expires: float
     due: float
     late: bool
-    """It was or is delayed, so that others may have passed it."""
+    """Whether the message was delayed, so that other messages may have overtaken it."""
     count: int = 0
 
 
 class Model:
-    """One destination and the one application that consumes from it. `now` gives the provider's time in seconds."""
+    """A destination and its only consuming application. `now` returns the provider's time in seconds."""
 
     def __init__(
         self,
@@ -58,31 +58,32 @@ class Model:
         self._case = case
         self._now = now
         self._redelivery_delay = redelivery_delay
-        self._limit = inf if case.taken else limit  # the provider has them no more, and counts nothing
+        # The provider no longer has taken messages, so it cannot count their deliveries.
+        self._limit = inf if case.taken else limit
         self._browsing = case.place is Place.BROWSER
         self._browses_expired = browses_expired
         self._requeues_as_returned = requeues_as_returned
         self._by_itself = case.mode in (Mode.AUTO, Mode.DUPS_OK)
         self._numbers = 0
-        self._shown: list[Sent] = []  # by a browser since it began
-        self._paused = 0.0  # until then nothing comes, for a message that failed does not let others pass
+        self._shown: list[Sent] = []  # the messages that the current browser has returned
+        self._paused = 0.0  # Nothing is delivered before this time, because a failed message blocks later messages.
         self.waiting: list[Sent] = []
         self.handed: list[Sent] = []
-        """Handed over and not acknowledged, oldest first."""
+        """The delivered but unacknowledged messages, oldest first."""
         self.last: Sent | None = None
-        """The message that the application works on, or has worked on last."""
+        """The application's current or most recent message."""
         self.dead: list[str] = []
-        """What went to the error destination, oldest first."""
+        """The texts of the dead-lettered messages, oldest first."""
 
     def send(self, text: str, now: float, *, time_to_live: float = inf, delay: float = 0.0, selected: bool = True) -> None:
         self._numbers += 1
         self.waiting.append(Sent(text, self._numbers, selected, now + time_to_live, now + delay, late=delay > 0))
 
-    # -- what comes next ----------------------------------------------------------------------------------------------
+    # -- expected deliveries ---------------------------------------------------------------------------------------------
 
     @property
     def due(self) -> float | None:
-        """When the next message can come; None where none has to."""
+        """The time at which the next message is due, or None if no delivery is required."""
         return min((max(one.due, self._paused) for one in self._coming() if not self._optional(one)), default=None)
 
     def _coming(self) -> list[Sent]:
@@ -94,25 +95,30 @@ class Model:
         return message.expires > max(self._now(), message.due)
 
     def _optional(self, message: Sent) -> bool:
-        """Whether a browser shows what came while it looked is the provider's (JM 8.6), and so is whether it shows what has expired
-        until that is removed."""
+        """Return whether a browser may either show or omit the message.
+
+        The provider decides this for a message that arrives during browsing (JM 8.6), and for an expired message that it has not
+        removed yet.
+        """
         return self._browsing and (message.late or (self._browses_expired and not self._lives(message)))
 
     def _next(self) -> list[Sent]:
-        """The first that waits; and whichever need not come, or was delayed, for nobody says where among the others those come."""
+        """Return the first ready message, and all ready messages that are optional or delayed, because their order
+        is unspecified.
+        """
         ready = sorted((one for one in self._coming() if max(one.due, self._paused) <= self._now()), key=lambda one: one.number)
         anywhere = [one for one in ready if one.late or self._optional(one)]
         return [one for one in ready if one not in anywhere][:1] + anywhere
 
     def possible(self) -> list[Delivery]:
-        """What may be handed over now."""
+        """Return the deliveries that are allowed now."""
         return [Delivery(one.text, one.count + 1) for one in self._next()]
 
     def _waits(self, delivery: Delivery) -> Sent:
         return next(one for one in self.waiting if one.text == delivery.text)
 
     def hand_over(self, delivery: Delivery) -> None:
-        """This one was."""
+        """Record that the application received this delivery."""
         if self._case.way is Way.ITERATE:
             self._accept_by_itself()
         self.last = message = self._waits(delivery)
@@ -121,13 +127,16 @@ class Model:
             return
         self.waiting.remove(message)
         message.count += 1
-        if not (self._by_itself and self._case.way is Way.RECEIVE):  # that is accepted by now (IF-39)
+        if not (self._by_itself and self._case.way is Way.RECEIVE):  # `receive` has already acknowledged it (IF-39)
             self.handed.append(message)
 
-    # -- what the application does ------------------------------------------------------------------------------------
+    # -- application operations ------------------------------------------------------------------------------------------
 
     def finish(self) -> None:
-        """A listener returns: AUTO and DUPS_OK accept its message then, a loop's when the next one is asked for (IF-39)."""
+        """Record that a listener returned, which acknowledges its message in AUTO and DUPS_OK.
+
+        An iterator's message is acknowledged only when the next message is requested (IF-39).
+        """
         if self._case.way is Way.LISTEN:
             self._accept_by_itself()
 
@@ -136,23 +145,29 @@ class Model:
             self.handed.clear()
 
     def another_took(self, delivery: Delivery) -> None:
-        """Another consumer of the same queue."""
+        """Record that another consumer of the queue received this delivery."""
         self.waiting.remove(self._waits(delivery))
 
     def acknowledge(self) -> None:
-        """Commit; or acknowledge the last message, unless it was given back since: in INDIVIDUAL that one, in CLIENT all."""
+        """Commit, or acknowledge the last message unless it has been released.
+
+        CLIENT mode also acknowledges all earlier messages.
+        """
         if self._case.mode is Mode.TRANSACTED:
             self.handed.clear()
         elif self.last in self.handed and not self._by_itself:
             self.handed = [one for one in self.handed if one is not self.last] if self._case.mode is Mode.INDIVIDUAL else []
 
     def recover(self) -> None:
-        """`recover`, or in a transacted session `rollback`: all that is not acknowledged comes again, in order (IF-14)."""
+        """Recover or roll back. All unacknowledged messages are redelivered in order (IF-14)."""
         self._give_back(self.handed, self._redelivery_delay)
 
     def fail(self) -> None:
-        """The application raises. A listener's message comes again, ever later (IF-12), but where a transaction has it or it was
-        taken (IF-39); otherwise the exception leaves the session."""
+        """Record that the application raised an exception.
+
+        A listener's message is redelivered with a growing delay (IF-12), unless it is in a transaction or was taken (IF-39).
+        Without a listener, the exception closes the session.
+        """
         if self._case.way is not Way.LISTEN:
             self.close(raised=True)
         elif self._case.taken:
@@ -162,13 +177,16 @@ class Model:
             pause = min(FIRST_PAUSE * 2 ** (message.count - 2), LONGEST_PAUSE) if message.count > 1 else 0.0
             self._give_back([message], pause)
             if self._case.window is Window.MANY:
-                message.late = True  # what is in the buffer comes first
+                message.late = True  # buffered messages are delivered first
             else:
                 self._paused = self._now() + pause  # order is kept (IF-16)
 
     def close(self, *, raised: bool = False) -> None:
-        """The consumer and its session end, and another is opened. What is not acknowledged comes again without a delay (IF-14);
-        what a receiver has taken is lost, a listener gets it first (RA-16)."""
+        """Record that the consumer and its session were closed and replaced.
+
+        Unacknowledged messages are redelivered without delay (IF-14). Taken messages are lost, unless there is a listener, which
+        receives them first (RA-16).
+        """
         if self._case.way is Way.ITERATE and not raised:
             self._accept_by_itself()
         taken = [one for one in self.waiting if self._case.taken and one.selected and one.due <= self._now()]
@@ -185,7 +203,7 @@ class Model:
         self._shown.clear()
 
     def _give_back(self, messages: list[Sent], delay: float) -> None:
-        """Back to their places in the queue, or, after too many deliveries, to the error destination (IF-13)."""
+        """Requeue the messages at their original positions, or dead-letter them after too many deliveries (IF-13)."""
         for message in tuple(messages):
             self.handed.remove(message)
             if message.count > self._limit:
@@ -196,7 +214,10 @@ class Model:
             self.waiting.append(message)
 
     def leave(self) -> None:
-        """The application ends for good, and others find what is left: on a queue also what it did not select."""
+        """Record that the application has exited.
+
+        Other consumers get the remaining messages, on a queue even unselected messages.
+        """
         self.close()
         self._browsing = False
         for message in self.waiting:

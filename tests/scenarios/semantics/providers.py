@@ -1,4 +1,4 @@
-"""The rows of the suite: one provider each, with how its time passes and what has to be asked of it in its own way."""
+"""The providers that the scenarios run on, each with its own clock, destination names and known limitations."""
 
 from __future__ import annotations
 
@@ -27,30 +27,36 @@ Counts = Literal["exact", "derived", "none"]
 
 
 MADE: Final = "semantics.made."
-"""How the names of destinations begin that have a redelivery limit of their own."""
+"""The name prefix of destinations that a test creates with their own redelivery limit."""
 
 
 class Provider:
-    """One connection to a provider, and a name of its own for each destination."""
+    """A connection to a provider, and a source of unused destination names."""
 
     pace = 1.0
-    """Real seconds that one second of a story lasts."""
+    """Real seconds per scenario second."""
     stands_still = False
-    """Its time passes only by `wait`."""
+    """Whether time advances only through `wait`."""
     patience = 20.0
-    """Real seconds after which a message that should come is missing."""
+    """Real seconds after which an expected message counts as missing."""
     lacks: frozenset[str] = frozenset()
-    """What it cannot do, each in the words by which that is refused."""
+    """The unsupported features, each named as in its UnsupportedFeatureError."""
     counts: Counts = "exact"
-    """What it tells of earlier deliveries: how many; whether there was one, also where no application saw it; nothing (IF-11)."""
+    """How the provider reports delivery counts (IF-11).
+
+    "exact" is the true count. "derived" shows only whether there was an earlier delivery, even one that no application saw. "none"
+    gives no information.
+    """
     topic_counts: Counts | None = None
-    """Where that is another for a topic's plain subscriptions."""
+    """The value of `counts` for non-durable topic subscriptions, if it differs."""
     shares_late = False
-    """What a consumer gives back reaches others only when nothing else that it got is unsettled."""
+    """Whether released messages reach other consumers only after the first consumer has settled all its other messages."""
     requeues_as_returned = False
-    """Messages come again in the order in which they came back: after a close, the unread before the unacknowledged (IF-27)."""
+    """Whether messages are redelivered in release order. After a close, unread messages then precede unacknowledged messages
+    (IF-27).
+    """
     browses_expired = False
-    """A browser may show what has expired, until the provider removes it."""
+    """Whether a browser may show expired messages until the provider removes them."""
     _numbers = itertools.count(1)
 
     def __init__(self, connection: Connection, face: Face) -> None:
@@ -63,11 +69,11 @@ class Provider:
             self.connection.close()
 
     def name(self, kind: type[Destination], *, limit: int | None = None) -> str:
-        """Of a destination that nobody uses. `limit`: its redeliveries."""
+        """Return the name of an unused destination. `limit` is its redelivery limit."""
         raise NotImplementedError
 
     def _made(self, kind: type[Destination], limit: int) -> str:
-        """One with such a limit, and a place for its dead letters."""
+        """Create a destination with a redelivery limit and its own error destination, and return its name."""
         administration = self.connection.administration
         name = f"{MADE}{secrets.token_hex(4)}"
         create = administration.create_queue if kind is Queue else administration.create_topic
@@ -75,7 +81,7 @@ class Provider:
         return name
 
     def agrees(self, seen: Delivery, expected: Delivery, place: Place) -> bool:
-        """Whether this is the expected delivery, as far as the provider can tell."""
+        """Return whether `seen` matches the expected delivery, within the accuracy of the provider's delivery counts."""
         match self.topic_counts if place is Place.TOPIC and self.topic_counts else self.counts:
             case "exact":
                 return seen == expected
@@ -84,7 +90,7 @@ class Provider:
             case "none":
                 return seen == replace(expected, count=-1)
 
-    # -- time, in seconds of the story --------------------------------------------------------------------------------
+    # -- time, in scenario seconds ---------------------------------------------------------------------------------------
 
     def now(self) -> float:
         raise NotImplementedError
@@ -94,12 +100,12 @@ class Provider:
         raise NotImplementedError
 
     def wait_until(self, due: float) -> None:
-        """Let time pass until a message can come, where it does not pass by itself."""
+        """Advance a manual clock to `due`. Do nothing if the provider uses real time."""
         if self.stands_still:
             self.wait(max(due - self.now(), 0.0))
 
     def until(self, condition: Callable[[], object], step: float) -> None:
-        """Wait for a condition that time brings about, `step` seconds at a time."""
+        """Let time pass in steps of `step` seconds until the condition holds."""
         end = time.monotonic() + self.patience
         while not condition():
             assert time.monotonic() < end, "it never came to be"
@@ -108,7 +114,7 @@ class Provider:
 
     @contextmanager
     def watching(self, consumer: MessageConsumer | QueueBrowser) -> Iterator[None]:
-        """End a call that would wait for ever, for time may stand still, by closing its consumer: it then returns nothing."""
+        """Close the consumer if the block takes too long, so that a blocked `receive` returns None even with a manual clock."""
         watchdog = threading.Timer(self.patience, consumer.close)
         watchdog.daemon = True
         watchdog.start()
@@ -129,7 +135,7 @@ class Provider:
         delay: float = 0.0,
         selected: bool = True,
     ) -> None:
-        """Send one message; durations in seconds of the story."""
+        """Send one message. Durations are in scenario seconds."""
         self._producer.send(
             text,
             destination=destination,
@@ -140,7 +146,7 @@ class Provider:
         )
 
     def dead(self, destination: Destination, count: int) -> list[str]:
-        """What went to the error destination: `count` messages are waited for, and whatever more is there."""
+        """Wait for `count` dead letters, and return their texts together with those of any further dead letters."""
         raise NotImplementedError
 
     def _taken_from(self, queue: str, count: int) -> list[str]:
@@ -154,11 +160,11 @@ class Provider:
         return [message for message in found if message is not None]
 
     def check(self) -> None:
-        """Whatever else can be looked at when a story is over."""
+        """Run provider-specific checks at the end of a scenario."""
 
 
 class Embedded(Provider):
-    """The embedded broker, in memory or with a store. Its time is moved by hand."""
+    """The embedded broker with a manual clock, in memory or with a store."""
 
     stands_still = True
 
@@ -182,7 +188,7 @@ class Embedded(Provider):
         return self._taken_from(f"{destination.name}.dead", count)
 
     def check(self) -> None:
-        """The broker's own books (IF-7, IF-8)."""
+        """Check the broker's internal invariants (IF-7, IF-8)."""
         transport = self.connection._core.transport
         assert isinstance(transport, EmbeddedTransport)
         check(transport.broker)
@@ -190,7 +196,7 @@ class Embedded(Provider):
 
 @contextmanager
 def embedded(store: Path | None = None, face: Face = synchronous) -> Iterator[Embedded]:
-    """An embedded broker of its own."""
+    """Yield a provider with a new embedded broker."""
     provider = Embedded(store, face)
     try:
         yield provider
@@ -199,7 +205,7 @@ def embedded(store: Path | None = None, face: Face = synchronous) -> Iterator[Em
 
 
 class Broker(Provider):
-    """A real broker over AMQP 1.0. Its time passes by itself, so a story passes faster."""
+    """A real broker over AMQP 1.0. It uses real time, so scenario durations are scaled down."""
 
     pace = 0.01
     browses_expired = True
@@ -236,19 +242,19 @@ class Broker(Provider):
 
 
 SLACK = 0.002
-"""Seconds: brokers count whole milliseconds."""
+"""A tolerance in seconds, because brokers count whole milliseconds."""
 
 
 @dataclass(frozen=True, kw_only=True)
 class Row:
-    """What is known of a real broker as the tests start it (tests/support/brokers/)."""
+    """The known behaviour of a real broker, as configured in tests/support/brokers/."""
 
     fixture: str
     lacks: frozenset[str] = frozenset()
     limited: str | None = None
-    """How the names of destinations begin that have two redeliveries; None: they are made."""
+    """The name prefix of destinations that are configured with two redeliveries. If None, the test creates such destinations."""
     error_queue: str | None = None
-    """Where their dead letters go; None: to a queue that was made with them."""
+    """The queue for dead letters. If None, each created destination has its own."""
     counts: Counts = "exact"
     topic_counts: Counts | None = None
     shares_late: bool = False

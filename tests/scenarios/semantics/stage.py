@@ -1,7 +1,7 @@
-"""The stage: the model and the application side by side, each step done by both, and compared.
+"""Runs each step on both the model and the application, and compares the results.
 
-Owns what the scripted `story.py` and the random walk have in common: the destination of a case, what is sent there, and whether
-what comes is what the model says. It must not know in which order things happen.
+The scripted scenario (`scenario.py`) and the random walk share this harness. It owns the destination of a case, sends messages to
+it and checks each delivery. The caller decides the order of the steps.
 """
 
 from __future__ import annotations
@@ -19,17 +19,20 @@ from tests.scenarios.semantics.providers import Provider
 from tests.scenarios.semantics.table import Case, Held, Place
 
 LIMIT = 2
-"""Redeliveries, where there is a limit."""
+"""The redelivery limit of destinations that have one."""
 MOMENT = 0.01
-"""Seconds of real time in which what would come too early comes."""
+"""Real seconds to wait for a message that would be delivered too early."""
 SELECTOR = "colour = 'blue'"
 
 
 class Stage:
-    """One case on one provider. Each call raises AssertionError where something comes out otherwise than the rules say.
+    """Runs one case on one provider. Each method raises AssertionError if the result differs from the model.
 
-    `delay` is the session's redelivery delay in seconds; `limited`: the destination has a redelivery limit; `selective`: the
-    application has a selector."""
+    Args:
+        delay: The session's redelivery delay in seconds.
+        limited: Whether the destination has a redelivery limit.
+        selective: Whether the application uses a selector.
+    """
 
     def __init__(
         self, case: Case, provider: Provider, *, delay: float = 0.0, limited: bool = False, selective: bool = False
@@ -52,47 +55,50 @@ class Stage:
         self._told: list[str] = []
 
     def __str__(self) -> str:
-        """What went well so far."""
+        """Return the steps that have succeeded so far."""
         return " ".join(self._told)
 
     def tell(self, what: str) -> None:
-        """Note what happens, for whoever reads of a failure."""
+        """Record a step for the failure message."""
         self._told.append(what)
 
     # -- messages -----------------------------------------------------------------------------------------------------
 
     def send(self, text: str, **special: Any) -> None:
-        """Send a message; `special` as `Model.send` has it."""
+        """Send a message. `special` holds keyword arguments of `Model.send`."""
         now = self.provider.now()
         self.provider.send(self._destination, text, persistent=self.case.held is Held.KEPT, **special)
         self.model.send(text, now, **special)
 
     def next(self) -> Delivery | None:
-        """Have the application get the next message; time passes where nothing else brings one. None where there is none."""
+        """Have the application receive the next message, advancing time if needed. Return None if no message is expected."""
         due = self.model.due
         if due is None:
             return None
         if self.provider.stands_still and due > self.provider.now():
             time.sleep(MOMENT)
-            self.nothing_comes()  # too early
+            self.nothing_comes()  # the message must not arrive early
             self.provider.wait_until(due)
         delivery = self._taken(self.application.take, "the application gets")
         self.model.hand_over(delivery)
         return delivery
 
     def nothing_comes(self) -> None:
-        """The application gets nothing now, but what a browser may show or not."""
+        """Check that the application receives nothing now, except messages that are optional for a browser."""
         while (delivery := self.application.surplus()) is not None:
             self.model.hand_over(self._expected(delivery, self.model.possible(), "the application still gets"))
 
     def _taken(self, take: Callable[[], Delivery | None], what: str) -> Delivery:
-        """What somebody waits for and gets: time may pass meanwhile, so it is what could come before, or can now."""
+        """Call `take` and check its result.
+
+        Time may pass during the call, so deliveries allowed before or after it are accepted.
+        """
         before = self.model.possible()
         seen = take()
         return self._expected(seen, list(dict.fromkeys([*before, *self.model.possible()])), what)
 
     def _expected(self, seen: Delivery | None, possible: list[Delivery], what: str) -> Delivery:
-        """Which of the possible deliveries this is."""
+        """Return the allowed delivery that matches `seen`, or raise AssertionError."""
         for delivery in possible:
             if seen is not None and self.provider.agrees(seen, delivery, self.case.place):
                 self.tell(repr(delivery))
@@ -100,7 +106,7 @@ class Stage:
         raise AssertionError(f"{self}: then {what} {seen or 'nothing'} instead of {possible}")
 
     def others_take(self, *, all_of_it: bool = False) -> None:
-        """Another consumer gets the next message; or all that is left, and no more."""
+        """Have another consumer receive the next message. With `drain`, it must receive exactly the remaining messages."""
         with self.application.another(None if all_of_it else self._selector) as receive:
             while (due := self.model.due) is not None:
                 self.provider.wait_until(due)
@@ -110,7 +116,7 @@ class Stage:
             surplus = receive(0)
             assert surplus is None, f"{self}: then {surplus} is left over"
 
-    # -- what the application does with the message it has ------------------------------------------------------------
+    # -- operations on the current message -------------------------------------------------------------------------------
 
     def acknowledge(self) -> None:
         """Acknowledge, or commit."""
@@ -118,41 +124,41 @@ class Stage:
         self.model.acknowledge()
 
     def finish(self) -> None:
-        """Go on: a listener returns."""
+        """Finish processing the current message, so that a listener returns."""
         self.application.finish()
         self.model.finish()
 
     def recover(self) -> None:
         """Recover, or roll back."""
         self.tell("recover")
-        self.model.recover()  # first, for the delay begins before the call returns
+        self.model.recover()  # The model goes first, because the delay begins before the real call returns.
         self.application.recover()
 
     def fail(self) -> None:
-        """Raise."""
+        """Have the application raise an exception."""
         self.tell("raise")
         self.model.fail()
         self.application.fail()
 
     def close(self) -> None:
-        """Close the consumer, and go on with another session."""
+        """Close the consumer, and continue with a new session."""
         self.tell("close")
         self.application.close()
         self.finish()
         self.model.close()
 
     def stop_and_start(self) -> None:
-        """The connection; it changes nothing."""
+        """Stop and restart the connection, which must not affect deliveries."""
         self.tell("stop")
         self.application.stop_and_start()
 
     def idle(self) -> None:
-        """Take nothing for so long that what is kept goes back, and another consumer can have it."""
+        """Stay idle until the kept messages are released to other consumers."""
         self.tell("idle")
         self.application.idle()
 
     def leave(self) -> None:
-        """The application ends for good: others find what the model says, and so does the error destination."""
+        """End the application, and check the remaining messages and the dead letters against the model."""
         self.tell("end")
         self.application.end()
         self.model.leave()

@@ -1,7 +1,7 @@
-"""The story of every case.
+"""The scenario that every case runs.
 
-Five messages are sent, a to e. The application acknowledges a, leaves b for later, and while it has c in hand the event of the case
-happens. After that it acknowledges whatever comes, until nothing comes any more. Then it closes, and what is left is looked at.
+Five messages are sent, a to e. The application acknowledges a and leaves b unacknowledged. The event of the case happens while it
+processes c. It then acknowledges every message until no more arrive. Finally it closes, and the remaining messages are checked.
 """
 
 from __future__ import annotations
@@ -14,17 +14,17 @@ from tests.scenarios.semantics.stage import Stage
 from tests.scenarios.semantics.table import Case, Event, Feature, Place, Way
 
 SHORT, LONG = 10.0, 150.0
-"""Seconds: of a delay; and of a life that ends in the application's hands."""
+"""Seconds. SHORT is a delay, and LONG is a time to live that ends while the application processes the message."""
 SPECIAL: dict[Feature, dict[str, dict[str, Any]]] = {
     Feature.EXPIRY: {"b": {"time_to_live": SHORT / 2}, "c": {"time_to_live": LONG}},
     Feature.DELAY: {"b": {"delay": SHORT}},
     Feature.SELECTOR: {"b": {"selected": False}},
 }
-"""What is special about which message."""
+"""The send options for each feature, by message text."""
 
 
 def play(case: Case, provider: Provider) -> None:
-    """Live through one case. An AssertionError says what went well, and which step went otherwise than the rules say."""
+    """Run one case. An AssertionError lists the steps that succeeded and the step that broke the rules."""
     stage = Stage(
         case,
         provider,
@@ -49,7 +49,7 @@ def play(case: Case, provider: Provider) -> None:
         stage.nothing_comes()
         if case.place is Place.QUEUE and case.way is Way.RECEIVE:
             stage.send("f")
-            stage.others_take()  # a receive that found nothing has left no demand behind (RA-13)
+            stage.others_take()  # An empty receive must leave no outstanding demand (RA-13).
     except BaseException:
         stage.application.end()
         raise
@@ -57,18 +57,18 @@ def play(case: Case, provider: Provider) -> None:
 
 
 def _let_expire(stage: Stage, delivery: Delivery) -> None:
-    """While the application has a, b expires in the buffer; and c while the application has that."""
+    """Let b expire in the buffer while the application processes a, and let c expire while it is being processed."""
     if stage.case.feature is Feature.EXPIRY and delivery.count == 1:
         stage.provider.wait({"a": 4 * SHORT, "c": LONG}.get(delivery.text, 0.0))
 
 
 def _again(case: Case) -> bool:
-    """The event happens whenever c comes, until the redelivery limit ends that."""
+    """Return whether the event happens at every delivery of c, until the redelivery limit is reached."""
     return case.feature is Feature.LIMIT and case.place is not Place.BROWSER and not case.taken
 
 
 def _event(stage: Stage) -> None:
-    """What happens to the application, and what becomes of the message that it has in hand."""
+    """Perform the event of the case, and finish the current message."""
     match stage.case.event:
         case Event.STOP:
             stage.stop_and_start()

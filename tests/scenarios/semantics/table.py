@@ -1,8 +1,8 @@
-"""The table: which settings meet, and which cases are played of all that are possible.
+"""Defines the settings of the semantics tests, and selects the combinations to run. Read this file first.
 
-Begin here. A case is one value of each column below. `story.py` plays it, the same story for all: five messages are sent, an
-application takes them one after the other, and something happens to it at the third. `model.py` says what must come out, by
-docs/rules.md; `application.py` does the same with the public API on one of the `providers.py`, on each of the `faces.py`.
+A case has one value of each enum below. `scenario.py` runs the same scenario for every case: five messages are sent, an application
+receives them in turn, and an event happens at the third. `model.py` computes the expected result from docs/rules/. `application.py`
+performs the same steps through the public API, on a provider from `providers.py` and with an adapter from `api_adapters.py`.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ class Way(Enum):
 
 
 class Held(Enum):
-    """What the messages are for the client's buffer (docs/rules.md, "Kept and taken")."""
+    """Whether buffered messages are kept or taken (see the first table of docs/rules/read-ahead.md)."""
 
     KEPT = "kept"
     TAKEN = "taken"
 
 
 class Place(Enum):
-    """Where the messages are, and what looks at them."""
+    """The kind of destination and consumer."""
 
     QUEUE = "queue"
     TOPIC = "topic"
@@ -42,7 +42,7 @@ class Place(Enum):
 
 
 class Event(Enum):
-    """What happens while the application has the third message in hand."""
+    """The event that happens while the application processes the third message."""
 
     STOP = "stop"
     CLOSE = "close"
@@ -53,7 +53,7 @@ class Event(Enum):
 
 
 class Feature(Enum):
-    """What is special about the messages or their place."""
+    """The optional feature that the messages or their destination use."""
 
     PLAIN = "plain"
     EXPIRY = "expiry"
@@ -64,7 +64,7 @@ class Feature(Enum):
 
 
 class Window(Enum):
-    """How many messages the client may prefetch (IF-16); what is read ahead has a window of its own."""
+    """The number of messages that the client may prefetch (IF-16). Read ahead has a separate window."""
 
     MANY = "many"
     ONE = "one"
@@ -72,7 +72,7 @@ class Window(Enum):
 
 
 class Case(NamedTuple):
-    """One row of the table."""
+    """One combination of settings."""
 
     mode: Mode
     way: Way
@@ -87,8 +87,7 @@ class Case(NamedTuple):
 
     @property
     def taken(self) -> bool:
-        """The client's buffer really takes them: only what AUTO and DUPS_OK accept by themselves may be taken, and only where there
-        is a buffer (RA-3)."""
+        """Whether messages are really taken. That requires a buffer, and automatic acknowledgement in AUTO or DUPS_OK (RA-3)."""
         by_itself = self.mode in (Mode.AUTO, Mode.DUPS_OK) and self.place is not Place.BROWSER
         return self.held is Held.TAKEN and by_itself and self.window is not Window.NONE
 
@@ -101,12 +100,15 @@ NEEDS: dict[object, str] = {
     Feature.LIMIT: "administration",
     Feature.SELECTOR: "selector",
 }
-"""What a provider may not be able to do, in the words by which it is then refused."""
+"""The provider feature that each setting requires, named as in its UnsupportedFeatureError."""
 
 
 def needs(case: Case) -> set[str]:
-    """What the provider of a case has to be able to do. In a transacted session the redelivery delay is the provider's (IF-14); and
-    not every broker can limit the redeliveries of a topic's subscriptions."""
+    """Return the provider features that a case requires.
+
+    In a transacted session the provider implements the redelivery delay (IF-14). Not every broker can limit the redeliveries of a
+    topic subscription.
+    """
     needed = {NEEDS[value] for value in case if value in NEEDS}
     if case.feature is Feature.REDELIVERY_DELAY and case.mode is Mode.TRANSACTED:
         needed.add("redelivery_delay")
@@ -116,7 +118,10 @@ def needs(case: Case) -> set[str]:
 
 
 def possible(case: Case) -> bool:
-    """Whether the columns can meet: `recover` and `rollback` refuse each other's sessions, and a browser is only iterated."""
+    """Return whether the settings are compatible.
+
+    `rollback` requires a transacted session, `recover` requires a non-transacted session, and a browser can only be iterated.
+    """
     if (case.event is Event.ROLL_BACK) != (case.mode is Mode.TRANSACTED) and case.event in (Event.ROLL_BACK, Event.RECOVER):
         return False
     return case.place is not Place.BROWSER or (case.way is Way.ITERATE and case.window is Window.MANY)
@@ -124,9 +129,9 @@ def possible(case: Case) -> bool:
 
 EVERY = [case for case in map(Case._make, product(Mode, Way, Held, Place, Event, Feature, Window)) if possible(case)]
 PAIRS = covering(EVERY)
-"""Every two values that can meet do: for real brokers."""
+"""Cases that cover every compatible pair of values, for real brokers."""
 TRIPLES = covering(EVERY, strength=3)
-"""Every three: for the embedded broker."""
+"""Cases that cover every compatible triple of values, for the embedded broker."""
 AWAITED = [case for case in EVERY if case.way is not Way.LISTEN]
-"""The cases of the asyncio face, which has no listeners."""
+"""The cases for the asyncio API, which has no listeners."""
 AWAITED_PAIRS = covering(AWAITED)

@@ -1,4 +1,4 @@
-"""The table on real brokers: every two settings meet on each, and what one cannot do is refused by name."""
+"""Runs every pair of settings on each real broker. An unsupported feature must raise an error that names it."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.scenarios.semantics.providers import BROKERS, Broker, Row
 from tests.scenarios.semantics.story import play
 from tests.scenarios.semantics.table import AWAITED_PAIRS, PAIRS, Case, needs
 
-pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test of a broker may have to fetch it
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # a broker's first test may download it
 
 
 @pytest.fixture(scope="module", params=BROKERS)

@@ -1,4 +1,4 @@
-"""The generator leaves no combination out."""
+"""Tests that `covering` includes every combination of values."""
 
 from __future__ import annotations
 

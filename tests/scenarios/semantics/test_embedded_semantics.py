@@ -1,4 +1,4 @@
-"""The table on the embedded broker: every three settings meet in memory, every two with a store."""
+"""Runs the scenario on the embedded broker: every triple of settings in memory, and every pair with a store."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A random walk over the calls of the table: in whatever order they come, the model says what comes out."""
+"""Runs application operations in random order, and checks every result against the model."""
 
 from __future__ import annotations
 
@@ -21,20 +21,21 @@ CASES = [
     for case in EVERY
     if (case.held, case.event, case.feature) == (Held.KEPT, Event.STOP, Feature.PLAIN)
     and case.place in (Place.QUEUE, Place.DURABLE)
-    and not (case.way is Way.LISTEN and case.window is Window.NONE)  # RA-13: one that was idle for long may miss a message for ever
+    # RA-13: a listener that was idle for long may never receive a message.
+    and not (case.way is Way.LISTEN and case.window is Window.NONE)
 ]
-"""How an application consumes; what happens to it is drawn at each step."""
+"""The consumer configurations. Events are drawn at each step instead of coming from the case."""
 SECONDS = st.sampled_from([5.0, 20.0, 60.0])
 
 
 class Walk(RuleBasedStateMachine):
-    """An application that does anything at any time. A step fails where it goes otherwise than the model says."""
+    """An application that performs random operations. A step fails if its result differs from the model."""
 
     provider: Provider
     cases: list[Case]
     stage: Stage | None = None
     busy = False
-    """The application has a message in hand."""
+    """Whether the application is processing a message."""
 
     @initialize(case=st.runner().flatmap(lambda self: st.sampled_from(self.cases)), delay=st.sampled_from([0.0, 20.0]))
     def begin(self, case: Case, delay: float) -> None:
@@ -47,12 +48,12 @@ class Walk(RuleBasedStateMachine):
 
     @property
     def due(self) -> bool:
-        """A message can be had now, or when time has passed."""
+        """Whether the application can receive a message, now or after time has passed."""
         return not self.busy and self.at().model.due is not None
 
     @invariant()
     def a_listener_waits_for_nobody(self) -> None:
-        """It has the next message as soon as there is one."""
+        """Receive the next message as soon as it is available, as a listener does."""
         if self.stage is not None and self.stage.case.way is Way.LISTEN and self.due and self.stage.model.possible():
             self.take()
 
@@ -62,7 +63,7 @@ class Walk(RuleBasedStateMachine):
         if not self.provider.stands_still and self.at().case.way is Way.LISTEN:
             self.provider.wait(delay)  # in real time, the listener would otherwise get it during an arbitrary later step
 
-    @precondition(lambda self: self.provider.stands_still)  # elsewhere nobody knows to the millisecond when a message expires
+    @precondition(lambda self: self.provider.stands_still)  # A real broker's expiry time cannot be predicted to the millisecond.
     @rule(time_to_live=SECONDS, delay=st.just(0.0) | SECONDS)
     def send_for_a_while(self, time_to_live: float, delay: float) -> None:
         self.at().send(next(self.texts), time_to_live=time_to_live, delay=delay)
@@ -88,7 +89,7 @@ class Walk(RuleBasedStateMachine):
         what(self.at())
 
     def teardown(self) -> None:
-        """What is left is looked at, unless a step has failed."""
+        """Check the remaining messages, unless a step has failed."""
         if self.stage is None:
             return
         if sys.exc_info()[0] is not None:
@@ -102,7 +103,7 @@ class Walk(RuleBasedStateMachine):
 
 
 def walk(provider: Provider, *, examples: int, cases: list[Case] = CASES) -> None:
-    """Some of them with one provider."""
+    """Run `examples` random walks on one provider."""
     machine = type("WalkHere", (Walk,), {"provider": provider, "cases": cases})
     run_state_machine_as_test(machine, settings=settings(max_examples=examples, stateful_step_count=20))
 

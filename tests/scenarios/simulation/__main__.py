@@ -1,4 +1,4 @@
-"""Plays schedules of the simulation: `python -m tests.scenarios.simulation --help`, or `make simulate`."""
+"""Runs schedules of the simulation. See `python -m tests.scenarios.simulation --help` or `make simulate`."""
 
 from __future__ import annotations
 
@@ -68,10 +68,10 @@ def report_unraisable(unraisable) -> None:
 def main() -> int:
     arguments = parse_arguments()
     logging.disable()
-    warnings.filterwarnings("ignore", "coroutine .* was never awaited")  # of a worker that was killed
+    warnings.filterwarnings("ignore", "coroutine .* was never awaited")  # killed workers leave such coroutines
     sys.unraisablehook = report_unraisable
     gc.freeze()
-    gc.set_threshold(50_000, 2, 2)  # what a schedule makes lives until its end, so looking earlier finds nothing
+    gc.set_threshold(50_000, 2, 2)  # A schedule's objects live until it ends, so earlier collections would free nothing.
     if planted := PLANTED.get(arguments.plant):
         planted.plant()
     played, failed, began = 0, 0, time.monotonic()

@@ -1,4 +1,4 @@
-"""The simulated application: a trigger with drawn settings, its resolver and monitor, and the orders that it is to book."""
+"""The simulated application: a trigger with random settings, its resolver and monitor, and the orders that it processes."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Application:
         return Status.IN_DOUBT if world.chance(0.3) else self.decide(order)
 
     def decide(self, order: Order) -> Status:
-        """Look into the application's books, which do not say whether an order's messages have arrived."""
+        """Decide an In Doubt order from the application's records, which do not show whether its outgoing messages arrived."""
         has_transaction = self.drawn.parameter == "transaction"
         booked = not self.outputs and any(run.committed if has_transaction else run.outcome == "returned" for run in order.runs)
         order.permits += not booked

@@ -1,6 +1,6 @@
-"""The real embedded broker at the other end of a simulated link, as a backend. Source: transport/contract.py.
+"""A backend that connects to the real embedded broker through a simulated network link.
 
-Like the brokers on a network, it counts all that it had sent over a link that is lost as delivered.
+Like a networked broker, it counts every message that it sent over a lost link as delivered.
 """
 
 from __future__ import annotations
@@ -38,11 +38,14 @@ from tests.support.embedded import invariants
 
 
 class BrokerClock(SystemClock):
-    """By `SystemClock` itself the broker would wait on file descriptors, which no scheduler sees."""
+    """A distinct clock type. With `SystemClock` itself, the broker would wait on file descriptors, which bypass the scheduler."""
 
 
 class SimulatedBroker(contract.Backend):
-    """`capabilities` are those that differ from the embedded broker's. All but `connect` is for threads of the servers."""
+    """The simulated backend. `capabilities` overrides the embedded broker's capabilities.
+
+    Workers call only `connect`. Call the other methods from threads of the server process.
+    """
 
     def __init__(self, world: World, capabilities: dict[str, Any], redelivery_limit: int) -> None:
         self.away_until = 0.0
@@ -51,7 +54,7 @@ class SimulatedBroker(contract.Backend):
         self.deliveries: Counter[str] = Counter()
         """The highest delivery count of each order."""
         self.full_until = 0.0
-        """Until then, a queue takes only the first message of each batch that a worker sends."""
+        """The time until which a queue accepts only the first message of each batch that a worker sends."""
         self._world = world
         self._broker = Broker("broker", QueueSettings(redelivery_limit=redelivery_limit), BrokerClock())
         own = self._accept()
@@ -172,7 +175,7 @@ class SimulatedSender(contract.Sender):
 
 
 class SimulatedReceiver(contract.Receiver):
-    """The worker's receiver, and the sink of the broker's. The tag of an arrival is the broker's own arrival."""
+    """The worker's receiver, which is also the sink of the broker's receiver. Each arrival's tag is the broker-side arrival."""
 
     def __init__(
         self, broker: SimulatedBroker, link: Link, session: contract.TransportSession, spec: ReceiverSpec, sink: Sink

@@ -1,4 +1,4 @@
-"""All that is there in one schedule: a broker, a history, one or two hosts with a worker each, a sender and an operator."""
+"""The components of one schedule: a broker, a history, one or two hosts with a worker each, a sender and an operator."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from tests.scenarios.simulation.world import World
 
 
 class Deployment:
-    """Made and used on threads of the servers."""
+    """The simulated system. Create and use it only on threads of the server process."""
 
     def __init__(self, world: World) -> None:
         capabilities = {
@@ -39,9 +39,9 @@ class Deployment:
         register(SCHEME, self.broker)
         self.dead_letter_queues = list(dict.fromkeys((application.dead_letters, DEAD_LETTERS)))
         for queue in (ORDERS, PAYMENTS, *OUTPUTS, *self.dead_letter_queues):
-            self.broker.waiting(queue)  # the first use makes a queue
+            self.broker.waiting(queue)  # the first use creates the queue
         for queue in self.dead_letter_queues:
-            self.broker.administration.pause_consumption(queue)  # or nothing could be moved from there
+            self.broker.administration.pause_consumption(queue)  # moving messages requires a paused queue
         self.hosts = [
             Host(name, world, application, self.broker, SimulatedHistory(world, self.history))
             for name in world.draw("hosts", "A", "AB")
@@ -67,7 +67,7 @@ class Deployment:
             self.broker.send(source, messages)
 
     def _content(self, order: Order, source: Destination) -> PlainContent:
-        """With `id_from`, only the business key identifies a repeated order."""
+        """Build the message for an order. With `id_from`, only the business key identifies a repeated order."""
         uuid = f"{order.name} {source.name}" if self.application.drawn.gathers else order.name
         properties = {"order": order.name, "source": source.name, "customer": order.customer, "JMSXGroupID": order.customer}
         message = Message(order.name, properties=properties if self.application.drawn.id_from else {**properties, "uuid": uuid})
@@ -75,7 +75,7 @@ class Deployment:
         return build_content(message, destination=source, message_id=self._ids.next(), now=now, persistent=order.persistent)
 
     def decide_parked(self) -> None:
-        """The operator decides about all that is In Doubt (TR-34)."""
+        """Resolve every parked In Doubt message, as an operator would (TR-34)."""
         for parked in self.history.store.in_doubt():
             if parked.reason == "send_in_doubt" and (stored := outgoing_of(parked)) is not None and self.world.chance(0.7):
                 self.world.note("has the messages of", parked.id, "sent again")
@@ -87,7 +87,7 @@ class Deployment:
                 self.history.store.decide(TRIGGER, parked.id, status, "operator", source=parked.source)
 
     def put_back_dead_letters(self) -> None:
-        """The operator moves the dead letters back, and answers for those that say that they are In Doubt (TR-70)."""
+        """Requeue the dead letters, as an operator would. Requeueing an In Doubt letter permits one more run (TR-70)."""
         if self.application.drawn.source == "topic":
             return
         for queue in self.dead_letter_queues:
@@ -96,11 +96,11 @@ class Deployment:
                 order.sent += 1
                 order.permits += properties.get(REASON, "").startswith("in_doubt")
                 self.world.note("puts back", order.name)
-                with suppress(IllegalStateError):  # the queue refuses sends just now, and moves too
+                with suppress(IllegalStateError):  # a queue that refuses sends also refuses moves
                     self.broker.administration.move(queue, Queue(properties["source"]), message_ids=[letter.message_id])
 
     def unfinished(self) -> list[str]:
-        """What the workers have yet to do."""
+        """Describe the work that the workers have not finished."""
         left = [f"{host.process.name} is busy" for host in self.hosts if host.busy]
         left = left or self.broker.unconsumed(ignored=(*OUTPUTS, *self.dead_letter_queues))
         left = left or [f"the outbox has {one}" for one in self.history.store.outbox.backlog(TRIGGER)]

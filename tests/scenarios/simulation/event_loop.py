@@ -1,4 +1,4 @@
-"""asyncio under the scheduler: its own event loop with a simulated wait in place of the selector, and an executor of one thread."""
+"""Runs asyncio under the scheduler, with an event loop whose selector is simulated and a single-threaded executor."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from tests.scenarios.simulation.scheduler import Scheduler, SimpleQueue, Thread
 
 
 class EventLoop(asyncio.BaseEventLoop):
-    """Has timers and can be woken by other threads; has no sockets."""
+    """An event loop that supports timers and wakeups from other threads, but no sockets."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         super().__init__()
@@ -31,7 +31,7 @@ class EventLoop(asyncio.BaseEventLoop):
             self._wake_ups.get(timeout)
 
     def close(self) -> None:
-        """End the tasks that are left, which the garbage collector would do in the middle of another schedule."""
+        """Close the remaining tasks. Otherwise the garbage collector would close them during another schedule."""
         for task in asyncio.all_tasks(self):
             with suppress(BaseException):
                 task.get_coro().close()
@@ -41,11 +41,11 @@ class EventLoop(asyncio.BaseEventLoop):
         self._wake_ups.put(None)
 
     def _process_events(self, events: None) -> None:
-        """There are none."""
+        """Do nothing, because this loop has no I/O events."""
 
 
 class Executor:
-    """Stands for a `ThreadPoolExecutor` of one thread."""
+    """A substitute for a `ThreadPoolExecutor` with one thread."""
 
     def __init__(self, scheduler: Scheduler, max_workers: int, thread_name_prefix: str) -> None:
         assert max_workers == 1

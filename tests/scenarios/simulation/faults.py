@@ -1,7 +1,7 @@
-"""What can go wrong, a function each, and when it does.
+"""The faults, one function each, and the injector that decides when they happen.
 
-Each schedule has only a few kinds of faults (swarm testing), for in a mix of all of them the violent ones hide the subtle ones. A
-fault is called on whatever thread has reached the point where it strikes, so it only sets things going and never waits.
+Each schedule uses only a few kinds of faults (swarm testing), because severe faults would otherwise hide subtle faults. A fault
+function runs on the thread that reached the fault point, so it must only start actions and never wait.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from tests.scenarios.simulation.host import Host
 from tests.scenarios.simulation.scheduler import Process
 
 DURATIONS = (0.01, 0.01, 1.0, 1.0, 3.0, 8.0, 40.0, 100.0)
-"""Seconds that a fault lasts: less and more than a drain, a lease, a request and the recording of a completion may take."""
+"""Fault durations in seconds. They lie below and above the time limits of drains, leases, requests and completion writes."""
 POINTS = ("delivery", "claim", "resolver", "handler", "send", "commit", "complete", "release", "park", "settle", "drain", "open")
 
 
@@ -22,7 +22,7 @@ def kill(deployment: Deployment, host: Host, seconds: float) -> None:
 
 
 def freeze(deployment: Deployment, host: Host, seconds: float) -> None:
-    """As SIGSTOP or a machine that swaps: leases run out under a worker that lives."""
+    """Pause the process, as SIGSTOP or swapping would, so that a live worker's leases expire."""
     host.process.frozen_until = deployment.world.scheduler.now + seconds
 
 
@@ -43,13 +43,16 @@ def suspend(deployment: Deployment, host: Host, seconds: float) -> None:
 
 
 def cut_link(deployment: Deployment, host: Host, seconds: float) -> None:
-    """One end may notice long before the other: then a message is delivered again while its first worker still commits it."""
+    """Cut the connection.
+
+    One end may notice much later, so a message can be redelivered while its first worker still commits it.
+    """
     if host.link is not None:
         host.link.cut(*deployment.world.random.choice(((0, 0), (seconds, 0), (0, seconds))))
 
 
 def stall_link(deployment: Deployment, host: Host, seconds: float) -> None:
-    """Requests, or their confirmations, come late."""
+    """Delay either the requests or their responses."""
     if host.link is not None:
         deployment.world.random.choice((host.link.up, host.link.down)).stalled_until = deployment.world.scheduler.now + seconds
 
@@ -68,7 +71,7 @@ def refuse_sends(deployment: Deployment, host: Host, seconds: float) -> None:
 
 
 def fill_queue(deployment: Deployment, host: Host, seconds: float) -> None:
-    """A batch of messages is confirmed only in part."""
+    """Make the broker accept only part of each batch of messages."""
     deployment.broker.full_until = deployment.world.scheduler.now + seconds
 
 
@@ -79,7 +82,7 @@ def recall(deployment: Deployment, host: Host, seconds: float) -> None:
 
 
 def lose_history(deployment: Deployment, host: Host, seconds: float) -> None:
-    """Where this strikes when a command is done, its reply is lost."""
+    """Make the history unreachable. If a command has just been executed, its reply is lost."""
     host.history.away_until = deployment.world.scheduler.now + seconds
 
 
@@ -92,13 +95,13 @@ def overtake_request(deployment: Deployment, host: Host, seconds: float) -> None
 
 
 def wipe_history(deployment: Deployment, host: Host, seconds: float) -> None:
-    """A database that also holds the handler's work would lose both together."""
+    """Erase the history, unless it shares a database with the handler's data, because both would then be lost together."""
     if deployment.application.drawn.parameter != "transaction":
         deployment.history.requests.write(deployment.history.forget)
 
 
 def send_again(deployment: Deployment, host: Host, seconds: float) -> None:
-    """The sender repeats an order that has just run, or still does."""
+    """Send a duplicate of the order that ran most recently or is still running."""
     orders = [run.order for run in deployment.application.runs[-1:]]
     deployment.world.after(0, lambda: deployment.send(orders))
 
@@ -111,7 +114,7 @@ FAULTS = (
 
 
 class Nemesis:
-    """Lets faults strike: often at a few points of a message's way, and seldom anywhere else."""
+    """Injects faults, often at three randomly chosen fault points and rarely at the other points."""
 
     def __init__(self, deployment: Deployment) -> None:
         draw, random = deployment.world.draw, deployment.world.random
@@ -129,4 +132,4 @@ class Nemesis:
         world.note("FAULT", fault.__name__, worker.name, f"({seconds:g} s)")
         deployment.faults[fault.__name__] += 1
         fault(deployment, next(host for host in deployment.hosts if host.process is worker), seconds)
-        world.scheduler.sleep(0)  # a thread that was killed or frozen stays here
+        world.scheduler.sleep(0)  # a killed or frozen thread stops here

@@ -87,7 +87,7 @@ class Handler:
         return 0 if self._world.calm else self._world.random.choice(self._durations)
 
     def _outgoing(self, runs: list[Run]) -> Iterator[tuple[Queue, Message]]:
-        """Yield one message again and again, because each send must copy it."""
+        """Yield the outgoing messages. The same object is reused, to check that each send copies it."""
         message = Message("")
         for run in runs:
             for number in range(self._drawn.sends):
@@ -98,7 +98,7 @@ class Handler:
 
     @contextmanager
     def _running(self, given: SimpleNamespace) -> Iterator[Call]:
-        """Record the runs of one call around the block that waits, and decide how they end."""
+        """Record the runs of one handler call around the `with` block, and decide their outcome."""
         world, worker = self._world, self._world.scheduler.current.process
         deliveries = _listed(getattr(given, "delivery", []))
         messages = getattr(given, "members", [])[:1] or [one.message for one in deliveries] or _listed(given.message)
@@ -124,7 +124,7 @@ class Handler:
             if self._may_have_timed_out(call.runs[0]):
                 call.fail()
             raise
-        except JmsClientError:  # of the session
+        except JmsClientError:  # raised by the session
             call.fail()
             raise
         finally:
@@ -136,7 +136,7 @@ class Handler:
         for count, (queue, message) in enumerate(self._outgoing([run])):
             try:
                 delivery.send(queue, message)
-            except (TransientError, ValueError):  # of send middleware; Django would log it
+            except (TransientError, ValueError):  # raised by send middleware, and Django would only log it
                 run.sent_before_error = count
                 return
 
@@ -148,7 +148,7 @@ class Handler:
         return run
 
     def _may_have_timed_out(self, run: Run) -> bool:
-        """The timer starts before the handler, and the process may have been frozen in between."""
+        """Return whether the run may have timed out. The timer starts before the handler, and the process may freeze in between."""
         timeout, began = self._drawn.timeout, run.began - 0.2
         return timeout is not None and (self._world.scheduler.now - began >= timeout or run.worker.frozen_until > began)
 

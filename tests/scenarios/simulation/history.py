@@ -1,6 +1,6 @@
-"""A history on a server, as Redis is one: it may be out of reach, answer too late, and forget (TR-39, TR-49, TR-53).
+"""A simulated history server. Like Redis, it can be unreachable, respond late or lose its data (TR-39, TR-49, TR-53).
 
-The entries are those of the real memory history.
+The real memory history stores the entries.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ class ConstraintError(Exception):
 
 
 class HistoryServer:
-    """Carries out one request after the other. Those that wait while it stalls take effect after their askers have given up."""
+    """Executes requests in order. Requests that queue up during a stall take effect after their clients have timed out."""
 
     def __init__(self, world: World) -> None:
         self.requests = Pipe(world, world.servers, "history")
@@ -49,13 +49,13 @@ class HistoryServer:
 
     @property
     def decided(self) -> list[str]:
-        """The stored copies that a worker has yet to finish. An incomplete set is not among them."""
+        """The ids of the stored copies that a worker still has to finish, excluding incomplete join sets."""
         undecided = {(one.source, one.id) for one in self.store.in_doubt()}
         copies = [one for one in self.store._parked_records(None) if one.stored.decision != "join"]
         return [one.copy.id for one in copies if (one.copy.source, one.copy.id) not in undecided]
 
     def forget(self) -> None:
-        """Lose all entries, and be cautious from now on."""
+        """Lose all entries, and mark all later claim replies as cautious."""
         records = [record for queue in self.store.outbox._queues.values() for record in queue.waiting.values()]
         self.forgotten |= {order_in(decode(record.envelope).body()) for record in records}
         self.forgotten |= {order_in(one.copy.id) for one in self.store._parked_records(None)}
@@ -73,7 +73,7 @@ class HistoryServer:
         return reply
 
     def _claim(self, command: Claim) -> Reply:
-        """The Redis history can be cautious and brief, which the one in memory never is."""
+        """Execute a claim, adding the cautious and short replies that the Redis history has and the memory history lacks."""
         if self.losses and not command.undeterred and self.store.lookup(command.trigger, command.id, source=command.source) is None:
             return Reply(done=False, cautious=True)
         (reply,) = self.store.exchange([command])
@@ -83,7 +83,7 @@ class HistoryServer:
 
 
 class SimulatedHistory(DocumentHistory):
-    """The connection of one worker's host to the server. Until `away_until` requests and replies are lost."""
+    """One host's connection to the history server. Requests and replies are lost until `unavailable_until`."""
 
     durable = True
     transactional = True
@@ -91,7 +91,7 @@ class SimulatedHistory(DocumentHistory):
     def __init__(self, world: World, server: HistoryServer) -> None:
         self.away_until = 0.0
         self.detour = 0.0
-        """Seconds that the next request is under way. Its asker gives up meanwhile, and those on a new connection overtake it."""
+        """The delay of the next request in seconds. Its client times out, and requests on a new connection overtake it."""
         self._world = world
         self._server = server
         self._losses = 0
@@ -111,7 +111,10 @@ class SimulatedHistory(DocumentHistory):
 
     @contextmanager
     def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
-        """The connection is a list, to which the handler adds its call. A deferred constraint may fail the commit."""
+        """Simulate a database transaction. A deferred constraint may fail the commit.
+
+        The connection is a list, to which the handler appends its call.
+        """
         world, worker, calls = self._world, self._world.scheduler.current.process, []
 
         def commit() -> bool:
@@ -153,7 +156,7 @@ class SimulatedHistory(DocumentHistory):
         return self._losses
 
     def close(self) -> None:
-        """There is no connection to close."""
+        """Do nothing, because there is no real connection."""
 
     def _ask_outbox(self, name: str, *arguments: Any) -> Any:
         if name in ("take", "settle"):
@@ -161,7 +164,10 @@ class SimulatedHistory(DocumentHistory):
         return self._ask(lambda: getattr(self._server.store.outbox, name)(*arguments))
 
     def _ask(self, call: Callable[[], Any], *, locks_entry: bool = False) -> Any:
-        """A commit holds the lock on its entry, so no later request can overtake it."""
+        """Run `call` on the server and wait for its result.
+
+        A commit sets `locks_entry`. It holds the lock on its entry, so no later request can overtake it.
+        """
         scheduler = self._world.scheduler
         answer = SimpleQueue(scheduler)
 

@@ -1,4 +1,4 @@
-"""A machine with a supervisor: it keeps one real Worker running, and starts another process when that is killed or stopped."""
+"""A simulated machine with a supervisor. It runs one real Worker, and starts a new process after a kill or a restart."""
 
 from __future__ import annotations
 
@@ -59,12 +59,12 @@ class Host:
         return bool(self.commands_left or self.trigger.active_messages or self.trigger.calls)
 
     def command(self, call: Callable[[], object]) -> None:
-        """Have the worker's main thread make a call, after those that it was given before."""
+        """Queue a call for the worker's main thread."""
         self.commands_left += 1
         self._commands.put(call)
 
     def kill(self) -> None:
-        """No `finally` block runs. The broker may take some seconds to notice."""
+        """Kill the process without running `finally` blocks, and start another. The broker may take some seconds to notice."""
         link, self.process.dead = self.link, True
         self._start(after=self._world.random.choice((0.0, 1.0)))
         if link is not None:
@@ -76,7 +76,7 @@ class Host:
         self._halt("stop", grace, lambda: self.reports.append(self._worker.stop(grace)))
 
     def restart(self, grace: float) -> None:
-        """The program may go on for a while after its worker has stopped."""
+        """Stop the worker and replace its process. The old process may keep running for a while after the stop."""
         self.stop(grace)
         self._world.scheduler.sleep(self._world.random.choice((0.0, 15.0)))
         self.kill()
@@ -97,13 +97,13 @@ class Host:
     # -- the process ------------------------------------------------------------------------------------------------
 
     def _start(self, after: float) -> None:
-        """Each process has clocks of its own, and its wall clock is up to twenty minutes wrong (TR-43)."""
+        """Start a process with its own clocks. Its wall clock is off by up to twenty minutes (TR-43)."""
         world = self._world
         self._starts += 1
         self.process = Process(f"{self.name}:{self._starts}", monotonic_ahead=world.random.uniform(10, 1e5))
         self.process.wall_ahead += world.random.uniform(-1200, 1200)
         self.process.frozen_until = world.scheduler.now + after
-        self.commands_left = 1  # its start
+        self.commands_left = 1  # starting counts as a command
         self._commands = SimpleQueue(world.scheduler)
         self._worker: Worker | None = None
         world.scheduler.spawn(self.process, "main", self._main)

@@ -1,4 +1,4 @@
-"""What has to be true at the end of every schedule. Each invariant yields a sentence for each breach of it."""
+"""The invariants that must hold at the end of every schedule. Each yields a description of every violation."""
 
 from __future__ import annotations
 
@@ -15,10 +15,10 @@ from tests.scenarios.simulation.middleware import STAMP
 from tests.scenarios.simulation.orders import Order, Run
 
 HARMLESS = {"set_clock", "suspend", "recall", "send_again"}
-"""Faults that cut off no run and lose no answer."""
+"""Faults that interrupt no run and lose no response."""
 REFUSING = {"refuse_sends", "fill_queue"}
 DELAYING = {"freeze", "cut_link", "stall_link", "lose_broker", "lose_history", "stall_history", "overtake_request"}
-"""Faults that have a worker wait for its time limits."""
+"""Faults that make a worker wait until a timeout."""
 EXPIRING = {"freeze", "lose_history", "stall_history", "overtake_request"}
 """Faults that can end the lease of a live worker."""
 CLOSING = {"kill", "restart", "disable", "cut_link", "lose_broker", "stall_link", "freeze"}
@@ -26,7 +26,7 @@ CLOSING = {"kill", "restart", "disable", "cut_link", "lose_broker", "stall_link"
 
 
 class Findings:
-    """What an auditor finds at the broker and in the history when the workers have stopped."""
+    """The final state of the broker and the history, after the workers have stopped."""
 
     def __init__(self, deployment: Deployment) -> None:
         self.deployment = deployment
@@ -35,7 +35,7 @@ class Findings:
         self.orders = application.orders.values()
         self.faults = set(deployment.faults)
         self.outputs = [deployment.broker.waiting(queue) for queue in application.outputs]
-        """The messages in each output queue. Of an outbox's copies only the first counts, as for a downstream trigger."""
+        """The messages in each output queue. With an outbox, duplicates are removed, as a downstream trigger would remove them."""
         accepts_duplicates = self.drawn.in_doubt == "run" or self.drawn.abandoned == "retry"
         self.may_send_again = accepts_duplicates and not self.drawn.transacted and bool(self.faults & CLOSING)
         """Whether a send that the broker has not confirmed may have been repeated."""
@@ -44,7 +44,7 @@ class Findings:
             copies, self.outputs = self.outputs, [_first_copies(messages) for messages in self.outputs]
             self.repeated = sum(map(len, copies)) - sum(map(len, self.outputs))
         self.arrived: dict[str, Counter[tuple[int, int]]] = defaultdict(Counter)
-        """By run, how often each of its messages has arrived."""
+        """The number of times that each message arrived, by run name."""
         for queue, messages in enumerate(self.outputs):
             for message in messages:
                 self.arrived[message.body()][queue, message.properties()[NUMBER]] += 1
@@ -59,7 +59,7 @@ class Findings:
         return run.outcome == "returned" and self.has_sent_all(run) and (run.committed or self.drawn.parameter != "transaction")
 
     def effective(self, order: Order) -> list[str]:
-        """Return the runs that have left something behind. Without a transaction any may have, unless it failed."""
+        """Return the names of the runs that took effect. Without a transaction, every run that did not fail counts."""
         if self.drawn.transacted:
             return [run.name for run in order.runs if self.arrived[run.name]]
         if self.drawn.parameter == "transaction":
@@ -67,22 +67,25 @@ class Findings:
         return [run.name for run in order.runs if run.outcome != "failed"]
 
     def is_checked(self, order: Order) -> bool:
-        """Return whether the history sees the order."""
+        """Return whether the order is checked against the history."""
         return self.drawn.history and (order.persistent or self.drawn.non_persistent == "check")
 
     def copies(self, order: Order) -> int:
-        """Return how many messages have brought the order to the workers."""
+        """Return the number of copies of the order that were sent to the workers."""
         return order.sent * (len(self.deployment.hosts) if self.drawn.source == "topic" else 1)
 
     def outlasted(self, order: Order, seconds: float | None) -> bool:
         return seconds is not None and any(run.ended - run.began > seconds - 0.2 for run in order.runs)
 
     def refusal_fails_transaction(self) -> bool:
-        """A full queue fails a transaction. A paused one does so only by raising in a handler that sends through its session."""
+        """Return whether a refused send may have failed a transaction.
+
+        A full queue always fails it. A paused queue fails it only by raising in a handler that sends through its session.
+        """
         return self.drawn.transacted and bool(self.faults & (REFUSING if self.drawn.parameter == "session" else {"fill_queue"}))
 
     def may_be_doubted(self, order: Order) -> bool:
-        """Return whether anything has happened that can make the order In Doubt. TR-35, TR-43, TR-46."""
+        """Return whether anything happened that can make the order In Doubt (TR-35, TR-43, TR-46)."""
         drawn = self.drawn
         rolled_back_with_another = drawn.transacted and any(one.oversized for run in order.runs for one in run.call)
         return (
@@ -97,7 +100,7 @@ class Findings:
         )
 
     def may_be_dropped(self, order: Order) -> bool:
-        """Return whether a setting gives the order up on purpose."""
+        """Return whether a setting allows the order to be dropped."""
         drawn, closed = self.drawn, bool(self.faults & CLOSING)
         released = order.has_failed and (drawn.on_error == "redeliver" or drawn.on_retry_failure == "suspend")
         return (
@@ -128,7 +131,7 @@ def _first_copies(messages: list) -> list:
 
 
 def nothing_is_lost(found: Findings) -> Iterator[str]:
-    """TR-34, TR-37, TR-45. What was parked in a history that lost everything is beyond help."""
+    """Check that every order is done, parked or dead-lettered (TR-34, TR-37, TR-45). Orders in an erased history are exempt."""
     history = found.deployment.history
     put_aside = history.parked | history.forgotten | {name for name, _ in found.dead_letters}
     for order in found.orders:
@@ -137,7 +140,10 @@ def nothing_is_lost(found: Findings) -> Iterator[str]:
 
 
 def nothing_runs_twice_unseen(found: Findings) -> Iterator[str]:
-    """TR-36 to TR-39. A history that has forgotten cannot know a sender's second copy, or an XOR join's other member (TR-53)."""
+    """Check that no order takes effect twice without permission (TR-36 to TR-39).
+
+    An erased history cannot recognise a sender's second copy or the other member of an XOR join (TR-53).
+    """
     for order in found.orders:
         several = found.copies(order) > 1 or found.drawn.source == "xor"
         unknowable = found.deployment.history.losses * several if found.is_checked(order) else found.copies(order) - 1
@@ -146,7 +152,7 @@ def nothing_runs_twice_unseen(found: Findings) -> Iterator[str]:
 
 
 def sends_follow_their_run(found: Findings) -> Iterator[str]:
-    """TR-37: no message arrives twice, none of a run that failed or timed out, and of a transaction all or none."""
+    """Check that no message arrives twice or from a failed or timed-out run, and that transactions are atomic (TR-37)."""
     drawn = found.drawn
     for run in found.application.runs:
         arrived = found.arrived[run.name]
@@ -165,7 +171,7 @@ def sends_follow_their_run(found: Findings) -> Iterator[str]:
 
 
 def sends_keep_their_order(found: Findings) -> Iterator[str]:
-    """The messages of a run reach each queue in order and without gaps. Runs that are kept in order send in that order."""
+    """Check that a run's messages reach each queue in order and without gaps, and that ordered runs send in order."""
     for name, arrived in found.arrived.items():
         for queue in range(found.drawn.outputs):
             numbers = [number for one, number in arrived if one == queue]
@@ -181,7 +187,7 @@ def sends_keep_their_order(found: Findings) -> Iterator[str]:
 
 
 def a_batch_sends_in_order(found: Findings) -> Iterator[str]:
-    """The messages of one call go out in the order of its batch, also after a stop, unless some become In Doubt."""
+    """Check that a call's messages are sent in batch order, even after a stop, unless some become In Doubt."""
     drawn, runs = found.drawn, {run.name: run for run in found.application.runs}
     if not drawn.ordered or drawn.outbox or found.may_send_again or found.faults & EXPIRING:
         return
@@ -197,13 +203,13 @@ def a_batch_sends_in_order(found: Findings) -> Iterator[str]:
 
 
 def sends_pass_the_middleware(found: Findings) -> Iterator[str]:
-    """A change by `around_send` arrives, also from an outbox or a parked copy. Sends through a session bypass it."""
+    """Check that changes by `around_send` arrive, even from an outbox or a parked copy. Session sends bypass middleware."""
     if "change" in found.drawn.middleware and found.drawn.parameter != "session":
         yield from (f"{one.body()} is unchanged" for messages in found.outputs for one in messages if STAMP not in one.properties())
 
 
 def the_outbox_leaves_no_doubt(found: Findings) -> Iterator[str]:
-    """One run per order sends, and it sends everything. Only a fault repeats a message."""
+    """Check that with an outbox only one run per order sends, that it sends everything, and that only faults repeat messages."""
     if not found.drawn.outbox or found.deployment.history.losses:
         return
     for order in found.orders:
@@ -216,7 +222,7 @@ def the_outbox_leaves_no_doubt(found: Findings) -> Iterator[str]:
 
 
 def only_failures_are_dead_letters(found: Findings) -> Iterator[str]:
-    """TR-45: a lost link or a stop is no fault of the message's."""
+    """Check that only handler errors dead-letter a message as failed, and a lost connection or a stop does not (TR-45)."""
     if found.refusal_fails_transaction():
         return
     for name, reason in found.dead_letters:
@@ -225,14 +231,14 @@ def only_failures_are_dead_letters(found: Findings) -> Iterator[str]:
 
 
 def no_doubt_without_cause(found: Findings) -> Iterator[str]:
-    """TR-35, TR-43, TR-46."""
+    """Check that no order becomes In Doubt without a cause (TR-35, TR-43, TR-46)."""
     doubted = found.deployment.history.ever_parked | {name for name, reason in found.dead_letters if reason.startswith("in_doubt")}
     if doubted := sorted(name for name in doubted if not found.may_be_doubted(found.application.orders[name])):
         yield f"{doubted} came to be In Doubt"
 
 
 def order_is_kept(found: Findings) -> Iterator[str]:
-    """TR-62, TR-71."""
+    """Check that orders run in sequence if the settings guarantee it (TR-62, TR-71)."""
     place = found.application.runs.index
     for first, second in _successive_orders(found):
         if place(second.runs[0]) < place(first.runs[-1]):
@@ -240,7 +246,7 @@ def order_is_kept(found: Findings) -> Iterator[str]:
 
 
 def _successive_orders(found: Findings) -> list[tuple[Order, Order]]:
-    """Return the pairs of orders whose order is promised: one worker has all messages, and has them over one link."""
+    """Return the pairs of orders whose sequence is guaranteed. One worker must receive all messages over one connection."""
     drawn = found.drawn
     serial = drawn.concurrency == drawn.micro_batch == drawn.batch == 1 and drawn.ordered
     one_link = len(found.deployment.hosts) == 1 and found.faults <= HARMLESS | {"lose_history", "stall_history"}
@@ -249,7 +255,10 @@ def _successive_orders(found: Findings) -> list[tuple[Order, Order]]:
     in_line = [one for one in found.orders if one.sent == 1 and one.runs and one.name not in found.deployment.history.ever_parked]
 
     def is_promised(first: Order, second: Order) -> bool:
-        """A message that is read ahead cannot be released, so it may pass a persistent one, as JMS allows."""
+        """Return whether `first` must run before `second`.
+
+        A message that is read ahead cannot be released, so it may overtake a persistent message, as JMS allows.
+        """
         may_pass = drawn.read_ahead and first.persistent and not second.persistent
         return not may_pass and (not drawn.order_by or first.customer == second.customer)
 
@@ -257,7 +266,7 @@ def _successive_orders(found: Findings) -> list[tuple[Order, Order]]:
 
 
 def the_rate_limit_holds(found: Findings) -> Iterator[str]:
-    """A process starts no more runs than its limit allows, except for a batch and a retry that has waited for a handler."""
+    """Check that no process exceeds its rate limit, except within a batch or for a retry that waited for a free handler."""
     drawn = found.drawn
     if drawn.rate_limit is None or not found.faults <= HARMLESS | REFUSING:
         return
@@ -278,7 +287,7 @@ def _is_queued_retry(run: Run, runs: list[Run]) -> bool:
 
 
 def a_halt_keeps_its_word(found: Findings) -> Iterator[str]:
-    """TR-61: `stop` and `disable` return soon after their grace, and no handler begins after a stop."""
+    """Check that `stop` and `disable` return soon after their grace period, and that no handler starts after a stop (TR-61)."""
     for halt in (halt for host in found.deployment.hosts for halt in host.halts):
         if halt.ended - halt.began > halt.grace + 5 and not found.faults & DELAYING:
             yield f"{halt.call} with a grace of {halt.grace:g} s took {halt.ended - halt.began:.0f} s"
@@ -288,7 +297,7 @@ def a_halt_keeps_its_word(found: Findings) -> Iterator[str]:
 
 
 def workers_end_well(found: Findings) -> Iterator[str]:
-    """No trigger breaks down. A worker may report that the broker did not answer its close."""
+    """Check that workers report no errors, except timeouts while closing."""
     for host in found.deployment.hosts:
         errors = [
             error for report in host.reports for error in report.errors if not isinstance(error, CloseTimeout | RequestTimeoutError)
@@ -297,7 +306,7 @@ def workers_end_well(found: Findings) -> Iterator[str]:
 
 
 def no_false_alarm(found: Findings) -> Iterator[str]:
-    """RA-16, IF-39: without read ahead, no event may say that a message is lost."""
+    """Check that no event reports a lost message unless read ahead is on (RA-16, IF-39)."""
     if not found.drawn.read_ahead:
         yield from (event.text for event in found.deployment.events if event.name in ("discarded", "taken_message_gone"))
 

@@ -36,7 +36,7 @@ current_call: ContextVar[Call] = ContextVar("call")
 
 
 class Recording(Middleware):
-    """The outermost one, which tells the others and the handler about the call."""
+    """The outermost middleware. It stores the current call for the other middleware and the handler."""
 
     def __init__(self, orders: dict[str, Order]) -> None:
         self._orders = orders
@@ -74,7 +74,7 @@ class Raising(Drawn):
         self._may_raise("after a send", 0.04, fails=not self._drawn.on_commit)
 
     def _may_raise(self, when: str, probability: float, *, fails: bool = True) -> None:
-        """`fails` is False if the call has already committed."""
+        """Raise an error with this probability. Pass `fails=False` if the call has already committed."""
         if not self._world.calm and self._world.chance(probability):
             self._world.note("middleware raises", when)
             call = current_call.get()
@@ -83,7 +83,7 @@ class Raising(Drawn):
 
 
 class Suppressing(Drawn):
-    """Swallows every exception. Only the application's own may complete a message."""
+    """Suppresses every exception. Only a suppressed application error may complete a message."""
 
     @contextmanager
     def around_handler(self, call: HandlerCall) -> Iterator[None]:

@@ -1,4 +1,4 @@
-"""A worker's link to the broker. As with TCP, all arrives in order or the link is lost, which each end learns for itself."""
+"""A worker's simulated connection to the broker. As with TCP, data arrives in order, and each end detects a loss separately."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class UnansweredError(ConnectionLostError):
 
 
 class Pipe:
-    """One direction of a link. What is written to it are calls, which a thread at the other end makes."""
+    """One direction of a link. It carries calls, which a thread at the receiving end executes."""
 
     def __init__(self, world: World, reader: Process, name: str) -> None:
         self.stalled_until = 0.0
@@ -30,7 +30,7 @@ class Pipe:
         self._calls.put((self._world.scheduler.now + self._world.latency(), call))
 
     def cut(self, noticed_after: float, notice: Callable[[], object]) -> None:
-        """Nothing more arrives, not even what is on its way."""
+        """Drop all further calls, including those in transit. The reader calls `notice` after `noticed_after` seconds."""
         if self._end is None:
             self._end = noticed_after, notice
             self.write(notice)  # only to wake the reader
@@ -49,21 +49,21 @@ class Pipe:
 
 
 class Link:
-    """Made by the worker. `at_worker` and `at_broker` are called where that end finds the link lost."""
+    """A connection, created on a worker's thread. `at_worker` and `at_broker` are called when that end detects its loss."""
 
     def __init__(self, world: World, at_worker: Callable[[Exception], object], at_broker: Callable[[], object]) -> None:
         self.worker = world.scheduler.current.process
         self.up = Pipe(world, world.servers, f"broker for {self.worker.name}")
         self.down = Pipe(world, self.worker, "io")
         self.lost = False
-        """The worker knows that the link is gone."""
+        """Whether the worker has closed the link or detected its loss."""
         self._world = world
         self._at_worker = at_worker
         self._at_broker = at_broker
         self._unanswered: list[SimpleQueue] = []
 
     def tell(self, what: str, call: Callable[[], object], *words: object) -> None:
-        """Have the broker do something, and return at once."""
+        """Send a call to the broker without waiting for its result."""
 
         def carry_out() -> None:
             call()
@@ -74,7 +74,7 @@ class Link:
             self._world.reach(what, self.worker, *words)
 
     def ask(self, what: str, call: Callable[[], Any], deadline: float | None, *words: object) -> Any:
-        """Have the broker do something, and wait for what it returns or raises."""
+        """Run a call on the broker, and return its result or raise its error."""
         if self.lost:
             raise ConnectionLostError("the link is lost")
         answer = SimpleQueue(self._world.scheduler)
@@ -91,7 +91,7 @@ class Link:
         return result
 
     def push(self, what: str, call: Callable[[], object], *words: object) -> None:
-        """The broker has something for the worker."""
+        """Send a call from the broker to the worker."""
 
         def arrive() -> None:
             call()

@@ -1,4 +1,4 @@
-"""What is true of each order and each run of the handler, whatever the broker and the history believe."""
+"""Records what really happened to each order and each handler run, independently of the broker and the history."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ class Run:
     began: float
     ended: float = math.inf
     outcome: str = "cut off"
-    """"returned", or "failed" if the handler, its middleware, its timeout or a refused send has failed it before any commit."""
+    """The result: "cut off", "returned" or "failed".
+
+    A run has failed if its handler, middleware, timeout or a refused send caused an error before any commit.
+    """
     call: list[Run] = field(default_factory=list)
     """The runs of its call, in the order of the batch."""
     oversized: bool = False
@@ -37,11 +40,11 @@ class Order:
     persistent: bool
     sent: int = 0
     permits: int = 0
-    """How often a resolver or the operator has said that the order is to be run, although it may have run before."""
+    """The number of times that a resolver or the operator allowed the order to run, although it may have run before."""
     has_failed: bool = False
     """Whether the application has raised an error for it, in a run or before one."""
     suppressed: bool = False
-    """Whether middleware has suppressed such an error."""
+    """Whether middleware has suppressed an application error for the order."""
     runs: list[Run] = field(default_factory=list)
 
 

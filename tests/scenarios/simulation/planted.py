@@ -1,6 +1,7 @@
-"""Faults that the library once had, to be put back one at a time: a simulation that does not find them proves nothing.
+"""Former bugs of the library. Tests reintroduce them one at a time, to prove that the simulation finds them.
 
-Each names a function and the few words in it that mended the fault. Where those words change, say here how the fault reads now.
+Each entry names a function, the source text that fixed the bug, and the faulty text to substitute. Update the entry when that
+source text changes.
 """
 
 from __future__ import annotations
@@ -25,8 +26,11 @@ from tests.scenarios.simulation.faults import (
 
 
 class PlantedFault:
-    """`found_by` is the invariant that the fault breaks. `circumstances` fix some of what a schedule draws, so that a test finds
-    in dozens of schedules what may take thousands otherwise. No seed is kept, for a change of the library changes its story."""
+    """A bug that can be patched into a library function. `found_by` is the invariant that it breaks.
+
+    `circumstances` pins some of a schedule's random choices, so that a test finds the bug in dozens of schedules instead of
+    thousands. No seed is stored, because any change to the library changes the schedule that a seed produces.
+    """
 
     def __init__(self, function: str, mended: str, faulty: str, found_by: str, circumstances: dict[str, object]) -> None:
         self.found_by = found_by
@@ -60,7 +64,7 @@ RUNNING_ANYWAY = {"in_doubt": "run", "in_progress": "in_doubt", "lease": 30.0}
 RECORDING = {"transacted": False, "parameter": "transaction", "handler": "plain", "batch": 1}
 
 PLANTED = {
-    # Mended before there was a simulation.
+    # Bugs that were fixed before the simulation existed.
     "settling-commits-for-a-running-handler": PlantedFault(
         "trigger.state.in_flight:InFlight.settle",
         "self._is_handler_running()",
@@ -152,7 +156,7 @@ PLANTED = {
         "sends_follow_their_run",
         {**SENDING, **RECORDING, "outbox": True, "history_unavailable": "suspend", "middleware": ("suppress",)},
     ),
-    # Found by the simulation.
+    # Bugs that the simulation found.
     "suppressed-middleware-error-sends": PlantedFault(
         "trigger.execution.middleware_chain:_fail_on_error",
         "error is not None",

@@ -1,4 +1,4 @@
-"""One schedule from its seed to its verdict: orders come while faults strike, then all is calm and the workers have to finish."""
+"""Runs one schedule from a seed. Orders arrive while faults are injected, then the faults stop and the workers must finish."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from tests.scenarios.simulation.scheduler import StuckError
 from tests.scenarios.simulation.world import World
 
 PATIENCE = 1000.0
-"""Simulated seconds in which all faults are over, and all that they left is done."""
+"""Simulated seconds within which all faults must end and the workers must finish the remaining work."""
 
 
 class Schedule:
-    """Played when it is made. `breaches` says which invariants were broken, and `trace` what happened."""
+    """One simulation run, executed by the constructor. `breaches` lists the violated invariants, and `trace` the steps."""
 
     def __init__(self, seed: int, fixed: Mapping[str, Any]) -> None:
         self.breaches: list[str] = []
@@ -41,7 +41,7 @@ class Schedule:
         world = self._world
         self._deployment = deployment = Deployment(world)
         world.strike = Nemesis(deployment)
-        if world.draw("listening", False, False, True):  # the pipeline takes shorter ways where nobody listens
+        if world.draw("listening", False, False, True):  # The pipeline uses fast paths if there are no event listeners.
             self._at_end.callback(subscribe(deployment.hear))
         while deployment.application.drawn.source == "topic" and any(host.commands_left for host in deployment.hosts):
             world.scheduler.sleep(0.1)  # a topic keeps nothing for a worker that has not subscribed

@@ -1,7 +1,7 @@
-"""Threads, locks and time of a simulation: one thread runs at a time, and a seed says which.
+"""Simulated threads, locks and time. One thread runs at a time, and a seeded random generator chooses it.
 
-Each thread is a greenlet. It may lose its turn wherever it takes or releases a lock or uses a queue, and time passes only while all
-threads wait. Nothing here knows the library.
+Each thread is a greenlet. It may be preempted whenever it acquires or releases a lock or uses a queue. Time advances only while all
+threads wait.
 """
 
 from __future__ import annotations
@@ -21,9 +21,9 @@ from typing import Any
 from greenlet import GreenletExit, getcurrent, greenlet
 
 TICK = 1e-6
-"""Seconds by which each wait is longer than asked, so that no rounding wakes a thread before its deadline."""
+"""Seconds added to each wait, so that rounding never wakes a thread before its deadline."""
 MOST_STEPS = 200_000
-"""Steps after which a thread is taken to spin. A usual schedule has under a thousand."""
+"""The number of steps after which a thread is assumed to spin. A typical schedule has under a thousand."""
 
 
 class StuckError(Exception):
@@ -32,7 +32,7 @@ class StuckError(Exception):
 
 @dataclass(eq=False)
 class Process:
-    """Threads that are killed and frozen together, and whose clocks are so many seconds ahead of the scheduler's."""
+    """A group of threads that are killed and frozen together. Its clocks have fixed offsets from the scheduler's time."""
 
     name: str
     monotonic_ahead: float = 1000.0
@@ -42,7 +42,7 @@ class Process:
 
 
 class Scheduler:
-    """`switching` is the probability that a thread loses its turn where it could go on."""
+    """Runs the simulated threads. `switching` is the probability that a thread is preempted at each step."""
 
     def __init__(self, random: Random, switching: float) -> None:
         self.now = 0.0
@@ -65,12 +65,12 @@ class Scheduler:
             thread.resume(thread.greenlet.switch)
 
     def close(self) -> None:
-        """Unwind the threads that are left, killed ones included, for a greenlet that waits is never collected."""
+        """Unwind the remaining threads, including killed threads, because a waiting greenlet is never garbage-collected."""
         self._over = True
-        for self.current in self.threads:  # noqa: B020  each is the current one while it unwinds
+        for self.current in self.threads:  # noqa: B020  # each thread is current while it unwinds
             try:
                 self.current.resume(self.current.greenlet.throw)
-            except Exception:  # a `finally` block that finds its locks gone
+            except Exception:  # a `finally` block may fail to release its locks
                 pass
 
     def spawn(self, process: Process, name: str, target: Callable[[], object]) -> Thread:
@@ -85,8 +85,8 @@ class Scheduler:
         self._ready.append(thread)
 
     def step(self) -> None:
-        """Another thread may run here. Now and then this one stays away for some milliseconds, as on a busy machine."""
-        if self._over:  # a finalizer, long after its schedule
+        """Possibly switch to another thread. Occasionally the current thread sleeps for some milliseconds, as on a busy machine."""
+        if self._over:  # called by a finalizer after the schedule has ended
             return
         self.steps += 1
         if self.steps > MOST_STEPS:
@@ -102,7 +102,7 @@ class Scheduler:
         self.wait([], self.now + seconds)
 
     def wait(self, waiters: list[Thread], deadline: float) -> None:
-        """Wait among `waiters` until they are woken, or until the deadline."""
+        """Block the current thread in `waiters` until it is woken or the deadline passes."""
         if self._over:
             raise GreenletExit
         thread = self.current
@@ -121,7 +121,7 @@ class Scheduler:
         return math.inf if timeout is None or timeout < 0 else self.now + timeout
 
     def check_running(self) -> None:
-        """End a thread that has swallowed the exception which was to unwind it."""
+        """Raise GreenletExit if the schedule is over, in case the thread suppressed the first GreenletExit."""
         if self._over:
             raise GreenletExit
 
@@ -149,7 +149,7 @@ class Scheduler:
 
 
 class Thread:
-    """Stands for `threading.Thread`. A thread belongs to the process that starts it."""
+    """A substitute for `threading.Thread`. A thread belongs to the process that starts it."""
 
     process: Process
     greenlet: greenlet
@@ -168,7 +168,10 @@ class Thread:
         self.name = name
         self.ident: int | None = None
         self.waiting = 0
-        """The number of the wait that the thread is in, by which the timers of earlier ones are ignored; 0: none."""
+        """The id of the thread's current wait, or 0 if it is not waiting.
+
+        Timers of earlier waits have other ids and are ignored.
+        """
         self._scheduler = scheduler
         self._target = target
         self._args = args
@@ -215,7 +218,7 @@ class Thread:
 
 
 class Lock:
-    """Stands for `threading.Lock`, and is no fairer."""
+    """A substitute for `threading.Lock`. Like the real lock, it is not fair."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler
@@ -251,7 +254,7 @@ class Lock:
 
 
 class SimpleQueue:
-    """Stands for `queue.SimpleQueue`."""
+    """A substitute for `queue.SimpleQueue`."""
 
     def __init__(self, scheduler: Scheduler) -> None:
         self._scheduler = scheduler

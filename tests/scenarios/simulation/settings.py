@@ -25,7 +25,7 @@ COMMON = {
     "handler": ("plain", "plain", "plain", "plain", "async"),
     "outputs": (0, 1, 2),
 }
-"""Every schedule draws each of these. `outputs` is the number of queues that the handler sends to."""
+"""The settings that every schedule draws, with their choices. `outputs` is the number of queues that the handler sends to."""
 
 FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "source": (0.25, "queue", ("topic", "or", "and", "xor")),
@@ -64,9 +64,12 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "monitor_tries": (0.3, None, (1,)),
     "strict": (0.1, False, (True,)),
 }
-"""The probability that a schedule uses a feature, the value without it (None keeps that of `COMMON`), and the values with it.
-Few schedules have each, because many features at once would hide each other's bugs. `sends` counts the messages per queue, and
-`oversized` is the share of runs whose messages the broker refuses for good. With `on_commit`, a commit callback sends them."""
+"""The optional features, each as (probability, default value, values when enabled). A default of None keeps the `COMMON` value.
+
+Each feature is rare, because many features at once would hide each other's bugs. `sends` is the number of messages per queue.
+`oversized` is the fraction of runs whose messages the broker refuses permanently. With `on_commit`, a commit callback sends the
+messages.
+"""
 
 EXEMPT = {
     "name": "It is only a key in the history, and every schedule sets it.",

@@ -1,8 +1,8 @@
-"""Gives the library the scheduler's threads, time and chance instead of the system's, so that it needs no seam for a simulation.
+"""Replaces the library's threads, clocks and randomness with simulated versions, so that the library needs no test hooks.
 
-Wherever one of its modules has imported `threading`, `time` and the like, that name is bound to a substitute. A substitute has only
-what is simulated: where the library begins to use something else, a schedule fails with an AttributeError that names it. There is
-no way back, so a simulation has a process of its own.
+In every library module, names such as `threading` and `time` are rebound to substitutes. A substitute has only the simulated
+attributes. If the library starts to use another attribute, a schedule fails with an AttributeError that names it. The patching
+cannot be undone, so a simulation needs its own process.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from tests.scenarios.simulation.event_loop import EventLoop, Executor
 from tests.scenarios.simulation.scheduler import Lock, Scheduler, SimpleQueue, Thread
 
 _scheduler: Scheduler
-_MAIN_THREAD = SimpleNamespace(ident=0)  # none of the simulated ones: there are no signals here
+_MAIN_THREAD = SimpleNamespace(ident=0)  # No simulated thread is the main thread, because signals are not simulated.
 
 
 def use(scheduler: Scheduler, seed: int) -> None:
@@ -40,7 +40,7 @@ def use(scheduler: Scheduler, seed: int) -> None:
     _scheduler = scheduler
     _install()
     random.seed(seed)
-    takes_transaction.cache_clear()  # by their handlers it would keep a thousand schedules in memory
+    takes_transaction.cache_clear()  # The cached handlers would keep up to a thousand schedules in memory.
 
 
 class LibraryThread(Thread):
@@ -76,7 +76,7 @@ def _token(size: int = 8) -> str:
 
 
 def _is_dead(name: str | None) -> bool:
-    """A process is called HOST:NUMBER, and its death is seen on its own host only (TR-69)."""
+    """Return whether the process named HOST:NUMBER is known to be dead. Only its own host can detect that (TR-69)."""
     host = _scheduler.current.process.name.partition(":")[0]
     return any(one.process.name == name and one.process.dead and name.startswith(host) for one in _scheduler.threads)
 
@@ -116,4 +116,4 @@ def _install() -> None:
     InlineMode.__init__.__defaults__ = (_monotonic,)
     BrokerConsumer.__hash__ = lambda outlet: (
         outlet.owner.number
-    )  # the broker walks sets of them, else in the order of their addresses
+    )  # The broker iterates over sets of consumers, whose order would otherwise depend on memory addresses.

@@ -1,6 +1,7 @@
-"""Real workers among faults in simulated time: docs/simulation.md. TR-34 to TR-39, TR-43, TR-45, TR-49, TR-53, TR-61, TR-70, IF-18.
+"""Runs real workers with injected faults in simulated time. See docs/simulation.md.
 
-Each test starts a process, for a simulation takes the library's threads and clocks away for good.
+The simulation checks TR-34 to TR-39, TR-43, TR-45, TR-49, TR-53, TR-61, TR-70 and IF-18. Each test starts a process, because a
+simulation permanently replaces the library's threads and clocks.
 """
 
 from __future__ import annotations
@@ -76,7 +77,7 @@ def test_a_fault_that_is_put_back_is_found(name: str) -> None:
     found = simulate("--plant", name, "--near", name)
     assert f": {PLANTED[name].found_by}: " in found.stdout, found.stderr
     seed = found.stdout.splitlines()[-1].split()[1].rstrip(":")
-    assert_no_breach(simulate("--near", name, "--seed", seed))  # the fault is to blame, not the circumstances
+    assert_no_breach(simulate("--near", name, "--seed", seed))  # Without the planted bug, the same schedule must pass.
 
 
 def test_several_processes_share_the_schedules() -> None:

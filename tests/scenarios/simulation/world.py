@@ -1,4 +1,4 @@
-"""What all parts of one schedule share: its scheduler, its chance, the trace of what happened, and where faults may strike."""
+"""The state that all parts of a schedule share: the scheduler, the random generator, the trace and the fault hook."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.scenarios.simulation.scheduler import Process, Scheduler
 
 
 class World:
-    """`fixed` has values, by name, that are not left to chance."""
+    """The shared state of one schedule. `fixed` maps names to values that replace random draws."""
 
     def __init__(self, seed: int, fixed: Mapping[str, Any]) -> None:
         self._fixed = fixed
@@ -19,7 +19,7 @@ class World:
         self.servers = Process("servers")
         """The process of the broker, the history, the sender and the operator, which is never killed."""
         self.calm = False
-        """Nothing goes wrong any more, so that the workers have to finish."""
+        """Whether fault injection has stopped, so that the workers must finish."""
         self.strike: Callable[[str, Process], None] = lambda point, worker: None
         self._trace: list[tuple[object, ...]] = []
 
@@ -27,7 +27,7 @@ class World:
         self._trace.append((self.scheduler.now, self.scheduler.current, *words))
 
     def reach(self, point: str, worker: Process, *words: object) -> None:
-        """Something happens in this worker or on its behalf, and a fault may strike just now."""
+        """Trace an action of this worker, or on its behalf, and possibly inject a fault at this point."""
         self.note(point, *words)
         if not self.calm:
             self.strike(point, worker)
@@ -36,7 +36,7 @@ class World:
         return self._fixed.get(name, self.random.choice(choices))
 
     def feature(self, name: str, probability: float, usual: Any, choices: Sequence[Any]) -> Any:
-        """Draw one of `choices` with this probability. In fixed circumstances, a feature that they do not name stays off."""
+        """Return one of `choices` with this probability, or else `default`. If `fixed` has values, features not in it stay off."""
         if self._fixed:
             return self._fixed.get(name, usual)
         return self.random.choice(choices) if self.chance(probability) else usual
@@ -45,11 +45,11 @@ class World:
         return self.random.random() < probability
 
     def latency(self) -> float:
-        """Seconds that a packet takes."""
+        """Return a random network delay in seconds."""
         return 0.002 * self.random.random()
 
     def after(self, seconds: float, action: Callable[[], object], process: Process | None = None) -> None:
-        """Have something done later, on a thread of its own."""
+        """Run `action` on a new thread after `seconds`."""
 
         def wait_and_act() -> None:
             self.scheduler.sleep(seconds)
@@ -58,5 +58,5 @@ class World:
         self.scheduler.spawn(process or self.servers, "timer", wait_and_act)
 
     def trace(self) -> Iterator[str]:
-        """A line for each thing that has happened so far; they are put into words only when they are read."""
+        """Return the trace so far, one line per step. Lines are formatted lazily."""
         return (f"{now:9.4f} {thread!r:28} {' '.join(map(str, words))}" for now, thread, *words in tuple(self._trace))
