@@ -22,8 +22,8 @@ from packaging.requirements import Requirement
 
 from tests.support.brokers.artemis import Artemis
 from tests.support.brokers.launching import cache
-from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
-from tests.support.servers.redis import RedisProgram
+from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
+from tests.support.servers.redis import RedisServer
 
 VERSION = "3.12"
 HOME = cache() / f"windows-python-{VERSION}"
@@ -79,9 +79,9 @@ def start_servers(stack: ExitStack, folder: Path) -> None:
     artemis.prepare()
     stack.callback(artemis.kill)
     artemis.launch()
-    redis = RedisProgram(folder)
+    redis = RedisServer(folder)
     stack.callback(redis.stop)
-    postgresql = PostgresqlProgram(postgresql_programs())
+    postgresql = PostgresqlServer(postgresql_programs())
     stack.callback(postgresql.stop)
     artemis.wait_until_ready()
     urls = {"ARTEMIS": artemis.url, "ARTEMIS_TLS": artemis.tls_url, "REDIS": redis.url, "POSTGRESQL": postgresql.url}

@@ -21,7 +21,7 @@ from jmsclient.history.outbox import BATCH_MESSAGES
 from jmsclient.outbox import Outbox
 from tests.support.brokers.launching import NotAvailable
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
-from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
+from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 
 BODY = "x" * 100
 ROWS = 10_000
@@ -31,7 +31,7 @@ ROWS = 10_000
 def _database() -> str:
     if (programs := postgresql_programs()) is None:
         raise LeftOut("PostgreSQL is not installed")
-    server = PostgresqlProgram(programs)
+    server = PostgresqlServer(programs)
     atexit.register(server.stop)
     return server.url
 

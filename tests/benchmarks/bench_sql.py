@@ -26,7 +26,7 @@ from bench_trigger import Q, flushed, messages, redis_port
 import jmsclient
 from jmsclient import Message, Worker
 from jmsclient.history import DocumentHistory, HistoryTransaction, SqlHistory, open_history
-from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
+from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 
 BODY = "x" * 100
 PLACEHOLDER = {"PostgreSQL": "%s", "SQLite": "?"}
@@ -36,7 +36,7 @@ PLACEHOLDER = {"PostgreSQL": "%s", "SQLite": "?"}
 def _server(fsync: str) -> str:
     if (programs := postgresql_programs()) is None:
         raise LeftOut("PostgreSQL is not installed")
-    server = PostgresqlProgram(programs, fsync=fsync)
+    server = PostgresqlServer(programs, fsync=fsync)
     atexit.register(server.stop)
     return server.url
 

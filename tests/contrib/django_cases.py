@@ -147,7 +147,7 @@ def test_relay_crash_creates_no_duplicate_invoice(jms):
     jms.crash_everywhere(worker, [("in", "5")], prepare=Invoice.objects.all().delete, check=lambda _: Invoice.objects.get())
 
 
-def waiting():
+def count_waiting():
     call_command("jmsclient", "outbox", "stats", "--format=json", "--settings=shop.settings", stdout=(output := io.StringIO()))
     return sum(json.loads(line)["waiting"] for line in output.getvalue().splitlines())
 
@@ -158,9 +158,9 @@ def test_send_follows_savepoints_and_flush_empties_the_outbox():
         with transaction.atomic():
             async_to_sync(outbox.asend)("out", "discarded")
             transaction.set_rollback(True)
-    assert waiting() == 1
+    assert count_waiting() == 1
     call_command("flush", interactive=False)
-    assert waiting() == 0
+    assert count_waiting() == 0
 
 
 def test_missing_tables_error_suggests_migrate(capsys):
@@ -170,7 +170,7 @@ def test_missing_tables_error_suggests_migrate(capsys):
     with pytest.raises(ConfigurationError, match=r"manage\.py migrate"):
         outbox.send("out", "x")
     with pytest.raises(CommandError):
-        waiting()
+        count_waiting()
     assert "manage.py migrate" in capsys.readouterr().err
 
 

@@ -41,7 +41,7 @@ def test_health_check_before_handler_times_out(jms, firewall, monkeypatch):
     @worker.trigger("in")
     def handle(cents: str):
         Order.objects.create(cents=cents)
-        firewall.forget_at = b"SELECT 1\0" if cents == "1" else None
+        firewall.drop_at = b"SELECT 1\0" if cents == "1" else None
 
     jms.run(worker)
     jms.send("in", "1")
@@ -69,7 +69,7 @@ def test_transaction_honours_conn_max_age_without_a_django_worker(history, monke
 def test_dropped_connection_is_replaced_before_transaction(history, firewall):
     with history.transaction(None):
         Order.objects.create(cents=1)
-    firewall.forget()
+    firewall.drop_connections()
     with history.transaction(None):
         Order.objects.create(cents=2)
     assert Order.objects.count() == 2
@@ -79,7 +79,7 @@ def test_dropped_connection_is_replaced_before_transaction(history, firewall):
 def test_unanswered_statement_raises_history_unavailable(history, firewall, statement):
     def handle():
         with history.transaction(None):
-            firewall.forget_at = statement
+            firewall.drop_at = statement
             Order.objects.create(cents=1)
 
     with pytest.raises(HistoryUnavailableError):

@@ -17,7 +17,7 @@ from jmsclient import connect
 from tests.support.brokers.fixtures import started
 from tests.support.brokers.launching import free_port, mortal
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
-from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
+from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.waiting import wait_until
 
 EXAMPLE = Path(__file__).resolve().parents[2] / "examples" / "django"
@@ -35,7 +35,7 @@ def sqlite(tmp_path, monkeypatch):
 @pytest.fixture
 def postgresql(monkeypatch):
     programs = postgresql_programs() or pytest.skip("PostgreSQL is not installed")
-    server = PostgresqlProgram(programs)
+    server = PostgresqlServer(programs)
     for name, value in {"PGHOST": "127.0.0.1", "PGPORT": str(server.port), "PGUSER": "test", "PGDATABASE": "postgres"}.items():
         monkeypatch.setenv(name, value)
     yield server
@@ -48,9 +48,9 @@ def broker(tmp_path_factory):
 
 
 def run(*command):
-    done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
-    return done.stdout
+    result = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+    return result.stdout
 
 
 class Service:

@@ -39,10 +39,10 @@ def test_in_doubt_gauges_report_count_and_oldest_age(tmp_path, monkeypatch):
         worker.trigger("orders", name="book", outbox=True)(lambda: None)
         with worker:
             until(lambda: worker.relays["book"].counted)
-            found = scrape(worker)
-            assert (found["in_doubt_messages"], found["handler_longest_seconds"]) == (1, 0)
-            assert found["in_doubt_oldest_seconds"] > 0
-            assert set(re.findall(r"jmsclient_(\w+)", RULES.read_text())) <= found.keys()
+            metrics = scrape(worker)
+            assert (metrics["in_doubt_messages"], metrics["handler_longest_seconds"]) == (1, 0)
+            assert metrics["in_doubt_oldest_seconds"] > 0
+            assert set(re.findall(r"jmsclient_(\w+)", RULES.read_text())) <= metrics.keys()
             monkeypatch.setattr(history, "in_doubt", unavailable)
             assert "in_doubt_messages" not in scrape(worker)
 
@@ -61,9 +61,9 @@ def test_longest_handler_gauge_reports_running_handler(history):
         with worker:
             broker.send("queue:///orders", "tea")
             assert started.wait(30)
-            found = scrape(worker)
+            metrics = scrape(worker)
             release.set()
-    assert found["handler_longest_seconds"] > 0
+    assert metrics["handler_longest_seconds"] > 0
 
 
 def run(*bodies):

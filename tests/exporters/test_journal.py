@@ -24,15 +24,15 @@ from jmsclient.testing import ScriptedBackend
 from tests.support.fork_server import run_python
 from tests.support.waiting import wait_until
 
-Q = "queue:///orders"
+QUEUE = "queue:///orders"
 
 
-def lines(path: Path) -> list[dict[str, Any]]:
+def read_lines(path: Path) -> list[dict[str, Any]]:
     return [json.loads(line) for line in path.read_text(encoding="utf-8").splitlines() if line.strip()]
 
 
-def names(path: Path) -> list[str]:
-    return [line["event"] for line in lines(path)]
+def event_names(path: Path) -> list[str]:
+    return [line["event"] for line in read_lines(path)]
 
 
 @pytest.fixture
@@ -42,10 +42,10 @@ def path(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def journal(path: Path) -> Iterator[Journal]:
-    one = Journal(path)
-    one.start()
-    yield one
-    one.stop()
+    journal = Journal(path)
+    journal.start()
+    yield journal
+    journal.stop()
 
 
 def test_control_characters_are_escaped_and_long_values_truncated(tmp_path: Path) -> None:
@@ -61,15 +61,15 @@ def test_control_characters_are_escaped_and_long_values_truncated(tmp_path: Path
 
 
 def test_each_event_is_written_as_one_json_line(journal: Journal, path: Path) -> None:
-    emit("trigger", "new", "is New", level=logging.DEBUG, trigger=Q, id="1", attempt=1, answer=None, state=logging)
-    emit("trigger", "lease_lost", "was lost", level=logging.ERROR, trigger=Q, id="\ud800é")
+    emit("trigger", "new", "is New", level=logging.DEBUG, trigger=QUEUE, id="1", attempt=1, answer=None, state=logging)
+    emit("trigger", "lease_lost", "was lost", level=logging.ERROR, trigger=QUEUE, id="\ud800é")
     journal.stop()
-    opened, new, lost, closed = lines(path)
+    opened, new, lost, closed = read_lines(path)
     assert (opened["event"], closed["event"]) == ("journal_opened", "journal_closed")
     assert {name: new[name] for name in ("event", "area", "trigger", "id", "attempt")} == {
         "event": "new",
         "area": "trigger",
-        "trigger": Q,
+        "trigger": QUEUE,
         "id": "1",
         "attempt": 1,
     }
@@ -85,64 +85,66 @@ def test_stop_is_idempotent_and_later_events_are_ignored(journal: Journal, path:
     journal.stop()
     journal.stop()
     emit("trigger", "new", "later")
-    assert "new" not in names(path)
+    assert "new" not in event_names(path)
     assert not [thread for thread in threading.enumerate() if thread.name == "jmsclient-journal"]
 
 
 def test_events_are_written_before_journal_stops(journal: Journal, path: Path) -> None:
-    emit("trigger", "new", "", trigger=Q)
-    wait_until(lambda: "new" in names(path))
+    emit("trigger", "new", "", trigger=QUEUE)
+    wait_until(lambda: "new" in event_names(path))
 
 
 def test_emit_drops_events_instead_of_blocking_on_slow_writes(
     journal: Journal, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    writing, go_on = threading.Event(), threading.Event()
+    writing, resume = threading.Event(), threading.Event()
     write = journal._write
 
-    def slowly(batch: list[bytes]) -> None:
+    def blocking_write(batch: list[bytes]) -> None:
         writing.set()
-        go_on.wait(60)
+        resume.wait(60)
         write(batch)
 
-    monkeypatch.setattr(journal, "_write", slowly)
+    monkeypatch.setattr(journal, "_write", blocking_write)
     monkeypatch.setattr(journal_module, "MAX_PENDING_EVENTS", 50)
     emit("trigger", "first", "")
     assert writing.wait(30)
     for number in range(200):
         emit("trigger", "more", "", number=number)
     assert journal.dropped == 150
-    go_on.set()
+    resume.set()
     journal.stop()
-    assert names(path).count("more") == 50
-    (dropped,) = [line for line in lines(path) if line["event"] == "journal_dropped"]
+    assert event_names(path).count("more") == 50
+    (dropped,) = [line for line in read_lines(path) if line["event"] == "journal_dropped"]
     assert dropped["count"] == 150
 
 
 def test_rotated_file_is_reopened(journal: Journal, path: Path) -> None:
     emit("trigger", "before", "")
-    wait_until(lambda: "before" in names(path))
+    wait_until(lambda: "before" in event_names(path))
     path.rename(path.with_suffix(".1"))
     emit("trigger", "after", "")
-    wait_until(lambda: path.exists() and "after" in names(path))
+    wait_until(lambda: path.exists() and "after" in event_names(path))
     path.unlink()
     emit("trigger", "once more", "")
-    wait_until(lambda: path.exists() and "once more" in names(path))
+    wait_until(lambda: path.exists() and "once more" in event_names(path))
     journal.stop()
-    assert names(path.with_suffix(".1")) == ["journal_opened", "before"]
-    assert names(path) == ["once more", "journal_closed"]
+    assert event_names(path.with_suffix(".1")) == ["journal_opened", "before"]
+    assert event_names(path) == ["once more", "journal_closed"]
 
 
 def test_several_journals_may_share_a_file(path: Path) -> None:
     journals = [Journal(path) for _ in range(3)]
-    for one in journals:
-        one.start()
+    for journal in journals:
+        journal.start()
     for number in range(500):
         emit("trigger", "new", "", number=number)
-    for one in journals:
-        one.stop()
-    for one in journals:
-        assert [line["number"] for line in lines(path) if line["event"] == "new" and line["run"] == one.run] == list(range(500))
+    for journal in journals:
+        journal.stop()
+    for journal in journals:
+        assert [line["number"] for line in read_lines(path) if line["event"] == "new" and line["run"] == journal.run] == list(
+            range(500)
+        )
 
 
 def test_shared_journal_writes_each_event_once(path: Path) -> None:
@@ -156,21 +158,21 @@ def test_shared_journal_writes_each_event_once(path: Path) -> None:
     emit("trigger", "second", "")
     second.stop()
     emit("trigger", "nobody", "")
-    assert names(path) == ["journal_opened", "both", "second", "journal_closed"]
+    assert event_names(path) == ["journal_opened", "both", "second", "journal_closed"]
     first.start()
     emit("trigger", "again", "")
     first.stop()
-    assert names(path)[4:] == ["journal_opened", "again", "journal_closed"]
+    assert event_names(path)[4:] == ["journal_opened", "again", "journal_closed"]
 
 
 def test_two_workers_in_one_process_can_share_journal(path: Path) -> None:
     with ScriptedBackend() as backend:
         workers = [Worker(backend.url, name=name, history="memory:", options=WorkerOptions(journal=path)) for name in ("a", "b")]
         for number, worker in enumerate(workers):
-            worker.trigger(f"{Q}{number}", in_doubt="acknowledge")(lambda: None)
+            worker.trigger(f"{QUEUE}{number}", in_doubt="acknowledge")(lambda: None)
             worker.start()
         for number in range(2):
-            backend.deliver(f"{Q}{number}", ["x"] * 5)
+            backend.deliver(f"{QUEUE}{number}", ["x"] * 5)
         wait_until(lambda: len(backend.settlements) == 10)
         for worker in workers:
             worker.stop()
@@ -183,11 +185,11 @@ def test_two_workers_in_one_process_can_share_journal(path: Path) -> None:
 def test_full_disk_is_reported_once_and_dropped_lines_counted(
     journal: Journal, path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    heard: list[Event] = []
-    unsubscribe = subscribe(heard.append)
+    events: list[Event] = []
+    unsubscribe = subscribe(events.append)
     write = os.write
 
-    def full(file: int, data: bytes) -> int:
+    def failing_write(file: int, data: bytes) -> int:
         if b"torn" in data:
             return write(file, data[:20])
         if b"refused" in data:
@@ -195,7 +197,7 @@ def test_full_disk_is_reported_once_and_dropped_lines_counted(
         return write(file, data)
 
     wait_until(lambda: path.read_bytes().endswith(b"}\n"))
-    monkeypatch.setattr(journal_module.os, "write", full)
+    monkeypatch.setattr(journal_module.os, "write", failing_write)
     for number in range(2):
         emit("trigger", "refused", "", number=number)
         wait_until(lambda number=number: journal.dropped > number)
@@ -204,7 +206,7 @@ def test_full_disk_is_reported_once_and_dropped_lines_counted(
     emit("trigger", "fine", "")
     journal.stop()
     unsubscribe()
-    assert [event.name for event in heard].count("journal_failed") == 1
+    assert [event.name for event in events].count("journal_failed") == 1
     check = JournalCheck()
     check.read(path.read_text().splitlines())
     assert check.report().unreadable == 1
@@ -218,7 +220,7 @@ def test_dropped_line_count_is_written_when_disk_has_space(
     """The journal retries its `journal_dropped` line until the write succeeds, so an incomplete journal never looks clean."""
     write, full = os.write, threading.Event()
 
-    def limited(file: int, data: bytes) -> int:
+    def failing_write(file: int, data: bytes) -> int:
         if not full.is_set():
             return write(file, data)
         if how == "refused":
@@ -226,7 +228,7 @@ def test_dropped_line_count_is_written_when_disk_has_space(
         return write(file, data[:5])
 
     wait_until(lambda: path.read_bytes().endswith(b"}\n"))
-    monkeypatch.setattr(journal_module.os, "write", limited)
+    monkeypatch.setattr(journal_module.os, "write", failing_write)
     full.set()
     for number in range(1, 4):
         emit("trigger", "lost", "", number=number)
@@ -258,9 +260,9 @@ def test_events_of_forked_child_are_not_written(journal: Journal, path: Path) ->
         "journal.stop()\n"
     )
     other = path.with_name("other.jsonl")
-    done = run_python("-c", program, str(other))
-    assert done.returncode == 0, done.stderr
-    assert names(other) == ["journal_opened", "parent", "journal_closed"]
+    result = run_python("-c", program, str(other))
+    assert result.returncode == 0, result.stderr
+    assert event_names(other) == ["journal_opened", "parent", "journal_closed"]
 
 
 def test_unwritable_path_fails_at_start(tmp_path: Path) -> None:
@@ -281,7 +283,7 @@ def test_worker_journals_lifecycle_of_each_message(path: Path) -> None:
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:", options=WorkerOptions(journal=path))
 
-        @worker.trigger(Q, retry=Retry(1, first=0), error_destination="queue:///errors")
+        @worker.trigger(QUEUE, retry=Retry(1, first=0), error_destination="queue:///errors")
         def book(body: str, delivery: Delivery) -> None:
             if body == "transient" and delivery.attempt == 1:
                 raise TransientError("once")
@@ -290,20 +292,20 @@ def test_worker_journals_lifecycle_of_each_message(path: Path) -> None:
 
         with worker:
             for body in ("fine", "transient", "fatal"):
-                (id_,) = backend.deliver(Q, body)
-                wait_until(lambda id_=id_: (id_, "acknowledged") in happened(path))
-            backend.deliver(Q, same_id(happened(path)[0][0]), delivery_count=2)
-            wait_until(lambda: [name for _, name in happened(path)].count("acknowledged") == 4)
-    seen = happened(path)
-    ids = list(dict.fromkeys(id_ for id_, _ in seen))
-    assert [[name for id_, name in seen if id_ == wanted] for wanted in ids] == [
+                (id_,) = backend.deliver(QUEUE, body)
+                wait_until(lambda id_=id_: (id_, "acknowledged") in message_events(path))
+            backend.deliver(QUEUE, content_with_id(message_events(path)[0][0]), delivery_count=2)
+            wait_until(lambda: [name for _, name in message_events(path)].count("acknowledged") == 4)
+    entries = message_events(path)
+    ids = list(dict.fromkeys(id_ for id_, _ in entries))
+    assert [[name for id_, name in entries if id_ == wanted] for wanted in ids] == [
         ["claimed", "new", "completed", "acknowledged", "duplicate", "acknowledged"],
         ["claimed", "new", "retrying", "released", "retry_succeeded", "completed", "acknowledged"],
         ["claimed", "new", "handler_failed", "released", "dead_lettered", "completed", "acknowledged"],
     ]
-    assert names(path)[0] == "journal_opened"
-    assert names(path)[-1] == "journal_closed"
-    assert {"started", "stopped"} <= set(names(path))
+    assert event_names(path)[0] == "journal_opened"
+    assert event_names(path)[-1] == "journal_closed"
+    assert {"started", "stopped"} <= set(event_names(path))
     check = JournalCheck()
     check.read(path.read_text().splitlines())
     report = check.report()
@@ -311,11 +313,11 @@ def test_worker_journals_lifecycle_of_each_message(path: Path) -> None:
     assert (report.ids, report.runs, report.cut, report.unfinished) == (3, 1, 0, 0)
 
 
-def happened(path: Path) -> list[tuple[str, str]]:
-    return [(line["id"], line["event"]) for line in lines(path) if line.get("id")]
+def message_events(path: Path) -> list[tuple[str, str]]:
+    return [(line["id"], line["event"]) for line in read_lines(path) if line.get("id")]
 
 
-def same_id(id_: str) -> Any:
+def content_with_id(id_: str) -> Any:
     from jmsclient.message import MessageKind, PlainContent
 
     return PlainContent(kind=MessageKind.TEXT, body="fine", message_id=id_)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import time
 from collections.abc import Callable, Iterator
 
 import pytest
@@ -18,9 +17,10 @@ from jmsclient.exporters.prometheus import PrometheusExporter
 from jmsclient.exporters.totals import BUFFER_COUNTERS, COUNTERS
 from jmsclient.testing import TestBroker
 from jmsclient.worker.worker import config_of
+from tests.support.waiting import wait_until
 
 
-def work() -> None:
+def emit_sample_events() -> None:
     """Emit the events of two completed messages, a duplicate, a suspension and a lost connection."""
     for id_ in ("1", "2"):
         emit("trigger", "new", "", level=logging.DEBUG, trigger="t", id=id_)
@@ -43,7 +43,7 @@ def registry() -> Iterator[CollectorRegistry]:
 
 
 def test_prometheus_counts_by_trigger(registry: CollectorRegistry) -> None:
-    work()
+    emit_sample_events()
     value = registry.get_sample_value
     assert value("jmsclient_decisions_total", {"trigger": "t", "status": "new"}) == 2
     assert value("jmsclient_decisions_total", {"trigger": "t", "status": "duplicate"}) == 1
@@ -61,7 +61,7 @@ def test_prometheus_ignores_events_after_stop() -> None:
     exporter = PrometheusExporter(registry)
     exporter.start()
     exporter.stop()
-    work()
+    emit_sample_events()
     exporter.start()
     assert registry.get_sample_value("jmsclient_decisions_total", {"trigger": "t", "status": "new"}) is None
     exporter.stop()
@@ -73,23 +73,25 @@ def test_opentelemetry_metrics_follow_messaging_conventions() -> None:
     exporter = OpenTelemetryExporter(system="activemq", meter_provider=provider)
     exporter.start()
     exporter.start()
-    work()
+    emit_sample_events()
     exporter.stop()
-    work()
-    found = points(reader)
+    emit_sample_events()
+    metrics = data_points_by_metric(reader)
     provider.shutdown()
     common = {"messaging.system": "activemq", "jmsclient.trigger": "t"}
     process = {**common, "messaging.operation.name": "process"}
-    assert sorted(found["messaging.client.consumed.messages"], key=str) == [
+    assert sorted(metrics["messaging.client.consumed.messages"], key=str) == [
         ({**process, "messaging.operation.type": "process", "jmsclient.status": "duplicate"}, 1),
         ({**process, "messaging.operation.type": "process", "jmsclient.status": "new"}, 2),
     ]
-    assert found["messaging.process.duration"] == [({**process, "jmsclient.outcome": "done"}, 0.5)]
-    assert found["jmsclient.settled"] == [({**common, "messaging.operation.name": "ack", "messaging.operation.type": "settle"}, 2)]
-    assert sum(value for _, value in found["jmsclient.faults"]) == 2
+    assert metrics["messaging.process.duration"] == [({**process, "jmsclient.outcome": "done"}, 0.5)]
+    assert metrics["jmsclient.settled"] == [
+        ({**common, "messaging.operation.name": "ack", "messaging.operation.type": "settle"}, 2)
+    ]
+    assert sum(value for _, value in metrics["jmsclient.faults"]) == 2
 
 
-def busy_worker(look: Callable[[Worker], None]) -> None:
+def run_busy_worker(check: Callable[[Worker], None]) -> None:
     """Process three messages and one duplicate, then call `check` while the worker is still running."""
     worker = Worker(history="memory:")
     worker.trigger("queue:///orders", name="book")(lambda: None)
@@ -99,18 +101,15 @@ def busy_worker(look: Callable[[Worker], None]) -> None:
             for uuid in ("a", "b", "c", "a"):
                 broker.send("queue:///orders", uuid, properties={"uuid": uuid})
             counters = worker.triggers["book"]
-            end = time.monotonic() + 30
-            while counters.counters["completed"] < 3 or counters.counters["duplicate"] < 1:
-                assert time.monotonic() < end
-                time.sleep(0.005)
-            look(worker)
+            wait_until(lambda: counters.counters["completed"] >= 3 and counters.counters["duplicate"] >= 1)
+            check(worker)
 
 
 @pytest.mark.rule("TR-65", "RA-26")
 def test_prometheus_exports_all_trigger_counters_despite_reset() -> None:
     registry = CollectorRegistry()
 
-    def look(worker: Worker) -> None:
+    def check(worker: Worker) -> None:
         exporter = PrometheusExporter(registry, worker=worker)
         exporter.start()
         try:
@@ -134,44 +133,46 @@ def test_prometheus_exports_all_trigger_counters_despite_reset() -> None:
             exporter.stop()
         assert generate_latest(registry) == b""
 
-    busy_worker(look)
+    run_busy_worker(check)
 
 
 @pytest.mark.rule("TR-65", "RA-26")
 def test_opentelemetry_exports_all_trigger_counters_despite_reset() -> None:
-    def look(worker: Worker) -> None:
+    def check(worker: Worker) -> None:
         reader = InMemoryMetricReader()
         provider = MeterProvider(metric_readers=[reader])
         exporter = OpenTelemetryExporter(meter_provider=provider, worker=worker)
-        assert not any(name.startswith("jmsclient.trigger.") for name in points(reader))
+        assert not any(name.startswith("jmsclient.trigger.") for name in data_points_by_metric(reader))
         exporter.start()
         worker.triggers["book"].reset_counters()
-        found = points(reader)
+        metrics = data_points_by_metric(reader)
         exporter.stop()
-        of_triggers = (
+        trigger_prefixes = (
             "jmsclient.trigger.",
             "jmsclient.buffer.",
             "jmsclient.in_doubt.",
             "jmsclient.handler.",
             "jmsclient.standstill",
         )
-        assert points(reader).keys() == {name for name in found if not name.startswith(of_triggers)}
+        assert data_points_by_metric(reader).keys() == {name for name in metrics if not name.startswith(trigger_prefixes)}
         provider.shutdown()
-        assert {name for name in found if name.startswith("jmsclient.trigger.")} == {f"jmsclient.trigger.{one}" for one in COUNTERS}
-        known = {"messaging.system": "jms", "jmsclient.trigger": "book"}
-        assert found["jmsclient.trigger.new"] == [(known, 3)]
-        assert found["jmsclient.trigger.duplicate"] == [(known, 1)]
-        assert found["jmsclient.trigger.store_time"][0][1] > 0
-        assert {name for name in found if name.startswith("jmsclient.buffer.")} == {
+        assert {name for name in metrics if name.startswith("jmsclient.trigger.")} == {
+            f"jmsclient.trigger.{one}" for one in COUNTERS
+        }
+        attributes = {"messaging.system": "jms", "jmsclient.trigger": "book"}
+        assert metrics["jmsclient.trigger.new"] == [(attributes, 3)]
+        assert metrics["jmsclient.trigger.duplicate"] == [(attributes, 1)]
+        assert metrics["jmsclient.trigger.store_time"][0][1] > 0
+        assert {name for name in metrics if name.startswith("jmsclient.buffer.")} == {
             f"jmsclient.buffer.{one}" for one in BUFFER_COUNTERS
         }
-        assert found["jmsclient.buffer.fetched"] == [(known, 4)]
-        assert found["jmsclient.buffer.buffered"] == [(known, 0)]
+        assert metrics["jmsclient.buffer.fetched"] == [(attributes, 4)]
+        assert metrics["jmsclient.buffer.buffered"] == [(attributes, 0)]
 
-    busy_worker(look)
+    run_busy_worker(check)
 
 
-def points(reader: InMemoryMetricReader) -> dict[str, list[tuple[dict[str, object], float]]]:
+def data_points_by_metric(reader: InMemoryMetricReader) -> dict[str, list[tuple[dict[str, object], float]]]:
     """Return the attributes and the sum or value of each data point, keyed by metric name."""
     data = reader.get_metrics_data()
     if data is None or not data.resource_metrics:

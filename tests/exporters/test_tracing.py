@@ -23,7 +23,7 @@ from jmsclient.exporters.tracing import SETTLEMENTS, OpenTelemetryTracing
 from jmsclient.testing import Jms, ScriptedBackend
 from jmsclient.transport.contract import Verb
 
-FOREIGN = f"00-{7:032x}-{9:016x}-01"
+FOREIGN_TRACEPARENT = f"00-{7:032x}-{9:016x}-01"
 
 
 class Spans(SpanProcessor):
@@ -33,7 +33,7 @@ class Spans(SpanProcessor):
         self.ended: list[ReadableSpan] = []
         provider = TracerProvider(shutdown_on_exit=False)
         provider.add_span_processor(self)
-        self.own = provider.get_tracer("test").start_as_current_span
+        self.start_span = provider.get_tracer("test").start_as_current_span
         self.tracing = OpenTelemetryTracing(system=system, tracer_provider=provider)
 
     def on_end(self, span: ReadableSpan) -> None:
@@ -57,7 +57,7 @@ def session(jms: Jms) -> Iterator[Session]:
         yield connection.create_session()
 
 
-def linked(span: ReadableSpan) -> list[int]:
+def linked_span_ids(span: ReadableSpan) -> list[int]:
     return [link.context.span_id for link in span.links]
 
 
@@ -68,7 +68,7 @@ def test_trace_covers_sender_handler_and_outgoing_messages(
     jms: Jms, session: Session, spans: Spans, settings: dict[str, Any], is_async: bool
 ) -> None:
     def book(delivery: Delivery) -> None:
-        with spans.own("query"):
+        with spans.start_span("query"):
             delivery.send("invoices", baggage.get_baggage("tenant"))
 
     async def book_async(delivery: Delivery) -> None:
@@ -78,7 +78,7 @@ def test_trace_covers_sender_handler_and_outgoing_messages(
     worker.trigger("orders", name="book", **settings)(book_async if is_async else book)
     jms.run(worker)
     token = context.attach(baggage.set_baggage("tenant", "acme"))
-    with spans.own("request"):
+    with spans.start_span("request"):
         message_id = session.create_producer("orders").send("tea", correlation_id="c-1")
     context.detach(token)
     (invoice,) = jms.sent("invoices")
@@ -87,7 +87,7 @@ def test_trace_covers_sender_handler_and_outgoing_messages(
     )
     for parent, child in ((request, send), (send, process), (process, query), (process, onward)):
         assert child.parent.span_id == parent.context.span_id
-    assert (send.kind, process.kind, linked(process)) == (SpanKind.PRODUCER, SpanKind.CONSUMER, [send.context.span_id])
+    assert (send.kind, process.kind, linked_span_ids(process)) == (SpanKind.PRODUCER, SpanKind.CONSUMER, [send.context.span_id])
     assert f"{request.context.trace_id:032x}-{onward.context.span_id:016x}" in invoice.properties["traceparent"]
     assert (invoice.body, send.attributes["messaging.message.id"]) == ("acme", message_id)
     assert dict(process.attributes) == {
@@ -115,7 +115,7 @@ def test_send_many_creates_one_span_that_batch_spans_link_to(jms: Jms, session: 
     jms.settled()
     (send,) = spans["send orders"]
     assert send.attributes["messaging.batch.message_count"] == 300
-    assert [one for span in spans["process orders"] for one in linked(span)] == [send.context.span_id] * 300
+    assert [one for span in spans["process orders"] for one in linked_span_ids(span)] == [send.context.span_id] * 300
     largest = max(spans["process orders"], key=lambda span: len(span.links))
     assert (largest.parent, largest.attributes["messaging.batch.message_count"]) == (None, len(largest.links))
 
@@ -129,13 +129,13 @@ def test_each_attempt_has_span_and_dead_letter_keeps_trace(jms: Jms, session: Se
         raise ConnectionError("no database")
 
     jms.run(worker)
-    jms.send("orders", "tea", properties={"traceparent": FOREIGN})
+    jms.send("orders", "tea", properties={"traceparent": FOREIGN_TRACEPARENT})
     session.create_producer("again").send(jms.dead_letters[0])
     assert [
         (one.parent.span_id, one.attributes["jmsclient.attempt"], one.attributes["error.type"], one.status.status_code)
         for one in spans["process orders"]
     ] == [(9, attempt, "ConnectionError", StatusCode.ERROR) for attempt in (1, 2)]
-    assert (jms.receive("again").properties["traceparent"], linked(spans["send again"][0])) == (FOREIGN, [9])
+    assert (jms.receive("again").properties["traceparent"], linked_span_ids(spans["send again"][0])) == (FOREIGN_TRACEPARENT, [9])
 
 
 def test_message_without_valid_context_starts_new_trace(jms: Jms, spans: Spans) -> None:
@@ -145,7 +145,7 @@ def test_message_without_valid_context_starts_new_trace(jms: Jms, spans: Spans) 
     async def book() -> None: ...
 
     async def application() -> None:
-        with spans.own("start"):
+        with spans.start_span("start"):
             async with worker:
                 for value in (None, 7, "", "00-\n" * 1000):
                     jms.send("orders", properties={"traceparent": value})
@@ -153,7 +153,7 @@ def test_message_without_valid_context_starts_new_trace(jms: Jms, spans: Spans) 
 
     jms.isolate(worker)
     asyncio.run(application())
-    assert [(one.parent, linked(one), one.status.is_ok) for one in spans["process orders"]] == [(None, [], True)] * 4
+    assert [(one.parent, linked_span_ids(one), one.status.is_ok) for one in spans["process orders"]] == [(None, [], True)] * 4
 
 
 @pytest.mark.rule("TR-74")
@@ -188,7 +188,7 @@ def test_hyphens_in_propagator_header_names_are_escaped(
     jms.run(worker)
     session.create_producer("orders").send("tea")
     assert "trace__dash__id" in jms.sent("orders")[0].properties
-    assert linked(spans["process orders"][0]) == [spans["send orders"][0].context.span_id]
+    assert linked_span_ids(spans["process orders"][0]) == [spans["send orders"][0].context.span_id]
 
 
 @pytest.mark.rule("TR-74")
@@ -212,7 +212,7 @@ def test_tracing_failure_is_logged_once_and_messages_still_flow(
 @pytest.mark.rule("TR-74")
 def test_concurrent_async_sends_each_get_their_own_span(spans: Spans) -> None:
     async def request(producer: aio.MessageProducer, body: str) -> None:
-        with spans.own(body):
+        with spans.start_span(body):
             await (producer.send_many([body]) if body == "many" else producer.send(body))
 
     async def application() -> None:
@@ -252,11 +252,13 @@ def test_each_receive_and_acknowledge_creates_span(jms: Jms, spans: Spans, mode:
             await last.acknowledge()
 
     for _ in range(4):
-        jms.send("orders", "tea", properties={"traceparent": FOREIGN})
-    with spans.own("poll") as poll:
+        jms.send("orders", "tea", properties={"traceparent": FOREIGN_TRACEPARENT})
+    with spans.start_span("poll") as poll:
         asyncio.run(receive_async()) if is_async else receive()
-    assert [(one.parent, linked(one)) for one in spans["receive orders"]] == [(poll.get_span_context(), [9])] * 4
-    assert [linked(one) for one in spans["ack orders"]] == {"AUTO": [], "CLIENT": [[9] * 4], "INDIVIDUAL": [[9]]}[mode.name]
+    assert [(one.parent, linked_span_ids(one)) for one in spans["receive orders"]] == [(poll.get_span_context(), [9])] * 4
+    assert [linked_span_ids(one) for one in spans["ack orders"]] == {"AUTO": [], "CLIENT": [[9] * 4], "INDIVIDUAL": [[9]]}[
+        mode.name
+    ]
 
 
 @pytest.mark.rule("RA-22")
@@ -273,12 +275,12 @@ def test_listener_runs_in_its_senders_trace(jms: Jms, session: Session, spans: S
     done = threading.Event()
 
     def listener(message: Message) -> None:
-        with spans.own("query"):
+        with spans.start_span("query"):
             if message.delivery_count == 1:
                 raise KeyError("price")
         session.recover() if message.delivery_count == 2 else done.set()
 
-    jms.send("orders", "tea", properties={"traceparent": FOREIGN})
+    jms.send("orders", "tea", properties={"traceparent": FOREIGN_TRACEPARENT})
     with session.create_consumer("orders") as consumer:
         consumer.listener = listener
         assert done.wait(30)
@@ -298,7 +300,7 @@ def test_trigger_settlements_create_spans(jms: Jms, spans: Spans) -> None:
             raise KeyError("price")
 
     jms.run(worker)
-    jms.send("orders", "tea", properties={"traceparent": FOREIGN})
+    jms.send("orders", "tea", properties={"traceparent": FOREIGN_TRACEPARENT})
     jms.settled()
     settlements = [one for one in spans.ended if one.attributes["messaging.operation.type"] == "settle"]
     assert [(one.name, one.parent.span_id) for one in settlements] == [("release orders", 9), ("ack orders", 9)]
@@ -329,7 +331,7 @@ def test_trace_context_propagates_through_artemis(artemis_url: str, spans: Spans
         producer = connection.create_session().create_producer(name)
         for _ in [producer.send("tea"), *producer.send_many(["tea"] * 600)]:
             handled.get(timeout=30)
-    one, many = (span.context.span_id for span in spans[f"send {name}"])
-    assert sorted(span.parent.span_id for span in spans[f"process {name}"]) == sorted([one] + [many] * 600)
+    single, many = (span.context.span_id for span in spans[f"send {name}"])
+    assert sorted(span.parent.span_id for span in spans[f"process {name}"]) == sorted([single] + [many] * 600)
     servers = {tuple(map(span.attributes.get, ("messaging.system", "server.address", "server.port"))) for span in spans.ended}
     assert servers == {("activemq", urlsplit(artemis_url).hostname, urlsplit(artemis_url).port)}

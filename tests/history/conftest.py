@@ -12,7 +12,7 @@ import pytest
 
 from tests.support.environment import unavailable
 from tests.support.history import SHARED, Forge, events, forge_entry, history, postgresql, postgresql_url, valkey_url  # noqa: F401
-from tests.support.servers.redis import RedisProgram, valkey_server
+from tests.support.servers.redis import RedisServer, valkey_server
 
 
 @pytest.fixture(params=SHARED)
@@ -24,17 +24,17 @@ def shared_url(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 
 
 @pytest.fixture
-def start_redis(tmp_path: Path) -> Iterator[Callable[..., RedisProgram]]:
+def start_redis(tmp_path: Path) -> Iterator[Callable[..., RedisServer]]:
     """Return a function that starts a private server for this test. Its `program` is "redis-server" or "valkey-server"."""
-    with ExitStack() as running:
+    with ExitStack() as stack:
 
-        def start(*options: str, program: str = "redis-server", **more: Any) -> RedisProgram:
-            found = valkey_server() if program == "valkey-server" else shutil.which(program)
-            if found is None:
+        def start(*options: str, program: str = "redis-server", **settings: Any) -> RedisServer:
+            executable = valkey_server() if program == "valkey-server" else shutil.which(program)
+            if executable is None:
                 unavailable(f"{program} is not installed")
-            one = RedisProgram(tmp_path, *options, program=str(found), **more)
-            running.callback(one.stop)
-            return one
+            server = RedisServer(tmp_path, *options, program=str(executable), **settings)
+            stack.callback(server.stop)
+            return server
 
         yield start
 

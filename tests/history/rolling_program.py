@@ -25,14 +25,14 @@ LEASE = 4.0
 NEVER = threading.Event()
 
 
-def say(event: str, id: str | None, attempt: int) -> None:  # noqa: A002
+def print_event(event: str, id: str | None, attempt: int) -> None:  # noqa: A002
     sys.stdout.write(f"{event} {id} {attempt}\n")
     sys.stdout.flush()
 
 
-def tell(event: Event) -> None:
+def on_event(event: Event) -> None:
     if event.area == "trigger" and "attempt" in event.fields:
-        say(event.name, event.fields["id"], event.fields["attempt"])
+        print_event(event.name, event.fields["id"], event.fields["attempt"])
 
 
 def main(history: str, namespace: str) -> None:
@@ -45,7 +45,7 @@ def main(history: str, namespace: str) -> None:
 
     @worker.trigger("queue:///orders", name="orders", lease=LEASE, concurrency=4, **settings)
     def book(body: str, delivery: Delivery) -> None:
-        say("run", body, delivery.attempt)
+        print_event("run", body, delivery.attempt)
         if delivery.attempt == 1 and body == "busy":
             raise TransientError(body)
         if delivery.attempt == 1 and body == "slow":
@@ -53,9 +53,9 @@ def main(history: str, namespace: str) -> None:
 
     @worker.join(["queue:///left", "queue:///right"], "and", lambda message: "pair", name="pairs", lease=LEASE)
     def pair(bodies: list[str]) -> None:
-        say("run", "+".join(bodies), 1)
+        print_event("run", "+".join(bodies), 1)
 
-    subscribe(tell)
+    subscribe(on_event)
     with worker, connect(URL) as connection:
         producer = connection.create_session().create_producer()
         for line in sys.stdin:

@@ -42,22 +42,22 @@ class Outcome:
     ran: Counter[str]
     parked: set[str]
     states: dict[str, str]
-    left: int
+    remaining: int
     sent: Counter[str]
     dead: list[str]
     findings: list[str]
     runs: int
 
 
-def chaos(
+def run_chaos(
     url: str,
     history_url: str,
     folder: Path,
     *,
     messages: int,
     seconds: float,
-    ahead: tuple[float, ...] = (),
-    half_way: Callable[[], None] = lambda: None,
+    clock_offsets: tuple[float, ...] = (),
+    at_midpoint: Callable[[], None] = lambda: None,
     out: bool = False,
     **settings: Any,
 ) -> Outcome:
@@ -68,7 +68,7 @@ def chaos(
     trigger, queue = f"orders-{uuid4().hex}", f"queue:///chaos.{uuid4().hex}"
     journal, effects = folder / "journal.jsonl", folder / "effects"
     names = [f"{trigger}/{number}" for number in range(messages)]
-    between = min(1.5, seconds / 10)
+    mean_interval = min(1.5, seconds / 10)
     pace = seconds * WORKERS * HANDLERS / messages
     with open_history(history_url) as history:
         trust(history)  # type: ignore[arg-type]
@@ -76,16 +76,16 @@ def chaos(
         send(connection, queue, names, messages // 5)
     arguments = (url, queue, history_url, trigger, str(journal), str(effects))
     environment = {"CHAOS_PACE": str(pace), "CHAOS_SETTINGS": json.dumps(settings), "CHAOS_OUT": f"{queue}.out" if out else ""}
-    fleet = Fleet(WORKERS, *arguments, ahead=ahead, **environment)
+    fleet = Fleet(WORKERS, *arguments, ahead=clock_offsets, **environment)
     try:
-        kill_at_random(fleet, seconds / 2, between)
+        kill_at_random(fleet, seconds / 2, mean_interval)
         fleet.wait_until_they_run()
-        half_way()
-        kill_at_random(fleet, seconds / 2, between)
-        patience = time.monotonic() + 45.0 + 2 * seconds  # the journal is also quiet while the broker is unreachable
-        known = Known(history_url, trigger, names)
+        at_midpoint()
+        kill_at_random(fleet, seconds / 2, mean_interval)
+        deadline = time.monotonic() + 45.0 + 2 * seconds  # the journal is also quiet while the broker is unreachable
+        tracker = EntryTracker(history_url, trigger, names)
         until(
-            lambda: journal.exists() and quiet(journal) and (time.monotonic() > patience or known.all()),
+            lambda: journal.exists() and quiet(journal) and (time.monotonic() > deadline or tracker.all_recorded()),
             timeout=60.0 + 2 * seconds,
         )
         fleet.check()
@@ -93,8 +93,8 @@ def chaos(
         fleet.end()
     with connect(url) as connection:
         session = connection.create_session()
-        left = bodies(session, queue)
-        sent = Counter(bodies(session, f"{queue}.out"))
+        remaining = drain_bodies(session, queue)
+        sent = Counter(drain_bodies(session, f"{queue}.out"))
         browser = session.create_browser("queue:///DLQ")
         dead = [str(message.body) for message in browser if str(message.body).startswith(trigger)]
     with open_history(history_url) as history:
@@ -107,7 +107,7 @@ def chaos(
         ran=Counter(effects.read_text().split()),
         parked=parked,
         states={name: entry.state.value if entry else "unknown" for name, entry in zip(names, states, strict=True)},
-        left=len(left),
+        remaining=len(remaining),
         sent=sent,
         dead=dead,
         findings=[f"{one.kind}: {one.id}: {one.text}" for one in report.findings if one.certain],
@@ -115,62 +115,62 @@ def chaos(
     )
 
 
-class Known:
+class EntryTracker:
     """Tracks which of the given ids have no history entry yet."""
 
     def __init__(self, history_url: str, trigger: str, names: list[str]) -> None:
         self._url, self._trigger = history_url, trigger
-        self._left = names
+        self._missing = names
 
-    def all(self) -> bool:
+    def all_recorded(self) -> bool:
         with open_history(self._url) as history:
-            entries = history.lookup_many(self._trigger, [(name, "uuid") for name in self._left])
-        self._left = [name for name, entry in zip(self._left, entries, strict=True) if entry is None]
-        return not self._left
+            entries = history.lookup_many(self._trigger, [(name, "uuid") for name in self._missing])
+        self._missing = [name for name, entry in zip(self._missing, entries, strict=True) if entry is None]
+        return not self._missing
 
 
-def bodies(session: Session, queue: str) -> list[str]:
+def drain_bodies(session: Session, queue: str) -> list[str]:
     """Consume the queue and return the message bodies."""
-    found = []
+    received = []
     with session.create_consumer(queue) as consumer:
         while (message := consumer.receive(0.5)) is not None:
-            found.append(str(message.body))
-    return found
+            received.append(str(message.body))
+    return received
 
 
-def each_sent_once(outcome: Outcome) -> None:
+def assert_each_sent_once(outcome: Outcome) -> None:
     """Assert that no outgoing message is duplicated, and that each handler run either sent its message or is parked."""
     assert {name: times for name, times in outcome.sent.items() if times > 1} == {}
     assert outcome.sent.keys() <= outcome.ran.keys()
     assert outcome.ran.keys() - outcome.sent.keys() <= outcome.parked
 
 
-def kill_at_random(fleet: Fleet, seconds: float, between: float) -> None:
+def kill_at_random(fleet: Fleet, seconds: float, mean_interval: float) -> None:
     """Kill random workers for `seconds`, on average `mean_interval` seconds apart."""
     end = time.monotonic() + seconds
-    while (next_kill := time.monotonic() + random.expovariate(1 / between)) < end:
+    while (next_kill := time.monotonic() + random.expovariate(1 / mean_interval)) < end:
         until(lambda at=next_kill: time.monotonic() >= at, timeout=seconds)
         fleet.kill_one(wait=False)
 
 
-def each_ran_once_or_is_listed(outcome: Outcome, *, committed: frozenset[str] = frozenset(), faults: int = 0) -> None:
+def assert_each_ran_once_or_is_in_doubt(outcome: Outcome, *, committed: frozenset[str] = frozenset(), faults: int = 0) -> None:
     """Assert that each id ran exactly once or is listed as In Doubt.
 
     Args:
         committed: Ids whose broker transaction committed. Their worker may have been killed before it completed the entry.
         faults: The number of other failures that interrupted all handlers at once.
     """
-    numbers = Counter(outcome.states.values())
-    shown = f"{outcome.kills} kills, {len(outcome.names)} ids, {len(outcome.parked)} in doubt, {numbers}"
-    print(shown)
-    assert outcome.kills >= 1, shown
+    state_counts = Counter(outcome.states.values())
+    summary = f"{outcome.kills} kills, {len(outcome.names)} ids, {len(outcome.parked)} in doubt, {state_counts}"
+    print(summary)
+    assert outcome.kills >= 1, summary
     assert {name: times for name, times in outcome.ran.items() if times > 1} == {}
     assert {name for name in outcome.names if not outcome.ran[name]} <= outcome.parked
     assert outcome.ran.keys() <= set(outcome.names)
-    assert {name for name, state in outcome.states.items() if state not in ("completed", "in_doubt")} <= committed, shown
-    most = (outcome.kills + faults * WORKERS) * HANDLERS  # each kill can interrupt one message per handler
-    assert numbers["in_doubt"] == len(outcome.parked) <= most, shown
-    assert outcome.left == 0, "left on the queue"
+    assert {name for name, state in outcome.states.items() if state not in ("completed", "in_doubt")} <= committed, summary
+    max_in_doubt = (outcome.kills + faults * WORKERS) * HANDLERS  # each kill can interrupt one message per handler
+    assert state_counts["in_doubt"] == len(outcome.parked) <= max_in_doubt, summary
+    assert outcome.remaining == 0, "left on the queue"
     assert outcome.dead == [], "nothing failed, so nothing is a dead letter"
     assert outcome.findings == []
     assert outcome.runs <= WORKERS + outcome.kills
@@ -178,9 +178,9 @@ def each_ran_once_or_is_listed(outcome: Outcome, *, committed: frozenset[str] = 
 
 @pytest.mark.rule("TR-37")
 def test_on_artemis_each_id_runs_once_or_is_in_doubt(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
-    outcome = chaos(artemis_url, redis_url, tmp_path, messages=MESSAGES, seconds=SECONDS, out=True)
-    each_ran_once_or_is_listed(outcome)
-    each_sent_once(outcome)
+    outcome = run_chaos(artemis_url, redis_url, tmp_path, messages=MESSAGES, seconds=SECONDS, out=True)
+    assert_each_ran_once_or_is_in_doubt(outcome)
+    assert_each_sent_once(outcome)
 
 
 @pytest.mark.rule("TR-37")
@@ -189,17 +189,17 @@ def test_on_artemis_transacted_handlers_run_each_id_at_most_once(artemis_url: st
 
     If the worker is killed after the commit but before it completes the entry, the message has run once and is not redelivered.
     """
-    outcome = chaos(artemis_url, redis_url, tmp_path, messages=600, seconds=4.0, out=True, transacted=True)
-    each_ran_once_or_is_listed(outcome, committed=frozenset(outcome.sent))
-    each_sent_once(outcome)
+    outcome = run_chaos(artemis_url, redis_url, tmp_path, messages=600, seconds=4.0, out=True, transacted=True)
+    assert_each_ran_once_or_is_in_doubt(outcome, committed=frozenset(outcome.sent))
+    assert_each_sent_once(outcome)
 
 
 @pytest.mark.rule("TR-43")
 def test_twenty_minute_clock_skew_causes_no_duplicates(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
     """The lease is one second. If leases used the workers' clocks, they would expire immediately or never."""
-    ahead = (0.0, CLOCK_AHEAD, 0.0, -CLOCK_AHEAD)
-    outcome = chaos(artemis_url, redis_url, tmp_path, messages=600, seconds=4.0, ahead=ahead)
-    each_ran_once_or_is_listed(outcome)
+    clock_offsets = (0.0, CLOCK_AHEAD, 0.0, -CLOCK_AHEAD)
+    outcome = run_chaos(artemis_url, redis_url, tmp_path, messages=600, seconds=4.0, clock_offsets=clock_offsets)
+    assert_each_ran_once_or_is_in_doubt(outcome)
     times = [json.loads(line)["time"] for line in (tmp_path / "journal.jsonl").read_text(encoding="utf-8").splitlines()]
     assert max(times) - min(times) > 2 * CLOCK_AHEAD, "the workers' clocks were that far apart"
 
@@ -214,6 +214,6 @@ def test_artemis_kill_and_restart_causes_no_duplicates(artemis: Artemis, redis_u
         artemis.kill()
         artemis.start()
 
-    outcome = chaos(artemis.url, redis_url, tmp_path, messages=1200, seconds=8.0, half_way=kill_the_broker, out=True)
-    each_ran_once_or_is_listed(outcome, faults=1)
-    each_sent_once(outcome)
+    outcome = run_chaos(artemis.url, redis_url, tmp_path, messages=1200, seconds=8.0, at_midpoint=kill_the_broker, out=True)
+    assert_each_ran_once_or_is_in_doubt(outcome, faults=1)
+    assert_each_sent_once(outcome)

@@ -10,47 +10,47 @@ import pytest
 from jmsclient.history import Claim, Complete, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock
-from tests.support.servers.redis import RedisProgram, until
+from tests.support.servers.redis import RedisServer, until
 
-T = "orders"
+TRIGGER = "orders"
 
 
-def work(history: MemoryHistory, first: int, number: int, *, lease: float, history_ttl: float) -> None:
+def process_ids(history: MemoryHistory, first: int, number: int, *, lease: float, history_ttl: float) -> None:
     """Claim and complete `number` new ids, in groups of 100."""
     for start in range(first, first + number, 100):
         ids = [str(one) for one in range(start, min(start + 100, first + number))]
-        history.exchange([Claim(trigger=T, id=one, token="a", lease=lease, history_ttl=history_ttl) for one in ids])
-        history.exchange([Complete(trigger=T, id=one, token="a", history_ttl=history_ttl) for one in ids])
+        history.exchange([Claim(trigger=TRIGGER, id=one, token="a", lease=lease, history_ttl=history_ttl) for one in ids])
+        history.exchange([Complete(trigger=TRIGGER, id=one, token="a", history_ttl=history_ttl) for one in ids])
 
 
 def test_memory_history_size_is_bounded_by_history_ttl() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         for second in range(10):
-            work(history, second * 1000, 1000, lease=1.0, history_ttl=2.0)
+            process_ids(history, second * 1000, 1000, lease=1.0, history_ttl=2.0)
             assert len(history._records) <= 3000
             clock.advance(1.0)  # triggers the sweeper, which runs every second
             until(lambda: len(history._records) <= 2000)
         for _ in range(3):
             clock.advance(1.0)
         until(lambda: not history._records)
-        assert history.claim(T, "0").claimed
+        assert history.claim(TRIGGER, "0").claimed
 
 
 @pytest.mark.real
-def test_redis_keeps_only_loss_mark_after_entries_expire(start_redis: Callable[..., RedisProgram]) -> None:
+def test_redis_keeps_only_loss_mark_after_entries_expire(start_redis: Callable[..., RedisServer]) -> None:
     server = start_redis()
     ttl, rate = 0.5, 2000
     with open_history(server.url) as history:
-        most = 0
+        max_keys = 0
         for batch in range(20):
             began = time.monotonic()
-            work(history, batch * 200, 200, lease=0.2, history_ttl=ttl)
+            process_ids(history, batch * 200, 200, lease=0.2, history_ttl=ttl)
             until(lambda due=began + 200 / rate: time.monotonic() >= due)
-            most = max(most, server.ask("DBSIZE"))
-        assert most <= rate * (ttl + 1.0) + 200, "more than what a lifetime and the server's own sweep account for"
-        until(lambda: server.ask("KEYS", "*") == [b"jmsclient:mark"])
-        assert history.claim(T, "0").claimed
+            max_keys = max(max_keys, server.execute("DBSIZE"))
+        assert max_keys <= rate * (ttl + 1.0) + 200, "more than what a lifetime and the server's own sweep account for"
+        until(lambda: server.execute("KEYS", "*") == [b"jmsclient:mark"])
+        assert history.claim(TRIGGER, "0").claimed
 
 
 @pytest.mark.rule("TR-44")
@@ -58,11 +58,11 @@ def test_expired_entry_is_absent_before_sweep() -> None:
     clock = ManualClock()
     with MemoryHistory(clock=clock) as history:
         history._sweeper.close()
-        history.complete(T, "1", token="a", history_ttl=2.0)
-        history.claim(T, "2", token="a", lease=0.5, history_ttl=2.0)
+        history.complete(TRIGGER, "1", token="a", history_ttl=2.0)
+        history.claim(TRIGGER, "2", token="a", lease=0.5, history_ttl=2.0)
         clock.advance(1.0)
-        assert history.lookup(T, "2") is not None  # the lease has expired, but the entry has not
+        assert history.lookup(TRIGGER, "2") is not None  # the lease has expired, but the entry has not
         clock.advance(1.0)
-        assert (history.lookup(T, "1"), history.lookup(T, "2"), len(history._records)) == (None, None, 2)
-        assert history.claim(T, "1").entry is None
+        assert (history.lookup(TRIGGER, "1"), history.lookup(TRIGGER, "2"), len(history._records)) == (None, None, 2)
+        assert history.claim(TRIGGER, "1").entry is None
         assert history.purge_expired() == 1

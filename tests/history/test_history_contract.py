@@ -12,22 +12,22 @@ from jmsclient.history import Claim, Claimed, Complete, DocumentHistory, Park, R
 from jmsclient.history.contract import stored_id
 from jmsclient.history.entries import CommandBatch, Reply
 
-T = "orders"
+TRIGGER = "orders"
 Forge = Callable[..., None]
 
 
 def state(history: DocumentHistory, id: str) -> State | None:  # noqa: A002
-    entry = history.lookup(T, id)
+    entry = history.lookup(TRIGGER, id)
     return None if entry is None else entry.state
 
 
 def abandon(history: DocumentHistory, id: str, token: str = "gone") -> None:  # noqa: A002
     """Create a claim whose lease has already expired."""
-    assert history.claim(T, id, token=token, lease=0.0).claimed
+    assert history.claim(TRIGGER, id, token=token, lease=0.0).claimed
 
 
 def park(history: DocumentHistory, id: str, token: str = "parker") -> bool:  # noqa: A002
-    return history.park(T, id, token=token, envelope=b"\x00\xffwhole", reason="abandoned", delivery_count=3).done
+    return history.park(TRIGGER, id, token=token, envelope=b"\x00\xffwhole", reason="abandoned", delivery_count=3).done
 
 
 # -- groups (TR-38) ---------------------------------------------------------------------------------------------------------
@@ -39,12 +39,12 @@ def done(replies: list[Reply]) -> list[bool]:
 
 @pytest.mark.rule("TR-38")
 def test_command_batch_replies_in_order_for_any_entry_state(history: DocumentHistory) -> None:
-    history.claim(T, "done", token="earlier")
-    history.complete(T, "done", token="earlier")
-    history.claim(T, "runs", token="other")
-    history.claim(T, "mine", token="t2")
+    history.claim(TRIGGER, "done", token="earlier")
+    history.complete(TRIGGER, "done", token="earlier")
+    history.claim(TRIGGER, "runs", token="other")
+    history.claim(TRIGGER, "mine", token="t2")
     claims = CommandBatch(
-        Claim(trigger=T, id="", token="", brief=True), ["new", "done", "mine", "runs", "new"], ["t0", "t1", "t2", "t3", "t4"]
+        Claim(trigger=TRIGGER, id="", token="", brief=True), ["new", "done", "mine", "runs", "new"], ["t0", "t1", "t2", "t3", "t4"]
     )
     (replies,) = history.begin([claims]).replies()
     assert done(replies) == [True, False, True, False, False]
@@ -55,23 +55,23 @@ def test_command_batch_replies_in_order_for_any_entry_state(history: DocumentHis
         State.PROCESSING,
         State.PROCESSING,
     ]
-    assert [entry and entry.token for entry in [history.lookup(T, "new"), history.lookup(T, "runs")]] == ["t0", "other"]
+    assert [entry and entry.token for entry in [history.lookup(TRIGGER, "new"), history.lookup(TRIGGER, "runs")]] == ["t0", "other"]
 
 
 @pytest.mark.rule("TR-38")
 def test_mixed_command_batches_run_in_order(history: DocumentHistory) -> None:
-    claim, complete = Claim(trigger=T, id="", token="", brief=True), Complete(trigger=T, id="", token="")
-    asked = [
+    claim, complete = Claim(trigger=TRIGGER, id="", token="", brief=True), Complete(trigger=TRIGGER, id="", token="")
+    batches = [
         CommandBatch(claim, ["1", "2", "3"], ["a", "b", "c"], lasting=True),
         CommandBatch(complete, ["1", "2"], ["a", "b"], lasting=True),
-        CommandBatch.of(Complete(trigger=T, id="3", token="another")),
+        CommandBatch.of(Complete(trigger=TRIGGER, id="3", token="another")),
         CommandBatch(claim, ["2", "4"], ["d", "e"], lasting=True),
         CommandBatch(complete, ["4", "3"], ["e", "c"], lasting=True),
         CommandBatch.of(Claim(trigger="another", id="1", token="f")),
     ]
     for _ in range(2):  # the second pass repeats the commands with the same tokens
-        replies = history.begin(asked).replies()
-        assert [len(of_these) for of_these in replies] == [3, 2, 1, 2, 2, 1]
+        replies = history.begin(batches).replies()
+        assert [len(batch_replies) for batch_replies in replies] == [3, 2, 1, 2, 2, 1]
         assert [reply.lease_lost for reply in replies[2]] == [True]
     assert done(replies[5]) == [True]
     assert [state(history, id_) for id_ in "1234"] == [State.COMPLETED] * 4
@@ -83,9 +83,9 @@ def test_mixed_command_batches_run_in_order(history: DocumentHistory) -> None:
 
 @pytest.mark.rule("TR-38")
 def test_first_claim_wins_and_second_returns_existing_entry(history: DocumentHistory) -> None:
-    first = history.claim(T, "1", token="a")
+    first = history.claim(TRIGGER, "1", token="a")
     assert (first.claimed, first.entry, first.attempt) == (True, None, 1)
-    second = history.claim(T, "1", token="b")
+    second = history.claim(TRIGGER, "1", token="b")
     assert not second.claimed
     assert second.entry is not None
     assert (second.entry.state, second.entry.token, second.entry.lease_alive) == (State.PROCESSING, "a", True)
@@ -94,46 +94,46 @@ def test_first_claim_wins_and_second_returns_existing_entry(history: DocumentHis
 
 @pytest.mark.rule("TR-39")
 def test_repeated_claim_returns_same_result(history: DocumentHistory) -> None:
-    first = history.claim(T, "1", token="a")
-    assert history.claim(T, "1", token="a") == first
+    first = history.claim(TRIGGER, "1", token="a")
+    assert history.claim(TRIGGER, "1", token="a") == first
 
 
 @pytest.mark.rule("TR-39")
 def test_repeated_takeover_returns_abandoned_entry_again(history: DocumentHistory) -> None:
     abandon(history, "1")
-    first = history.claim(T, "1", token="b", take_over=True)
-    again = history.claim(T, "1", token="b", take_over=True)
-    for answer in (first, again):
-        assert answer.claimed
-        assert answer.entry is not None
-        assert (answer.entry.token, answer.entry.state, answer.attempt) == ("gone", State.PROCESSING, 2)
+    first = history.claim(TRIGGER, "1", token="b", take_over=True)
+    again = history.claim(TRIGGER, "1", token="b", take_over=True)
+    for result in (first, again):
+        assert result.claimed
+        assert result.entry is not None
+        assert (result.entry.token, result.entry.state, result.attempt) == ("gone", State.PROCESSING, 2)
     assert again.fencing_token == first.fencing_token
 
 
 @pytest.mark.rule("TR-39")
 def test_fencing_token_increases_with_each_owner(history: DocumentHistory) -> None:
-    numbers = [history.claim(T, "1", token="0", lease=0.0).fencing_token]
-    numbers += [history.claim(T, "1", token=token, lease=0.0, take_over=True).fencing_token for token in "123"]
-    history.release(T, "1", token="3")
-    numbers.append(history.claim(T, "1", token="4", take_over=True).fencing_token)
+    numbers = [history.claim(TRIGGER, "1", token="0", lease=0.0).fencing_token]
+    numbers += [history.claim(TRIGGER, "1", token=token, lease=0.0, take_over=True).fencing_token for token in "123"]
+    history.release(TRIGGER, "1", token="3")
+    numbers.append(history.claim(TRIGGER, "1", token="4", take_over=True).fencing_token)
     assert numbers == sorted(set(numbers))
 
 
 @pytest.mark.rule("TR-36", "TR-41")
 @pytest.mark.parametrize("lease", [0.0, -5.0], ids=["zero", "past"])
 def test_expired_lease_leaves_abandoned_entry(history: DocumentHistory, lease: float) -> None:
-    history.claim(T, "1", token="a", lease=lease)
-    refused = history.claim(T, "1", token="b")
+    history.claim(TRIGGER, "1", token="a", lease=lease)
+    refused = history.claim(TRIGGER, "1", token="b")
     assert not refused.claimed
     assert refused.entry is not None
     assert refused.entry.lease_left == 0.0
-    assert history.claim(T, "1", token="c", take_over=True).claimed
+    assert history.claim(TRIGGER, "1", token="c", take_over=True).claimed
 
 
 @pytest.mark.rule("TR-41")
 def test_claim_without_lease_locks_until_history_ttl(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a", lease=None, history_ttl=500.0)
-    refused = history.claim(T, "1", token="b", take_over=True)
+    history.claim(TRIGGER, "1", token="a", lease=None, history_ttl=500.0)
+    refused = history.claim(TRIGGER, "1", token="b", take_over=True)
     assert not refused.claimed
     assert refused.entry is not None
     assert 490.0 < refused.entry.lease_left <= 500.0
@@ -141,28 +141,28 @@ def test_claim_without_lease_locks_until_history_ttl(history: DocumentHistory) -
 
 @pytest.mark.rule("TR-41")
 def test_stored_entry_without_lease_locks_until_history_ttl(history: DocumentHistory, forge: Forge) -> None:
-    history.claim(T, "1", token="a", lease=0.0, history_ttl=500.0)
-    forge(history, T, "1", lease=None)
-    refused = history.claim(T, "1", token="b", take_over=True)
+    history.claim(TRIGGER, "1", token="a", lease=0.0, history_ttl=500.0)
+    forge(history, TRIGGER, "1", lease=None)
+    refused = history.claim(TRIGGER, "1", token="b", take_over=True)
     assert not refused.claimed
-    for entry in (refused.entry, history.lookup(T, "1")):
+    for entry in (refused.entry, history.lookup(TRIGGER, "1")):
         assert entry is not None
         assert 490.0 < entry.lease_left <= 500.0
 
 
 @pytest.mark.rule("TR-41")
 def test_lookup_reports_remaining_lease_time(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a", lease=60.0)
-    entry = history.lookup(T, "1")
+    history.claim(TRIGGER, "1", token="a", lease=60.0)
+    entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert 55.0 < entry.lease_left <= 60.0
 
 
 @pytest.mark.rule("TR-46")
 def test_planned_retry_is_claimed_with_the_next_attempt(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a")
-    history.release(T, "1", token="a", to=State.RETRYING, reason="handler")
-    second = history.claim(T, "1", token="b")
+    history.claim(TRIGGER, "1", token="a")
+    history.release(TRIGGER, "1", token="a", to=State.RETRYING, reason="handler")
+    second = history.claim(TRIGGER, "1", token="b")
     assert second.claimed
     assert second.attempt == 2
     assert second.entry is not None
@@ -171,33 +171,33 @@ def test_planned_retry_is_claimed_with_the_next_attempt(history: DocumentHistory
 
 @pytest.mark.rule("TR-57")
 def test_in_place_retry_can_be_claimed_only_by_owner(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a")
-    history.release(T, "1", token="a", to=State.RETRYING, lease=60.0)
-    other = history.claim(T, "1", token="b")
+    history.claim(TRIGGER, "1", token="a")
+    history.release(TRIGGER, "1", token="a", to=State.RETRYING, lease=60.0)
+    other = history.claim(TRIGGER, "1", token="b")
     assert not other.claimed
     assert other.entry is not None
     assert other.entry.lease_alive
-    mine = history.claim(T, "1", token="a")
+    mine = history.claim(TRIGGER, "1", token="a")
     assert (mine.claimed, mine.attempt) == (True, 2)
 
 
 @pytest.mark.rule("TR-47")
 def test_claim_with_different_body_hash_is_refused(history: DocumentHistory) -> None:
     def claim(token: str, body_hash: bytes | None) -> bool:
-        command = Claim(trigger=T, id="1", token=token, lease=0.0, take_over=True, body_hash=body_hash)
+        command = Claim(trigger=TRIGGER, id="1", token=token, lease=0.0, take_over=True, body_hash=body_hash)
         return history.exchange([command])[0].done
 
     assert claim("a", b"\x00\xff1")
     assert not claim("b", b"\x00\xff2")
     assert claim("c", None)
-    entry = history.lookup(T, "1")
+    entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert entry.body_hash == b"\x00\xff1"
 
 
 def test_claim_records_its_owner(history: DocumentHistory) -> None:
-    history.exchange([Claim(trigger=T, id="1", token="a", owner="host é/7")])
-    entry = history.lookup(T, "1")
+    history.exchange([Claim(trigger=TRIGGER, id="1", token="a", owner="host é/7")])
+    entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert entry.owner == "host é/7"
 
@@ -208,32 +208,32 @@ def test_claim_records_its_owner(history: DocumentHistory) -> None:
 @pytest.mark.rule("TR-39")
 def test_owner_can_complete_after_lease_expires(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
-    history.complete(T, "1", token="a", outcome="done")
-    history.complete(T, "1", token="a", outcome="ignored: a repeat")
-    entry = history.lookup(T, "1")
+    history.complete(TRIGGER, "1", token="a", outcome="done")
+    history.complete(TRIGGER, "1", token="a", outcome="ignored: a repeat")
+    entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert (entry.state, entry.outcome, entry.lease_left) == (State.COMPLETED, "done", 0.0)
 
 
 @pytest.mark.rule("TR-39")
 def test_complete_with_wrong_token_raises_lease_lost(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a")
+    history.claim(TRIGGER, "1", token="a")
     with pytest.raises(LeaseLostError, match="another owner"):
-        history.complete(T, "1", token="b")
+        history.complete(TRIGGER, "1", token="b")
     assert state(history, "1") is State.PROCESSING
 
 
 @pytest.mark.rule("TR-39")
 def test_complete_recreates_missing_entry(history: DocumentHistory) -> None:
-    history.complete(T, "1", token="a")
+    history.complete(TRIGGER, "1", token="a")
     assert state(history, "1") is State.COMPLETED
 
 
 @pytest.mark.rule("TR-37")
 def test_completed_entry_cannot_be_claimed_released_renewed_or_parked(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a")
-    history.complete(T, "1", token="a")
-    key = {"trigger": T, "id": "1"}
+    history.claim(TRIGGER, "1", token="a")
+    history.complete(TRIGGER, "1", token="a")
+    key = {"trigger": TRIGGER, "id": "1"}
     replies = history.exchange(
         [
             Claim(**key, token="b", take_over=True),
@@ -255,80 +255,80 @@ def test_completed_entry_cannot_be_claimed_released_renewed_or_parked(history: D
 
 @pytest.mark.rule("TR-45")
 def test_release_before_run_removes_entry_and_is_idempotent(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a")
-    history.release(T, "1", token="a")
-    history.release(T, "1", token="a")
+    history.claim(TRIGGER, "1", token="a")
+    history.release(TRIGGER, "1", token="a")
+    history.release(TRIGGER, "1", token="a")
     assert state(history, "1") is None
     assert history.statistics() == {}
 
 
 @pytest.mark.rule("TR-46")
 def test_release_before_run_restores_planned_retry(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a")
-    history.release(T, "1", token="a", to=State.RETRYING)
-    history.claim(T, "1", token="b")
-    history.release(T, "1", token="b")
-    history.release(T, "1", token="b")  # a retry after a lost reply
-    entry = history.lookup(T, "1")
+    history.claim(TRIGGER, "1", token="a")
+    history.release(TRIGGER, "1", token="a", to=State.RETRYING)
+    history.claim(TRIGGER, "1", token="b")
+    history.release(TRIGGER, "1", token="b")
+    history.release(TRIGGER, "1", token="b")  # a retry after a lost reply
+    entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert (entry.state, entry.attempt) == (State.RETRYING, 1)
-    assert history.claim(T, "1", token="c").attempt == 2
+    assert history.claim(TRIGGER, "1", token="c").attempt == 2
 
 
 @pytest.mark.rule("TR-37")
 def test_releasing_takeover_restores_abandoned_entry_and_owner(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
-    assert history.claim(T, "1", token="b", take_over=True).claimed
-    history.release(T, "1", token="b")
-    entry = history.lookup(T, "1")
+    assert history.claim(TRIGGER, "1", token="b", take_over=True).claimed
+    history.release(TRIGGER, "1", token="b")
+    entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert (entry.state, entry.token, entry.attempt, entry.lease_left) == (State.PROCESSING, "a", 1, 0.0)
-    history.complete(T, "1", token="a")
+    history.complete(TRIGGER, "1", token="a")
     assert state(history, "1") is State.COMPLETED
 
 
 @pytest.mark.rule("TR-39")
 def test_release_with_wrong_token_raises_lease_lost(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a")
+    history.claim(TRIGGER, "1", token="a")
     with pytest.raises(LeaseLostError):
-        history.release(T, "1", token="b")
+        history.release(TRIGGER, "1", token="b")
 
 
 @pytest.mark.rule("TR-45")
 def test_failed_state_is_kept_until_completion(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a")
-    history.release(T, "1", token="a", to=State.FAILED, reason="handler")
-    found = history.claim(T, "1", token="b", take_over=True)
-    assert not found.claimed
-    assert found.entry is not None
-    assert (found.entry.state, found.entry.token, found.entry.reason) == (State.FAILED, "a", "handler")
-    history.complete(T, "1", token=found.entry.token, outcome="failed")
+    history.claim(TRIGGER, "1", token="a")
+    history.release(TRIGGER, "1", token="a", to=State.FAILED, reason="handler")
+    result = history.claim(TRIGGER, "1", token="b", take_over=True)
+    assert not result.claimed
+    assert result.entry is not None
+    assert (result.entry.state, result.entry.token, result.entry.reason) == (State.FAILED, "a", "handler")
+    history.complete(TRIGGER, "1", token=result.entry.token, outcome="failed")
     assert state(history, "1") is State.COMPLETED
 
 
 def test_release_without_reason_clears_previous_reason(history: DocumentHistory) -> None:
-    history.release(T, "1", token="a", to=State.RETRYING, reason="first")
-    history.release(T, "1", token="a", to=State.FAILED)
-    entry = history.lookup(T, "1")
+    history.release(TRIGGER, "1", token="a", to=State.RETRYING, reason="first")
+    history.release(TRIGGER, "1", token="a", to=State.FAILED)
+    entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert (entry.state, entry.reason) == (State.FAILED, None)
 
 
 def test_release_to_invalid_state_raises_value_error(history: DocumentHistory) -> None:
     with pytest.raises(ValueError, match=r"RETRYING or State\.FAILED"):
-        history.release(T, "1", token="a", to=State.COMPLETED)
+        history.release(TRIGGER, "1", token="a", to=State.COMPLETED)
 
 
 @pytest.mark.rule("TR-39", "TR-40")
 def test_renew_extends_lease_and_recreates_missing_entry(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
-    history.renew(T, "1", token="a", lease=60.0)
-    history.renew(T, "2", token="a", lease=60.0)
-    for entry in history.lookup_many(T, [("1", "JMSMessageID"), ("2", "JMSMessageID")]):
+    history.renew(TRIGGER, "1", token="a", lease=60.0)
+    history.renew(TRIGGER, "2", token="a", lease=60.0)
+    for entry in history.lookup_many(TRIGGER, [("1", "JMSMessageID"), ("2", "JMSMessageID")]):
         assert entry is not None
         assert (entry.state, entry.token, entry.lease_left > 50) == (State.PROCESSING, "a", True)
     with pytest.raises(LeaseLostError):
-        history.renew(T, "1", token="b")
+        history.renew(TRIGGER, "1", token="b")
 
 
 # -- park (TR-34) -----------------------------------------------------------------------------------------------------------
@@ -340,14 +340,14 @@ def test_park_stores_first_copy_and_counts_later_copies(history: DocumentHistory
     assert park(history, "1", "b")
     assert park(history, "1", "b")  # a retry after a lost reply
     for token in "cd":
-        assert history.park(T, "1", token=token, envelope=b"another", reason="parked").done
-    (parked,) = history.in_doubt(T)
-    assert (parked.trigger, parked.id, parked.source) == (T, "1", "JMSMessageID")
+        assert history.park(TRIGGER, "1", token=token, envelope=b"another", reason="parked").done
+    (parked,) = history.in_doubt(TRIGGER)
+    assert (parked.trigger, parked.id, parked.source) == (TRIGGER, "1", "JMSMessageID")
     assert (parked.envelope, parked.reason, parked.delivery_count) == (b"\x00\xffwhole", "abandoned", 3)
     assert (parked.copies, parked.attempt) == (2, 1)
     assert 0.0 <= parked.age < 10.0
-    assert history.get(T, "1") is not None
-    assert history.get(T, "2") is None
+    assert history.get(TRIGGER, "1") is not None
+    assert history.get(TRIGGER, "2") is None
 
 
 @pytest.mark.rule("TR-34")
@@ -355,8 +355,8 @@ def test_late_completion_by_previous_owner_settles_parked_message(history: Docum
     abandon(history, "1", token="a")
     park(history, "1", "b")
     with pytest.raises(LeaseLostError):
-        history.complete(T, "1", token="b")
-    history.complete(T, "1", token="a")
+        history.complete(TRIGGER, "1", token="b")
+    history.complete(TRIGGER, "1", token="a")
     assert state(history, "1") is State.COMPLETED
     assert history.in_doubt() == []
     assert not park(history, "1", "c")  # a further copy is a Duplicate
@@ -365,7 +365,7 @@ def test_late_completion_by_previous_owner_settles_parked_message(history: Docum
 @pytest.mark.rule("TR-34")
 def test_parked_entry_cannot_be_claimed_released_or_renewed(history: DocumentHistory) -> None:
     park(history, "1", "a")
-    key = {"trigger": T, "id": "1", "token": "a"}
+    key = {"trigger": TRIGGER, "id": "1", "token": "a"}
     replies = history.exchange([Claim(**key, take_over=True), Release(**key, to=State.RETRYING), Renew(**key)])
     assert [reply.done for reply in replies] == [False] * 3
     assert state(history, "1") is State.IN_DOUBT
@@ -379,11 +379,11 @@ def test_parked_entry_cannot_be_claimed_released_or_renewed(history: DocumentHis
 )
 def test_park_is_refused_while_another_owner_holds_lease(history: DocumentHistory, before: str, parks: bool) -> None:
     if before != "nothing":
-        history.claim(T, "1", token="parker" if before == "own" else "a")
+        history.claim(TRIGGER, "1", token="parker" if before == "own" else "a")
     if before in ("retrying", "waiting"):
-        history.release(T, "1", token="a", to=State.RETRYING, lease=60.0 if before == "waiting" else 0.0)
+        history.release(TRIGGER, "1", token="a", to=State.RETRYING, lease=60.0 if before == "waiting" else 0.0)
     if before == "failed":
-        history.release(T, "1", token="a", to=State.FAILED)
+        history.release(TRIGGER, "1", token="a", to=State.FAILED)
     assert park(history, "1") is parks
     assert (state(history, "1") is State.IN_DOUBT) is parks
     assert len(history.in_doubt()) == parks
@@ -391,9 +391,9 @@ def test_park_is_refused_while_another_owner_holds_lease(history: DocumentHistor
 
 @pytest.mark.rule("TR-34")
 def test_parked_copies_have_no_time_to_live(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a", history_ttl=0.05)
-    history.park(T, "1", token="a", envelope=b"x", reason="resolver")
-    history.claim(T, "2", token="a", history_ttl=0.05)
+    history.claim(TRIGGER, "1", token="a", history_ttl=0.05)
+    history.park(TRIGGER, "1", token="a", envelope=b"x", reason="resolver")
+    history.claim(TRIGGER, "2", token="a", history_ttl=0.05)
     time.sleep(0.15)
     history.purge_expired()
     assert [one.id for one in history.in_doubt()] == ["1"]
@@ -402,18 +402,18 @@ def test_parked_copies_have_no_time_to_live(history: DocumentHistory) -> None:
 
 @pytest.mark.rule("TR-42")
 def test_completed_parked_message_expires_after_history_ttl(history: DocumentHistory) -> None:
-    history.park(T, "1", token="a", envelope=b"x", reason="resolver")
-    history.complete(T, "1", token="a", history_ttl=0.05)
+    history.park(TRIGGER, "1", token="a", envelope=b"x", reason="resolver")
+    history.complete(TRIGGER, "1", token="a", history_ttl=0.05)
     time.sleep(0.15)
     assert state(history, "1") is None
 
 
 def test_parked_messages_of_all_triggers_are_listed_oldest_first(history: DocumentHistory) -> None:
-    places = [("b{x}:y", "1"), ("a", "2"), ("b{x}:y", "3:é")]
-    for trigger, id_ in places:
+    keys = [("b{x}:y", "1"), ("a", "2"), ("b{x}:y", "3:é")]
+    for trigger, id_ in keys:
         history.park(trigger, id_, token="t", envelope=b"x", reason="r", source="uuid")
         time.sleep(0.002)
-    assert [(one.trigger, one.id) for one in history.in_doubt()] == places
+    assert [(one.trigger, one.id) for one in history.in_doubt()] == keys
     assert [one.id for one in history.in_doubt("a")] == ["2"]
     assert {one.source for one in history.in_doubt()} == {"uuid"}
     assert history.in_doubt("none") == []
@@ -424,19 +424,19 @@ def test_parked_messages_of_all_triggers_are_listed_oldest_first(history: Docume
 
 @pytest.mark.rule("TR-32", "TR-33")
 def test_entry_key_consists_of_trigger_source_and_id(history: DocumentHistory) -> None:
-    places = [("a", "JMSMessageID", "x"), ("b", "JMSMessageID", "x"), ("a", "uuid", "x"), ("a", "uuid", "X"), ("a:uuid", "", "x")]
-    assert all(history.claim(trigger, id_, source=source).claimed for trigger, source, id_ in places)
-    assert not any(history.claim(trigger, id_, source=source).claimed for trigger, source, id_ in places)
+    keys = [("a", "JMSMessageID", "x"), ("b", "JMSMessageID", "x"), ("a", "uuid", "x"), ("a", "uuid", "X"), ("a:uuid", "", "x")]
+    assert all(history.claim(trigger, id_, source=source).claimed for trigger, source, id_ in keys)
+    assert not any(history.claim(trigger, id_, source=source).claimed for trigger, source, id_ in keys)
 
 
 @pytest.mark.rule("TR-32")
 @pytest.mark.parametrize("odd", ["é" * 150, "sha256:0", "a\x00b", "\ud800", "{}:*?[x]", "'; --", " "])
 def test_ids_with_special_characters_are_supported(history: DocumentHistory, odd: str) -> None:
-    assert history.claim(T, odd, token="a").claimed
-    assert not history.claim(T, odd, token="b").claimed
-    history.complete(T, odd, token="a")
-    assert history.lookup(T, odd) is not None
-    history.park(T, odd + "!", token="a", envelope=b"x", reason="r")
+    assert history.claim(TRIGGER, odd, token="a").claimed
+    assert not history.claim(TRIGGER, odd, token="b").claimed
+    history.complete(TRIGGER, odd, token="a")
+    assert history.lookup(TRIGGER, odd) is not None
+    history.park(TRIGGER, odd + "!", token="a", envelope=b"x", reason="r")
     assert [one.id for one in history.in_doubt()] == [stored_id(odd + "!")]
 
 
@@ -445,27 +445,27 @@ def test_ids_with_special_characters_are_supported(history: DocumentHistory, odd
 
 @pytest.mark.rule("TR-44")
 def test_expired_entry_is_absent_and_id_is_new_again(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a", lease=0.01, history_ttl=0.05)
-    history.complete(T, "2", token="a", history_ttl=0.05)
+    history.claim(TRIGGER, "1", token="a", lease=0.01, history_ttl=0.05)
+    history.complete(TRIGGER, "2", token="a", history_ttl=0.05)
     time.sleep(0.15)
     assert (state(history, "1"), state(history, "2")) == (None, None)
     assert history.statistics() == {}
-    assert history.claim(T, "1", token="b").entry is None
+    assert history.claim(TRIGGER, "1", token="b").entry is None
 
 
 @pytest.mark.rule("TR-42")
 def test_each_write_restarts_history_ttl(history: DocumentHistory) -> None:
     for attempt in range(20):
-        one, two = f"{attempt}-1", f"{attempt}-2"
+        first, second = f"{attempt}-1", f"{attempt}-2"
         started = time.monotonic()
-        history.claim(T, one, token="a", history_ttl=0.2)
-        history.renew(T, one, token="a", history_ttl=600.0)
-        history.claim(T, two, token="a", history_ttl=0.2)
-        history.complete(T, two, token="a", history_ttl=600.0)
+        history.claim(TRIGGER, first, token="a", history_ttl=0.2)
+        history.renew(TRIGGER, first, token="a", history_ttl=600.0)
+        history.claim(TRIGGER, second, token="a", history_ttl=0.2)
+        history.complete(TRIGGER, second, token="a", history_ttl=600.0)
         if time.monotonic() - started < 0.2:  # otherwise an entry may have expired before its second write
             break
     time.sleep(0.3)
-    assert (state(history, one), state(history, two)) == (State.PROCESSING, State.COMPLETED)
+    assert (state(history, first), state(history, second)) == (State.PROCESSING, State.COMPLETED)
 
 
 # -- versions ---------------------------------------------------------------------------------------------------------------
@@ -477,9 +477,9 @@ def test_entry_of_unknown_version_is_returned_but_never_changed(
 ) -> None:
     if "state" in forged and "memory" in request.node.name:
         forged = {"version": 2, "state": State.UNKNOWN}  # the memory history stores states as enum members, not text
-    history.claim(T, "1", token="a", lease=0.0)
-    forge(history, T, "1", **forged)
-    key = {"trigger": T, "id": "1", "token": "a"}
+    history.claim(TRIGGER, "1", token="a", lease=0.0)
+    forge(history, TRIGGER, "1", **forged)
+    key = {"trigger": TRIGGER, "id": "1", "token": "a"}
     commands = [
         Claim(**key, take_over=True),
         Complete(**key),
@@ -499,14 +499,14 @@ def test_entry_of_unknown_version_is_returned_but_never_changed(
 
 
 def test_group_is_applied_and_answered_in_order(history: DocumentHistory) -> None:
-    key = {"trigger": T, "id": "1"}
+    key = {"trigger": TRIGGER, "id": "1"}
     replies = history.exchange(
         [
             Claim(**key, token="a"),
             Claim(trigger="other", id="1", token="x"),
             Complete(**key, token="a"),
             Claim(**key, token="b"),
-            Claim(trigger=T, id="2", token="b"),
+            Claim(trigger=TRIGGER, id="2", token="b"),
         ]
     )
     assert [reply.done for reply in replies] == [True, True, True, False, True]
@@ -516,33 +516,33 @@ def test_group_is_applied_and_answered_in_order(history: DocumentHistory) -> Non
 
 
 def test_lookup_many_preserves_order_and_changes_nothing(history: DocumentHistory) -> None:
-    history.claim(T, "1", token="a")
+    history.claim(TRIGGER, "1", token="a")
     ids = [("2", "JMSMessageID"), ("1", "JMSMessageID"), ("1", "uuid")]
-    found = history.lookup_many(T, iter(ids))
-    assert [entry is not None for entry in found] == [False, True, False]
-    assert history.lookup_many(T, []) == []
+    entries = history.lookup_many(TRIGGER, iter(ids))
+    assert [entry is not None for entry in entries] == [False, True, False]
+    assert history.lookup_many(TRIGGER, []) == []
     assert history.statistics() == {"processing": 1}
 
 
 def test_statistics_count_entries_by_state(history: DocumentHistory) -> None:
     for number in range(3):
-        history.claim(T, f"p{number}")
-    history.complete(T, "c", token="a")
+        history.claim(TRIGGER, f"p{number}")
+    history.complete(TRIGGER, "c", token="a")
     history.park("another", "d", token="a", envelope=b"x", reason="r")
     assert history.statistics() == {"processing": 3, "completed": 1, "in_doubt": 1}
 
 
 def test_closed_history_raises_and_close_is_idempotent(history: DocumentHistory) -> None:
-    history.claim(T, "1")
+    history.claim(TRIGGER, "1")
     history.close()
     history.close()
-    for call in (lambda: history.claim(T, "2"), lambda: history.lookup(T, "1"), history.in_doubt, history.statistics):
+    for call in (lambda: history.claim(TRIGGER, "2"), lambda: history.lookup(TRIGGER, "1"), history.in_doubt, history.statistics):
         with pytest.raises(HistoryUnavailableError, match="closed"):
             call()
 
 
 def test_claim_result_compares_by_value(history: DocumentHistory) -> None:
-    claimed = history.claim(T, "1", token="a")
+    claimed = history.claim(TRIGGER, "1", token="a")
     assert claimed == Claimed(claimed=True, entry=None, token="a", fencing_token=claimed.fencing_token, attempt=1)
     assert history.durable is (type(history).__name__ != "MemoryHistory")
 

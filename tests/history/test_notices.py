@@ -35,8 +35,8 @@ def test_notice_can_be_replaced_removed_and_expire(history: DocumentHistory) -> 
 
 @pytest.mark.rule("OP-10")
 def test_notices_are_shared_within_a_namespace_only(shared_url: str) -> None:
-    with open_history(shared_url, namespace="noticed") as one:
-        one.notices.post("beats", "a", "x", 600)
+    with open_history(shared_url, namespace="noticed") as history:
+        history.notices.post("beats", "a", "x", 600)
     for namespace, count in (("noticed", 1), ("unrelated", 0)):
         with open_history(shared_url, namespace=namespace) as other:
             assert len(other.notices.read("beats")) == count
@@ -68,7 +68,7 @@ def test_older_sqlite_file_gets_notices_table(tmp_path: Path) -> None:
 @pytest.fixture
 def redis_without_hgetall(start_redis: Any) -> str:
     server = start_redis()
-    server.ask("ACL", "SETUSER", "default", "-hgetall")
+    server.execute("ACL", "SETUSER", "default", "-hgetall")
     return str(server.url)
 
 

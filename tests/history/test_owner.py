@@ -53,18 +53,18 @@ def test_stopped_process_is_not_dead(other: tuple[subprocess.Popen[str], str]) -
 
 @pytest.mark.rule("TR-69")
 def test_owner_is_dead_when_its_pid_was_reused() -> None:
-    place, _, started = this_process().rpartition(".")
-    assert is_dead(f"{place}.{int(started) - 1}")
-    assert not is_dead(f"{place}.{started}")
+    prefix, _, started = this_process().rpartition(".")
+    assert is_dead(f"{prefix}.{int(started) - 1}")
+    assert not is_dead(f"{prefix}.{started}")
 
 
 @pytest.mark.rule("TR-69")
 @pytest.mark.parametrize("pid", ["999999999", "0", "-1", "x", "٣", "9" * 50, ""])
 def test_invalid_or_remote_pid_is_not_reported_dead(pid: str) -> None:
-    where = this_process().partition("/")[2]
-    assert is_dead(f"host:{pid}/{where}") == (pid == "999999999")
-    for elsewhere in (f"host:{pid}", f"host:{pid}/{'0' * 12}.7", f"host:{pid}/", "", None):
-        assert not is_dead(elsewhere)
+    scope = this_process().partition("/")[2]
+    assert is_dead(f"host:{pid}/{scope}") == (pid == "999999999")
+    for remote_owner in (f"host:{pid}", f"host:{pid}/{'0' * 12}.7", f"host:{pid}/", "", None):
+        assert not is_dead(remote_owner)
 
 
 @pytest.mark.rule("TR-69")

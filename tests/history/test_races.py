@@ -40,7 +40,7 @@ def test_exactly_one_of_fifty_threads_wins_each_claim(shared_url: str, take_over
                     won.append((number, claimed.attempt))
             return won
 
-        wins = [pair for found in threads.map(race, range(THREADS)) for pair in found]
+        wins = [pair for thread_wins in threads.map(race, range(THREADS)) for pair in thread_wins]
     assert sorted(wins) == [(number, 2 if take_over else 1) for number in range(ROUNDS)]
 
 
@@ -61,12 +61,12 @@ def test_exactly_one_of_ten_processes_wins_each_claim(shared_url: str, take_over
             assert racer.stdin is not None
             racer.stdin.write("go\n")
             racer.stdin.flush()
-        answers = [racer.communicate(timeout=60)[0] for racer in racers]
+        outputs = [racer.communicate(timeout=60)[0] for racer in racers]
     finally:
         for racer in racers:
             racer.kill()
             racer.wait()
-    wins = Counter(number for answer in answers for number in json.loads(answer))
+    wins = Counter(number for output in outputs for number in json.loads(output))
     assert wins == Counter(range(ROUNDS))
     with open_history(shared_url) as history:
         entries = history.lookup_many(trigger, [(str(number), "JMSMessageID") for number in range(ROUNDS)])

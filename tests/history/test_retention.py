@@ -57,7 +57,7 @@ def test_history_ttl_is_checked_when_trigger_starts(name: str, events: list[Even
     settings, warnings = CASES[name]
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:")
-        worker.trigger("queue:///orders", **settings)(takes_a_body)
+        worker.trigger("queue:///orders", **settings)(ignore_message)
         with worker:
             pass
     assert [event.name for event in events].count("history_ttl_short") == warnings
@@ -68,14 +68,14 @@ def test_needed_ttl_includes_redelivery_delay_of_embedded_queue(events: list[Eve
     with connect("embedded:tr54") as connection:
         connection.administration.create_queue("orders", redelivery_delay=600.0)
         worker = Worker("embedded:tr54", history="memory:")
-        worker.trigger("queue:///orders", max_deliveries=200)(takes_a_body)
+        worker.trigger("queue:///orders", max_deliveries=200)(ignore_message)
         with worker:
             pass
     (event,) = [event for event in events if event.name == "history_ttl_short"]
     assert event.fields["needed"] == 30.0 + 200 * 600.0 + 3600.0
 
 
-def takes_a_body(body: str) -> None:
+def ignore_message(body: str) -> None:
     """Do nothing."""
 
 

@@ -27,11 +27,11 @@ ROOT = HERE.parents[1]
 (ARCHIVE,) = (HERE / "versions").glob("*.tar.xz")
 
 
-class Program:
+class WorkerProcess:
     """A worker process of one version. `output` collects the lines that it prints."""
 
     def __init__(self, sources: list[Path], history: str, namespace: str) -> None:
-        self.said: list[str] = []
+        self.output: list[str] = []
         environment = {**os.environ, "PYTHONPATH": os.pathsep.join(map(str, sources))}
         command = [sys.executable, str(HERE / "rolling_program.py"), history, namespace]
         self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment)
@@ -40,7 +40,7 @@ class Program:
 
     def _read(self) -> None:
         assert self.process.stdout is not None
-        self.said += (line.strip() for line in self.process.stdout)
+        self.output += (line.strip() for line in self.process.stdout)
 
     def send(self, *messages: str) -> None:
         """Send messages, each given as `QUEUE BODY`."""
@@ -48,12 +48,12 @@ class Program:
         self.process.stdin.writelines(f"{message}\n" for message in messages)
         self.process.stdin.flush()
 
-    def until(self, *expected: str) -> None:
+    def wait_for_lines(self, *expected: str) -> None:
         """Wait until the worker has printed all the expected lines, in any order."""
         end = time.monotonic() + 60.0
-        while missing := [one for one in expected if one not in self.said]:
-            assert time.monotonic() < end, f"missing: {missing}; said: {self.said}"
-            assert self.process.poll() is None, f"it ended; said: {self.said}"
+        while missing := [one for one in expected if one not in self.output]:
+            assert time.monotonic() < end, f"missing: {missing}; said: {self.output}"
+            assert self.process.poll() is None, f"it ended; said: {self.output}"
             time.sleep(0.01)
 
     def kill(self) -> None:
@@ -75,13 +75,13 @@ def versions(tmp_path_factory: pytest.TempPathFactory) -> dict[str, list[Path]]:
 
 
 @pytest.fixture
-def start(versions: dict[str, list[Path]], shared_url: str) -> Iterator[Callable[[str], Program]]:
+def start(versions: dict[str, list[Path]], shared_url: str) -> Iterator[Callable[[str], WorkerProcess]]:
     """Yield a function that starts a worker of a given version. All workers of a test share one history."""
-    started: list[Program] = []
+    started: list[WorkerProcess] = []
     namespace = uuid4().hex
 
-    def start(version: str) -> Program:
-        started.append(Program(versions[version], shared_url, namespace))
+    def start(version: str) -> WorkerProcess:
+        started.append(WorkerProcess(versions[version], shared_url, namespace))
         return started[-1]
 
     start.namespace = namespace  # type: ignore[attr-defined]
@@ -97,31 +97,31 @@ def test_older_release_leaves_outbox_untouched(start, shared_url):
         history.exchange([Complete(trigger="orders", id="sent", source="uuid", token="new", outgoing=outgoing)])
         older = start("older")
         older.send("orders sent", "orders done")
-        older.until("duplicate sent 1", "completed done 1")
+        older.wait_for_lines("duplicate sent 1", "completed done 1")
         assert history.outbox.backlog("orders")[0].waiting == 1
 
 
 @pytest.mark.slow  # waits for a lease to expire and for the worker to poll for decisions
 @pytest.mark.parametrize(("first", "second"), [("older", "this"), ("this", "older")])
 def test_worker_continues_from_entries_of_another_version(
-    versions: dict[str, list[Path]], start: Callable[[str], Program], shared_url: str, first: str, second: str
+    versions: dict[str, list[Path]], start: Callable[[str], WorkerProcess], shared_url: str, first: str, second: str
 ) -> None:
     with open_history(shared_url, namespace=start.namespace) as history:  # type: ignore[attr-defined]
         history.claim("orders", "doubtful", source="uuid", token="gone", lease=0.0)
-        leaving = start(first)
-        leaving.until(f"imported from {versions[first][0]}")
-        leaving.send("orders done", "orders slow", "orders busy", "orders doubtful", "left half")
-        leaving.until("completed done 1", "run slow 1", "retrying busy 1", "parked doubtful 1", "joined half 1")
+        first_worker = start(first)
+        first_worker.wait_for_lines(f"imported from {versions[first][0]}")
+        first_worker.send("orders done", "orders slow", "orders busy", "orders doubtful", "left half")
+        first_worker.wait_for_lines("completed done 1", "run slow 1", "retrying busy 1", "parked doubtful 1", "joined half 1")
 
-        coming = start(second)
-        coming.until(f"imported from {versions[second][0]}")
-        coming.send("orders done", "orders slow", "orders busy", "right other")
-        coming.until("duplicate done 1", "in_progress slow 1", "in_progress busy 1", "run half+other 1")
+        second_worker = start(second)
+        second_worker.wait_for_lines(f"imported from {versions[second][0]}")
+        second_worker.send("orders done", "orders slow", "orders busy", "right other")
+        second_worker.wait_for_lines("duplicate done 1", "in_progress slow 1", "in_progress busy 1", "run half+other 1")
 
-        leaving.kill()
-        coming.until("parked slow 1", "run busy 2", "completed busy 2")
+        first_worker.kill()
+        second_worker.wait_for_lines("parked slow 1", "run busy 2", "completed busy 2")
         history.decide("orders", "slow", "new", "somebody", source="uuid")
         history.decide("orders", "doubtful", "new", "somebody", source="uuid")
-        coming.until("run slow 2", "completed slow 2", "run doubtful 2", "completed doubtful 2")
+        second_worker.wait_for_lines("run slow 2", "completed slow 2", "run doubtful 2", "completed doubtful 2")
         assert history.in_doubt() == []
-    assert not [line for line in coming.said if line.startswith("run done")]
+    assert not [line for line in second_worker.output if line.startswith("run done")]

@@ -113,9 +113,9 @@ class Model:
         self.copies: dict[str, tuple[Any, ...]] = {}
 
     def exchange(self, commands: list[Command]) -> list[Reply]:
-        return [self.one(command) for command in commands]
+        return [self.apply_command(command) for command in commands]
 
-    def one(self, command: Command) -> Reply:
+    def apply_command(self, command: Command) -> Reply:
         before = self.entries.get(command.id)
         after, reply = apply(before, command, 1e6, cautious=self.cautious)
         if after is None:
@@ -132,19 +132,19 @@ class Model:
         return reply
 
     def in_doubt(self) -> list[tuple[Any, ...]]:
-        return sorted(self.copy(id_) for id_ in self.copies if self.entries[id_].is_undecided(1e6))
+        return sorted(self.parked_fields(id_) for id_ in self.copies if self.entries[id_].is_undecided(1e6))
 
     def decided(self) -> list[tuple[Any, ...]]:
-        left = [id_ for id_ in self.copies if self.entries[id_].decision and self.entries[id_].locked_until <= 1e6]
-        return sorted(self.copy(id_) for id_ in left)
+        ids = [id_ for id_ in self.copies if self.entries[id_].decision and self.entries[id_].locked_until <= 1e6]
+        return sorted(self.parked_fields(id_) for id_ in ids)
 
-    def copy(self, id_: str) -> tuple[Any, ...]:
+    def parked_fields(self, id_: str) -> tuple[Any, ...]:
         stored = self.entries[id_]
         who = (stored.owner or "", stored.decision or "", stored.decided_by or "")
         return (id_, stored.reason or "", stored.copies, *who, stored.attempt, *self.copies[id_])
 
 
-def timeless(reply: Reply) -> Reply:
+def normalise_times(reply: Reply) -> Reply:
     """Return the reply with its time-dependent fields normalised."""
     return replace(
         reply, fencing_token=min(reply.fencing_token, 1), entry=None if reply.entry is None else entry_shape(reply.entry)
@@ -192,25 +192,25 @@ def test_every_store_matches_reference_state_machine(store: DocumentHistory, gro
     trigger = uuid4().hex
     fences: dict[str, int] = {}
     for group in groups:
-        there = store.exchange([replace(command, trigger=trigger) for command in group])
-        assert [timeless(reply) for reply in there] == [timeless(reply) for reply in model.exchange(group)]
-        rises(group, there, fences)
+        replies = store.exchange([replace(command, trigger=trigger) for command in group])
+        assert [normalise_times(reply) for reply in replies] == [normalise_times(reply) for reply in model.exchange(group)]
+        assert_fencing_tokens_increase(group, replies, fences)
     for id_ in ("1", "2"):
-        found, expected = store.lookup(trigger, id_), model.entries.get(id_)
-        assert (None if found is None else entry_shape(found)) == (
+        actual, expected = store.lookup(trigger, id_), model.entries.get(id_)
+        assert (None if actual is None else entry_shape(actual)) == (
             None if expected is None else entry_shape(expected.to_entry(1e6))
         )
-    assert sorted(map(shown, store.in_doubt(trigger))) == model.in_doubt()
-    assert sorted(map(shown, store.decided(trigger))) == model.decided()
+    assert sorted(map(parked_fields, store.in_doubt(trigger))) == model.in_doubt()
+    assert sorted(map(parked_fields, store.decided(trigger))) == model.decided()
     assert {one.id for one in (*store.in_doubt(trigger), *store.decided(trigger))} <= set(model.copies)
 
 
-def shown(one: ParkedMessage) -> tuple[Any, ...]:
-    who = (one.owner or "", one.decision or "", one.decided_by or "")
-    return (one.id, one.reason, one.copies, *who, one.attempt, one.delivery_count, one.envelope)
+def parked_fields(parked: ParkedMessage) -> tuple[Any, ...]:
+    who = (parked.owner or "", parked.decision or "", parked.decided_by or "")
+    return (parked.id, parked.reason, parked.copies, *who, parked.attempt, parked.delivery_count, parked.envelope)
 
 
-def rises(group: list[Command], replies: list[Reply], fences: dict[str, int]) -> None:
+def assert_fencing_tokens_increase(group: list[Command], replies: list[Reply], fences: dict[str, int]) -> None:
     """Assert that an id's fencing token never decreases while its entry exists (TR-39)."""
     for command, reply in zip(group, replies, strict=True):
         if isinstance(command, Claim) and reply.done:

@@ -35,7 +35,7 @@ def test_connection_loss_does_not_park_prefetched_messages(
     forget()
     queue = f"queue:///live.unseen.{secrets.token_hex(6)}"
     counts: dict[str, int] = {}
-    running, go_on = threading.Event(), threading.Event()
+    running, resume = threading.Event(), threading.Event()
     worker = Worker(broker_j_url, history=history)
 
     def decided() -> int:
@@ -46,7 +46,7 @@ def test_connection_loss_does_not_park_prefetched_messages(
         counts[body] = delivery.delivery_count
         if body == "0":
             running.set()
-            assert go_on.wait(60)
+            assert resume.wait(60)
 
     with jmsclient.connect(broker_j_url) as connection, worker:
         connection.create_session().create_producer(queue).send_many(map(str, range(COUNT)))
@@ -58,7 +58,7 @@ def test_connection_loss_does_not_park_prefetched_messages(
         wait_until(lambda: trigger.buffer["released"] == COUNT - 1)
         if lost_again:
             forget()
-        go_on.set()
+        resume.set()
         wait_until(lambda: decided() == COUNT)
     names = [event.name for event in events]
     if lost_again:

@@ -45,9 +45,9 @@ class Deployment:
 
     def python(self, *arguments, code=0):
         command = [sys.executable, *map(str, arguments)]
-        done = subprocess.run(command, cwd=self.folder, env=self.environment, capture_output=True, text=True, timeout=500)
-        assert done.returncode == code, done.stdout[-6000:] + done.stderr[-3000:]
-        return done.stderr if code else done.stdout
+        result = subprocess.run(command, cwd=self.folder, env=self.environment, capture_output=True, text=True, timeout=500)
+        assert result.returncode == code, result.stdout[-6000:] + result.stderr[-3000:]
+        return result.stderr if code else result.stdout
 
     def cli(self, *arguments, code=0):
         return self.python("-m", "jmsclient", *arguments, code=code)

@@ -11,8 +11,8 @@ def test_fixture_relays_only_the_outbox_that_the_test_passes(jms, outbox, databa
 
     with database:
         outbox.send("orders", "order 7", connection=database)
-    for given, expected in [(None, []), (outbox, ["order 7"])]:
-        jms.run(worker, outbox=given)
+    for passed_outbox, expected in [(None, []), (outbox, ["order 7"])]:
+        jms.run(worker, outbox=passed_outbox)
         jms.settled()
         assert bodies == expected
         jms.stop()

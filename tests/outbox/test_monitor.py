@@ -40,15 +40,17 @@ def gauge(worker, name):
 
 def test_idle_relays_share_one_polling_thread(url, receive, monkeypatch):
     with open_history("memory:") as history:
-        worker, askers, destinations = Worker(url, history=history), [], history.outbox.destinations
-        monkeypatch.setattr(history.outbox, "destinations", lambda one: askers.append(threading.get_ident()) or destinations(one))
+        worker, polling_threads, destinations = Worker(url, history=history), [], history.outbox.destinations
+        monkeypatch.setattr(
+            history.outbox, "destinations", lambda trigger: polling_threads.append(threading.get_ident()) or destinations(trigger)
+        )
         for name in "abc":
             worker.trigger(name, name=name, outbox=True)(lambda: None)
         with worker:
-            wait_until(lambda: len(askers) > 30)
-            assert len(set(askers)) == 1
-            left = to_record(Queue("out"), new_content(Queue("out"), "left by a dead worker", {}), None)
-            history.exchange([Complete(trigger="b", id="1", token="dead", outgoing=[left])])
+            wait_until(lambda: len(polling_threads) > 30)
+            assert len(set(polling_threads)) == 1
+            record = to_record(Queue("out"), new_content(Queue("out"), "left by a dead worker", {}), None)
+            history.exchange([Complete(trigger="b", id="1", token="dead", outgoing=[record])])
             assert receive("out", 1)[0].body == "left by a dead worker"
 
 

@@ -61,7 +61,7 @@ def test_key_order_is_kept_across_exchange_routing_keys(outbox, store, broker, r
     with outbox.relay(broker):
         received = [(one.body, one.routing_key.partition(".")[2]) for one in receive(queue, 5)]
     expected = [("a1", "placed"), ("a2", "paid é"), ("a3", "billed"), ("b1", "placed"), ("b2", "billed")]
-    assert sorted(received, key=lambda one: one[0][0]) == expected
+    assert sorted(received, key=lambda pair: pair[0][0]) == expected
     assert [(one.waiting, one.refused, one.held) for one in outbox.backlog()] == [(0, 1, 1)]
 
 
@@ -77,14 +77,14 @@ def test_blocked_routing_key_delays_only_its_own_keys(outbox, store, broker, rec
         assert (receive(full, 1)[0].body, receive(free, 1)[0].body) == ("a1", "a2")
 
 
-@pytest.mark.parametrize(("fate", "expected"), [("unsent", ["b1", "a1", "a2"]), ("in_doubt", ["a1", "b1", "a1", "a2"])])
-def test_unconfirmed_message_is_resent_before_its_successor(outbox, store, broker, receive, monkeypatch, fate, expected):
+@pytest.mark.parametrize(("outcome", "expected"), [("unsent", ["b1", "a1", "a2"]), ("in_doubt", ["a1", "b1", "a1", "a2"])])
+def test_unconfirmed_message_is_resent_before_its_successor(outbox, store, broker, receive, monkeypatch, outcome, expected):
     send = EmbeddedSender.send
 
     def fail_first(self, messages, **limits):
         monkeypatch.setattr(EmbeddedSender, "send", send)
-        send(self, messages[fate == "unsent" :], **limits)
-        raise SendError("failed", confirmed=[one.message_id for one in messages[1:]], **{fate: [messages[0].message_id]})
+        send(self, messages[outcome == "unsent" :], **limits)
+        raise SendError("failed", confirmed=[one.message_id for one in messages[1:]], **{outcome: [messages[0].message_id]})
 
     monkeypatch.setattr(EmbeddedSender, "send", fail_first)
     uuids = store("a1", "a2", "b1")
@@ -122,12 +122,12 @@ def test_paused_destination_neither_blocks_others_nor_consumes_time_to_live(outb
         assert receive("blocked", 1)[0].expiration >= resumed + 60
 
 
-@pytest.mark.parametrize(("waited", "left"), [(40, 20), (70, 0)])
-def test_time_in_the_outbox_counts_towards_the_delivery_delay(waited, left):
+@pytest.mark.parametrize(("waited", "remaining"), [(40, 20), (70, 0)])
+def test_time_in_the_outbox_counts_towards_the_delivery_delay(waited, remaining):
     properties = {"uuid": 'a"\\\n', "city": "Köln"}
     content = new_content(Queue("orders"), "x", {"delivery_delay": 60, "properties": properties})
     sent = from_record(to_record(Queue("orders"), content, None).envelope, content.timestamp + waited)
-    assert (sent.delivery_time or sent.timestamp) - sent.timestamp == pytest.approx(left)
+    assert (sent.delivery_time or sent.timestamp) - sent.timestamp == pytest.approx(remaining)
     assert from_record(to_record(Queue("orders"), sent, None).envelope, 0).properties() == properties
 
 
@@ -185,10 +185,10 @@ def test_rabbitmq_refusals_are_set_aside(outbox, store, broker, receive):
 def test_outbox_run_resumes_after_kill_and_stops_on_sigterm(outbox, store, database_url, tmp_path):
     url, uuids = f"embedded:?store={tmp_path / 'store.db'}", store(*map(str, range(5000)), keyed=False)
     command = [sys.executable, "-m", "jmsclient", "outbox", "run", "--url", url, "--database", database_url]
-    for most, end in ((4999, "kill"), (0, "terminate")):
+    for max_waiting, end in ((4999, "kill"), (0, "terminate")):
         with subprocess.Popen(command) as process:
             try:
-                while process.poll() is None and sum(one.waiting for one in outbox.backlog()) > most:
+                while process.poll() is None and sum(one.waiting for one in outbox.backlog()) > max_waiting:
                     time.sleep(0.005)
             finally:
                 getattr(process, end)()

@@ -11,29 +11,29 @@ from jmsclient.history import HistoryTransaction, SqlHistory
 from tests.support.waiting import wait_until
 
 
-def plain(delivery: Delivery):
+def send_invoices(delivery: Delivery):
     for part in range(int(delivery.message.body) % 3):
         delivery.send("invoices", f"{delivery.message.body}.{part}")
 
 
-async def awaited(delivery: Delivery):
-    plain(delivery)
+async def send_invoices_async(delivery: Delivery):
+    send_invoices(delivery)
 
 
 def batch(deliveries: list[Delivery]):
     for delivery in deliveries:
-        plain(delivery)
+        send_invoices(delivery)
 
 
 def fails_once(delivery: Delivery):
     if delivery.attempt == 1:
         delivery.send("invoices", "from a failed run")
         raise TransientError
-    plain(delivery)
+    send_invoices(delivery)
 
 
 def in_transaction(delivery: Delivery, transaction: HistoryTransaction):
-    plain(delivery)
+    send_invoices(delivery)
 
 
 def send_orders(broker, count, **options):
@@ -50,7 +50,7 @@ def test_second_worker_relays_messages_left_by_first_worker(history, url, broker
     expected = send_orders(broker, 6)
     first, second = Worker(url, history=history), Worker(url, history=history)
     for worker in (first, second):
-        worker.trigger("orders", name="book", outbox=True)(plain)
+        worker.trigger("orders", name="book", outbox=True)(send_invoices)
     with first:
         wait_until(lambda: first.triggers["book"].counters["completed"] == 6)
     assert history.outbox.backlog("book")[0].waiting == 6
@@ -67,7 +67,7 @@ def test_second_worker_relays_messages_left_by_first_worker(history, url, broker
 @pytest.mark.parametrize(
     ("handler", "settings"),
     [
-        (awaited, {"concurrency": 4, "order_by": "customer"}),
+        (send_invoices_async, {"concurrency": 4, "order_by": "customer"}),
         (batch, {"batch": 4}),
         (fails_once, {"retry": Retry(1, first=0.001)}),
         (in_transaction, {}),
@@ -117,7 +117,7 @@ def test_transaction_that_does_not_commit_sends_nothing(jms, tmp_path):
 @pytest.mark.parametrize("settings", [{"history": None}, {"transacted": True}, {"history_unavailable": "run"}, {"outbox": "yes"}])
 def test_settings_incompatible_with_outbox_are_rejected(url, settings):
     worker = Worker(url, history="memory:")
-    worker.trigger("orders", **{"outbox": True} | settings)(plain)
+    worker.trigger("orders", **{"outbox": True} | settings)(send_invoices)
     with pytest.raises(ConfigurationError, match="outbox="):
         worker.start()
 
@@ -131,9 +131,9 @@ def test_trigger_chain_writes_exactly_once_at_every_crash_point(jms, tmp_path, d
     def book(body: str, transaction: HistoryTransaction):
         transaction.connection.execute("INSERT INTO invoices VALUES (?)", (body,))
 
-    def check(story):
+    def check(result):
         assert database.execute("SELECT * FROM invoices").fetchall() == [("1.0",)]
-        assert story.in_doubt == story.dead_letters == []
+        assert result.in_doubt == result.dead_letters == []
         duplicates.add(worker.triggers["queue:///invoices"].counters["duplicate"])
 
     jms.crash_everywhere(
@@ -149,10 +149,10 @@ def test_trigger_chain_writes_exactly_once_at_every_crash_point(jms, tmp_path, d
 @pytest.mark.slow
 def test_crash_everywhere_detects_duplicate_send_by_relay(jms):
     worker = Worker(history="sqlite:unused.db")
-    worker.trigger("orders", outbox=True)(plain)
+    worker.trigger("orders", outbox=True)(send_invoices)
 
-    def check(story):
-        assert len(story.messages("invoices")) <= 1
+    def check(result):
+        assert len(result.messages("invoices")) <= 1
 
     with pytest.raises(AssertionError, match=r"(?s)a crash after a send to invoices.*kill -9 at this step also fails"):
         jms.crash_everywhere(worker, [("orders", "1")], check=check)
@@ -164,7 +164,7 @@ def test_failed_member_of_a_batch_sends_nothing(jms):
     @worker.trigger("orders", outbox=True, batch=3)
     def book(deliveries: list[Delivery]):
         for delivery in deliveries:
-            plain(delivery)
+            send_invoices(delivery)
             if delivery.message.body == "2":
                 delivery.fail(ValueError())
 
@@ -180,7 +180,7 @@ def test_worker_relays_for_the_application_and_exports_the_backlog(outbox, datab
         for queue in ("orders", "small"):
             outbox.send(queue, "1", connection=database)
     worker, registry = Worker(url, history=None, outbox=outbox), CollectorRegistry()
-    worker.trigger("orders")(plain)
+    worker.trigger("orders")(send_invoices)
     registry.register(TriggerCounters(worker))
     with worker:
         assert receive("invoices", 1)[0].body == "1.0"
@@ -192,7 +192,7 @@ def test_jms_fixture_does_not_relay_application_outbox_by_default(jms, outbox, d
     with database:
         outbox.send("orders", "1", connection=database)
     worker = Worker(history="memory:", outbox=outbox)
-    worker.trigger("orders", outbox=True)(plain)
+    worker.trigger("orders", outbox=True)(send_invoices)
     jms.run(worker)
     jms.send("orders", "4")
     assert [one.body for one in jms.sent("invoices")] == ["4.0"]

@@ -12,50 +12,50 @@ from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import State, open_history
 from jmsclient.history.redis.durability import WriteConfirmation
 from jmsclient.history.redis.url import ConfirmPolicy
-from tests.support.servers.redis import RedisProgram, until
+from tests.support.servers.redis import RedisServer, until
 
 pytestmark = pytest.mark.real
-T = "orders"
-Start = Callable[..., RedisProgram]
+TRIGGER = "orders"
+Start = Callable[..., RedisServer]
 
 
 @pytest.fixture
-def pair(start_redis: Start) -> tuple[RedisProgram, RedisProgram]:
+def pair(start_redis: Start) -> tuple[RedisServer, RedisServer]:
     """Return a primary and its synchronised replica."""
     primary = start_redis("--repl-diskless-sync-delay", "0")
     replica = start_redis("--replicaof", f"127.0.0.1 {primary.port}")
-    until(lambda: b"master_link_status:up" in replica.ask("INFO", "replication"))
+    until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
     return primary, replica
 
 
 @pytest.mark.rule("TR-51")
-def test_confirmed_write_is_stored_on_replica(pair: tuple[RedisProgram, RedisProgram]) -> None:
+def test_confirmed_write_is_stored_on_replica(pair: tuple[RedisServer, RedisServer]) -> None:
     primary, replica = pair
     with open_history(f"{primary.url}?confirm=replicas(1)") as history:
-        claim = history.claim(T, "1")
-        history.complete(T, "1", token=claim.token)
-    assert len([key for key in replica.ask("KEYS", "*") if b"entry" in key]) == 1
+        claim = history.claim(TRIGGER, "1")
+        history.complete(TRIGGER, "1", token=claim.token)
+    assert len([key for key in replica.execute("KEYS", "*") if b"entry" in key]) == 1
 
 
 @pytest.mark.rule("TR-51")
-def test_too_few_replica_confirmations_raise_history_unavailable(pair: tuple[RedisProgram, RedisProgram]) -> None:
+def test_too_few_replica_confirmations_raise_history_unavailable(pair: tuple[RedisServer, RedisServer]) -> None:
     primary, replica = pair
     with open_history(f"{primary.url}?confirm=replicas(1)") as history, open_history(f"{primary.url}?confirm=replicas(1)") as other:
-        claim = history.claim(T, "1", token="a")
+        claim = history.claim(TRIGGER, "1", token="a")
         replica.pause()
         started = time.monotonic()
         with pytest.raises(HistoryUnavailableError, match=r"confirm=replicas\(1\): 0 of 1 replicas confirmed within 1.5 s"):
-            history.complete(T, "1", token=claim.token)
+            history.complete(TRIGGER, "1", token=claim.token)
         assert 1.0 < time.monotonic() - started < 10.0
         # The primary has the write, but it is unconfirmed. A retry and another client's claim must both fail.
         with pytest.raises(HistoryUnavailableError):
-            history.complete(T, "1", token=claim.token)
+            history.complete(TRIGGER, "1", token=claim.token)
         with pytest.raises(HistoryUnavailableError):
-            other.claim(T, "1", token="b")
-        replica.go_on()
-        until(lambda: b"master_link_status:up" in replica.ask("INFO", "replication"))
-        history.complete(T, "1", token=claim.token)
-        refused = other.claim(T, "1", token="b")
+            other.claim(TRIGGER, "1", token="b")
+        replica.resume()
+        until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
+        history.complete(TRIGGER, "1", token=claim.token)
+        refused = other.claim(TRIGGER, "1", token="b")
         assert refused.entry is not None
         assert refused.entry.state is State.COMPLETED
 
@@ -65,28 +65,28 @@ def test_server_without_replicas_passes_check_but_fails_claim(start_redis: Start
     with open_history(f"{start_redis().url}?confirm=replicas(2)") as history:
         history.check()  # passes, because replicas may connect later
         with pytest.raises(HistoryUnavailableError, match="0 of 2 replicas"):
-            history.claim(T, "1")
+            history.claim(TRIGGER, "1")
 
 
 @pytest.mark.rule("TR-51")
 def test_fsync_needs_redis_7_2_and_the_error_names_the_version(start_redis: Start) -> None:
     server = start_redis()
-    (version,) = re.findall(rb"redis_version:(\S+)", server.ask("INFO", "server"))
+    (version,) = re.findall(rb"redis_version:(\S+)", server.execute("INFO", "server"))
     with open_history(f"{server.url}?confirm=fsync") as history:
         if tuple(map(int, version.split(b".")[:2])) >= (7, 2):
             history.check()
             return
-        says = rf"confirm=fsync needs Redis 7.2 or Valkey, the server is Redis {version.decode()}"
-        with pytest.raises(ConfigurationError, match=says):
+        message = rf"confirm=fsync needs Redis 7.2 or Valkey, the server is Redis {version.decode()}"
+        with pytest.raises(ConfigurationError, match=message):
             history.check()
-        with pytest.raises(HistoryUnavailableError, match=says):
-            history.claim(T, "1")
-        assert server.ask("DBSIZE") == 0  # no unconfirmed claim was written
+        with pytest.raises(HistoryUnavailableError, match=message):
+            history.claim(TRIGGER, "1")
+        assert server.execute("DBSIZE") == 0  # no unconfirmed claim was written
 
 
 @pytest.mark.rule("TR-51")
 @pytest.mark.parametrize(
-    ("product", "version", "can"),
+    ("product", "version", "is_supported"),
     [
         ("", "7.0.15", False),
         ("", "7.1.9", False),
@@ -96,9 +96,9 @@ def test_fsync_needs_redis_7_2_and_the_error_names_the_version(start_redis: Star
         ("", "", True),
     ],
 )
-def test_fsync_support_depends_on_server_version(product: str, version: str, can: bool) -> None:
+def test_fsync_support_depends_on_server_version(product: str, version: str, is_supported: bool) -> None:
     server = {"server_name": product, "redis_version": version}
-    assert (WriteConfirmation(ConfirmPolicy(fsync=True), "redis").unsupported_reason(server) is None) is can
+    assert (WriteConfirmation(ConfirmPolicy(fsync=True), "redis").unsupported_reason(server) is None) is is_supported
     assert WriteConfirmation(ConfirmPolicy(replicas=1), "redis").unsupported_reason(server) is None
 
 
@@ -107,11 +107,11 @@ def test_fsync_write_on_valkey_survives_kill(start_redis: Start) -> None:
     server = start_redis("--appendonly", "yes", "--appendfsync", "everysec", program="valkey-server")
     with open_history(f"{server.url}?confirm=fsync") as history:
         history.check(strict=True)
-        claim = history.claim(T, "1")
-        history.complete(T, "1", token=claim.token)
+        claim = history.claim(TRIGGER, "1")
+        history.complete(TRIGGER, "1", token=claim.token)
     server.restart()  # kills the server first
     with open_history(server.url) as history:
-        entry = history.lookup(T, "1")
+        entry = history.lookup(TRIGGER, "1")
         assert entry is not None
         assert entry.state is State.COMPLETED
 
@@ -121,7 +121,7 @@ def test_fsync_without_appendonly_raises_history_unavailable(start_redis: Start)
     with open_history(f"{start_redis(program='valkey-server').url}?confirm=fsync") as history:
         history.check()
         with pytest.raises(HistoryUnavailableError, match=r"confirm=fsync: .*appendonly"):
-            history.claim(T, "1")
+            history.claim(TRIGGER, "1")
 
 
 @pytest.mark.rule("TR-51")

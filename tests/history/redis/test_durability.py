@@ -28,7 +28,7 @@ def test_each_idle_history_reports_data_loss_once(start_redis, events):
         for history in (shop, billing):
             history.claim("orders", "1")
         events.clear()
-        server.ask("FLUSHALL")
+        server.execute("FLUSHALL")
         for history in (shop, billing, shop, billing):
             history.decided("orders")
     assert ["parked messages and unsent outbox" in one.text for one in named(events, "history_lost")] == [True, True]
@@ -41,8 +41,8 @@ def test_continuing_evictions_are_reported_once(start_redis, events):
         assert named(events, "history_evicted") == []
         for name in "12":
             history.claim("orders", name)
-            server.ask("CONFIG", "SET", "maxmemory", "1")
-            server.ask("CONFIG", "SET", "maxmemory", "0")
+            server.execute("CONFIG", "SET", "maxmemory", "1")
+            server.execute("CONFIG", "SET", "maxmemory", "0")
             assert history.lookup("orders", name) is None
             history.decided("orders")
     assert len(named(events, "history_evicted")) == 1

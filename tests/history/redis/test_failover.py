@@ -10,15 +10,15 @@ from tests.support.servers.redis import until
 from tests.support.servers.redis_sentinel import SentinelGroup
 
 pytestmark = pytest.mark.real
-T = "orders"
+TRIGGER = "orders"
 FAST_SYNC = ("--repl-diskless-sync-delay", "0")
 
 
 def replicate(replica, master):
-    replica.ask("REPLICAOF", "127.0.0.1", master.port)
+    replica.execute("REPLICAOF", "127.0.0.1", master.port)
     marker = str(time.time()).encode()
-    master.ask("SET", "marker", marker)
-    until(lambda: replica.ask("GET", "marker") == marker)
+    master.execute("SET", "marker", marker)
+    until(lambda: replica.execute("GET", "marker") == marker)
 
 
 @pytest.mark.parametrize(
@@ -31,37 +31,37 @@ def test_failover_is_trusted_only_if_all_writes_were_confirmed(start_redis, monk
         replicate(start_redis(), master)
     with open_history(f"{master.url}?confirm=replicas(1)", operation_timeout=20) as history:
         history.trust()
-        until(lambda: b"uptime_in_seconds:0\r" not in replica.ask("INFO", "server"))
+        until(lambda: b"uptime_in_seconds:0\r" not in replica.execute("INFO", "server"))
         if case == "unconfirmed writer":
             with open_history(master.url) as other:
-                other.claim(T, "unconfirmed")
+                other.claim(TRIGGER, "unconfirmed")
         if case == "idle":
             monkeypatch.setattr("jmsclient.history.redis.store.MARK_REFRESH_INTERVAL", 0)
-            history.decided(T)
+            history.decided(TRIGGER)
         else:
-            history.claim(T, "1")
+            history.claim(TRIGGER, "1")
         if case.endswith("restarted"):
             server = replica if case == "replica restarted" else master
-            server.ask("SAVE")
-            history.claim(T, "missing from the snapshot")
+            server.execute("SAVE")
+            history.claim(TRIGGER, "missing from the snapshot")
             server.restart()
     if case != "replica restarted":
         replicate(replica, master)
-    replica.ask("REPLICAOF", "NO", "ONE")
+    replica.execute("REPLICAOF", "NO", "ONE")
     with open_history(replica.url) as history:
-        (reply,) = history.exchange([Claim(trigger=T, id="2", token="a", delivery_count=2)])
+        (reply,) = history.exchange([Claim(trigger=TRIGGER, id="2", token="a", delivery_count=2)])
     assert reply.cautious is (case not in ("covered", "idle"))
 
 
 def test_connection_to_a_demoted_master_is_replaced(start_redis):
     old, new = start_redis(), start_redis()
     with open_history(old.url) as history:
-        history.claim(T, "1")
+        history.claim(TRIGGER, "1")
         with history._connections.connection(history._servers.pool("")) as connection:
             connection.port = new.port  # as if the host name now resolved to the new master
-        old.ask("REPLICAOF", "127.0.0.1", new.port)
-        assert history.claim(T, "2").claimed
-    assert new.ask("KEYS", "*entry*")
+        old.execute("REPLICAOF", "127.0.0.1", new.port)
+        assert history.claim(TRIGGER, "2").claimed
+    assert new.execute("KEYS", "*entry*")
 
 
 @pytest.mark.parametrize("config", ["", "user default on nopass +@all -subscribe"])
@@ -75,13 +75,13 @@ def test_writes_follow_planned_failover_and_survive_sentinel_loss(tmp_path, requ
         def writes_to_new_master():
             id_ = str(time.time())
             try:
-                history.claim(T, id_)
+                history.claim(TRIGGER, id_)
             except HistoryUnavailableError:
                 return False
-            return new.ask("KEYS", f"*{id_}") and not old.ask("KEYS", f"*{id_}")
+            return new.execute("KEYS", f"*{id_}") and not old.execute("KEYS", f"*{id_}")
 
-        history.claim(T, "1")
-        old.ask("ACL", "SETUSER", "default", "-slaveof", "-replicaof")  # so it never stops accepting writes
+        history.claim(TRIGGER, "1")
+        old.execute("ACL", "SETUSER", "default", "-slaveof", "-replicaof")  # so it never stops accepting writes
         group.begin_failover()
         until(writes_to_new_master)
         group.sentinels[0].kill()

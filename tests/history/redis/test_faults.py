@@ -25,12 +25,12 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.history import trust
 from tests.support.recorded import named
-from tests.support.servers.redis import RedisProgram, until
+from tests.support.servers.redis import RedisServer, until
 
 pytestmark = pytest.mark.real
-Q = "queue:///orders"
+QUEUE = "queue:///orders"
 LEASE = 1.0
-Start = Callable[..., RedisProgram]
+Start = Callable[..., RedisServer]
 
 
 @pytest.fixture(autouse=True)
@@ -53,7 +53,7 @@ class Shop:
     def open(self, **settings: Any) -> Iterator[Worker]:
         worker = Worker(self.backend.url, history=self.url, options=WorkerOptions(journal=self.journal))
 
-        @worker.trigger(Q, **{"lease": LEASE, **settings})
+        @worker.trigger(QUEUE, **{"lease": LEASE, **settings})
         def book(body: str) -> None:
             self.ran.append(body)
             self.in_handler(body)
@@ -62,12 +62,12 @@ class Shop:
             yield worker
 
     def deliver(self, body: str, delivery_count: int = 1) -> None:
-        self.backend.deliver(Q, Message(body, properties={"uuid": body}), delivery_count)
+        self.backend.deliver(QUEUE, Message(body, properties={"uuid": body}), delivery_count)
 
     def verbs(self) -> list[Verb]:
         return [settlement.outcome.verb for settlement in self.backend.settlements]
 
-    def checked(self) -> Report:
+    def check_journal(self) -> Report:
         check = JournalCheck()
         check.read(self.journal.read_text(encoding="utf-8").splitlines())
         return check.report()
@@ -80,10 +80,10 @@ def shop(tmp_path: Path) -> Iterator[Shop]:
 
 
 def counters(worker: Worker) -> dict[str, int]:
-    return worker.triggers[Q].pipeline.counters.as_dict()
+    return worker.triggers[QUEUE].pipeline.counters.as_dict()
 
 
-def trusted(server: RedisProgram) -> str:
+def trusted_url(server: RedisServer) -> str:
     """Mark the server as having lost no data, and return its URL."""
     with open_history(server.url) as history:
         trust(history)  # type: ignore[arg-type]
@@ -92,29 +92,29 @@ def trusted(server: RedisProgram) -> str:
 
 def test_message_delivered_during_redis_restart_runs_once(shop: Shop, start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
-    shop.url = trusted(server)
+    shop.url = trusted_url(server)
     with shop.open() as worker:
         shop.deliver("before")
         until(lambda: shop.verbs() == [Verb.ACCEPT])
         server.stop()
         shop.deliver("m1")
-        until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
+        until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
         time.sleep(0.5)  # no handler may run and no message may be acknowledged during the outage
         assert shop.ran == ["before"]
         assert shop.verbs().count(Verb.ACCEPT) == 1
         server.start()
         until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
         assert shop.ran == ["before", "m1"]
-        assert worker.triggers[Q].pipeline.suspended is None
+        assert worker.triggers[QUEUE].pipeline.suspended is None
     # The restarted server lost its data, so the second `new` event has `history_lost` set.
     assert [event.fields["history_lost"] for event in named(events, "new")] == [False, True]
-    assert shop.checked().findings == []
+    assert shop.check_journal().findings == []
 
 
 @pytest.mark.rule("TR-50")
 def test_completion_is_recorded_after_restart_loses_entry(shop: Shop, start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
-    shop.url = trusted(server)
+    shop.url = trusted_url(server)
     shop.in_handler = lambda body: server.stop() if body == "m1" and shop.ran == ["m1"] else None
     with shop.open() as worker:
         shop.deliver("m1")
@@ -124,7 +124,7 @@ def test_completion_is_recorded_after_restart_loses_entry(shop: Shop, start_redi
         until(lambda: Verb.ACCEPT in shop.verbs())
     assert shop.ran == ["m1"]
     assert named(events, "parked") == []
-    assert shop.checked().findings == []
+    assert shop.check_journal().findings == []
 
 
 @pytest.mark.rule("TR-50")
@@ -133,55 +133,55 @@ def test_redis_pause_longer_than_lease_runs_no_message_twice(
     shop: Shop, start_redis: Start, events: list[Event], settings: dict[str, Any]
 ) -> None:
     server = start_redis()
-    shop.url = trusted(server)
+    shop.url = trusted_url(server)
     shop.in_handler = lambda body: server.pause() if body == "m1" and shop.ran == ["m1"] else None
     with shop.open(**settings) as worker:
         shop.deliver("m1")
-        until(lambda: worker.triggers[Q].state == "suspended")
+        until(lambda: worker.triggers[QUEUE].state == "suspended")
         time.sleep(LEASE)
-        server.go_on()
+        server.resume()
         shop.deliver("m1")
         until(lambda: counters(worker)["duplicate"] == 1)
         shop.deliver("m2")
         until(lambda: "m2" in shop.ran)
     assert shop.ran == ["m1", "m2"]
-    assert shop.checked().findings == []
+    assert shop.check_journal().findings == []
 
 
 @pytest.mark.rule("TR-49")
 def test_trigger_resumes_after_short_redis_pause(shop: Shop, start_redis: Start) -> None:
     server = start_redis()
-    shop.url = trusted(server)
+    shop.url = trusted_url(server)
     with shop.open(lease=30.0) as worker:
         shop.deliver("m1")
         until(lambda: shop.verbs() == [Verb.ACCEPT])
         server.pause()
         shop.deliver("m2")
-        until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
-        server.go_on()
+        until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
+        server.resume()
         until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
     assert shop.ran == ["m1", "m2"]
-    assert shop.checked().findings == []
+    assert shop.check_journal().findings == []
 
 
 def test_trigger_is_suspended_while_redis_is_out_of_memory(shop: Shop, start_redis: Start, events: list[Event]) -> None:
     server = start_redis("--maxmemory-policy", "noeviction")
-    shop.url = trusted(server)
+    shop.url = trusted_url(server)
     with shop.open() as worker:
         shop.deliver("m1")
         until(lambda: shop.verbs() == [Verb.ACCEPT])
-        server.ask("CONFIG", "SET", "maxmemory", "1mb")
+        server.execute("CONFIG", "SET", "maxmemory", "1mb")
         shop.deliver("m2")
-        until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
+        until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
         assert any("out of memory" in event.text for event in named(events, "suspended"))
         time.sleep(0.3)
         assert shop.ran == ["m1"]
-        server.ask("CONFIG", "SET", "maxmemory", "0")
+        server.execute("CONFIG", "SET", "maxmemory", "0")
         until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
         shop.deliver("m1", delivery_count=2)
         until(lambda: counters(worker)["duplicate"] == 1)  # nothing was evicted
     assert shop.ran == ["m1", "m2"]
-    assert shop.checked().findings == []
+    assert shop.check_journal().findings == []
 
 
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}], ids=str)
@@ -189,44 +189,44 @@ def test_completion_is_retried_until_redis_has_free_memory(
     shop: Shop, start_redis: Start, events: list[Event], settings: dict[str, Any]
 ) -> None:
     server = start_redis("--maxmemory-policy", "noeviction")
-    shop.url = trusted(server)
-    shop.in_handler = lambda body: server.ask("CONFIG", "SET", "maxmemory", "1mb")
+    shop.url = trusted_url(server)
+    shop.in_handler = lambda body: server.execute("CONFIG", "SET", "maxmemory", "1mb")
     with shop.open(lease=30.0, **settings) as worker:
         shop.deliver("m1")
         until(lambda: counters(worker)["store_errors"] >= 1)
         assert (shop.ran, shop.verbs()) == (["m1"], [])  # the acknowledgement waits until the completion is stored
-        server.ask("CONFIG", "SET", "maxmemory", "0")
+        server.execute("CONFIG", "SET", "maxmemory", "0")
         until(lambda: shop.verbs() == [Verb.ACCEPT])
         shop.deliver("m1", delivery_count=2)
         until(lambda: counters(worker)["duplicate"] == 1)
     assert shop.ran == ["m1"]
-    assert shop.checked().findings == []
+    assert shop.check_journal().findings == []
 
 
-class Address:
+class FailoverProxy:
     """A TCP proxy to a server. `fail_over` switches it to another server."""
 
     def __init__(self, port: int) -> None:
         self.target = port
         self._server = socket.create_server(("127.0.0.1", 0))
         self.port = int(self._server.getsockname()[1])
-        self._links: list[socket.socket] = []
+        self._sockets: list[socket.socket] = []
         self._thread = threading.Thread(target=self._accept, daemon=True)
         self._thread.start()
 
     def fail_over(self, port: int) -> None:
         self.target = port
-        for one in self._links:
+        for sock in self._sockets:
             with contextlib.suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
 
     def close(self) -> None:
         self._server.shutdown(socket.SHUT_RDWR)
         self._server.close()
         self.fail_over(self.target)
         self._thread.join(5)
-        for one in self._links:
-            one.close()
+        for sock in self._sockets:
+            sock.close()
 
     def _accept(self) -> None:
         while True:
@@ -235,7 +235,7 @@ class Address:
                 server = socket.create_connection(("127.0.0.1", self.target))
             except OSError:
                 return
-            self._links += [client, server]
+            self._sockets += [client, server]
             for source, sink in ((client, server), (server, client)):
                 threading.Thread(target=_copy, args=(source, sink), daemon=True).start()
 
@@ -249,33 +249,33 @@ def _copy(source: socket.socket, sink: socket.socket) -> None:
 
 
 @pytest.fixture
-def lagging(start_redis: Start) -> Iterator[tuple[Address, RedisProgram, RedisProgram]]:
+def proxied_pair(start_redis: Start) -> Iterator[tuple[FailoverProxy, RedisServer, RedisServer]]:
     """Yield a proxy to a primary, the primary, and its replica."""
     primary = start_redis("--repl-diskless-sync-delay", "0")
     replica = start_redis("--replicaof", f"127.0.0.1 {primary.port}")
-    until(lambda: b"master_link_status:up" in replica.ask("INFO", "replication"))
-    address = Address(primary.port)
-    yield address, primary, replica
-    address.close()
+    until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
+    proxy = FailoverProxy(primary.port)
+    yield proxy, primary, replica
+    proxy.close()
 
 
 @pytest.mark.rule("TR-53")
 def test_failover_to_lagging_replica_parks_unknown_redelivery(
-    shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram], events: list[Event]
+    shop: Shop, proxied_pair: tuple[FailoverProxy, RedisServer, RedisServer], events: list[Event]
 ) -> None:
-    address, primary, replica = lagging
-    trusted(primary)
-    shop.url = f"redis://127.0.0.1:{address.port}/0"
+    proxy, primary, replica = proxied_pair
+    trusted_url(primary)
+    shop.url = f"redis://127.0.0.1:{proxy.port}/0"
     with shop.open() as worker:
         shop.deliver("m1")
         until(lambda: shop.verbs() == [Verb.ACCEPT])
-        until(lambda: any(b":uuid:m1" in key for key in replica.ask("KEYS", "*")))
-        replica.ask("REPLICAOF", "NO", "ONE")  # the replica now misses the primary's writes
+        until(lambda: any(b":uuid:m1" in key for key in replica.execute("KEYS", "*")))
+        replica.execute("REPLICAOF", "NO", "ONE")  # the replica now misses the primary's writes
         shop.deliver("m2")
         shop.deliver("m3")
         until(lambda: shop.verbs().count(Verb.ACCEPT) == 3)
         primary.stop()
-        address.fail_over(replica.port)
+        proxy.fail_over(replica.port)
 
         shop.deliver("m1", delivery_count=2)  # the replica has this entry
         until(lambda: counters(worker)["duplicate"] == 1)
@@ -287,26 +287,28 @@ def test_failover_to_lagging_replica_parks_unknown_redelivery(
     assert [event.fields["reason"] for event in named(events, "in_doubt") if "reason" in event.fields] in ([], ["history_lost"])
     assert [event.fields["reason"] for event in named(events, "parked")] == ["history_lost"]
     assert [event.fields["history_lost"] for event in named(events, "new")] == [False, False, False, True]
-    (found,) = shop.checked().findings  # the journal check reports the second run
-    assert (found.kind, found.id) == ("run twice", "m3")
-    assert "the history had lost it" in found.text
+    (finding,) = shop.check_journal().findings  # the journal check reports the second run
+    assert (finding.kind, finding.id) == ("run twice", "m3")
+    assert "the history had lost it" in finding.text
 
 
 @pytest.mark.rule("TR-51")
-def test_handler_waits_until_replica_confirms_claim(shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram]) -> None:
-    address, primary, replica = lagging
-    trusted(primary)
-    shop.url = f"redis://127.0.0.1:{address.port}/0?confirm=replicas(1)"
+def test_handler_waits_until_replica_confirms_claim(
+    shop: Shop, proxied_pair: tuple[FailoverProxy, RedisServer, RedisServer]
+) -> None:
+    proxy, primary, replica = proxied_pair
+    trusted_url(primary)
+    shop.url = f"redis://127.0.0.1:{proxy.port}/0?confirm=replicas(1)"
     with shop.open(lease=30.0) as worker:
         shop.deliver("m1")
         until(lambda: shop.verbs() == [Verb.ACCEPT])
-        replica.ask("REPLICAOF", "NO", "ONE")
+        replica.execute("REPLICAOF", "NO", "ONE")
         shop.deliver("m2")
-        until(lambda: worker.triggers[Q].pipeline.suspended == "history_unavailable")
+        until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
         assert shop.ran == ["m1"]
         primary.stop()
-        address.fail_over(replica.port)
-        second = start_beside(replica)
+        proxy.fail_over(replica.port)
+        second = start_replica(replica)
         try:
             until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
             shop.deliver("m1", delivery_count=2)
@@ -314,26 +316,26 @@ def test_handler_waits_until_replica_confirms_claim(shop: Shop, lagging: tuple[A
         finally:
             second.stop()
     assert shop.ran == ["m1", "m2"]
-    assert shop.checked().findings == []
+    assert shop.check_journal().findings == []
 
 
-def start_beside(primary: RedisProgram) -> RedisProgram:
+def start_replica(primary: RedisServer) -> RedisServer:
     """Start a replica of `primary`."""
-    return RedisProgram(primary.folder.parent, "--replicaof", f"127.0.0.1 {primary.port}", program="redis-server")
+    return RedisServer(primary.folder.parent, "--replicaof", f"127.0.0.1 {primary.port}", program="redis-server")
 
 
 @pytest.mark.rule("TR-51")
 def test_acknowledgement_waits_until_replica_confirms_completion(
-    shop: Shop, lagging: tuple[Address, RedisProgram, RedisProgram]
+    shop: Shop, proxied_pair: tuple[FailoverProxy, RedisServer, RedisServer]
 ) -> None:
-    _, primary, replica = lagging
-    shop.url = f"{trusted(primary)}?confirm=replicas(1)"
+    _, primary, replica = proxied_pair
+    shop.url = f"{trusted_url(primary)}?confirm=replicas(1)"
     shop.in_handler = lambda body: replica.pause()
     with shop.open(lease=30.0) as worker:
         shop.deliver("m1")
         until(lambda: counters(worker)["store_errors"] >= 1)
         assert (shop.ran, shop.verbs()) == (["m1"], [])
-        replica.go_on()
+        replica.resume()
         until(lambda: shop.verbs() == [Verb.ACCEPT])
         assert counters(worker)["completed"] == 1
     assert shop.ran == ["m1"]

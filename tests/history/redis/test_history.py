@@ -21,7 +21,7 @@ from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
 from tests.support.servers.redis import until
 
-T = "queue:///orders"
+TRIGGER = "queue:///orders"
 
 
 @pytest.fixture(params=["fakeredis", pytest.param("redis", marks=pytest.mark.real)])
@@ -41,8 +41,8 @@ def keys(history: RedisHistory) -> list[bytes]:
 
 @pytest.mark.rule("TR-33")
 def test_keys_are_per_message_with_hash_tag_per_trigger(history: RedisHistory) -> None:
-    history.claim(T, "1", source="uuid")
-    history.park(T, "2", token="a", envelope=b"x", reason="r")
+    history.claim(TRIGGER, "1", source="uuid")
+    history.park(TRIGGER, "2", token="a", envelope=b"x", reason="r")
     tag = f"{{{history.namespace}:queue%3A///orders}}"
     assert sorted(key.decode() for key in keys(history)) == [
         f"jmsclient:entry:{tag}:JMSMessageID:2",
@@ -54,81 +54,81 @@ def test_keys_are_per_message_with_hash_tag_per_trigger(history: RedisHistory) -
 
 @pytest.mark.rule("TR-42")
 def test_key_ttl_is_history_ttl_except_for_parked_messages(history: RedisHistory) -> None:
-    def left(id_: str) -> int:
-        return int(history._servers._client.pttl(history._keys.entry(T, "JMSMessageID", id_)))
+    def ttl_ms(id_: str) -> int:
+        return int(history._servers._client.pttl(history._keys.entry(TRIGGER, "JMSMessageID", id_)))
 
-    history.claim(T, "1", token="a", lease=5.0, history_ttl=500.0)
-    assert 490_000 < left("1") <= 500_000
-    history.renew(T, "1", token="a", lease=5.0, history_ttl=800.0)
-    assert 790_000 < left("1") <= 800_000
-    history.park(T, "1", token="a", envelope=b"x", reason="r")
-    assert left("1") == -1
-    history.complete(T, "1", token="a", history_ttl=300.0)
-    assert 290_000 < left("1") <= 300_000
+    history.claim(TRIGGER, "1", token="a", lease=5.0, history_ttl=500.0)
+    assert 490_000 < ttl_ms("1") <= 500_000
+    history.renew(TRIGGER, "1", token="a", lease=5.0, history_ttl=800.0)
+    assert 790_000 < ttl_ms("1") <= 800_000
+    history.park(TRIGGER, "1", token="a", envelope=b"x", reason="r")
+    assert ttl_ms("1") == -1
+    history.complete(TRIGGER, "1", token="a", history_ttl=300.0)
+    assert 290_000 < ttl_ms("1") <= 300_000
 
 
 def test_settled_and_expired_entries_leave_no_keys(history: RedisHistory) -> None:
     for id_ in ("1", "2"):
-        history.park(T, id_, token="a", envelope=b"x" * 100, reason="r")
-    history.complete(T, "1", token="a", history_ttl=0.5)
-    assert set(history._servers._client.hkeys(history._keys.entry(T, "JMSMessageID", "1"))) == set(
+        history.park(TRIGGER, id_, token="a", envelope=b"x" * 100, reason="r")
+    history.complete(TRIGGER, "1", token="a", history_ttl=0.5)
+    assert set(history._servers._client.hkeys(history._keys.entry(TRIGGER, "JMSMessageID", "1"))) == set(
         map(bytes, [b"%c" % c for c in b"stflacurvyo"])
     )
-    history.complete(T, "2", token="a", history_ttl=0.05)
-    history.claim(T, "3", lease=0.01, history_ttl=0.05)
+    history.complete(TRIGGER, "2", token="a", history_ttl=0.05)
+    history.claim(TRIGGER, "3", lease=0.01, history_ttl=0.05)
     until(lambda: keys(history) == [])
 
 
 def test_completed_entry_drops_its_previous_state(history: RedisHistory) -> None:
-    history.release(T, "1", token="a", to=State.RETRYING)
-    history.claim(T, "1", token="b")
-    assert history._servers._client.hexists(history._keys.entry(T, "JMSMessageID", "1"), "bs")
-    history.complete(T, "1", token="b")
-    assert not history._servers._client.hexists(history._keys.entry(T, "JMSMessageID", "1"), "bs")
+    history.release(TRIGGER, "1", token="a", to=State.RETRYING)
+    history.claim(TRIGGER, "1", token="b")
+    assert history._servers._client.hexists(history._keys.entry(TRIGGER, "JMSMessageID", "1"), "bs")
+    history.complete(TRIGGER, "1", token="b")
+    assert not history._servers._client.hexists(history._keys.entry(TRIGGER, "JMSMessageID", "1"), "bs")
 
 
 @pytest.mark.rule("TR-38")
 def test_mixed_command_group_takes_one_script_call(history: RedisHistory, monkeypatch: pytest.MonkeyPatch) -> None:
-    history.claim(T, "warm")
+    history.claim(TRIGGER, "warm")
     calls: list[str] = []
     send = scripts.send
-    monkeypatch.setattr(scripts, "send", lambda connection, asked: calls.extend(one[0] for one in asked) or send(connection, asked))
-    commands = [Claim(trigger=T, id=str(n), token="a") for n in range(200)]
+    monkeypatch.setattr(scripts, "send", lambda connection, batch: calls.extend(one[0] for one in batch) or send(connection, batch))
+    commands = [Claim(trigger=TRIGGER, id=str(n), token="a") for n in range(200)]
     assert all(reply.done for reply in history.exchange(commands))
     history.exchange(
         [
-            Complete(trigger=T, id="1", token="a"),
+            Complete(trigger=TRIGGER, id="1", token="a"),
             Park(trigger="other", id="2", token="a", envelope=b"x"),
-            Release(trigger=T, id="3", token="a"),
+            Release(trigger=TRIGGER, id="3", token="a"),
         ]
     )
     assert calls == ["EVALSHA", "EVALSHA"]
 
 
 def test_flushed_script_is_reloaded(history: RedisHistory) -> None:
-    history.claim(T, "1", token="a")
+    history.claim(TRIGGER, "1", token="a")
     history._servers._client.script_flush()
-    assert not history.claim(T, "1", token="b").claimed
-    assert not history.claim(T, "1", token="c").claimed
+    assert not history.claim(TRIGGER, "1", token="b").claimed
+    assert not history.claim(TRIGGER, "1", token="c").claimed
 
 
 def test_value_written_by_another_program_is_never_overwritten(history: RedisHistory) -> None:
-    key = history._keys.entry(T, "JMSMessageID", "1")
+    key = history._keys.entry(TRIGGER, "JMSMessageID", "1")
     history._servers._client.set(key, "theirs")
-    refused = history.claim(T, "1", take_over=True)
+    refused = history.claim(TRIGGER, "1", take_over=True)
     assert not refused.claimed
     assert refused.entry is not None
     assert (refused.entry.state, refused.entry.version) == (State.UNKNOWN, 0)
-    found = history.lookup_many(T, [("1", "JMSMessageID"), ("2", "JMSMessageID")])
-    assert [None if entry is None else entry.state for entry in found] == [State.UNKNOWN, None]
-    assert not history.park(T, "1", token="a", envelope=b"x", reason="r").done
+    entries = history.lookup_many(TRIGGER, [("1", "JMSMessageID"), ("2", "JMSMessageID")])
+    assert [None if entry is None else entry.state for entry in entries] == [State.UNKNOWN, None]
+    assert not history.park(TRIGGER, "1", token="a", envelope=b"x", reason="r").done
     assert history._servers._client.get(key) == b"theirs"
     history._servers._client.delete(key)
 
 
 def test_infinite_lease_is_stored_as_very_long_lease(history: RedisHistory) -> None:
-    history.claim(T, "1", lease=float("inf"), history_ttl=float("inf"))
-    entry = history.lookup(T, "1")
+    history.claim(TRIGGER, "1", lease=float("inf"), history_ttl=float("inf"))
+    entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert entry.lease_left > 1e8
 
@@ -137,21 +137,21 @@ def test_infinite_lease_is_stored_as_very_long_lease(history: RedisHistory) -> N
 def silent_server() -> Iterator[int]:
     """Yield the port of a server that accepts connections and never responds."""
     with socket.create_server(("127.0.0.1", 0)) as server:
-        taken: list[socket.socket] = []
+        accepted: list[socket.socket] = []
 
-        def take() -> None:
+        def accept_all() -> None:
             while True:
                 try:
-                    taken.append(server.accept()[0])
+                    accepted.append(server.accept()[0])
                 except OSError:
                     return
 
-        thread = threading.Thread(target=take, daemon=True)
+        thread = threading.Thread(target=accept_all, daemon=True)
         thread.start()
         yield server.getsockname()[1]
         server.shutdown(socket.SHUT_RDWR)
         thread.join()
-        for connection in taken:
+        for connection in accepted:
             connection.close()
 
 
@@ -160,7 +160,7 @@ def test_unresponsive_server_times_out_after_two_seconds(silent_server: int) -> 
     with open_history(f"redis://:s3cret@127.0.0.1:{silent_server}/1?socket_timeout=60") as history:
         start = time.monotonic()
         with pytest.raises(HistoryUnavailableError) as raised:
-            history.claim(T, "1")
+            history.claim(TRIGGER, "1")
         assert 1.5 < time.monotonic() - start < 20.0  # the URL's socket_timeout would take a minute
     assert "s3cret" not in str(raised.value)
     assert f"127.0.0.1:{silent_server}/1" in str(raised.value)
@@ -168,20 +168,20 @@ def test_unresponsive_server_times_out_after_two_seconds(silent_server: int) -> 
 
 @pytest.mark.rule("TR-49")
 def test_trigger_operation_timeout_limits_history_calls(silent_server: int) -> None:
-    took: list[float] = []
+    durations: list[float] = []
     for _ in range(3):  # the fastest of three attempts counts, because the machine may be busy
         with ScriptedBackend() as backend:
             worker = Worker(backend.url, history=f"redis://127.0.0.1:{silent_server}/0")
-            worker.trigger(T, options=TriggerOptions(operation_timeout=0.2))(print_body)
+            worker.trigger(TRIGGER, options=TriggerOptions(operation_timeout=0.2))(ignore_message)
             with worker:
                 start = time.monotonic()
-                backend.deliver(T, "one")
-                until(lambda: worker.triggers[T].pipeline.suspended is not None)  # noqa: B023  # the lambda is called immediately
-                took.append(time.monotonic() - start)
-    assert min(took) < 3.5  # two calls with the default timeout would take four seconds
+                backend.deliver(TRIGGER, "one")
+                until(lambda: worker.triggers[TRIGGER].pipeline.suspended is not None)  # noqa: B023  # the lambda is called immediately
+                durations.append(time.monotonic() - start)
+    assert min(durations) < 3.5  # two calls with the default timeout would take four seconds
 
 
-def print_body(body: str) -> None:
+def ignore_message(body: str) -> None:
     """Accept any message and do nothing."""
 
 
@@ -190,7 +190,12 @@ def test_refused_connection_raises_history_unavailable(silent_server: int) -> No
     with socket.socket() as unused:
         unused.bind(("127.0.0.1", 0))  # not listening
         with open_history(f"redis://127.0.0.1:{unused.getsockname()[1]}") as history:
-            for call in (lambda: history.claim(T, "1"), lambda: history.lookup(T, "1"), history.in_doubt, history.statistics):
+            for call in (
+                lambda: history.claim(TRIGGER, "1"),
+                lambda: history.lookup(TRIGGER, "1"),
+                history.in_doubt,
+                history.statistics,
+            ):
                 with pytest.raises(HistoryUnavailableError, match=r"redis 127\.0\.0\.1"):
                     call()
 
@@ -201,7 +206,7 @@ def test_authentication_error_omits_password(redis_url: str) -> None:
         open_history(redis_url.replace("redis://", "redis://user:s3cret@")) as history,
         pytest.raises(HistoryUnavailableError) as raised,
     ):
-        history.claim(T, "1")
+        history.claim(TRIGGER, "1")
     assert "s3cret" not in str(raised.value) + repr(history)
 
 
@@ -237,51 +242,51 @@ def test_redis_py_automatic_retries_are_disabled() -> None:
 
 @pytest.mark.rule("TR-38")
 def test_pipelined_groups_each_receive_their_own_replies(history: RedisHistory) -> None:
-    like = Claim(trigger=T, id="", token="")
+    template = Claim(trigger=TRIGGER, id="", token="")
     names = [[f"{group}-{one}" for one in range(40)] for group in range(3)]
-    waiting = [history.begin([CommandBatch(like, of_group, of_group)]) for of_group in names]
-    assert history.claim(T, "between").claimed
-    for sent in reversed(waiting):
+    pending = [history.begin([CommandBatch(template, ids, ids)]) for ids in names]
+    assert history.claim(TRIGGER, "between").claimed
+    for sent in reversed(pending):
         (replies,) = sent.replies()
         assert [reply.done for reply in replies] == [True] * 40
-    assert all(entry is not None and entry.token == name for name in names[2] for entry in [history.lookup(T, name)])
-    asked = [Claim(trigger=T, id="0-0", token="another"), Complete(trigger=T, id="0-1", token="0-1")]
-    assert [reply.done for (reply,) in history.begin([CommandBatch.of(one) for one in asked]).replies()] == [False, True]
+    assert all(entry is not None and entry.token == name for name in names[2] for entry in [history.lookup(TRIGGER, name)])
+    commands = [Claim(trigger=TRIGGER, id="0-0", token="another"), Complete(trigger=TRIGGER, id="0-1", token="0-1")]
+    assert [reply.done for (reply,) in history.begin([CommandBatch.of(one) for one in commands]).replies()] == [False, True]
 
 
 @pytest.mark.rule("TR-39")
 def test_abandoned_reply_is_not_returned_to_next_command(history: RedisHistory) -> None:
-    history.begin([CommandBatch.of(Claim(trigger=T, id="1", token="1"))]).abandon()
-    claimed = history.claim(T, "2", token="2")
+    history.begin([CommandBatch.of(Claim(trigger=TRIGGER, id="1", token="1"))]).abandon()
+    claimed = history.claim(TRIGGER, "2", token="2")
     assert (claimed.claimed, claimed.token) == (True, "2")
-    assert history.begin([CommandBatch.of(Complete(trigger=T, id="1", token="1"))]).replies()[0][0].done, (
+    assert history.begin([CommandBatch.of(Complete(trigger=TRIGGER, id="1", token="1"))]).replies()[0][0].done, (
         "it took effect, or is written anew"
     )
 
 
 @pytest.mark.rule("TR-38")
 def test_pipelined_groups_succeed_after_script_flush(history: RedisHistory) -> None:
-    history.claim(T, "first")
+    history.claim(TRIGGER, "first")
     history._servers._client.script_flush()
-    waiting = [history.begin([CommandBatch.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(3)]
-    assert [sent.replies()[0][0].done for sent in waiting] == [True] * 3
+    pending = [history.begin([CommandBatch.of(Claim(trigger=TRIGGER, id=str(one), token=str(one)))]) for one in range(3)]
+    assert [sent.replies()[0][0].done for sent in pending] == [True] * 3
 
 
 @pytest.mark.rule("TR-38")
 @pytest.mark.real
 def test_pipelined_groups_stay_within_max_connections(redis_url: str) -> None:
     with open_history(f"{redis_url}?max_connections=2", namespace=uuid4().hex) as history:
-        waiting = [history.begin([CommandBatch.of(Claim(trigger=T, id=str(one), token=str(one)))]) for one in range(5)]
-        assert [sent.replies()[0][0].done for sent in waiting] == [True] * 5
+        pending = [history.begin([CommandBatch.of(Claim(trigger=TRIGGER, id=str(one), token=str(one)))]) for one in range(5)]
+        assert [sent.replies()[0][0].done for sent in pending] == [True] * 5
 
 
 @pytest.mark.rule("TR-49")
 def test_connection_failure_is_raised_when_replies_are_read() -> None:
     with (
-        socket.create_server(("127.0.0.1", 0)) as listening,
-        open_history(f"redis://127.0.0.1:{listening.getsockname()[1]}/0") as gone,
+        socket.create_server(("127.0.0.1", 0)) as listener,
+        open_history(f"redis://127.0.0.1:{listener.getsockname()[1]}/0") as history,
     ):
-        listening.close()
-        sent = gone.begin([CommandBatch.of(Claim(trigger=T, id="1", token="1"))])
+        listener.close()
+        sent = history.begin([CommandBatch.of(Claim(trigger=TRIGGER, id="1", token="1"))])
         with pytest.raises(HistoryUnavailableError):
             sent.replies()

@@ -28,7 +28,7 @@ def test_outbox_works_on_cluster(request):
 def test_outbox_works_with_documented_acl(start_redis):
     page = (Path(__file__).parents[3] / "docs/howto/history.md").read_text(encoding="utf-8")
     server = start_redis()
-    server.ask("ACL", "SETUSER", "worker", "on", ">secret", *re.search(r"~jmsclient:\*[^`]*", page)[0].split())
+    server.execute("ACL", "SETUSER", "worker", "on", ">secret", *re.search(r"~jmsclient:\*[^`]*", page)[0].split())
     check_contract(f"redis://worker:secret@127.0.0.1:{server.port}/0")
 
 
@@ -36,6 +36,6 @@ def test_outbox_can_be_drained_when_server_is_out_of_memory(start_redis):
     server = start_redis()
     with open_history(server.url) as history:
         contract.complete(history, "a", "")
-        server.ask("CONFIG", "SET", "maxmemory", "1")
+        server.execute("CONFIG", "SET", "maxmemory", "1")
         assert contract.drain(history.outbox) == [b"a0"]
-    assert server.ask("KEYS", "jmsclient:outbox:*") == []
+    assert server.execute("KEYS", "jmsclient:outbox:*") == []

@@ -18,59 +18,59 @@ from jmsclient.history.entries import CommandBatch
 from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
 from tests.support.history import trust
-from tests.support.servers.redis import RedisProgram, free_port, until
+from tests.support.servers.redis import RedisServer, free_port, until
 from tests.support.servers.redis_cluster import (
     cluster_url,
 )
 
 pytestmark = pytest.mark.real
-T = "orders"
-Start = Callable[..., RedisProgram]
+TRIGGER = "orders"
+Start = Callable[..., RedisServer]
 
 
 # -- users and TLS ----------------------------------------------------------------------------------------------------
 
 GUIDE = Path(__file__).parents[3] / "docs/howto/history.md"
-RIGHTS = GUIDE.read_text(encoding="utf-8").partition("~jmsclient:*")[2].partition("```")[0]
+ACL_RULES = GUIDE.read_text(encoding="utf-8").partition("~jmsclient:*")[2].partition("```")[0]
 
 
 def test_documented_acl_permissions_are_sufficient(start_redis: Start) -> None:
     server = start_redis("--repl-diskless-sync-delay", "0")
     start_redis("--replicaof", f"127.0.0.1 {server.port}")
-    until(lambda: b"state=online" in server.ask("INFO", "replication"))
-    server.ask("ACL", "SETUSER", "worker", "on", ">p@ss/word", "~jmsclient:*", *RIGHTS.split())
-    server.ask("ACL", "SETUSER", "default", "off")
+    until(lambda: b"state=online" in server.execute("INFO", "replication"))
+    server.execute("ACL", "SETUSER", "worker", "on", ">p@ss/word", "~jmsclient:*", *ACL_RULES.split())
+    server.execute("ACL", "SETUSER", "default", "off")
     with open_history(
         f"redis://worker:p%40ss%2Fword@127.0.0.1:{server.port}/3?confirm=replicas(1)", operation_timeout=20
     ) as history:
         history.check(strict=True)
-        everything(history)
-    with open_history(server.url) as nobody, pytest.raises(HistoryUnavailableError, match="Authentication"):
-        nobody.claim(T, "1")
+        run_all_operations(history)
+    with open_history(server.url) as anonymous, pytest.raises(HistoryUnavailableError, match="Authentication"):
+        anonymous.claim(TRIGGER, "1")
 
 
-def everything(history: RedisHistory) -> None:
+def run_all_operations(history: RedisHistory) -> None:
     """Run each history command and query once."""
     for subject in "abc":  # a cluster stores these subjects on different nodes
         history.notices.post(subject, "name", "text", 600)
         assert [one.text for one in history.notices.read(subject)] == ["text"]
     for id_ in ("1", "2"):
-        history.claim(T, id_, token="a")
-    history.renew(T, "1", token="a")
-    history.complete(T, "1", token="a")
-    history.release(T, "2", token="a", to=State.RETRYING)
-    history.release(T, "2", token="a")
-    history.park(T, "3", token="a", envelope=b"x", reason="r")
+        history.claim(TRIGGER, id_, token="a")
+    history.renew(TRIGGER, "1", token="a")
+    history.complete(TRIGGER, "1", token="a")
+    history.release(TRIGGER, "2", token="a", to=State.RETRYING)
+    history.release(TRIGGER, "2", token="a")
+    history.park(TRIGGER, "3", token="a", envelope=b"x", reason="r")
     history.park("other", "4", token="a", envelope=b"y", reason="r")
     # A set, because the order of similar ages across nodes is undefined.
     assert {one.id for one in history.in_doubt()} == {"3", "4"}
-    history.decide(T, "3", "new", by="me")
-    assert [one.id for one in history.decided(T)] == ["3"]
-    (claimed,) = history.exchange([Claim(trigger=T, id="3", token="b", decided=True)])
+    history.decide(TRIGGER, "3", "new", by="me")
+    assert [one.id for one in history.decided(TRIGGER)] == ["3"]
+    (claimed,) = history.exchange([Claim(trigger=TRIGGER, id="3", token="b", decided=True)])
     assert claimed.done
-    history.complete(T, "3", token="b")
+    history.complete(TRIGGER, "3", token="b")
     assert history.statistics() == {"completed": 2, "in_doubt": 1, "retrying": 1}
-    entry = history.lookup(T, "1")
+    entry = history.lookup(TRIGGER, "1")
     assert entry is not None
     assert entry.state is State.COMPLETED
 
@@ -91,38 +91,38 @@ def certificates(tmp_path: Path) -> Path:
 
 
 @pytest.fixture
-def tls_server(start_redis: Start, certificates: Path) -> RedisProgram:
+def tls_server(start_redis: Start, certificates: Path) -> RedisServer:
     port = free_port()
     names = {"cert-file": "server.crt", "key-file": "server.key", "ca-cert-file": "ca.crt"}
     options = [part for name, file in names.items() for part in (f"--tls-{name}", str(certificates / file))]
     return start_redis("--port", "0", "--tls-port", str(port), "--tls-auth-clients", "no", *options, port=port)
 
 
-def test_tls_verifies_server_unless_verification_is_disabled(tls_server: RedisProgram, certificates: Path) -> None:
+def test_tls_verifies_server_unless_verification_is_disabled(tls_server: RedisServer, certificates: Path) -> None:
     url = f"rediss://127.0.0.1:{tls_server.port}/0"
     with open_history(f"{url}?ssl_ca_certs={certificates / 'ca.crt'}") as history:
-        assert history.claim(T, "1").claimed
+        assert history.claim(TRIGGER, "1").claimed
     with open_history(url) as unknown, pytest.raises(HistoryUnavailableError, match="CERTIFICATE_VERIFY_FAILED"):
-        unknown.claim(T, "1")
+        unknown.claim(TRIGGER, "1")
     another_name = url.replace("127.0.0.1", "localhost")
     with (
         open_history(f"{another_name}?ssl_ca_certs={certificates / 'ca.crt'}") as history,
         pytest.raises(HistoryUnavailableError, match=r"Hostname mismatch|localhost"),
     ):
-        history.claim(T, "1")
+        history.claim(TRIGGER, "1")
     with open_history(f"{url}?ssl_cert_reqs=none&ssl_check_hostname=false") as history:
-        assert history.claim(T, "2").claimed
+        assert history.claim(TRIGGER, "2").claimed
 
 
 # -- Sentinel ---------------------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
-def watched(start_redis: Start, tmp_path: Path) -> Iterator[tuple[str, RedisProgram, RedisProgram]]:
+def sentinel_setup(start_redis: Start, tmp_path: Path) -> Iterator[tuple[str, RedisServer, RedisServer]]:
     """Start a primary, a replica and one Sentinel. Yield the Sentinel URL, the primary and the replica."""
     primary = start_redis("--repl-diskless-sync-delay", "0")
     replica = start_redis("--replicaof", f"127.0.0.1 {primary.port}", "--repl-diskless-sync-delay", "0")
-    until(lambda: b"master_link_status:up" in replica.ask("INFO", "replication"))
+    until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
     port = free_port()
     file = tmp_path / "sentinel.conf"
     file.write_text(
@@ -143,43 +143,43 @@ def sentinel_port(url: str) -> int:
 
 
 @pytest.mark.rule("TR-53")
-def test_history_continues_in_cautious_mode_after_sentinel_failover(watched: tuple[str, RedisProgram, RedisProgram]) -> None:
-    url, primary, replica = watched
+def test_history_continues_in_cautious_mode_after_sentinel_failover(sentinel_setup: tuple[str, RedisServer, RedisServer]) -> None:
+    url, primary, replica = sentinel_setup
     with redis.Redis(port=sentinel_port(url)) as sentinel:
         until(lambda: sentinel.sentinel_slaves("shop"))
     with open_history(f"{url}?confirm=replicas(1)") as history:
-        history.claim(T, "1", token="a")
+        history.claim(TRIGGER, "1", token="a")
         history.trust()
-        assert history.exchange([Claim(trigger=T, id="2", token="b", delivery_count=2)])[0].done
+        assert history.exchange([Claim(trigger=TRIGGER, id="2", token="b", delivery_count=2)])[0].done
     with open_history(url) as history:
-        history.claim(T, "unconfirmed")
-        until(lambda: replica.ask("KEYS", "*unconfirmed"))
+        history.claim(TRIGGER, "unconfirmed")
+        until(lambda: replica.execute("KEYS", "*unconfirmed"))
         primary.stop()
-        assert until_answered(history, Complete(trigger=T, id="1", token="a"))[0].done
-        lost = history.exchange([Claim(trigger=T, id="3", token="c", delivery_count=2)])[0]
+        assert exchange_with_retries(history, Complete(trigger=TRIGGER, id="1", token="a"))[0].done
+        lost = history.exchange([Claim(trigger=TRIGGER, id="3", token="c", delivery_count=2)])[0]
         assert (lost.done, lost.cautious) == (False, True)
-    assert b"role:master" in replica.ask("INFO", "replication")
+    assert b"role:master" in replica.execute("INFO", "replication")
 
 
-def until_answered(history: RedisHistory, *commands: object) -> list[Reply]:
+def exchange_with_retries(history: RedisHistory, *commands: object) -> list[Reply]:
     """Retry the commands with the same tokens until the history replies, as a trigger does."""
-    found: list[Reply] = []
+    replies: list[Reply] = []
 
-    def ask() -> bool:
+    def try_exchange() -> bool:
         try:
-            found[:] = history.exchange(commands)  # type: ignore[arg-type]
+            replies[:] = history.exchange(commands)  # type: ignore[arg-type]
         except HistoryUnavailableError:
             return False
         return True
 
-    until(ask, timeout=20.0)
-    return found
+    until(try_exchange, timeout=20.0)
+    return replies
 
 
 def test_unreachable_sentinels_raise_history_unavailable() -> None:
     with open_history("redis+sentinel://:s3cret@127.0.0.1:1,127.0.0.1:2/shop?sentinel_password=s3cret") as history:
         with pytest.raises(HistoryUnavailableError) as raised:
-            history.claim(T, "1")
+            history.claim(TRIGGER, "1")
         assert repr(history) == "RedisHistory('redis 127.0.0.1:1,127.0.0.1:2/shop/0', namespace='default')"
     assert "s3cret" not in str(raised.value)
 
@@ -190,49 +190,51 @@ def test_unreachable_sentinels_raise_history_unavailable() -> None:
 TRIGGERS = [f"queue:///{name}" for name in ("orders", "bills", "prices", "parcels", "people", "ships")]
 
 
-def test_cluster_supports_all_history_operations(cluster: list[RedisProgram]) -> None:
+def test_cluster_supports_all_history_operations(cluster: list[RedisServer]) -> None:
     for node in cluster:
-        node.ask("ACL", "SETUSER", "worker", "on", ">secret", "~jmsclient:*", *RIGHTS.split())
+        node.execute("ACL", "SETUSER", "worker", "on", ">secret", "~jmsclient:*", *ACL_RULES.split())
     with open_history(cluster_url(cluster).replace("//", "//worker:secret@"), namespace="all") as history:
         history.check(strict=True)
-        everything(history)
+        run_all_operations(history)
 
 
-def test_error_during_slot_migration_mentions_resharding(cluster: list[RedisProgram]) -> None:
+def test_error_during_slot_migration_mentions_resharding(cluster: list[RedisServer]) -> None:
     with open_history(cluster_url(cluster), namespace="resharding") as history:
-        history.claim(T, "1")
-        mark = history._keys.mark(T)
+        history.claim(TRIGGER, "1")
+        mark = history._keys.mark(TRIGGER)
         port = history._servers.pool(mark).connection_kwargs["port"]
         source, target, _ = sorted(cluster, key=lambda node: node.port != port)
-        slot = source.ask("CLUSTER", "KEYSLOT", mark)
-        source.ask("CLUSTER", "SETSLOT", slot, "MIGRATING", target.ask("CLUSTER", "MYID"))
+        slot = source.execute("CLUSTER", "KEYSLOT", mark)
+        source.execute("CLUSTER", "SETSLOT", slot, "MIGRATING", target.execute("CLUSTER", "MYID"))
         for call in (history.claim, history.lookup):
             with pytest.raises(HistoryUnavailableError, match="is resharding"):
-                call(T, "2")
-        source.ask("CLUSTER", "SETSLOT", slot, "STABLE")
-        assert history.claim(T, "2").claimed
+                call(TRIGGER, "2")
+        source.execute("CLUSTER", "SETSLOT", slot, "STABLE")
+        assert history.claim(TRIGGER, "2").claimed
 
 
 @pytest.mark.rule("TR-33")
-def test_group_sends_one_call_per_slot_before_reading_replies(cluster: list[RedisProgram], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_group_sends_one_call_per_slot_before_reading_replies(cluster: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
     with open_history(cluster_url(cluster), namespace="group") as history:
         commands = [Claim(trigger=trigger, id=str(number), token="a") for number in range(10) for trigger in TRIGGERS]
         assert all(reply.done for reply in history.exchange(commands))
         calls: list[str] = []
         send, receive = scripts.send, scripts.receive
-        monkeypatch.setattr(scripts, "send", lambda at, asked: calls.append(f"send {asked[0][0]}") or send(at, asked))
-        monkeypatch.setattr(scripts, "receive", lambda at, number: calls.append("receive") or receive(at, number))
+        monkeypatch.setattr(
+            scripts, "send", lambda connection, batch: calls.append(f"send {batch[0][0]}") or send(connection, batch)
+        )
+        monkeypatch.setattr(scripts, "receive", lambda connection, number: calls.append("receive") or receive(connection, number))
         replies = history.exchange([Complete(trigger=one.trigger, id=one.id, token="a") for one in commands])
         assert [reply.done for reply in replies] == [True] * 60
         assert calls == ["send EVALSHA"] * len(TRIGGERS) + ["receive"] * len(TRIGGERS)
         refused = history.exchange([Claim(trigger=one.trigger, id=one.id, token="b") for one in commands])
         assert [reply.entry.state for reply in refused if reply.entry] == [State.COMPLETED] * 60
-    held = [node.ask("DBSIZE") for node in cluster]
-    assert all(held), f"the triggers' slots are not spread: {held}"
+    key_counts = [node.execute("DBSIZE") for node in cluster]
+    assert all(key_counts), f"the triggers' slots are not spread: {key_counts}"
 
 
 @pytest.mark.rule("TR-34")
-def test_parked_messages_are_listed_from_all_nodes(cluster: list[RedisProgram]) -> None:
+def test_parked_messages_are_listed_from_all_nodes(cluster: list[RedisServer]) -> None:
     with open_history(cluster_url(cluster), namespace="parked") as history:
         for trigger in TRIGGERS:
             history.exchange([Park(trigger=trigger, id="1", token="a", envelope=b"x", reason="r")])
@@ -241,24 +243,24 @@ def test_parked_messages_are_listed_from_all_nodes(cluster: list[RedisProgram]) 
         assert len(history.in_doubt()) == len(TRIGGERS) - 1
 
 
-def test_moved_slot_is_rediscovered(cluster: list[RedisProgram]) -> None:
+def test_moved_slot_is_rediscovered(cluster: list[RedisServer]) -> None:
     with open_history(cluster_url(cluster[:1]), namespace="moved") as history:
-        history.claim(T, "1", token="a")
+        history.claim(TRIGGER, "1", token="a")
         manager = history._servers._current().nodes_manager
         nodes = [manager.nodes_cache[name] for name in manager.nodes_cache]
         for slot, holders in manager.slots_cache.items():  # as if every slot had moved to its neighbour
             manager.slots_cache[slot] = [nodes[(nodes.index(holders[0]) + 1) % len(nodes)]]
-        history.complete(T, "1", token="a")
+        history.complete(TRIGGER, "1", token="a")
         for slot, holders in manager.slots_cache.items():
             manager.slots_cache[slot] = [nodes[(nodes.index(holders[0]) + 1) % len(nodes)]]
         with pytest.raises(HistoryUnavailableError, match=r"MOVED|moved|\d+ 127"):
-            history.lookup(T, "1")  # fails once and refreshes the slot map
-        entry = history.lookup(T, "1")
+            history.lookup(TRIGGER, "1")  # fails once and refreshes the slot map
+        entry = history.lookup(TRIGGER, "1")
         assert entry is not None
         assert entry.state is State.COMPLETED
 
 
-def test_cluster_pipelines_groups_and_follows_moved_slots(cluster: list[RedisProgram]) -> None:
+def test_cluster_pipelines_groups_and_follows_moved_slots(cluster: list[RedisServer]) -> None:
     with open_history(cluster_url(cluster), namespace="ahead") as history:
         assert isinstance(history, RedisHistory)
         assert history.sends_ahead
@@ -276,23 +278,23 @@ def test_cluster_pipelines_groups_and_follows_moved_slots(cluster: list[RedisPro
         assert [reply.done for (reply,) in third.replies()] == [True] * len(TRIGGERS)
 
 
-def test_partly_sent_group_leaves_no_stale_replies(cluster: list[RedisProgram], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partly_sent_group_leaves_no_stale_replies(cluster: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
     """The replies to the commands already sent are never read, so those connections must not be reused."""
     with open_history(cluster_url(cluster), namespace="partly") as history:
         assert isinstance(history, RedisHistory)
         groups = [Claim(trigger=trigger, id="1", token="a") for trigger in TRIGGERS]
         assert all(reply.done for reply in history.exchange(groups))
         pool = history._servers.pool
-        asked: list[bytes | str] = []
+        requested_keys: list[bytes | str] = []
 
-        def down(key: bytes | str) -> Any:
-            asked.append(key)
-            if len(asked) == 3:
+        def failing_pool(key: bytes | str) -> Any:
+            requested_keys.append(key)
+            if len(requested_keys) == 3:
                 raise redis.exceptions.ClusterDownError("the cluster is down")
             return pool(key)
 
         with monkeypatch.context() as patched:
-            patched.setattr(history._servers, "pool", down)
+            patched.setattr(history._servers, "pool", failing_pool)
             with pytest.raises(HistoryUnavailableError, match="down"):
                 history.exchange([Claim(trigger=trigger, id="1", token="b") for trigger in TRIGGERS])
         replies = history.exchange([Complete(trigger=trigger, id="1", token="a") for trigger in TRIGGERS])
@@ -300,26 +302,31 @@ def test_partly_sent_group_leaves_no_stale_replies(cluster: list[RedisProgram], 
 
 
 @pytest.mark.rule("TR-49")
-def test_history_is_unavailable_until_stopped_node_restarts(cluster: list[RedisProgram]) -> None:
+def test_history_is_unavailable_until_stopped_node_restarts(cluster: list[RedisServer]) -> None:
     with open_history(cluster_url(cluster), namespace="gone") as history:
         assert isinstance(history, RedisHistory)
-        history.claim(T, "1", token="a")
-        port = history._servers.pool(history._keys.mark(T)).connection_kwargs["port"]
+        history.claim(TRIGGER, "1", token="a")
+        port = history._servers.pool(history._keys.mark(TRIGGER)).connection_kwargs["port"]
         (node,) = [one for one in cluster if one.port == port]
         node.stop()
         for _ in range(3):
             with pytest.raises(HistoryUnavailableError):
-                history.complete(T, "1", token="a")
+                history.complete(TRIGGER, "1", token="a")
         node.start()
-        until_answered(history, Complete(trigger=T, id="1", token="a"))
-        assert not history.claim(T, "1").claimed
-    until(lambda: all(b"cluster_state:ok" in one.ask("CLUSTER", "INFO") for one in cluster))
+        exchange_with_retries(history, Complete(trigger=TRIGGER, id="1", token="a"))
+        assert not history.claim(TRIGGER, "1").claimed
+    until(lambda: all(b"cluster_state:ok" in one.execute("CLUSTER", "INFO") for one in cluster))
 
 
 @pytest.mark.rule("TR-49")
 def test_unreachable_cluster_raises_history_unavailable() -> None:
     with open_history("redis+cluster://:s3cret@127.0.0.1:1,127.0.0.1:2") as history:
-        for call in (lambda: history.claim(T, "1"), lambda: history.lookup(T, "1"), history.in_doubt, history.statistics):
+        for call in (
+            lambda: history.claim(TRIGGER, "1"),
+            lambda: history.lookup(TRIGGER, "1"),
+            history.in_doubt,
+            history.statistics,
+        ):
             with pytest.raises(HistoryUnavailableError) as raised:
                 call()
             assert "s3cret" not in str(raised.value)
@@ -327,7 +334,7 @@ def test_unreachable_cluster_raises_history_unavailable() -> None:
 
 
 @pytest.mark.rule("TR-53")
-def test_cluster_tracks_data_loss_per_trigger(cluster: list[RedisProgram], events: list[Event]) -> None:
+def test_cluster_tracks_data_loss_per_trigger(cluster: list[RedisServer], events: list[Event]) -> None:
     with open_history(cluster_url(cluster), namespace="lost") as history:
         for trigger in TRIGGERS[:2]:
             assert not history.exchange([Claim(trigger=trigger, id="1", token="a", delivery_count=2)])[0].done
@@ -337,8 +344,8 @@ def test_cluster_tracks_data_loss_per_trigger(cluster: list[RedisProgram], event
         assert history.trust(["new"])  # affects "new" and every trigger used so far
         for trigger in (*TRIGGERS[:2], "new"):
             assert history.exchange([Claim(trigger=trigger, id="3", token="a", delivery_count=2)])[0].done
-    said = [event for event in events if event.name == "history_lost"]
-    assert [(event.fields["reason"], event.level) for event in said] == [("missing", logging.INFO)] * 3
+    loss_events = [event for event in events if event.name == "history_lost"]
+    assert [(event.fields["reason"], event.level) for event in loss_events] == [("missing", logging.INFO)] * 3
 
 
 @pytest.mark.parametrize(

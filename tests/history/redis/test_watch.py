@@ -17,11 +17,11 @@ from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
 from tests.support.history import trust
 from tests.support.recorded import named
-from tests.support.servers.redis import RedisProgram, until
+from tests.support.servers.redis import RedisServer, until
 
 pytestmark = pytest.mark.real
-T = "orders"
-Start = Callable[..., RedisProgram]
+TRIGGER = "orders"
+Start = Callable[..., RedisServer]
 EVICTING = ("--maxmemory-policy", "allkeys-lru")
 
 
@@ -52,12 +52,12 @@ def test_strict_trigger_refuses_to_start_with_eviction_policy(start_redis: Start
     url = start_redis(*EVICTING).url
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=url)
-        worker.trigger("queue:///orders", options=TriggerOptions(strict=True))(print_body)
+        worker.trigger("queue:///orders", options=TriggerOptions(strict=True))(ignore_message)
         with pytest.raises(ConfigurationError, match="maxmemory-policy is allkeys-lru"):
             worker.start()
 
 
-def print_body(body: str) -> None:
+def ignore_message(body: str) -> None:
     """Accept any message and do nothing."""
 
 
@@ -65,7 +65,7 @@ def print_body(body: str) -> None:
 def test_noeviction_policy_passes_strict_check(start_redis: Start, events: list[Event]) -> None:
     with open_history(start_redis("--appendonly", "yes").url) as history:
         history.check(strict=True)
-        history.claim(T, "1")
+        history.claim(TRIGGER, "1")
     assert [event.name for event in events if event.name.startswith("history_") and event.name != "history_lost"] == []
 
 
@@ -77,21 +77,21 @@ def test_changed_policy_is_reported_once_within_a_minute(
     now = [1000.0]
     monkeypatch.setattr("jmsclient.history.redis.durability.time.monotonic", lambda: now[0])
     with open_history(server.url) as history:
-        history.claim(T, "1")
-        server.ask("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
+        history.claim(TRIGGER, "1")
+        server.execute("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
         now[0] += 59.0
-        history.claim(T, "2")
+        history.claim(TRIGGER, "2")
         assert named(events, "history_evicts") == []
         for _ in range(3):
             now[0] += 61.0
-            history.claim(T, "3")
+            history.claim(TRIGGER, "3")
         assert [event.fields["policy"] for event in named(events, "history_evicts")] == ["volatile-lru"]
-        server.ask("CONFIG", "SET", "maxmemory-policy", "noeviction")
+        server.execute("CONFIG", "SET", "maxmemory-policy", "noeviction")
         now[0] += 61.0
-        history.claim(T, "4")
-        server.ask("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
+        history.claim(TRIGGER, "4")
+        server.execute("CONFIG", "SET", "maxmemory-policy", "volatile-lru")
         now[0] += 61.0
-        history.claim(T, "5")
+        history.claim(TRIGGER, "5")
         assert len(named(events, "history_evicts")) == 2
 
 
@@ -99,17 +99,17 @@ def test_changed_policy_is_reported_once_within_a_minute(
 def test_unreadable_policy_is_reported_once_without_error(start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
     rights = ("~jmsclient:*", "+evalsha", "+eval", "+time", "+hmget", "+pttl", "+hset", "+hdel", "+del", "+pexpire", "+exists")
-    server.ask("ACL", "SETUSER", "worker", "on", ">s3cret", *rights, "+persist", "+zadd", "+zrem", "+sadd", "+srem")
+    server.execute("ACL", "SETUSER", "worker", "on", ">s3cret", *rights, "+persist", "+zadd", "+zrem", "+sadd", "+srem")
     with open_history(f"redis://worker:s3cret@127.0.0.1:{server.port}/0") as history:
         for _ in range(2):
             history.check(strict=True)
-        claim = history.claim(T, "1")
-        history.complete(T, "1", token=claim.token)
-        entry = history.lookup(T, "1")
+        claim = history.claim(TRIGGER, "1")
+        history.complete(TRIGGER, "1", token=claim.token)
+        entry = history.lookup(TRIGGER, "1")
         assert entry is not None
         assert entry.state is State.COMPLETED
-    (said,) = named(events, "history_policy_unreadable")
-    assert "s3cret" not in said.text
+    (event,) = named(events, "history_policy_unreadable")
+    assert "s3cret" not in event.text
 
 
 @pytest.mark.rule("TR-49")
@@ -119,18 +119,18 @@ def test_server_down_at_startup_is_not_a_configuration_error(start_redis: Start)
     with open_history(server.url) as history:
         history.check(strict=True)
         with pytest.raises(HistoryUnavailableError):
-            history.claim(T, "1")
+            history.claim(TRIGGER, "1")
 
 
 # -- loss (TR-53) -----------------------------------------------------------------------------------------------------
 
 
 def claim(history: Any, id_: str, count: int, **more: Any) -> Any:
-    (reply,) = history.exchange([Claim(trigger=T, id=id_, token=f"{id_}-{count}", delivery_count=count, **more)])
+    (reply,) = history.exchange([Claim(trigger=TRIGGER, id=id_, token=f"{id_}-{count}", delivery_count=count, **more)])
     return reply
 
 
-def known(url: str) -> RedisHistory:
+def open_trusted(url: str) -> RedisHistory:
     """Open a history, and mark its server as having lost no data."""
     history = open_history(url)
     assert isinstance(history, RedisHistory)
@@ -138,18 +138,18 @@ def known(url: str) -> RedisHistory:
     return history
 
 
-def settled(history: Any) -> None:
+def reconnect(history: Any) -> None:
     """Replace a stale connection, because the first call after a server restart can fail."""
     try:
-        history.lookup(T, "0")
+        history.lookup(TRIGGER, "0")
     except HistoryUnavailableError:
-        history.lookup(T, "0")
+        history.lookup(TRIGGER, "0")
 
 
 LOSSES = {
-    "restarted": RedisProgram.restart,
-    "emptied": lambda server: server.ask("FLUSHALL"),
-    "emptied and restarted": lambda server: (server.ask("FLUSHALL"), server.restart()),
+    "restarted": RedisServer.restart,
+    "emptied": lambda server: server.execute("FLUSHALL"),
+    "emptied and restarted": lambda server: (server.execute("FLUSHALL"), server.restart()),
 }
 
 
@@ -157,17 +157,17 @@ LOSSES = {
 @pytest.mark.parametrize("how", LOSSES)
 def test_data_loss_puts_history_in_cautious_mode(how: str, start_redis: Start, events: list[Event]) -> None:
     server = start_redis()
-    with known(server.url) as history, known(server.url) as other:
+    with open_trusted(server.url) as history, open_trusted(server.url) as other:
         assert not claim(history, "1", 2).cautious
         LOSSES[how](server)
-        settled(history)
+        reconnect(history)
         again = claim(history, "1", 2)
         assert (again.done, again.entry, again.cautious) == (False, None, True)
         assert not claim(history, "2", -1).done
         first = claim(history, "3", 1)
         assert (first.done, first.entry, first.cautious) == (True, None, True)
         assert claim(history, "1", 2, despite_loss=True).done
-        settled(other)  # a second worker also detects the loss, although the first has already rewritten the loss mark
+        reconnect(other)  # a second worker also detects the loss, although the first has already rewritten the loss mark
         assert not claim(other, "4", 2).done
         with open_history(server.url) as third:
             assert not claim(third, "4", 2).done
@@ -178,12 +178,12 @@ def test_data_loss_puts_history_in_cautious_mode(how: str, start_redis: Start, e
 @pytest.mark.rule("TR-53")
 def test_restart_counts_as_data_loss_even_with_persistence(start_redis: Start) -> None:
     server = start_redis("--appendonly", "yes", "--appendfsync", "always")
-    with known(server.url) as history:
+    with open_trusted(server.url) as history:
         claim(history, "1", 1)
         server.restart()
-        settled(history)
-        there, absent = claim(history, "1", 2), claim(history, "2", 2)
-        assert there.entry is not None
+        reconnect(history)
+        present, absent = claim(history, "1", 2), claim(history, "2", 2)
+        assert present.entry is not None
         assert (absent.done, absent.cautious) == (False, True)
 
 
@@ -194,17 +194,17 @@ def test_trust_ends_cautious_mode_until_next_data_loss(start_redis: Start, event
     with open_history(server.url) as history:
         history.check()
     assert len(named(events, "history_lost")) == 1
-    server.ask("FLUSHALL")
+    server.execute("FLUSHALL")
     with open_history(server.url) as history, open_history(server.url) as other:
         assert history.trust()
         reply = claim(history, "1", 2)
         assert (reply.done, reply.cautious) == (True, False)
-        server.ask("FLUSHALL")
+        server.execute("FLUSHALL")
         assert not claim(history, "1", 2).done
         assert other.trust()
         assert claim(history, "1", 2).done
         server.restart()
-        settled(history)
+        reconnect(history)
         assert not claim(history, "2", 2).done
     assert all("jmsclient history trust URL" in event.text for event in named(events, "history_lost"))
 
@@ -224,9 +224,9 @@ def test_loss_mark_has_no_ttl_and_stores_run_id(start_redis: Start) -> None:
     server = start_redis()
     with open_history(server.url) as history:
         claim(history, "1", 1)
-    assert server.ask("TTL", "jmsclient:mark") == -1
-    run_id = next(line for line in server.ask("INFO", "server").splitlines() if line.startswith(b"run_id:"))
-    assert server.ask("HGET", "jmsclient:mark", "r") == run_id.partition(b":")[2]
+    assert server.execute("TTL", "jmsclient:mark") == -1
+    run_id = next(line for line in server.execute("INFO", "server").splitlines() if line.startswith(b"run_id:"))
+    assert server.execute("HGET", "jmsclient:mark", "r") == run_id.partition(b":")[2]
 
 
 @pytest.mark.rule("TR-53")

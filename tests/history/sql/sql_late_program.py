@@ -18,7 +18,7 @@ from jmsclient.history import HistoryTransaction, SqlHistory
 from jmsclient.history.sql.drivers import run
 
 
-def main(store: str, database: str, trigger: str, go_on: str) -> None:
+def main(store: str, database: str, trigger: str, resume_file: str) -> None:
     with SqlHistory(lambda: psycopg.connect(database)) as history:
         worker = Worker(f"embedded:late?store={store}", history=history)
 
@@ -26,7 +26,7 @@ def main(store: str, database: str, trigger: str, go_on: str) -> None:
         def book(body: str, delivery: Delivery, transaction: HistoryTransaction) -> None:
             run(transaction.connection, "INSERT INTO booked (name) VALUES (?)", (f"{trigger}/late {delivery.fencing_token}",))
             print("inside", flush=True)
-            while not Path(go_on).exists():
+            while not Path(resume_file).exists():
                 time.sleep(0.01)
 
         with worker:

@@ -19,7 +19,7 @@ from jmsclient.history.sql import failover, tables
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.rows import from_row, to_row
 
-ODD = 'it\'s "100%s" ? \\ {é,$$};'
+SPECIAL_TEXT = 'it\'s "100%s" ? \\ {é,$$};'
 on_postgresql = pytest.mark.parametrize("connect", [pytest.param("postgresql", marks=pytest.mark.real)], indirect=True)
 
 
@@ -37,7 +37,7 @@ def history(connect):
 
 
 def group(kind, size, **fields):
-    return [kind(trigger=ODD, id=f"{ODD}\0{number}", token=ODD, **fields) for number in range(size)]
+    return [kind(trigger=SPECIAL_TEXT, id=f"{SPECIAL_TEXT}\0{number}", token=SPECIAL_TEXT, **fields) for number in range(size)]
 
 
 def key_of(history, command):
@@ -53,10 +53,12 @@ def submit(history, commands):
 
 
 @pytest.mark.parametrize("size", [1, 3])
-@pytest.mark.parametrize("fields", [{}, {"lease": None, "owner": ODD, "body_hash": b"\0'"}, {"lease": -5, "history_ttl": math.inf}])
+@pytest.mark.parametrize(
+    "fields", [{}, {"lease": None, "owner": SPECIAL_TEXT, "body_hash": b"\0'"}, {"lease": -5, "history_ttl": math.inf}]
+)
 def test_stored_rows_match_state_machine(connect, history, size, fields):
     before = None
-    for commands in (group(Claim, size, **fields), group(Complete, size, outcome=ODD, history_ttl=600)):
+    for commands in (group(Claim, size, **fields), group(Complete, size, outcome=SPECIAL_TEXT, history_ttl=600)):
         submit(history, commands)
         with closing(connect()) as connection:
             [row] = run(connection, tables.SELECT, tables.encode_key(connection, key_of(history, commands[-1]))).rows
@@ -70,7 +72,7 @@ def test_repeated_completion_stores_its_messages_once(history, size):
     submit(history, group(Claim, size))
     for _ in range(2):
         submit(history, group(Complete, size, outgoing=[Outgoing("queue:///out", "", b"x")]))
-    assert len(history.outbox.take(OutboxQueue(ODD, "queue:///out"), "relay", 60)) == size
+    assert len(history.outbox.take(OutboxQueue(SPECIAL_TEXT, "queue:///out"), "relay", 60)) == size
 
 
 @on_postgresql
@@ -92,11 +94,13 @@ def test_round_trips_do_not_depend_on_the_group_size(history, monkeypatch, size)
 def test_every_write_waits_for_lock_held_by_older_release(connect, history, kind, size):
     commands = group(kind, size)
     history.exchange(group(Claim if kind is Complete else Release, size))
-    impatient = SqlHistory(partial(connect, options="-c lock_timeout=200"), namespace=history.namespace, operation_timeout=0.2)
-    with impatient, connect() as released:
-        tables.lock_entries(released, [key_of(history, commands[-1])])
+    short_timeout_history = SqlHistory(
+        partial(connect, options="-c lock_timeout=200"), namespace=history.namespace, operation_timeout=0.2
+    )
+    with short_timeout_history, connect() as older_worker:
+        tables.lock_entries(older_worker, [key_of(history, commands[-1])])
         with pytest.raises(HistoryUnavailableError):
-            submit(impatient, commands)
+            submit(short_timeout_history, commands)
 
 
 @on_postgresql

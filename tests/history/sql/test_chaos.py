@@ -27,11 +27,11 @@ MESSAGES, REPEATED, KILLS = 300, 60, 5
 
 @pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.real)])
 def database(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    found = str(tmp_path / "shop.db") if request.param == "sqlite" else str(request.getfixturevalue("postgresql_url"))
-    with closing(connect_to(found)) as connection:
+    location = str(tmp_path / "shop.db") if request.param == "sqlite" else str(request.getfixturevalue("postgresql_url"))
+    with closing(connect_to(location)) as connection:
         run(connection, "CREATE TABLE IF NOT EXISTS booked (name TEXT)")
         connection.commit()
-    return found
+    return location
 
 
 @pytest.mark.rule("TR-36")
@@ -40,15 +40,15 @@ def database(request: pytest.FixtureRequest, tmp_path: Path) -> str:
 def test_each_effect_is_committed_once_despite_random_kills(database: str, tmp_path: Path) -> None:
     trigger, store, journal = f"orders-{uuid4().hex}", tmp_path / "broker.db", tmp_path / "journal.jsonl"
     names = [str(number) for number in range(MESSAGES)]
-    again = random.sample(names, REPEATED)
+    duplicates = random.sample(names, REPEATED)
     with connect(f"embedded:chaos?store={store}") as connection:
-        messages = [Message(name, properties={"uuid": name}) for name in (*names, *again)]
+        messages = [Message(name, properties={"uuid": name}) for name in (*names, *duplicates)]
         connection.create_session().create_producer("queue:///orders").send_many(messages)
 
     def booked() -> list[str]:
-        with closing(connect_to(database)) as one:
-            rows = run(one, "SELECT name FROM booked WHERE name LIKE ?", (f"{trigger}/%",)).rows
-            one.rollback()
+        with closing(connect_to(database)) as database_connection:
+            rows = run(database_connection, "SELECT name FROM booked WHERE name LIKE ?", (f"{trigger}/%",)).rows
+            database_connection.rollback()
         return [name.partition("/")[2] for (name,) in rows]
 
     for kill in range(KILLS + 1):
@@ -64,7 +64,7 @@ def test_each_effect_is_committed_once_despite_random_kills(database: str, tmp_p
                 worker.send_signal(signal.SIGKILL)
             else:
                 until(lambda: len(set(booked())) == MESSAGES, timeout=60.0)
-                until(lambda: emptied(journal), timeout=30.0)
+                until(lambda: is_journal_idle(journal), timeout=30.0)
                 worker.send_signal(signal.SIGKILL)
         finally:
             worker.kill()
@@ -78,10 +78,10 @@ def test_each_effect_is_committed_once_despite_random_kills(database: str, tmp_p
     check = JournalCheck()
     check.read(journal.read_text(encoding="utf-8").splitlines())
     report = check.report()
-    assert [one for one in report.findings if one.certain] == []
+    assert [database_connection for database_connection in report.findings if database_connection.certain] == []
     assert report.runs == KILLS + 1
 
 
-def emptied(journal: Path) -> bool:
+def is_journal_idle(journal: Path) -> bool:
     """Return whether the journal has been unchanged for two seconds, which indicates that the queue is empty."""
     return time.time() - journal.stat().st_mtime > 2.0

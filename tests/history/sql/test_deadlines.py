@@ -19,7 +19,7 @@ from jmsclient.history import Complete, SqlHistory, State, open_history
 from jmsclient.history.sql.drivers import raw_connection, run
 from tests.support.environment import unavailable
 from tests.support.servers.firewall import Firewall
-from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
+from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.servers.redis import until
 
 pytestmark = pytest.mark.real
@@ -93,18 +93,18 @@ def urls(postgresql):
         yield {"direct": postgresql.url, "PgBouncer": pooled}
 
 
-def on_every_route(scene):
-    def play(source, url, name):
+def on_every_route(scenario):
+    def run_on_route(source, url, name):
         try:
             with ExitStack() as stack:
-                scene(Route(source, url, stack))
+                scenario(Route(source, url, stack))
         except BaseException as error:
             error.add_note(f"route: {source}, {name}")
             raise
 
     def test(urls):
         with ThreadPoolExecutor(len(SOURCES) * len(urls)) as pool:
-            for future in [pool.submit(play, source, url, name) for source in SOURCES for name, url in urls.items()]:
+            for future in [pool.submit(run_on_route, source, url, name) for source in SOURCES for name, url in urls.items()]:
                 future.result()
 
     return test
@@ -129,7 +129,7 @@ def test_hung_connection_attempts_do_not_use_up_an_engines_pool(postgresql):
 
 
 def test_commits_do_not_pile_up_behind_a_missing_standby():
-    server = PostgresqlProgram(postgresql_programs() or unavailable("PostgreSQL is not installed"))
+    server = PostgresqlServer(postgresql_programs() or unavailable("PostgreSQL is not installed"))
     with ExitStack() as stack:
         stack.callback(server.stop)
         admin = stack.enter_context(psycopg.connect(server.url, autocommit=True))
@@ -157,7 +157,7 @@ def test_commits_do_not_pile_up_behind_a_missing_standby():
 @on_every_route
 def test_unanswered_history_commit_times_out_and_unlocks_entry(route):
     until(route.responds)
-    route.firewall.forget_at = b"COMMIT\0"
+    route.firewall.drop_at = b"COMMIT\0"
     with pytest.raises(HistoryUnavailableError, match="did not respond"):
         route.history.claim("orders", "1")
     until(lambda: succeeds(route.claim))
@@ -166,7 +166,7 @@ def test_unanswered_history_commit_times_out_and_unlocks_entry(route):
 @on_every_route
 def test_unanswered_handler_commit_times_out_and_releases_locks(route):
     with pytest.raises(HistoryUnavailableError, match="did not respond"), route.handling(lease=600):
-        route.firewall.forget_at = b"COMMIT\0"
+        route.firewall.drop_at = b"COMMIT\0"
     until(route.is_unlocked)
     assert not route.is_completed()
 
@@ -175,7 +175,7 @@ def test_unanswered_handler_commit_times_out_and_releases_locks(route):
 def test_unanswered_rollback_times_out(route):
     def handle():
         with route.handling():
-            route.firewall.forget()
+            route.firewall.drop_connections()
             raise KeyError
 
     with pytest.raises((KeyError, HistoryUnavailableError)):
@@ -187,7 +187,7 @@ def test_dropped_connections_are_replaced_before_handler_runs(route):
     completion = route.claim(lease=30)
     with route.history.transaction(None), route.history.transaction(None), route.history.transaction(None):
         pass
-    route.firewall.forget()
+    route.firewall.drop_connections()
     with route.history.transaction(completion) as transaction:
         run(transaction.connection, "SELECT 1")
     assert route.is_completed()
@@ -197,7 +197,7 @@ def test_dropped_connections_are_replaced_before_handler_runs(route):
 def test_unanswered_handler_statement_times_out_and_takeover_releases_locks(route):
     def handle():
         with route.handling(lease=600) as connection:
-            route.firewall.forget_at = b"SELECT 17"
+            route.firewall.drop_at = b"SELECT 17"
             connection.execute("SELECT 17")
 
     with pytest.raises(HistoryUnavailableError):
@@ -217,7 +217,7 @@ def test_dead_workers_locks_are_freed_without_another_worker(route):
             # The stream disabled the idle timeout. Wait until the history's next ping restores it.
             until(lambda: connection.execute("SHOW idle_in_transaction_session_timeout").fetchone() != ("0",))
             route.firewall.blocking = True
-            route.firewall.forget()
+            route.firewall.drop_connections()
             until(route.is_unlocked)
 
     with pytest.raises(HistoryUnavailableError):

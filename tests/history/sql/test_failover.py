@@ -18,7 +18,7 @@ from jmsclient.history import Claim, Complete, HistoryTransaction, SqlHistory, S
 from jmsclient.history.sql import failover, marks
 from jmsclient.history.sql_tables import schema
 from tests.support.environment import unavailable
-from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
+from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.servers.postgresql_proxy import PostgresqlProxy
 from tests.support.servers.redis import until
 
@@ -67,7 +67,7 @@ class Site:
 @pytest.fixture(scope="module")
 def template():
     """Yield a server for the tests to copy, because copying is faster than creating a server."""
-    server = PostgresqlProgram(postgresql_programs() or unavailable("PostgreSQL is not installed"))
+    server = PostgresqlServer(postgresql_programs() or unavailable("PostgreSQL is not installed"))
     server.execute("CREATE ROLE app LOGIN; GRANT CREATE ON SCHEMA public TO app")
     yield server
     server.stop()
@@ -85,17 +85,17 @@ def process(history, id_="1"):
 
 
 def reconnected(history):
-    def answers():
+    def responds():
         try:
             return history.decided("orders") == []
         except HistoryUnavailableError:
             return False
 
-    until(answers)
+    until(responds)
     return history
 
 
-def doubts(history):
+def is_cautious(history):
     """Return whether a redelivered message without an entry is refused."""
     [reply] = reconnected(history).exchange([Claim(trigger="orders", id=uuid4().hex, token="t", delivery_count=2)])
     assert reply.cautious is not reply.done
@@ -117,20 +117,20 @@ def test_every_connection_source_detects_failover_to_lagging_standby(site, event
         site.stack.enter_context(SqlHistory(lambda: psycopg.connect(site.url, row_factory=dict_row))),
     ]
     standby = site.standby(synchronous=False)
-    assert not any(map(doubts, histories))
+    assert not any(map(is_cautious, histories))
     site.disconnect(standby)
     for number, history in enumerate(histories):
         process(history, str(number))
     site.move_to(standby)
-    assert all(map(doubts, histories * 2))
+    assert all(map(is_cautious, histories * 2))
     assert len(losses(events)) == len(histories)
     assert all("failed over" in text and "parked messages and unsent outbox messages" in text for text in losses(events))
     assert len({history.lost_at("orders") for history in histories}) == 1
 
-    assert doubts(site.open())  # a process that starts later
+    assert is_cautious(site.open())  # a process that starts later
     assert len(losses(events)) == len(histories) + 1
     assert [site.open().trust(), site.open().trust()] == [True, False]
-    assert not any(map(doubts, histories))
+    assert not any(map(is_cautious, histories))
     assert len(losses(events)) == len(histories) + 1
 
 
@@ -139,9 +139,9 @@ def test_claim_detects_data_loss_between_periodic_checks(site, events, monkeypat
     history = site.open()
     process(history)
     site.move_to(site.copy(site.server, "recovery"))
-    assert doubts(history)
+    assert is_cautious(history)
     assert history.lost_at("orders") is None
-    assert doubts(history)
+    assert is_cautious(history)
     assert len(losses(events)) == 1
 
 
@@ -192,12 +192,12 @@ def test_restart_and_synchronous_standby_promotion_report_no_loss(site, events):
         process(histories[0], stop.__name__)
         stop()
         site.server.start()
-        assert not any(map(doubts, [site.open(), *histories]))
+        assert not any(map(is_cautious, [site.open(), *histories]))
     site.server.execute("VACUUM FULL jmsclient_entries")
     standby = site.standby(synchronous=True)
     process(histories[0])
     site.move_to(standby)
-    assert not any(map(doubts, [site.open(), *histories]))
+    assert not any(map(is_cautious, [site.open(), *histories]))
     assert losses(events) == []
 
 
@@ -205,7 +205,7 @@ def test_recovery_from_backup_is_data_loss_despite_synchronous_standby(site):
     site.standby(synchronous=True)
     process(site.open())
     site.move_to(site.copy(site.server, "recovery"))
-    assert doubts(site.open())
+    assert is_cautious(site.open())
 
 
 def test_worker_detects_failover_to_formerly_synchronous_standby(site):
@@ -215,7 +215,7 @@ def test_worker_detects_failover_to_formerly_synchronous_standby(site):
     site.server.configure("synchronous_standby_names", "")
     process(history, "2")
     site.move_to(standby)
-    assert doubts(history)
+    assert is_cautious(history)
 
 
 def test_base_backup_started_without_recovery_is_detected(site):
@@ -229,7 +229,7 @@ def test_base_backup_started_without_recovery_is_detected(site):
         pass
     for backup, observer in zip(backups, [plain, shared, site.open(site.proxy.url)], strict=True):
         site.move_to(backup)
-        assert doubts(observer)
+        assert is_cautious(observer)
 
 
 def test_django_history_detects_lost_transaction(site):
@@ -249,11 +249,11 @@ def test_restored_dump_and_truncated_table_are_detected(site, events):
     process(history)
     site.server.run("pg_dump", "-d", site.server.url, "--format=custom", "-f", dump)
     site.server.run("pg_restore", "-d", site.server.url, "--clean", dump)
-    assert doubts(site.open())
+    assert is_cautious(site.open())
     assert history.trust()
     process(history, "2")
     site.server.execute("TRUNCATE jmsclient_entries")
-    assert doubts(history)
+    assert is_cautious(history)
     assert ["dump" in text for text in losses(events)] == [True, False]
 
 
@@ -262,17 +262,17 @@ def test_crash_is_data_loss_without_synchronous_commit(site):
     process(site.open())
     site.server.shut_down()
     site.server.start()
-    assert not doubts(site.open())
+    assert not is_cautious(site.open())
     site.server.execute("CHECKPOINT")
     site.server.crash_and_restart()
-    assert doubts(site.open())
+    assert is_cautious(site.open())
 
 
 def test_role_without_access_to_loss_marks_gets_one_warning(site, events):
     site.server.execute(";".join([*schema("postgresql"), "GRANT ALL ON jmsclient_entries, jmsclient_parked TO app"]))
     history = site.open()
     process(history)
-    assert not doubts(history)
+    assert not is_cautious(history)
     [warning] = [event for event in events if event.area == "history"]
     assert (warning.name, "permission denied" in warning.text) == ("history_loss_undetectable", True)
 
@@ -281,7 +281,7 @@ def test_existing_published_tables_open_without_cautious_mode(site, events):
     grants = "GRANT ALL ON jmsclient_entries, jmsclient_parked TO app; GRANT SELECT, INSERT ON jmsclient_clock TO app"
     site.server.execute(";".join([*schema("postgresql"), grants, "CREATE PUBLICATION everything FOR ALL TABLES"]))
     histories = [site.open(), site.open(f"{site.url}?options=-csynchronous_commit%3Doff")]
-    assert not any(map(doubts, histories * 3))
+    assert not any(map(is_cautious, histories * 3))
     assert site.server.execute("SELECT count(*) FROM jmsclient_clock") == [(2,)]  # differing settings do not rewrite the mark
     assert [event for event in events if event.area == "history"] == []
 

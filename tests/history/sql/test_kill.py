@@ -37,14 +37,14 @@ EXPECTED = {
 
 @pytest.fixture(params=["sqlite", pytest.param("postgresql", marks=pytest.mark.real)])
 def database(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    found = str(tmp_path / "shop.db") if request.param == "sqlite" else str(request.getfixturevalue("postgresql_url"))
-    with closing(connect_to(found)) as connection:
+    location = str(tmp_path / "shop.db") if request.param == "sqlite" else str(request.getfixturevalue("postgresql_url"))
+    with closing(connect_to(location)) as connection:
         run(connection, "CREATE TABLE IF NOT EXISTS booked (name TEXT)")
         connection.commit()
-    return found
+    return location
 
 
-def work(store: Path, database: str, trigger: str, step: str) -> subprocess.CompletedProcess[str]:
+def run_worker(store: Path, database: str, trigger: str, step: str) -> subprocess.CompletedProcess[str]:
     return run_python(str(PROGRAM), str(store), database, trigger, step)
 
 
@@ -56,15 +56,15 @@ def test_kill_at_any_step_commits_effect_exactly_once(step: str, database: str, 
     with connect(f"embedded:kill?store={store}") as connection:
         connection.create_session().create_producer("queue:///orders").send("one", properties={"uuid": uuid4().hex})
 
-    killed = work(store, database, trigger, step)
+    killed = run_worker(store, database, trigger, step)
     assert killed.returncode == -signal.SIGKILL, killed.stderr
-    second = work(store, database, trigger, "never")
+    second = run_worker(store, database, trigger, "never")
     assert second.returncode == 0, second.stderr
     counters = json.loads(second.stdout)
-    seen = {
+    nonzero = {
         name: counters[name] for name in ("completed", "abandoned", "duplicate", "in_doubt", "parked", "failed") if counters[name]
     }
-    assert seen == EXPECTED[step]
+    assert nonzero == EXPECTED[step]
 
     with closing(connect_to(database)) as connection:
         assert run(connection, "SELECT count(*) FROM booked WHERE name = ?", (f"{trigger}/one",)).rows[0][0] == 1

@@ -25,14 +25,14 @@ PROGRAM = Path(__file__).with_name("sql_late_program.py")
 @pytest.mark.rule("TR-36")
 @pytest.mark.real
 def test_frozen_worker_rolls_back_and_treats_message_as_duplicate(postgresql_url: str, tmp_path: Path) -> None:
-    trigger, store, go_on = f"orders-{uuid4().hex}", tmp_path / "broker.db", tmp_path / "go on"
-    with closing(psycopg.connect(postgresql_url)) as one:
-        run(one, "CREATE TABLE IF NOT EXISTS booked (name TEXT)")
-        one.commit()
+    trigger, store, resume_file = f"orders-{uuid4().hex}", tmp_path / "broker.db", tmp_path / "go on"
+    with closing(psycopg.connect(postgresql_url)) as database:
+        run(database, "CREATE TABLE IF NOT EXISTS booked (name TEXT)")
+        database.commit()
     with connect(f"embedded:late?store={store}") as connection:
         connection.create_session().create_producer("queue:///orders").send("one", properties={"uuid": "1"})
 
-    command = [sys.executable, str(PROGRAM), str(store), postgresql_url, trigger, str(go_on)]
+    command = [sys.executable, str(PROGRAM), str(store), postgresql_url, trigger, str(resume_file)]
     worker = subprocess.Popen(command, stdout=subprocess.PIPE, text=True)
     try:
         assert worker.stdout is not None
@@ -44,13 +44,13 @@ def test_frozen_worker_rolls_back_and_treats_message_as_duplicate(postgresql_url
             with history.transaction(Complete(trigger=trigger, id="1", source="uuid", token="mine")) as transaction:
                 run(transaction.connection, "INSERT INTO booked (name) VALUES (?)", (f"{trigger}/mine",))
         os.kill(worker.pid, signal.SIGCONT)
-        go_on.touch()
+        resume_file.touch()
         counters = json.loads(worker.communicate(timeout=30)[0])
     finally:
         worker.kill()
         worker.wait()
     assert (counters["lease_lost"], counters["duplicate"], counters["completed"]) == (1, 1, 0)
-    with closing(psycopg.connect(postgresql_url)) as one:
-        booked = run(one, "SELECT name FROM booked WHERE name LIKE ?", (f"{trigger}/%",)).rows
-        one.rollback()
+    with closing(psycopg.connect(postgresql_url)) as database:
+        booked = run(database, "SELECT name FROM booked WHERE name LIKE ?", (f"{trigger}/%",)).rows
+        database.rollback()
     assert booked == [(f"{trigger}/mine",)]

@@ -23,11 +23,11 @@ from jmsclient.history.sql.tables import schema
 from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.recorded import verbs
-from tests.support.servers.postgresql import PostgresqlProgram
+from tests.support.servers.postgresql import PostgresqlServer
 from tests.support.servers.redis import until
 
-Q = "queue:///orders"
-PLACES = [
+QUEUE = "queue:///orders"
+SOURCE_KINDS = [
     "sqlite3",
     "sqlite3-autocommit",
     "sqlalchemy-sqlite",
@@ -35,45 +35,45 @@ PLACES = [
 ]
 
 
-@pytest.fixture(params=PLACES)
+@pytest.fixture(params=SOURCE_KINDS)
 def source(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Any]:
-    """Yield an engine or a connect function for a database that has an application table, `effects`."""
+    """Yield an engine or a connect function for a database that has an application table, `count_effects`."""
     file = tmp_path / "shop.db"
     url = request.getfixturevalue("postgresql_url") if "psycopg" in request.param else ""
-    found: Any = {
+    source: Any = {
         "sqlite3": lambda: sqlite3.connect(file),
         "sqlite3-autocommit": lambda: sqlite3.connect(file, isolation_level=None),
         "psycopg": lambda: psycopg.connect(url),
         "psycopg-autocommit": lambda: psycopg.connect(url, autocommit=True),
     }.get(request.param)
-    if found is None:
+    if source is None:
         address = f"sqlite:///{file}" if "sqlite" in request.param else url.replace("postgresql:", "postgresql+psycopg:")
-        found = sqlalchemy.create_engine(address)
-    with closing(connection(found)) as one:
-        run(one, "CREATE TABLE IF NOT EXISTS effects (name TEXT)")
-        one.commit()
-    yield found
-    if hasattr(found, "dispose"):
-        found.dispose()
+        source = sqlalchemy.create_engine(address)
+    with closing(connection(source)) as opened:
+        run(opened, "CREATE TABLE IF NOT EXISTS effects (name TEXT)")
+        opened.commit()
+    yield source
+    if hasattr(source, "dispose"):
+        source.dispose()
 
 
 def connection(source: Any) -> Any:
     return source.connect() if hasattr(source, "connect") else source()
 
 
-def effects(source: Any, name: str) -> int:
-    with closing(connection(source)) as one:
-        number = run(one, "SELECT count(*) FROM effects WHERE name = ?", (name,)).rows[0][0]
-        one.rollback()
+def count_effects(source: Any, name: str) -> int:
+    with closing(connection(source)) as opened:
+        number = run(opened, "SELECT count(*) FROM effects WHERE name = ?", (name,)).rows[0][0]
+        opened.rollback()
     return int(number)
 
 
-def note(on: Any, name: str) -> None:
-    run(on, "INSERT INTO effects (name) VALUES (?)", (name,))
+def add_effect(connection: Any, name: str) -> None:
+    run(connection, "INSERT INTO effects (name) VALUES (?)", (name,))
 
 
-def note_and_fail(on: Any, name: str) -> None:
-    note(on, name)
+def add_effect_and_fail(connection: Any, name: str) -> None:
+    add_effect(connection, name)
     raise ZeroDivisionError
 
 
@@ -89,72 +89,72 @@ def history(source: Any) -> Iterator[SqlHistory]:
 @pytest.mark.rule("TR-36")
 def test_entry_commits_with_the_applications_own_transaction(source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
-    claim = history.claim(Q, "1")
-    with closing(connection(source)) as mine:
-        if getattr(mine, "autocommit", False) is True or getattr(mine, "isolation_level", "") is None:
-            run(mine, "BEGIN")
-        note(mine, name)
-        history.complete_in(mine, Q, "1", token=claim.token)
-        run(mine, "ROLLBACK") if getattr(mine, "autocommit", False) is True else mine.rollback()
-    assert effects(source, name) == 0
-    assert history.lookup(Q, "1").state is State.PROCESSING  # type: ignore[union-attr]
-    with history.transaction(Complete(trigger=Q, id="1", token=claim.token)) as transaction:
-        note(transaction.connection, name)
-    assert effects(source, name) == 1
-    assert history.lookup(Q, "1").state is State.COMPLETED  # type: ignore[union-attr]
+    claim = history.claim(QUEUE, "1")
+    with closing(connection(source)) as app_connection:
+        if getattr(app_connection, "autocommit", False) is True or getattr(app_connection, "isolation_level", "") is None:
+            run(app_connection, "BEGIN")
+        add_effect(app_connection, name)
+        history.complete_in(app_connection, QUEUE, "1", token=claim.token)
+        run(app_connection, "ROLLBACK") if getattr(app_connection, "autocommit", False) is True else app_connection.rollback()
+    assert count_effects(source, name) == 0
+    assert history.lookup(QUEUE, "1").state is State.PROCESSING  # type: ignore[union-attr]
+    with history.transaction(Complete(trigger=QUEUE, id="1", token=claim.token)) as transaction:
+        add_effect(transaction.connection, name)
+    assert count_effects(source, name) == 1
+    assert history.lookup(QUEUE, "1").state is State.COMPLETED  # type: ignore[union-attr]
 
 
 @pytest.mark.rule("TR-36")
 def test_previous_owner_rolls_back_after_takeover(source: Any, history: SqlHistory) -> None:
     late, winner = uuid4().hex, uuid4().hex
-    history.claim(Q, "1", token="late", lease=0.0)
-    take_over = history.claim(Q, "1", token="winner", take_over=True)
+    history.claim(QUEUE, "1", token="late", lease=0.0)
+    take_over = history.claim(QUEUE, "1", token="winner", take_over=True)
     assert take_over.claimed
     with (
         pytest.raises(LeaseLostError, match=r"id '1': another owner holds the entry"),
-        history.transaction(Complete(trigger=Q, id="1", token="late")) as transaction,
+        history.transaction(Complete(trigger=QUEUE, id="1", token="late")) as transaction,
     ):
-        note(transaction.connection, late)
-    with history.transaction(Complete(trigger=Q, id="1", token="winner")) as transaction:
-        note(transaction.connection, winner)
-    assert (effects(source, late), effects(source, winner)) == (0, 1)
+        add_effect(transaction.connection, late)
+    with history.transaction(Complete(trigger=QUEUE, id="1", token="winner")) as transaction:
+        add_effect(transaction.connection, winner)
+    assert (count_effects(source, late), count_effects(source, winner)) == (0, 1)
 
 
 @pytest.mark.rule("TR-36")
 def test_handler_exception_rolls_back_and_propagates(source: Any, history: SqlHistory) -> None:
     name = uuid4().hex
-    history.claim(Q, "1", token="a")
+    history.claim(QUEUE, "1", token="a")
     with (
         pytest.raises(ZeroDivisionError),
-        history.transaction(Complete(trigger=Q, id="1", token="a")) as transaction,
+        history.transaction(Complete(trigger=QUEUE, id="1", token="a")) as transaction,
     ):
-        note_and_fail(transaction.connection, name)
-    assert effects(source, name) == 0
-    assert history.lookup(Q, "1").state is State.PROCESSING  # type: ignore[union-attr]
+        add_effect_and_fail(transaction.connection, name)
+    assert count_effects(source, name) == 0
+    assert history.lookup(QUEUE, "1").state is State.PROCESSING  # type: ignore[union-attr]
 
 
 @pytest.mark.rule("TR-36")
 def test_first_use_creates_tables_in_application_transaction(source: Any) -> None:
-    with SqlHistory(source, namespace=uuid4().hex) as history, closing(connection(source)) as mine:
-        history.complete_in(mine, Q, "1", token="a")
-        mine.commit()
-        assert history.lookup(Q, "1").state is State.COMPLETED  # type: ignore[union-attr]
+    with SqlHistory(source, namespace=uuid4().hex) as history, closing(connection(source)) as app_connection:
+        history.complete_in(app_connection, QUEUE, "1", token="a")
+        app_connection.commit()
+        assert history.lookup(QUEUE, "1").state is State.COMPLETED  # type: ignore[union-attr]
 
 
 @pytest.mark.rule("TR-39")
 def test_missing_entry_is_recreated_in_transaction(source: Any, history: SqlHistory) -> None:
-    with history.transaction(Complete(trigger=Q, id="1", token="a")):
+    with history.transaction(Complete(trigger=QUEUE, id="1", token="a")):
         pass
-    assert history.lookup(Q, "1").state is State.COMPLETED  # type: ignore[union-attr]
+    assert history.lookup(QUEUE, "1").state is State.COMPLETED  # type: ignore[union-attr]
 
 
 def test_entries_persist_across_history_instances(source: Any) -> None:
     namespace = uuid4().hex
     with SqlHistory(source, namespace=namespace) as first:
-        first.claim(Q, "1", token="a")
-        first.park(Q, "2", token="a", envelope=b"\x00\xff", reason="r")
+        first.claim(QUEUE, "1", token="a")
+        first.park(QUEUE, "2", token="a", envelope=b"\x00\xff", reason="r")
     with SqlHistory(source, namespace=namespace, create=False) as second:
-        assert second.lookup(Q, "1") is not None
+        assert second.lookup(QUEUE, "1") is not None
         assert [one.envelope for one in second.in_doubt()] == [b"\x00\xff"]
 
 
@@ -168,7 +168,7 @@ def test_invalid_connection_source_is_rejected(wrong: Any) -> None:
 
 def test_unsupported_connection_type_is_rejected() -> None:
     with SqlHistory(object) as history, pytest.raises(ConfigurationError, match=r"builtins\.object: expected a SQLAlchemy"):
-        history.claim(Q, "1")
+        history.claim(QUEUE, "1")
 
 
 def test_unreachable_database_raises_history_unavailable(tmp_path: Path) -> None:
@@ -176,7 +176,7 @@ def test_unreachable_database_raises_history_unavailable(tmp_path: Path) -> None
         SqlHistory(lambda: sqlite3.connect(tmp_path / "no" / "shop.db")) as history,
         pytest.raises(HistoryUnavailableError, match="cannot connect to the history's database"),
     ):
-        history.claim(Q, "1")
+        history.claim(QUEUE, "1")
 
 
 @pytest.mark.parametrize(
@@ -194,10 +194,10 @@ def test_private_in_memory_databases_are_rejected_with_advice(source: Any) -> No
     with SqlHistory(source) as history:
         for _ in range(2):
             with pytest.raises(ConfigurationError, match=r"a separate database.*connect to a file, or use history='memory:'"):
-                history.claim(Q, "1")
+                history.claim(QUEUE, "1")
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=SqlHistory(source))
-        worker.trigger(Q)(lambda: None)
+        worker.trigger(QUEUE)(lambda: None)
         with pytest.raises(ConfigurationError, match="a separate database"):
             worker.start()
     if isinstance(source, sqlalchemy.Engine):
@@ -212,8 +212,8 @@ def test_shared_in_memory_database_is_accepted() -> None:
     with closing(connect()):
         for source in (connect, static):
             with SqlHistory(source) as history:
-                assert history.claim(Q, "1").claimed
-                assert not history.claim(Q, "1").claimed
+                assert history.claim(QUEUE, "1").claimed
+                assert not history.claim(QUEUE, "1").claimed
     static.dispose()
 
 
@@ -221,44 +221,44 @@ def test_shared_in_memory_database_is_accepted() -> None:
 @pytest.mark.parametrize("dialect", ["sqlite", pytest.param("postgresql", marks=pytest.mark.real)])
 def test_dropped_tables_are_reported_instead_of_recreated(request: pytest.FixtureRequest, tmp_path: Path, dialect: str) -> None:
     """Recreating the tables would hide the data loss, and redelivered messages would silently run as New."""
-    place = f"dropped_{uuid4().hex}"
+    schema_name = f"dropped_{uuid4().hex}"
     url = request.getfixturevalue("postgresql_url") if dialect == "postgresql" else ""
 
     def connect() -> Any:
         if dialect == "sqlite":
             return sqlite3.connect(tmp_path / "shop.db")
-        return psycopg.connect(url, options=f"-c search_path={place}")
+        return psycopg.connect(url, options=f"-c search_path={schema_name}")
 
     def change(*statements: str) -> None:
-        with closing(connect()) as mine:
+        with closing(connect()) as app_connection:
             for statement in statements:
-                run(mine, statement)
-            mine.commit()
+                run(app_connection, statement)
+            app_connection.commit()
 
     if dialect == "postgresql":
-        change(f"CREATE SCHEMA {place}")
+        change(f"CREATE SCHEMA {schema_name}")
     with SqlHistory(connect) as history:
-        history.claim(Q, "1")
+        history.claim(QUEUE, "1")
         change(*[f"DROP TABLE jmsclient_{name}" for name in ("entries", "parked", "clock")])
         for _ in range(2):
             with pytest.raises(HistoryUnavailableError, match=r"the history tables do not exist: create them .*sql_tables\.schema"):
-                history.claim(Q, "1")
+                history.claim(QUEUE, "1")
         change(*schema(dialect))
-        assert history.claim(Q, "1").claimed
+        assert history.claim(QUEUE, "1").claimed
     if dialect == "postgresql":
-        change(f"DROP SCHEMA {place} CASCADE")
+        change(f"DROP SCHEMA {schema_name} CASCADE")
 
 
 def test_application_can_create_tables_itself(tmp_path: Path) -> None:
     file = tmp_path / "shop.db"
     with SqlHistory(lambda: sqlite3.connect(file), create=False) as history:
         with pytest.raises(HistoryUnavailableError, match="no such table"):
-            history.claim(Q, "1")
-        with closing(sqlite3.connect(file)) as mine:
+            history.claim(QUEUE, "1")
+        with closing(sqlite3.connect(file)) as app_connection:
             for statement in schema("sqlite"):
-                mine.execute(statement)
-            mine.commit()
-        assert history.claim(Q, "1").claimed
+                app_connection.execute(statement)
+            app_connection.commit()
+        assert history.claim(QUEUE, "1").claimed
 
 
 def test_non_sql_history_does_not_support_transactions() -> None:
@@ -270,37 +270,37 @@ def test_non_sql_history_does_not_support_transactions() -> None:
 def test_locked_sqlite_database_times_out_after_two_seconds(tmp_path: Path) -> None:
     file = tmp_path / "shop.db"
     with SqlHistory(lambda: sqlite3.connect(file, timeout=60)) as history, closing(sqlite3.connect(file)) as other:
-        history.claim(Q, "1")
+        history.claim(QUEUE, "1")
         other.execute("BEGIN IMMEDIATE")
         started = time.monotonic()
         with pytest.raises(HistoryUnavailableError, match="locked"):
-            history.claim(Q, "2")
+            history.claim(QUEUE, "2")
         assert 1.5 < time.monotonic() - started < 20.0  # the driver would wait for a minute
         other.rollback()
-        assert history.claim(Q, "2").claimed
+        assert history.claim(QUEUE, "2").claimed
 
 
 @pytest.mark.rule("TR-49")
 @pytest.mark.real
-def test_paused_server_times_out_and_works_after_resume(postgresql: PostgresqlProgram) -> None:
+def test_paused_server_times_out_and_works_after_resume(postgresql: PostgresqlServer) -> None:
     with open_history(postgresql.url, namespace=uuid4().hex) as history:
-        history.claim(Q, "1", token="a")
+        history.claim(QUEUE, "1", token="a")
         postgresql.pause()
         try:
             started = time.monotonic()
             with pytest.raises(HistoryUnavailableError):
-                history.complete(Q, "1", token="a")
+                history.complete(QUEUE, "1", token="a")
             assert time.monotonic() - started < 20.0
         finally:
-            postgresql.go_on()
-        history.complete(Q, "1", token="a")
-        assert not history.claim(Q, "1").claimed
+            postgresql.resume()
+        history.complete(QUEUE, "1", token="a")
+        assert not history.claim(QUEUE, "1").claimed
 
 
 @pytest.mark.parametrize("url", ["postgresql://u:s3cret@host:port/db", "postgres://:s3cret@host/db?unheard_of=1"])
 def test_invalid_postgresql_url_error_omits_password(url: str) -> None:
     with pytest.raises((ConfigurationError, HistoryUnavailableError)) as raised, open_history(url) as history:
-        history.claim(Q, "1")
+        history.claim(QUEUE, "1")
     assert "s3cret" not in str(raised.value)
 
 
@@ -320,58 +320,58 @@ def test_handler_receives_transaction_by_annotation(backend: ScriptedBackend, so
     worker = Worker(backend.url, history=history)
     attempts: list[int] = []
 
-    @worker.trigger(Q, retry=Retry(1, first=0))
+    @worker.trigger(QUEUE, retry=Retry(1, first=0))
     def book(body: str, transaction: HistoryTransaction, delivery: Delivery) -> None:
         attempts.append(delivery.attempt)
-        note(transaction.connection, f"{name}/{body}")
+        add_effect(transaction.connection, f"{name}/{body}")
         if delivery.attempt == 1:
             raise TransientError("once")
         delivery.send("queue:///bills", body)
 
     with worker:
-        (id_,) = backend.deliver(Q, "one")
+        (id_,) = backend.deliver(QUEUE, "one")
         until(lambda: Verb.ACCEPT in verbs(backend))
-        backend.deliver(Q, "two")
+        backend.deliver(QUEUE, "two")
         until(lambda: verbs(backend).count(Verb.ACCEPT) == 2)
-        assert history.lookup(Q, id_).state is State.COMPLETED  # type: ignore[union-attr]
+        assert history.lookup(QUEUE, id_).state is State.COMPLETED  # type: ignore[union-attr]
     assert attempts == [1, 2, 1, 2]
-    assert (effects(source, f"{name}/one"), effects(source, f"{name}/two")) == (1, 1)
+    assert (count_effects(source, f"{name}/one"), count_effects(source, f"{name}/two")) == (1, 1)
     assert [content.body() for content in backend.waiting("queue:///bills")] == ["one", "two"]
 
 
 @pytest.mark.rule("TR-36")
 @pytest.mark.parametrize("how", ["commit", "rollback"])
-@pytest.mark.parametrize("goes_on", [False, True])
+@pytest.mark.parametrize("keeps_writing", [False, True])
 def test_handler_that_commits_or_rolls_back_is_dead_lettered(
-    backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event], how: str, goes_on: bool
+    backend: ScriptedBackend, source: Any, history: SqlHistory, events: list[Event], how: str, keeps_writing: bool
 ) -> None:
     """If the message counted as done, the writes that the handler rolled back would be lost silently."""
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
     ran: list[str] = []
 
-    @worker.trigger(Q, error_destination="queue:///errors")
+    @worker.trigger(QUEUE, error_destination="queue:///errors")
     def book(body: str, transaction: HistoryTransaction) -> None:
         ran.append(body)
-        note(transaction.connection, name)
+        add_effect(transaction.connection, name)
         if getattr(transaction.connection, "isolation_level", "") is None:  # in autocommit mode, sqlite3's commit() does nothing
             run(transaction.connection, how)
         else:
             getattr(transaction.connection, how)()
-        if goes_on:
-            note(transaction.connection, f"{name}/more")
+        if keeps_writing:
+            add_effect(transaction.connection, f"{name}/more")
 
     with worker:
-        (id_,) = backend.deliver(Q, "one")
+        (id_,) = backend.deliver(QUEUE, "one")
         until(lambda: verbs(backend) == [Verb.ACCEPT])
     assert ran == ["one"]
     (failed,) = (event for event in events if event.name == "handler_failed")
     assert failed.fields["error_type"] == "IllegalStateError"
     assert len(backend.waiting("queue:///errors")) == 1
-    entry = history.lookup(Q, id_)
+    entry = history.lookup(QUEUE, id_)
     assert entry is not None
     assert (entry.state, entry.outcome) == (State.COMPLETED, "dead_lettered")
-    assert effects(source, name) == (how == "commit")
+    assert count_effects(source, name) == (how == "commit")
 
 
 @pytest.mark.rule("TR-36")
@@ -379,20 +379,20 @@ def test_handler_can_use_savepoints(backend: ScriptedBackend, source: Any, histo
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
 
-    @worker.trigger(Q)
+    @worker.trigger(QUEUE)
     def book(body: str, transaction: HistoryTransaction) -> None:
-        note(transaction.connection, name)
+        add_effect(transaction.connection, name)
         run(transaction.connection, "SAVEPOINT mine")
-        note(transaction.connection, f"{name}/not")
+        add_effect(transaction.connection, f"{name}/not")
         run(transaction.connection, "ROLLBACK TO SAVEPOINT mine")
 
     with worker:
-        (id_,) = backend.deliver(Q, "one")
+        (id_,) = backend.deliver(QUEUE, "one")
         until(lambda: verbs(backend) == [Verb.ACCEPT])
-    entry = history.lookup(Q, id_)
+    entry = history.lookup(QUEUE, id_)
     assert entry is not None
     assert (entry.state, entry.outcome) == (State.COMPLETED, "done")
-    assert (effects(source, name), effects(source, f"{name}/not")) == (1, 0)
+    assert (count_effects(source, name), count_effects(source, f"{name}/not")) == (1, 0)
 
 
 @pytest.mark.rule("TR-36")
@@ -402,17 +402,17 @@ def test_abandoned_message_is_processed_as_new(
     name = uuid4().hex
     worker = Worker(backend.url, history=history)
 
-    @worker.trigger(Q)
+    @worker.trigger(QUEUE)
     def book(body: str, transaction: HistoryTransaction) -> None:
-        note(transaction.connection, name)
+        add_effect(transaction.connection, name)
 
-    history.claim(Q, "ID:killed", lease=0.0)
+    history.claim(QUEUE, "ID:killed", lease=0.0)
     with worker:
         content = backend_message("ID:killed")
-        backend.deliver(Q, content, delivery_count=2)
+        backend.deliver(QUEUE, content, delivery_count=2)
         until(lambda: Verb.ACCEPT in verbs(backend))
-        assert worker.triggers[Q].pipeline.counters.abandoned == 1
-    assert effects(source, name) == 1
+        assert worker.triggers[QUEUE].pipeline.counters.abandoned == 1
+    assert count_effects(source, name) == 1
     assert [event.fields["over"] for event in events if event.name == "claimed"] == ["processing"]
 
 
@@ -422,19 +422,19 @@ def backend_message(id_: str) -> Any:
     return PlainContent(kind=MessageKind.TEXT, body="one", message_id=id_)
 
 
-class Overtaken(SqlHistory):
+class TakenOverHistory(SqlHistory):
     """Gives each entry to another owner before the handler's transaction begins, as if the worker's lease had expired."""
 
     @contextmanager
     def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
         assert completion is not None
-        with self._writing() as one:
-            run(one, "UPDATE jmsclient_entries SET token = 'theirs' WHERE id = ?", (completion.id,))
+        with self._writing() as connection:
+            run(connection, "UPDATE jmsclient_entries SET token = 'theirs' WHERE id = ?", (completion.id,))
         with super().transaction(completion) as transaction:
             yield transaction
 
 
-class Unreachable(SqlHistory):
+class FailingCommitHistory(SqlHistory):
     """Simulates a broken connection just before the handler's first commit."""
 
     broken = 0
@@ -455,39 +455,39 @@ def test_message_that_was_taken_over_is_rolled_back_and_not_acknowledged(
     backend: ScriptedBackend, source: Any, events: list[Event]
 ) -> None:
     name = uuid4().hex
-    with Overtaken(source, namespace=name) as history:
+    with TakenOverHistory(source, namespace=name) as history:
         worker = Worker(backend.url, history=history)
 
-        @worker.trigger(Q, lease=600.0)
+        @worker.trigger(QUEUE, lease=600.0)
         def book(body: str, transaction: HistoryTransaction) -> None:
-            note(transaction.connection, name)
+            add_effect(transaction.connection, name)
 
         with worker:
-            backend.deliver(Q, "one")
+            backend.deliver(QUEUE, "one")
             until(lambda: Verb.RETRY in verbs(backend))
             lost = [event for event in events if event.name == "lease_lost"]
-            assert lost[0].fields["trigger"] == Q
+            assert lost[0].fields["trigger"] == QUEUE
     assert Verb.ACCEPT not in verbs(backend)
-    assert effects(source, name) == 0
+    assert count_effects(source, name) == 0
 
 
 @pytest.mark.rule("TR-36")
 def test_failed_commit_reruns_handler_without_redelivery(backend: ScriptedBackend, source: Any, events: list[Event]) -> None:
     name = uuid4().hex
-    with Unreachable(source, namespace=name) as history:
+    with FailingCommitHistory(source, namespace=name) as history:
         worker = Worker(backend.url, history=history)
 
-        @worker.trigger(Q, lease=600.0)
+        @worker.trigger(QUEUE, lease=600.0)
         def book(body: str, transaction: HistoryTransaction) -> None:
-            note(transaction.connection, name)
+            add_effect(transaction.connection, name)
 
         with worker:
-            backend.deliver(Q, "one")
+            backend.deliver(QUEUE, "one")
             until(lambda: Verb.ACCEPT in verbs(backend))
     assert verbs(backend) == [Verb.ACCEPT]
-    assert effects(source, name) == 1
-    (told,) = [event for event in events if event.name == "not_recorded"]
-    assert told.fields["error_type"] == "HistoryUnavailableError"
+    assert count_effects(source, name) == 1
+    (not_recorded,) = [event for event in events if event.name == "not_recorded"]
+    assert not_recorded.fields["error_type"] == "HistoryUnavailableError"
 
 
 @pytest.mark.rule("TR-40")
@@ -499,61 +499,61 @@ def test_lease_is_renewed_during_long_postgresql_handler(backend: ScriptedBacken
         worker = Worker(backend.url, history=history)
         alive: list[bool] = []
 
-        @worker.trigger(Q, lease=1.5)
+        @worker.trigger(QUEUE, lease=1.5)
         def book(body: str, delivery: Delivery, transaction: HistoryTransaction) -> None:
             run(transaction.connection, "SELECT 1")
             end = time.monotonic() + 2.0
             while time.monotonic() < end:
-                entry = history.lookup(Q, delivery.message.message_id or "")
+                entry = history.lookup(QUEUE, delivery.message.message_id or "")
                 alive.append(entry is not None and entry.lease_alive)
                 time.sleep(0.05)
 
         with worker:
-            backend.deliver(Q, "one")
+            backend.deliver(QUEUE, "one")
             until(lambda: Verb.ACCEPT in verbs(backend))
     assert all(alive)
 
 
-async def of_the_loop(body: str, transaction: HistoryTransaction) -> None:
+async def async_handler(body: str, transaction: HistoryTransaction) -> None:
     """Do nothing."""
 
 
-def plain(body: str, transaction: HistoryTransaction) -> None:
+def sync_handler(body: str, transaction: HistoryTransaction) -> None:
     """Do nothing."""
 
 
 @pytest.mark.rule("TR-36")
 @pytest.mark.parametrize(
-    ("function", "history", "says"),
+    ("function", "history", "message"),
     [
-        (plain, "memory:", "its handler takes a HistoryTransaction, which requires history=SqlHistory"),
-        (plain, None, "its handler takes a HistoryTransaction, which requires history=SqlHistory"),
-        (of_the_loop, SqlHistory(lambda: sqlite3.connect(":memory:")), "requires a plain function"),
+        (sync_handler, "memory:", "its handler takes a HistoryTransaction, which requires history=SqlHistory"),
+        (sync_handler, None, "its handler takes a HistoryTransaction, which requires history=SqlHistory"),
+        (async_handler, SqlHistory(lambda: sqlite3.connect(":memory:")), "requires a plain function"),
     ],
 )
 def test_trigger_that_cannot_provide_transaction_is_rejected(
-    backend: ScriptedBackend, function: Callable[..., Any], history: Any, says: str
+    backend: ScriptedBackend, function: Callable[..., Any], history: Any, message: str
 ) -> None:
     worker = Worker(backend.url, history=history)
-    worker.trigger(Q)(function)
-    with pytest.raises(ConfigurationError, match=says):
+    worker.trigger(QUEUE)(function)
+    with pytest.raises(ConfigurationError, match=message):
         worker.start()
 
 
 @pytest.mark.rule("TR-44")
 def test_expired_rows_are_purged_automatically(source: Any, history: SqlHistory) -> None:
     for number in range(20):
-        history.claim(Q, str(number), history_ttl=1.0)
-    history.claim(Q, "long", history_ttl=600.0)
-    history.park(Q, "parked", token="a", envelope=b"x", reason="r")
-    assert entries(source, history) == 22
-    until(lambda: entries(source, history) == 2)
+        history.claim(QUEUE, str(number), history_ttl=1.0)
+    history.claim(QUEUE, "long", history_ttl=600.0)
+    history.park(QUEUE, "parked", token="a", envelope=b"x", reason="r")
+    assert count_entries(source, history) == 22
+    until(lambda: count_entries(source, history) == 2)
     assert history.purge_expired() == 0
-    assert history.claim(Q, "0").entry is None
+    assert history.claim(QUEUE, "0").entry is None
 
 
-def entries(source: Any, history: SqlHistory) -> int:
-    with closing(connection(source)) as one:
-        number = run(one, "SELECT count(*) FROM jmsclient_entries WHERE namespace = ?", (history.namespace,)).rows[0][0]
-        one.rollback()
+def count_entries(source: Any, history: SqlHistory) -> int:
+    with closing(connection(source)) as opened:
+        number = run(opened, "SELECT count(*) FROM jmsclient_entries WHERE namespace = ?", (history.namespace,)).rows[0][0]
+        opened.rollback()
     return int(number)

@@ -19,26 +19,27 @@ from jmsclient.history.sql.sqlite_file import KIND
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.system.boot_clock import BootClock
 from tests.support.fork_server import run_python
+from tests.support.waiting import wait_until
 
-T = "orders"
+TRIGGER = "orders"
 
 
-class Machine(BootClock):
+class ManualBootClock(BootClock):
     """A boot clock that the test advances manually."""
 
-    def __init__(self, boot_id: str = "first", *, up: float = 100.0, wall: float = 1_700_000_000.0) -> None:
+    def __init__(self, boot_id: str = "first", *, uptime: float = 100.0, wall: float = 1_700_000_000.0) -> None:
         self.boot_id = boot_id
-        self.up = up
+        self.uptime = uptime
         self.time = wall
 
     def now(self) -> float:
-        return self.up
+        return self.uptime
 
     def wall(self) -> float:
         return self.time
 
-    def pass_by(self, seconds: float) -> None:
-        self.up += seconds
+    def advance(self, seconds: float) -> None:
+        self.uptime += seconds
         self.time += seconds
 
 
@@ -61,7 +62,7 @@ def make_newer(path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("make", "error", "says"),
+    ("prepare", "error", "message"),
     [
         (lambda path: path.write_text("something else entirely"), StoreFormatError, "not an SQLite file"),
         (lambda path: path.write_bytes(b"SQLite format 3\x00"), StoreFormatError, "not an SQLite file"),
@@ -73,13 +74,13 @@ def make_newer(path: Path) -> None:
     ],
     ids=["text", "cut", "foreign", "newer", "folder", "read_only", "read_only_folder"],
 )
-def test_unusable_file_is_reported_and_left_unchanged(tmp_path: Path, make: object, error: type, says: str) -> None:
+def test_unusable_file_is_reported_and_left_unchanged(tmp_path: Path, prepare: object, error: type, message: str) -> None:
     folder = tmp_path / "folder"
     folder.mkdir()
     path = folder / "history.db"
-    make(path)  # type: ignore[operator]
+    prepare(path)  # type: ignore[operator]
     before = snapshot(folder)
-    with pytest.raises(error, match=says) as raised:
+    with pytest.raises(error, match=message) as raised:
         open_history(f"sqlite:{path}")
     folder.chmod(0o755)
     assert snapshot(folder) == before
@@ -97,7 +98,7 @@ def test_empty_file_opens_as_new_history(tmp_path: Path) -> None:
     path = tmp_path / "history.db"
     path.touch()
     with open_history(f"sqlite:{path}") as history:
-        assert history.claim(T, "1").claimed
+        assert history.claim(TRIGGER, "1").claimed
 
 
 # -- durability -------------------------------------------------------------------------------------------------------------
@@ -112,10 +113,10 @@ def test_file_uses_wal_and_full_synchronous_mode(tmp_path: Path) -> None:
 @pytest.mark.rule("TR-34")
 def test_entries_and_parked_messages_survive_reopening(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db") as history:
-        history.claim(T, "1", token="a")
-        history.park(T, "2", token="a", envelope=b"\x00whole", reason="r", delivery_count=2)
+        history.claim(TRIGGER, "1", token="a")
+        history.park(TRIGGER, "2", token="a", envelope=b"\x00whole", reason="r", delivery_count=2)
     with SqliteHistory(tmp_path / "history.db") as history:
-        assert not history.claim(T, "1", token="b").claimed
+        assert not history.claim(TRIGGER, "1", token="b").claimed
         assert [(one.id, one.envelope, one.delivery_count) for one in history.in_doubt()] == [("2", b"\x00whole", 2)]
 
 
@@ -124,55 +125,59 @@ def test_entries_and_parked_messages_survive_reopening(tmp_path: Path) -> None:
 
 @pytest.mark.rule("TR-43")
 def test_reboot_expires_leases_and_keeps_entries(tmp_path: Path) -> None:
-    with SqliteHistory(tmp_path / "history.db", clock=Machine()) as history:
-        first = history.claim(T, "1", token="a", lease=5000.0)
-        history.claim(T, "2", token="a", lease=None)
-        history.complete(T, "3", token="a")
-    later = Machine("second", up=1.0, wall=1_700_000_010.0)
+    with SqliteHistory(tmp_path / "history.db", clock=ManualBootClock()) as history:
+        first = history.claim(TRIGGER, "1", token="a", lease=5000.0)
+        history.claim(TRIGGER, "2", token="a", lease=None)
+        history.complete(TRIGGER, "3", token="a")
+    later = ManualBootClock("second", uptime=1.0, wall=1_700_000_010.0)
     with SqliteHistory(tmp_path / "history.db", clock=later) as history:
         for id_ in ("1", "2"):
-            entry = history.lookup(T, id_)
+            entry = history.lookup(TRIGGER, id_)
             assert entry is not None
             assert (entry.state, entry.lease_left) == (State.PROCESSING, 0.0)
-        assert history.lookup(T, "3") is not None
-        taken = history.claim(T, "1", token="b", take_over=True)
+        assert history.lookup(TRIGGER, "3") is not None
+        taken = history.claim(TRIGGER, "1", token="b", take_over=True)
         assert taken.claimed
         assert taken.fencing_token > first.fencing_token  # although the boot clock restarted
-        assert history.claim(T, "new").fencing_token > first.fencing_token
+        assert history.claim(TRIGGER, "new").fencing_token > first.fencing_token
 
 
 @pytest.mark.rule("TR-43")
 def test_reopening_without_reboot_keeps_leases(tmp_path: Path) -> None:
-    machine = Machine()
-    with SqliteHistory(tmp_path / "history.db", clock=machine) as history:
-        history.claim(T, "1", lease=60.0)
-    machine.pass_by(10)
-    machine.time += 86_400  # the wall clock jumps by a day
-    with SqliteHistory(tmp_path / "history.db", clock=machine) as history:
-        entry = history.lookup(T, "1")
+    clock = ManualBootClock()
+    with SqliteHistory(tmp_path / "history.db", clock=clock) as history:
+        history.claim(TRIGGER, "1", lease=60.0)
+    clock.advance(10)
+    clock.time += 86_400  # the wall clock jumps by a day
+    with SqliteHistory(tmp_path / "history.db", clock=clock) as history:
+        entry = history.lookup(TRIGGER, "1")
         assert entry is not None
         assert entry.lease_left == pytest.approx(50.0)
-        machine.pass_by(51)
-        assert history.claim(T, "1", take_over=True).claimed
+        clock.advance(51)
+        assert history.claim(TRIGGER, "1", take_over=True).claimed
 
 
 @pytest.mark.rule("TR-43")
-@pytest.mark.parametrize(("off", "there"), [(3600.0, True), (90_000.0, False), (-1e9, True)], ids=["hour", "day", "reset_clock"])
-def test_history_ttl_follows_wall_clock_across_reboots(tmp_path: Path, off: float, there: bool) -> None:
-    with SqliteHistory(tmp_path / "history.db", clock=Machine()) as history:
-        history.complete(T, "1", token="a", history_ttl=86_400.0)
-    with SqliteHistory(tmp_path / "history.db", clock=Machine("second", up=5.0, wall=1_700_000_000.0 + off)) as history:
-        assert (history.lookup(T, "1") is not None) is there
+@pytest.mark.parametrize(
+    ("downtime", "is_present"), [(3600.0, True), (90_000.0, False), (-1e9, True)], ids=["hour", "day", "reset_clock"]
+)
+def test_history_ttl_follows_wall_clock_across_reboots(tmp_path: Path, downtime: float, is_present: bool) -> None:
+    with SqliteHistory(tmp_path / "history.db", clock=ManualBootClock()) as history:
+        history.complete(TRIGGER, "1", token="a", history_ttl=86_400.0)
+    with SqliteHistory(
+        tmp_path / "history.db", clock=ManualBootClock("second", uptime=5.0, wall=1_700_000_000.0 + downtime)
+    ) as history:
+        assert (history.lookup(TRIGGER, "1") is not None) is is_present
 
 
 @pytest.mark.rule("TR-44")
 def test_purge_removes_only_expired_entries(tmp_path: Path) -> None:
-    machine = Machine()
-    with SqliteHistory(tmp_path / "history.db", clock=machine) as history:
-        history.exchange([Claim(trigger=T, id=str(number), token="a", history_ttl=10.0) for number in range(1200)])
-        history.claim(T, "long", history_ttl=1000.0)
-        history.park(T, "parked", token="a", envelope=b"x", reason="r")
-        machine.pass_by(11)
+    clock = ManualBootClock()
+    with SqliteHistory(tmp_path / "history.db", clock=clock) as history:
+        history.exchange([Claim(trigger=TRIGGER, id=str(number), token="a", history_ttl=10.0) for number in range(1200)])
+        history.claim(TRIGGER, "long", history_ttl=1000.0)
+        history.park(TRIGGER, "parked", token="a", envelope=b"x", reason="r")
+        clock.advance(11)
         assert history.purge_expired() == 1200
         assert history.purge_expired() == 0
         assert history.statistics() == {"processing": 1, "in_doubt": 1}
@@ -182,14 +187,12 @@ def test_expired_rows_are_purged_automatically(tmp_path: Path) -> None:
     path = tmp_path / "history.db"
     with SqliteHistory(path) as history:
         for number in range(20):
-            history.claim(T, str(number), lease=0.05, history_ttl=0.2)
-        end = time.monotonic() + 30
-        while rows(path) and time.monotonic() < end:
-            time.sleep(0.02)
-    assert rows(path) == 0
+            history.claim(TRIGGER, str(number), lease=0.05, history_ttl=0.2)
+        wait_until(lambda: not count_rows(path))
+    assert count_rows(path) == 0
 
 
-def rows(path: Path) -> int:
+def count_rows(path: Path) -> int:
     with closing(sqlite3.connect(path)) as connection:
         return int(connection.execute("SELECT count(*) FROM entries").fetchone()[0])
 
@@ -206,11 +209,11 @@ def test_locked_file_times_out_after_two_seconds(tmp_path: Path) -> None:
         other.execute("BEGIN IMMEDIATE")
         start = time.monotonic()
         with pytest.raises(HistoryUnavailableError, match="locked"):
-            history.claim(T, "1")
+            history.claim(TRIGGER, "1")
         assert 1.5 < time.monotonic() - start < 20.0
-        assert history.lookup(T, "1") is None  # reads still work
+        assert history.lookup(TRIGGER, "1") is None  # reads still work
         other.execute("ROLLBACK")
-        assert history.claim(T, "1").claimed
+        assert history.claim(TRIGGER, "1").claimed
 
 
 @pytest.mark.rule("TR-49")
@@ -220,13 +223,13 @@ def test_operation_timeout_shortens_wait_for_locked_file(tmp_path: Path) -> None
         closing(sqlite3.connect(tmp_path / "history.db", isolation_level=None)) as other,
     ):
         other.execute("BEGIN IMMEDIATE")
-        took = []
+        durations = []
         for _ in range(3):  # the fastest of three attempts counts, because the machine may be busy
             start = time.monotonic()
             with pytest.raises(HistoryUnavailableError, match="locked"):
-                history.claim(T, "1")
-            took.append(time.monotonic() - start)
-        assert 0.1 < min(took) < 1.5
+                history.claim(TRIGGER, "1")
+            durations.append(time.monotonic() - start)
+        assert 0.1 < min(durations) < 1.5
 
 
 def test_several_processes_can_create_file_concurrently(tmp_path: Path) -> None:
@@ -265,34 +268,34 @@ def test_polling_for_parked_messages_does_not_read_other_entries(
 
     monkeypatch.setattr(sqlite3, "connect", counting)
     with SqliteHistory(file) if kind == "sqlite" else SqlHistory(lambda: counting(file)) as history:
-        history.exchange([Claim(trigger=T, id=str(number), token="a") for number in range(1000)])
+        history.exchange([Claim(trigger=TRIGGER, id=str(number), token="a") for number in range(1000)])
         instructions.clear()
-        assert history.decided(T) == history.in_doubt() == []
+        assert history.decided(TRIGGER) == history.in_doubt() == []
         assert 0 < len(instructions) < 1000
 
 
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12+ warns about fork with threads
 def test_forked_child_opens_its_own_connection(tmp_path: Path) -> None:
     with SqliteHistory(tmp_path / "history.db") as history:
-        history.claim(T, "parent")
+        history.claim(TRIGGER, "parent")
         child = os.fork()
         if child == 0:
             status = 1
             try:
-                refused = not history.claim(T, "parent").claimed
-                status = 0 if refused and history.claim(T, "child").claimed else 2
+                refused = not history.claim(TRIGGER, "parent").claimed
+                status = 0 if refused and history.claim(TRIGGER, "child").claimed else 2
             finally:
                 os._exit(status)
         assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-        assert not history.claim(T, "child").claimed
+        assert not history.claim(TRIGGER, "child").claimed
 
 
 def in_another_process(path: Path, call: str) -> str:
     """Run the statement `call` in a new process with the file open as `history`, and return the output."""
     program = f"import sys; from jmsclient.history import open_history\nwith open_history(sys.argv[1]) as history: {call}"
-    done = run_python("-c", program, f"sqlite:{path}")
-    assert done.returncode == 0, done.stderr
-    return done.stdout.strip()
+    result = run_python("-c", program, f"sqlite:{path}")
+    assert result.returncode == 0, result.stderr
+    return result.stdout.strip()
 
 
 @pytest.mark.rule("TR-38")
@@ -303,12 +306,12 @@ def test_opening_file_twice_keeps_writes_visible_to_other_processes(tmp_path: Pa
     """
     path = tmp_path / "history.db"
     with SqliteHistory(path) as history:
-        history.claim(T, "before")
+        history.claim(TRIGGER, "before")
         SqliteHistory(path).close()
-        in_another_process(path, f"history.claim({T!r}, 'theirs')")
-        assert history.lookup(T, "theirs") is not None
-        history.claim(T, "ours")
-        assert in_another_process(path, f"print(history.claim({T!r}, 'ours').claimed)") == "False"
+        in_another_process(path, f"history.claim({TRIGGER!r}, 'theirs')")
+        assert history.lookup(TRIGGER, "theirs") is not None
+        history.claim(TRIGGER, "ours")
+        assert in_another_process(path, f"print(history.claim({TRIGGER!r}, 'ours').claimed)") == "False"
 
 
 @pytest.mark.rule("TR-38")
@@ -317,17 +320,17 @@ def test_forked_child_writes_persist_after_parent_closes_file(tmp_path: Path) ->
     path = tmp_path / "history.db"
     to_child, from_child = os.pipe(), os.pipe()
     history = SqliteHistory(path)
-    history.claim(T, "before")
+    history.claim(TRIGGER, "before")
     child = os.fork()
     if child == 0:
         status = 1
         try:
             os.close(to_child[1])
-            history.claim(T, "before the parent closed it")
+            history.claim(TRIGGER, "before the parent closed it")
             os.write(from_child[1], b".")
             os.read(to_child[0], 1)
-            seen = not history.claim(T, "theirs").claimed
-            status = 0 if seen and history.claim(T, "childs").claimed else 2
+            seen = not history.claim(TRIGGER, "theirs").claimed
+            status = 0 if seen and history.claim(TRIGGER, "childs").claimed else 2
             os.write(from_child[1], b".")
             os.read(to_child[0], 1)  # blocks until the parent has finished its check or exited
         finally:
@@ -335,11 +338,11 @@ def test_forked_child_writes_persist_after_parent_closes_file(tmp_path: Path) ->
     os.close(from_child[1])
     assert os.read(from_child[0], 1) == b"."
     history.close()
-    in_another_process(path, f"history.claim({T!r}, 'theirs')")
+    in_another_process(path, f"history.claim({TRIGGER!r}, 'theirs')")
     os.write(to_child[1], b".")
     assert os.read(from_child[0], 1) == b"."
     try:
-        assert in_another_process(path, f"print(history.claim({T!r}, 'childs').claimed)") == "False"
+        assert in_another_process(path, f"print(history.claim({TRIGGER!r}, 'childs').claimed)") == "False"
     finally:
         os.close(to_child[1])
         os.close(from_child[0])
@@ -351,7 +354,7 @@ def test_interrupted_group_is_rolled_back(tmp_path: Path, monkeypatch: pytest.Mo
     with SqliteHistory(tmp_path / "history.db") as history:
         monkeypatch.setattr(history._file, "now", lambda: (_ for _ in ()).throw(KeyboardInterrupt))
         with pytest.raises(KeyboardInterrupt):
-            history.claim(T, "1")
+            history.claim(TRIGGER, "1")
         monkeypatch.undo()
-        assert history.lookup(T, "1") is None
-        assert history.claim(T, "1").claimed
+        assert history.lookup(TRIGGER, "1") is None
+        assert history.claim(TRIGGER, "1").claimed

@@ -14,7 +14,7 @@ from jmsclient.history import Claim, Complete
 from jmsclient.history.commands import Reply
 from jmsclient.history.sql.sqlite import SqliteHistory
 
-T = "orders"
+TRIGGER = "orders"
 
 
 @pytest.fixture
@@ -29,14 +29,14 @@ def history(file: Path) -> Iterator[SqliteHistory]:
 
 
 def claim(history: SqliteHistory, id_: str, *, count: int = 1, ttl: float = 60.0) -> Reply:
-    command = Claim(trigger=T, id=id_, token=f"{id_}-{count}", delivery_count=count, history_ttl=ttl)
+    command = Claim(trigger=TRIGGER, id=id_, token=f"{id_}-{count}", delivery_count=count, history_ttl=ttl)
     return history.exchange([command])[0]
 
 
 def test_removed_file_makes_history_unavailable_and_is_not_recreated(history: SqliteHistory, file: Path) -> None:
     claim(history, "a")
     file.rename(file.with_name("elsewhere.db"))
-    for call in (lambda: claim(history, "b"), lambda: claim(history, "b"), history.in_doubt, lambda: history.lookup(T, "a")):
+    for call in (lambda: claim(history, "b"), lambda: claim(history, "b"), history.in_doubt, lambda: history.lookup(TRIGGER, "a")):
         with pytest.raises(HistoryUnavailableError, match="removed"):
             call()
     assert not file.exists()
@@ -53,9 +53,9 @@ def test_replaced_file_puts_history_in_cautious_mode(history: SqliteHistory, fil
     with SqliteHistory(file) as other:  # creates a new file, as a starting worker would
         with pytest.raises(HistoryUnavailableError, match="was removed or replaced while it was in use"):
             claim(history, "a", count=2)
-        for one in (history, other):
-            found = claim(one, "a", count=2)
-            assert (found.done, found.cautious) == (False, True)
+        for opened in (history, other):
+            reply = claim(opened, "a", count=2)
+            assert (reply.done, reply.cautious) == (False, True)
         first = claim(history, "new")
         assert (first.done, first.cautious) == (True, True)
         assert claim(history, "b", count=2, ttl=0.0).done  # history_ttl has passed since the loss
@@ -73,20 +73,20 @@ def test_history_recovers_after_wal_file_is_removed(history: SqliteHistory, file
         claim(history, "b")
     assert claim(history, "b").done
     with SqliteHistory(file) as other:
-        assert other.lookup(T, "b") is not None
+        assert other.lookup(TRIGGER, "b") is not None
 
 
 def test_pending_completion_is_recorded_in_replacement_file(history: SqliteHistory, file: Path) -> None:
     """Completing a missing entry recreates it (TR-39)."""
     token = "t"
-    history.exchange([Claim(trigger=T, id="a", token=token)])
+    history.exchange([Claim(trigger=TRIGGER, id="a", token=token)])
     file.unlink()
     SqliteHistory(file).close()
-    done = Complete(trigger=T, id="a", token=token)
+    completion = Complete(trigger=TRIGGER, id="a", token=token)
     with pytest.raises(HistoryUnavailableError):
-        history.exchange([done])
-    assert history.exchange([done])[0].done
-    assert history.lookup(T, "a") is not None
+        history.exchange([completion])
+    assert history.exchange([completion])[0].done
+    assert history.lookup(TRIGGER, "a") is not None
 
 
 def test_hard_link_is_rejected_while_file_is_open(history: SqliteHistory, file: Path) -> None:
@@ -100,7 +100,7 @@ def test_hard_link_is_rejected_while_file_is_open(history: SqliteHistory, file: 
         SqliteHistory(link)
     history.close()
     with SqliteHistory(link) as other:
-        assert other.lookup(T, "a") is not None
+        assert other.lookup(TRIGGER, "a") is not None
 
 
 def test_symbolic_link_opens_same_history(history: SqliteHistory, file: Path) -> None:
@@ -108,4 +108,4 @@ def test_symbolic_link_opens_same_history(history: SqliteHistory, file: Path) ->
     link = file.with_name("link.db")
     link.symlink_to(file)
     with SqliteHistory(link) as other:
-        assert other.lookup(T, "a") is not None
+        assert other.lookup(TRIGGER, "a") is not None

@@ -25,11 +25,11 @@ def failing_worker(queue="ORDERS", **options):
 
 
 def startup_warnings(name, **options):
-    heard = []
-    unsubscribe = events.subscribe(heard.append)
+    emitted = []
+    unsubscribe = events.subscribe(emitted.append)
     with failing_worker(**options):
         unsubscribe()
-        return [event.text for event in heard if event.name == name]
+        return [event.text for event in emitted if event.name == name]
 
 
 @pytest.mark.parametrize(

@@ -15,7 +15,7 @@ from tests.support.waiting import wait_until
 
 
 @pytest.fixture
-def heard():
+def event_names():
     """Yield a list that collects the names of emitted events."""
     names = []
     unsubscribe = events.subscribe(lambda event: names.append(event.name))
@@ -52,22 +52,22 @@ def put_unparsable(manager):
 
 
 @pytest.mark.parametrize("break_queue", [disable_get, put_oversized, put_unparsable])
-def test_broken_queue_suspends_only_its_trigger_until_repaired(manager, heard, break_queue):
+def test_broken_queue_suspends_only_its_trigger_until_repaired(manager, event_names, break_queue):
     worker, seen = recording_worker("BROKEN", "HEALTHY")
     with worker:
         connects = manager.connects.get()
         repair = break_queue(manager)
-        wait_until(lambda: "receive_failed" in heard)
+        wait_until(lambda: "receive_failed" in event_names)
         put("HEALTHY", "meanwhile")
         wait_until(lambda: seen)
         repair()
         put("BROKEN", "afterwards")
-        wait_until(lambda: len(seen) == 2 and "receive_resumed" in heard)
+        wait_until(lambda: len(seen) == 2 and "receive_resumed" in event_names)
     assert seen == [("meanwhile", 1), ("afterwards", 1)]
-    assert (manager.connects.get(), heard.count("receive_failed")) == (connects, 1)
+    assert (manager.connects.get(), event_names.count("receive_failed")) == (connects, 1)
 
 
-def test_failed_commit_repeats_no_handler_and_keeps_the_connection(manager, session, heard):
+def test_failed_commit_repeats_no_handler_and_keeps_the_connection(manager, session, event_names):
     worker, seen = Worker(URL, history="memory:"), []
 
     @worker.trigger("ORDERS")
@@ -78,20 +78,20 @@ def test_failed_commit_repeats_no_handler_and_keeps_the_connection(manager, sess
     with worker:
         connects = manager.connects.get()
         session.create_producer("ORDERS").send("1", properties={"uuid": "1"})
-        wait_until(lambda: "settlement_failed" in heard)
+        wait_until(lambda: "settlement_failed" in event_names)
         put("ORDERS", "2")
         wait_until(lambda: "2" in seen)
     assert (seen, manager.depth("ORDERS"), manager.depth("DLQ"), manager.connects.get()) == (["1", "2"], 0, 0, connects)
 
 
 @pytest.mark.parametrize("transacted", [False, True])
-def test_handlers_send_without_backout_at_session_limit(manager, heard, transacted):
+def test_handlers_send_without_backout_at_session_limit(manager, event_names, transacted):
     worker, counts = Worker(URL), []
     manager.maxSessions.set(manager.openSessions.get() + 6)
 
     @worker.trigger("ORDERS", concurrency=16, transacted=transacted)
     def book(order: str, delivery: Delivery):
-        wait_until(lambda: "session_limit" in heard)
+        wait_until(lambda: "session_limit" in event_names)
         counts.append(delivery.message.delivery_count)
         if order == "0":
             raise ValueError(order)
@@ -101,29 +101,29 @@ def test_handlers_send_without_backout_at_session_limit(manager, heard, transact
         put("ORDERS", str(number))
     with worker:
         wait_until(lambda: (manager.depth("BOOKED"), manager.depth("DLQ")) == (39, 1))
-    assert (counts, heard.count("session_limit")) == ([1] * 40, 1)
+    assert (counts, event_names.count("session_limit")) == ([1] * 40, 1)
 
 
 @pytest.mark.parametrize("transacted", [False, True])
 def test_idle_trigger_yields_sessions_to_busy_trigger_at_limit(manager, monkeypatch, transacted):
     for module in (pooled, lane_pool):
         monkeypatch.setattr(module, "IDLE_TIMEOUT", 600)
-    worker, together = Worker(URL), threading.Barrier(7)
+    worker, barrier = Worker(URL), threading.Barrier(7)
     manager.maxSessions.set(manager.openSessions.get() + 10)
     for queue in "AB":
 
         @worker.trigger(queue, name=queue, concurrency=6, transacted=transacted)
         def book(order: str):
-            together.wait(30)
+            barrier.wait(30)
 
     with worker:
         for queue in "AB":
             for _ in range(6):
                 put(queue, "order")
-            together.wait(30)
+            barrier.wait(30)
 
 
-def test_new_consumer_leaves_sending_session_for_handlers_at_limit(manager, heard, monkeypatch):
+def test_new_consumer_leaves_sending_session_for_handlers_at_limit(manager, event_names, monkeypatch):
     monkeypatch.setattr(session_supply, "WAIT_TIMEOUT", 50)
     worker, refused, free_capacity = Worker(URL), threading.Event(), session_supply.SessionSupply._free_capacity
     monkeypatch.setattr(
@@ -144,7 +144,7 @@ def test_new_consumer_leaves_sending_session_for_handlers_at_limit(manager, hear
         worker.triggers["late"].disable()
         for number in range(8):
             put("ORDERS", str(number))
-        wait_until(lambda: "session_limit" in heard)
+        wait_until(lambda: "session_limit" in event_names)
         worker.triggers["late"].enable()
         wait_until(lambda: manager.depth("BOOKED") == 8)
 
@@ -168,14 +168,14 @@ def short_idle_timeouts(monkeypatch):
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.usefixtures("short_idle_timeouts")
 def test_sessions_and_threads_are_released_after_each_burst(manager, transacted):
-    worker, together, queues = Worker(URL), threading.Barrier(32), [f"Q{number}" for number in range(10)]
+    worker, barrier, queues = Worker(URL), threading.Barrier(32), [f"Q{number}" for number in range(10)]
     sessions, threads_before = manager.openSessions.get(), threading.active_count()
     for queue in queues:
 
         @worker.trigger(queue, name=queue, concurrency=32, transacted=transacted)
         def book(order: str, delivery: Delivery):
             if order == "slow":
-                together.wait(30)
+                barrier.wait(30)
             delivery.send("BOOKED", order)
 
     def is_at_rest():

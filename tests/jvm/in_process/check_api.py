@@ -42,11 +42,11 @@ def texts(consumer, count):
 def remaining(session, queue):
     """Consume the queue up to a marker, and return each text with its delivery count."""
     session.create_producer(queue).send("end")
-    found = []
+    messages = []
     with session.create_consumer(queue) as consumer:
         while (message := consumer.receive(TIMEOUT)).text != "end":
-            found.append((message.text, message.delivery_count))
-    return found
+            messages.append((message.text, message.delivery_count))
+    return messages
 
 
 @pytest.mark.parametrize("options", ["", "&profile=none", "&transactions=no"])

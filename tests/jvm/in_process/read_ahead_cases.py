@@ -41,7 +41,7 @@ def fill(session, queue, persistent=(), count=COUNT):
         producers[text in persistent].send(Message(text))
 
 
-def ahead(queue, policy="DELIVER_ALL"):
+def read_ahead_uri(queue, policy="DELIVER_ALL"):
     return f"queue:///{queue}?readAheadAllowed=YES&readAheadClosePolicy={policy}"
 
 
@@ -54,13 +54,13 @@ def remaining(session, queue):
 @pytest.mark.parametrize("persistent", [(), PERSISTENT])
 def test_every_message_arrives_once_and_in_order(session, queue, persistent):
     fill(session, queue, persistent)
-    with session.create_consumer(ahead(queue)) as consumer:
+    with session.create_consumer(read_ahead_uri(queue)) as consumer:
         assert [consumer.receive(TIMEOUT).text for _ in TEXTS] == TEXTS
     assert remaining(session, queue) == []
 
 
 def test_explain_describes_current_acknowledgement_path(session, queue):
-    with session.create_consumer(ahead(queue)) as consumer:
+    with session.create_consumer(read_ahead_uri(queue)) as consumer:
         for count, persistent, path in (
             (1, (), "acknowledged in batches"),
             (1, ("0",), "one by one"),
@@ -83,13 +83,13 @@ def test_messages_that_arrive_as_a_poll_ends_keep_their_order(queue):
 
 def test_close_returns_persistent_messages_but_not_taken_messages(session, queue):
     fill(session, queue, PERSISTENT)
-    consumer = session.create_consumer(ahead(queue))
+    consumer = session.create_consumer(read_ahead_uri(queue))
     received = [consumer.receive(TIMEOUT).text for _ in range(30)]
     report = consumer.close()
-    left = remaining(session, queue)
-    assert set(PERSISTENT) <= set(left)
-    assert not set(received) & set(left)
-    assert len(received) + report.discarded + len(left) == COUNT
+    requeued = remaining(session, queue)
+    assert set(PERSISTENT) <= set(requeued)
+    assert not set(received) & set(requeued)
+    assert len(received) + report.discarded + len(requeued) == COUNT
 
 
 @pytest.mark.parametrize(("policy", "delivered"), [("DELIVER_ALL", 50), ("DELIVER_CURRENT", 1)])
@@ -105,7 +105,7 @@ def test_close_policy_controls_delivery_of_buffered_messages_to_listener(connect
             consumer.close()
             closed.set()
 
-    consumers.put(consumer := connection.create_session().create_consumer(ahead(queue, policy), listener=listen))
+    consumers.put(consumer := connection.create_session().create_consumer(read_ahead_uri(queue, policy), listener=listen))
     assert closed.wait(TIMEOUT)
     wait_until(lambda: len(seen) >= delivered)
     consumer.close()
@@ -118,7 +118,7 @@ def test_trigger_takes_batches_and_keeps_the_order(session, queue, monkeypatch):
     fill(session, queue, PERSISTENT[-1:])
     worker, seen = Worker(URL), []
 
-    @worker.trigger(ahead(queue))
+    @worker.trigger(read_ahead_uri(queue))
     def record(text: str):
         seen.append(text)
 

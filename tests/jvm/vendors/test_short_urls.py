@@ -42,7 +42,7 @@ def test_short_url_expands_to_provider_parameters(url, name, value):
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    ("given", "java"),
+    ("ibm_name", "java_name"),
     [
         ("ANY", "*ANY"),
         ("ANY_TLS12", "*TLS12"),
@@ -53,8 +53,8 @@ def test_short_url_expands_to_provider_parameters(url, name, value):
         ("TLS_AES_256_GCM_SHA384", "TLS_AES_256_GCM_SHA384"),
     ],
 )
-def test_ibm_cipher_names_map_to_java_names(given, java):
-    assert parameters(f"ibmmq://a?channel=C&cipher_suite={given}")["set.SSLCipherSuite"] == java
+def test_ibm_cipher_names_map_to_java_names(ibm_name, java_name):
+    assert parameters(f"ibmmq://a?channel=C&cipher_suite={ibm_name}")["set.SSLCipherSuite"] == java_name
 
 
 @pytest.mark.slow

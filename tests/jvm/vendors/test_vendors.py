@@ -30,5 +30,5 @@ def test_vendor_cases_pass_in_separate_process(cases, excluded_jars, tmp_path):
         options = f"-Djavax.net.ssl.trustStore=trusted/trust.p12 -Djavax.net.ssl.trustStorePassword={STORE_PASSWORD}"
         environment["JMSCLIENT_JVM_OPTIONS"] = options
     command = [sys.executable, "-m", "pytest", "-q", "--tb=short", "--noconftest", str(HERE / f"{cases}_cases.py")]
-    done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=200, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    result = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=200, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr

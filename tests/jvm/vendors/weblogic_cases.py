@@ -62,7 +62,7 @@ def test_wrong_password_is_neither_retried_nor_shown():
 
 def test_dead_letters_keep_their_identity_and_may_outnumber_the_sessions(connection, session):
     session.create_producer("jms/Orders").send_many(map(str, range(20)))
-    identities = {one.body: history_id(one.content) for one in session.create_browser("jms/Orders")}
+    identities = {message.body: history_id(message.content) for message in session.create_browser("jms/Orders")}
     worker = Worker(URL, history="memory:")
 
     @worker.trigger("jms/Orders", concurrency=4, error_destination="jms/Failed")
@@ -72,12 +72,12 @@ def test_dead_letters_keep_their_identity_and_may_outnumber_the_sessions(connect
     with worker:
         wait_until(lambda: len(list(session.create_browser("jms/Failed"))) == 20)
     with DeadLetterQueue(connection, Queue("jms/Failed")) as letters:
-        letters.drop(letters.find(lambda one: one.body == "0", None))
-        letters.requeue(letters.find(lambda one: one.body != "1", None), Queue("jms/Orders"))
-    left, requeued = session.create_consumer("jms/Failed").receive(30), list(session.create_browser("jms/Orders"))
-    assert (left.body, left.delivery_count, len(requeued)) == ("1", 1, 18)
-    assert all(history_id(one.content) == identities[one.body] for one in (left, *requeued))
-    session.create_producer("jms/Forwarded").send(left)
+        letters.drop(letters.find(lambda message: message.body == "0", None))
+        letters.requeue(letters.find(lambda message: message.body != "1", None), Queue("jms/Orders"))
+    remaining, requeued = session.create_consumer("jms/Failed").receive(30), list(session.create_browser("jms/Orders"))
+    assert (remaining.body, remaining.delivery_count, len(requeued)) == ("1", 1, 18)
+    assert all(history_id(message.content) == identities[message.body] for message in (remaining, *requeued))
+    session.create_producer("jms/Forwarded").send(remaining)
     assert ORIGINAL_ID not in session.create_consumer("jms/Forwarded").receive(30).properties
 
 
@@ -114,15 +114,15 @@ def test_busy_member_does_not_starve_other_queue_members(session):
 
 
 def test_failing_member_is_reported_once_and_consumed_after_recovery(session, request):
-    stand_in, heard = jpype.JClass("WebLogicStandIn"), []
+    stand_in, emitted = jpype.JClass("WebLogicStandIn"), []
     fill(session, "Partly", "ab", 3)
     stand_in.unreachable = "a@Partly"
-    request.addfinalizer(events.subscribe(heard.append))
+    request.addfinalizer(events.subscribe(emitted.append))
     consumer = session.create_consumer("jms/Partly")
     assert [consumer.receive(30).body for _ in range(3)] == ["b"] * 3
     stand_in.unreachable = "none"
     assert [consumer.receive(30).body for _ in range(3)] == ["a"] * 3
-    assert [event.fields["member"] for event in heard if event.name == "queue_member_failed"] == ["a@jms/Partly"]
+    assert [event.fields["member"] for event in emitted if event.name == "queue_member_failed"] == ["a@jms/Partly"]
 
 
 def test_consumer_rotates_between_unlisted_queue_members(session):

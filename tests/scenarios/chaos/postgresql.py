@@ -9,7 +9,7 @@ from pathlib import Path
 
 from tests.scenarios.chaos.chain import TRIGGERS
 from tests.support.brokers.launching import NotAvailable
-from tests.support.servers.postgresql import PostgresqlProgram, postgresql_programs
+from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.servers.postgresql_proxy import PostgresqlProxy
 
 OUTAGE = 90.0
@@ -30,7 +30,7 @@ class PostgresqlPair:
         self.folder.mkdir(exist_ok=True)
 
     def start(self) -> None:
-        self.primary = PostgresqlProgram(postgresql_programs())
+        self.primary = PostgresqlServer(postgresql_programs())
         self._running.callback(self.primary.stop)
         self.standby = self.primary.copy("standby")
         self._running.callback(self.standby.stop)

@@ -17,7 +17,7 @@ from tests.scenarios.chaos.chain import Chain, Result
 from tests.scenarios.chaos.transaction_chain import TransactionChain
 from tests.support.brokers.artemis_pair import ArtemisPair
 from tests.support.brokers.rabbitmq42 import RabbitMQ42, RabbitMQCluster
-from tests.support.servers.redis import RedisProgram
+from tests.support.servers.redis import RedisServer
 from tests.support.servers.redis_sentinel import SentinelGroup
 
 IDLE_TIMEOUT = 5
@@ -97,7 +97,7 @@ def freeze_master(chain, group):
     with _replaced_master(chain, group) as old:
         old.pause()
         chain.wait(lambda: group.master is not old, "Sentinel did not fail over")
-        old.go_on()
+        old.resume()
 
 
 @contextmanager
@@ -110,7 +110,7 @@ def _replaced_master(chain, group):
 
 def _has_replica(server):
     with suppress(redis.RedisError):
-        return b"state=online" in server.ask("INFO", "replication")
+        return b"state=online" in server.execute("INFO", "replication")
     return False
 
 
@@ -153,7 +153,7 @@ def play(scene, cluster, folder: Path, *, workers: int, warm_up: float) -> Resul
         else:
             options = f"?idle_timeout={IDLE_TIMEOUT}" + ("&declare=classic" if scene is restart_home_node else "")
             url = f"failover:({','.join(node.url + options for node in cluster.nodes)})"
-            server = RedisProgram(folder)
+            server = RedisServer(folder)
             stack.callback(server.stop)
             history = server.url
         chain = stack.enter_context(chain_class(folder, url, history, workers))

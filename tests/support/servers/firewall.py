@@ -17,9 +17,9 @@ class Firewall:
         self.url = url.replace(f"{parts.hostname}:{parts.port}", f"127.0.0.1:{self.port}", 1)
         self.blocking = False
         """Whether new connections are accepted and then dropped silently."""
-        self.forget_at = None
+        self.drop_at = None
         """A byte sequence. The next connection that transmits it is dropped silently."""
-        self._forgotten = {}  # maps each pair of sockets to an event that is set when the pair is dropped
+        self._dropped = {}  # maps each pair of sockets to an event that is set when the pair is dropped
 
     def __enter__(self):
         self._acceptor = threading.Thread(target=self._accept, daemon=True)
@@ -29,39 +29,39 @@ class Firewall:
     def __exit__(self, *_):
         _close(self._listener)
         self._acceptor.join(30)
-        for pair in self._forgotten:
+        for pair in self._dropped:
             _close(*pair)
 
-    def forget(self):
+    def drop_connections(self):
         """Drop every open connection silently."""
-        for forgotten in list(self._forgotten.values()):
-            forgotten.set()
+        for dropped in list(self._dropped.values()):
+            dropped.set()
 
     def _accept(self):
         with contextlib.suppress(OSError):
             while True:
                 pair = (self._listener.accept()[0], socket.create_connection(self._server))
-                forgotten = self._forgotten[pair] = threading.Event()
+                dropped = self._dropped[pair] = threading.Event()
                 if self.blocking:
-                    forgotten.set()
+                    dropped.set()
                 for ends in (pair, pair[::-1]):
-                    threading.Thread(target=self._forward, args=(*ends, forgotten), daemon=True).start()
+                    threading.Thread(target=self._forward, args=(*ends, dropped), daemon=True).start()
 
-    def _forward(self, source, target, forgotten):
+    def _forward(self, source, target, dropped):
         with contextlib.suppress(OSError):
             target.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             while data := source.recv(1 << 16):
-                if (last_words := self.forget_at) and last_words in data:
-                    self.forget_at = None
-                    forgotten.set()
-                if not forgotten.is_set():
+                if (pattern := self.drop_at) and pattern in data:
+                    self.drop_at = None
+                    dropped.set()
+                if not dropped.is_set():
                     target.sendall(data)
-        if not forgotten.is_set():
+        if not dropped.is_set():
             _close(source, target)
 
 
 def _close(*sockets):
-    for one in sockets:
+    for sock in sockets:
         with contextlib.suppress(OSError):
-            one.shutdown(socket.SHUT_RDWR)
-        one.close()
+            sock.shutdown(socket.SHUT_RDWR)
+        sock.close()

@@ -22,25 +22,25 @@ PROGRAMS = Path("/usr/lib/postgresql")
 
 def postgresql_programs() -> Path | None:
     """Return the folder that contains the newest initdb and postgres, or None if PostgreSQL is not installed."""
-    folders = sorted(PROGRAMS.glob("*/bin"), key=lambda one: float(one.parent.name)) if PROGRAMS.is_dir() else []
+    folders = sorted(PROGRAMS.glob("*/bin"), key=lambda folder: float(folder.parent.name)) if PROGRAMS.is_dir() else []
     if folders:
         return folders[-1]
-    found = shutil.which("initdb")
-    return Path(found).resolve().parent if found is not None else None
+    initdb = shutil.which("initdb")
+    return Path(initdb).resolve().parent if initdb is not None else None
 
 
-class PostgresqlProgram:
+class PostgresqlServer:
     """A PostgreSQL server process without a password. fsync is off by default, because most tests kill only the clients.
 
     With `copy_of`, the server starts from a base backup of that server. It starts as a standby if `mode` is "standby", with
     point-in-time recovery if `mode` is "recovery", and otherwise with crash recovery.
     """
 
-    def __init__(self, programs: Path, *, fsync: str = "off", copy_of: PostgresqlProgram | None = None, mode: str = "") -> None:
+    def __init__(self, programs: Path, *, fsync: str = "off", copy_of: PostgresqlServer | None = None, mode: str = "") -> None:
         self.port = free_port()
         self._programs = programs
         self._folder = Path(tempfile.mkdtemp(prefix="postgresql-"))
-        self._user = self._someone()
+        self._user = self._find_user()
         os.chown(self._folder, self._user.pw_uid, self._user.pw_gid)
         data = self._folder / "data"
         options = {"listen_addresses": "127.0.0.1", "unix_socket_directories": str(self._folder), "fsync": fsync}
@@ -64,8 +64,8 @@ class PostgresqlProgram:
     def url(self) -> str:
         return f"postgresql://test@127.0.0.1:{self.port}/postgres"
 
-    def copy(self, mode: str = "") -> PostgresqlProgram:
-        return PostgresqlProgram(self._programs, copy_of=self, mode=mode)
+    def copy(self, mode: str = "") -> PostgresqlServer:
+        return PostgresqlServer(self._programs, copy_of=self, mode=mode)
 
     def execute(self, statement: str) -> list[tuple]:
         with psycopg.connect(self.url, autocommit=True, connect_timeout=10) as connection:
@@ -106,7 +106,7 @@ class PostgresqlProgram:
     def start(self) -> None:
         with (self._folder / "log.txt").open("ab") as log:
             self.process = subprocess.Popen(self._command, stdout=log, stderr=log, cwd=self._folder, **self._as_user())
-        self._wait()
+        self._wait_until_ready()
 
     def shut_down(self) -> None:
         self.process.send_signal(signal.SIGINT)  # a fast shutdown
@@ -124,12 +124,12 @@ class PostgresqlProgram:
     def pause(self) -> None:
         self._signal_all(signal.SIGSTOP)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         self._signal_all(signal.SIGCONT)
 
     def stop(self) -> None:
         if self.process.poll() is None:
-            self.go_on()
+            self.resume()
             self.shut_down()
         shutil.rmtree(self._folder, ignore_errors=True)
 
@@ -140,7 +140,7 @@ class PostgresqlProgram:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(int(pid), number)
 
-    def _someone(self):
+    def _find_user(self):
         import pwd  # imported late because Windows lacks it, and tests on Windows use external servers
 
         if os.getuid() != 0:
@@ -154,7 +154,7 @@ class PostgresqlProgram:
         return {"user": self._user.pw_uid, "group": self._user.pw_gid} if os.getuid() == 0 else {}
 
     def run(self, program: str, *arguments: str) -> None:
-        done = subprocess.run(
+        result = subprocess.run(
             [str(self._programs / program), *arguments],
             capture_output=True,
             text=True,
@@ -163,9 +163,9 @@ class PostgresqlProgram:
             timeout=60,
             **self._as_user(),
         )
-        assert done.returncode == 0, done.stdout + done.stderr
+        assert result.returncode == 0, result.stdout + result.stderr
 
-    def _wait(self) -> None:
+    def _wait_until_ready(self) -> None:
         end = time.monotonic() + 30
         while time.monotonic() < end and self.process.poll() is None:
             with contextlib.suppress(psycopg.OperationalError), psycopg.connect(self.url, connect_timeout=2):

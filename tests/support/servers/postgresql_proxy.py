@@ -70,9 +70,9 @@ class PostgresqlProxy:
 
         Each COMMIT step is silenced twice: first after the server has received it, and then before.
         """
-        self._armed = found = queue.SimpleQueue()
+        self._armed = silences = queue.SimpleQueue()
         try:
-            return found.get(timeout=timeout)
+            return silences.get(timeout=timeout)
         except queue.Empty:
             self._armed = None
             return None
@@ -87,8 +87,8 @@ class PostgresqlProxy:
                     if server.connect_ex(("127.0.0.1", self._target)):
                         _close(client, server)
                         continue
-                for one in (client, server):
-                    one.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+                for sock in (client, server):
+                    sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 silent = threading.Event()
                 for forward in (self._forward_requests, _forward_replies):
                     threading.Thread(target=forward, args=(client, server, silent), daemon=True).start()
@@ -114,12 +114,12 @@ class PostgresqlProxy:
     def _reached(self, step: Step) -> Silence | None:
         with self._lock:
             delivered = step.statement != "COMMIT" or (step, True) not in self._silenced
-            found = self._armed
-            if found is None or (step, delivered) in self._silenced:
+            silences = self._armed
+            if silences is None or (step, delivered) in self._silenced:
                 return None
             self._armed = None
             self._silenced.add((step, delivered))
-        found.put(silence := Silence(step, delivered))
+        silences.put(silence := Silence(step, delivered))
         return silence
 
 
@@ -141,7 +141,7 @@ def _statement(data: bytes) -> str | None:
 
 
 def _close(*sockets: socket.socket) -> None:
-    for one in sockets:
+    for sock in sockets:
         with contextlib.suppress(OSError):
-            one.shutdown(socket.SHUT_RDWR)
-        one.close()
+            sock.shutdown(socket.SHUT_RDWR)
+        sock.close()

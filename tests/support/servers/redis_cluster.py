@@ -7,34 +7,34 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.servers.redis import RedisProgram, until
+from tests.support.servers.redis import RedisServer, until
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisProgram]]:
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisServer]]:
     """Yield the three nodes of a running cluster."""
     folder = tmp_path_factory.mktemp("cluster")
     with ExitStack() as running:
         nodes = []
         for number in range(3):
-            node = RedisProgram(folder, "--cluster-enabled", "yes", "--cluster-config-file", f"nodes-{number}.conf")
+            node = RedisServer(folder, "--cluster-enabled", "yes", "--cluster-config-file", f"nodes-{number}.conf")
             running.callback(node.stop)
             nodes.append(node)
         for number, node in enumerate(nodes):
             first, last = 16384 * number // 3, 16384 * (number + 1) // 3 - 1
-            node.ask("CLUSTER", "ADDSLOTSRANGE", first, last)
-            node.ask("CLUSTER", "SET-CONFIG-EPOCH", number + 1)
+            node.execute("CLUSTER", "ADDSLOTSRANGE", first, last)
+            node.execute("CLUSTER", "SET-CONFIG-EPOCH", number + 1)
         for node in nodes[1:]:
-            node.ask("CLUSTER", "MEET", "127.0.0.1", nodes[0].port)
+            node.execute("CLUSTER", "MEET", "127.0.0.1", nodes[0].port)
         for node in nodes:
             until(
                 lambda node=node: (
-                    b"cluster_state:ok" in node.ask("CLUSTER", "INFO") and node.ask("CLUSTER", "COUNTKEYSINSLOT", 0) == 0
+                    b"cluster_state:ok" in node.execute("CLUSTER", "INFO") and node.execute("CLUSTER", "COUNTKEYSINSLOT", 0) == 0
                 )
             )
-            until(lambda node=node: node.ask("CLUSTER", "NODES").count(b"connected") == 3)
+            until(lambda node=node: node.execute("CLUSTER", "NODES").count(b"connected") == 3)
         yield nodes
 
 
-def cluster_url(nodes: list[RedisProgram]) -> str:
+def cluster_url(nodes: list[RedisServer]) -> str:
     return f"redis+cluster://{','.join(f'127.0.0.1:{node.port}' for node in nodes)}"

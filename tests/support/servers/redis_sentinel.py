@@ -9,7 +9,7 @@ from pathlib import Path
 import redis
 
 from tests.support.brokers.launching import mortal, need
-from tests.support.servers.redis import RedisProgram, free_port, until
+from tests.support.servers.redis import RedisServer, free_port, until
 
 SERVICE = "shop"
 
@@ -24,7 +24,7 @@ class SentinelGroup:
         self._ports = [free_port() for _ in range(sentinels)]
         self.url = f"redis+sentinel://{','.join(f'127.0.0.1:{port}' for port in self._ports)}/{SERVICE}/0"
         self.clients = [redis.Redis("127.0.0.1", port, protocol=2) for port in self._ports]
-        self.servers: list[RedisProgram] = []
+        self.servers: list[RedisServer] = []
         self.sentinels: list[subprocess.Popen[bytes]] = []
 
     def prepare(self) -> None:
@@ -32,11 +32,11 @@ class SentinelGroup:
 
     def start(self) -> None:
         for _ in range(2):
-            self.servers.append(RedisProgram(self._folder, "--repl-diskless-sync-delay", "0"))
+            self.servers.append(RedisServer(self._folder, "--repl-diskless-sync-delay", "0"))
             self._running.callback(self.servers[-1].stop)
         master, replica = self.servers
-        replica.ask("REPLICAOF", "127.0.0.1", master.port)
-        until(lambda: b"master_link_status:up" in replica.ask("INFO", "replication"))
+        replica.execute("REPLICAOF", "127.0.0.1", master.port)
+        until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
         for port, client in zip(self._ports, self.clients, strict=True):
             file = self._folder / f"sentinel-{port}.conf"
             file.write_text(
@@ -61,7 +61,7 @@ class SentinelGroup:
         )
 
     @property
-    def master(self) -> RedisProgram:
+    def master(self) -> RedisServer:
         port = self.clients[-1].sentinel_master(SERVICE)["port"]
         return next(server for server in self.servers if server.port == port)
 
