@@ -20,5 +20,5 @@ ENV PATH=/venv/bin:$PATH \
 EXPOSE 8161
 HEALTHCHECK --interval=30s --timeout=5s CMD ["python", "-c", \
     "import urllib.request as r; r.urlopen('http://127.0.0.1:8161/livez')"]
-# A list, so that no shell stands between SIGTERM and the worker.
+# The exec form, so that SIGTERM reaches the worker and not a shell.
 CMD ["jmsclient", "run", "app:worker"]

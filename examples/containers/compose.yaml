@@ -19,7 +19,7 @@ services:
     stop_grace_period: 45s
     init: true
     restart: unless-stopped
-    # The worker waits for both by itself; this has them stop after it.
+    # The worker retries until both are up. This makes them stop after the worker.
     depends_on: [artemis, redis]
 
   artemis:
@@ -32,7 +32,7 @@ services:
 
   redis:
     image: redis:7.4
-    # A history that forgets lets duplicates run.
+    # If Redis loses entries, duplicates run again.
     command: >-
       redis-server --appendonly yes --appendfsync always
       --maxmemory-policy noeviction

@@ -24,7 +24,7 @@ BROKER = os.environ.get("DEPARTURES_BROKER") or f"embedded:departures?store={FOL
 QUEUE = os.environ.get("DEPARTURES_QUEUE") or "queue:///departures"
 ERRORS = os.environ.get("DEPARTURES_ERRORS") or "queue:///DLQ"
 SLOWNESS = float(os.environ.get("DEPARTURES_SLOWNESS", "1"))  # slows the handler down for viewers
-UNSURE_AIRPORT = "LGA"  # The resolver leaves departures from this airport In Doubt, so that the demo's In Doubt list is not empty.
+IN_DOUBT_AIRPORT = "LGA"  # the resolver leaves these departures In Doubt, so that the demo can show that list
 LEDGER = FOLDER / "ledger.db"
 
 _local = threading.local()
@@ -50,7 +50,7 @@ def already_announced(request: ResolverRequest) -> tuple[Status, str]:
     """Look up the departure in the ledger. Return In Doubt for the airport whose board cannot be queried."""
     body = request.message.body
     assert isinstance(body, dict)
-    if body["origin"] == UNSURE_AIRPORT:
+    if body["origin"] == IN_DOUBT_AIRPORT:
         return Status.IN_DOUBT, "this airport's board cannot be asked"
     row = ledger().execute("SELECT 1 FROM announcements WHERE departure = ?", (request.id,)).fetchone()
     return (Status.DUPLICATE, "found in the ledger") if row else (Status.NEW, "not in the ledger")

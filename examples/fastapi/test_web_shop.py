@@ -46,23 +46,23 @@ async def post(client: AsyncClient, order: int, *, cancel: bool = False) -> bool
     return not request.cancelled()
 
 
-async def rush(client: AsyncClient) -> set[int]:
+async def place_all(client: AsyncClient) -> set[int]:
     """Place all orders, 100 at a time, and return the cancelled orders."""
-    room = asyncio.Semaphore(100)
+    limit = asyncio.Semaphore(100)
 
     async def customer(order: int) -> bool:
-        async with room:
+        async with limit:
             return await post(client, order, cancel=order % 3 == 0)
 
     answered = await asyncio.gather(*map(customer, ORDERS))
     return {order for order in ORDERS if not answered[order]}
 
 
-async def busy_day(jms: Jms) -> None:
+async def run_load_test(jms: Jms) -> None:
     client = AsyncClient(transport=ASGITransport(app), base_url="http://shop")
     async with lifespan(app), client:
         await app.state.orders.producer()
-        cancelled = await rush(client)
+        cancelled = await place_all(client)
         await post(client, -1)  # this send follows all pending sends
         sent = await asyncio.to_thread(jms.sent, "orders")  # waits for the handlers
         assert len(sent) == len(booked), "the history had no duplicate to hide"
@@ -80,4 +80,4 @@ async def busy_day(jms: Jms) -> None:
 
 
 def test_each_order_is_booked_once_despite_cancelled_requests(jms: Jms) -> None:
-    asyncio.run(busy_day(jms))
+    asyncio.run(run_load_test(jms))

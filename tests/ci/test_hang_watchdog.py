@@ -28,7 +28,7 @@ def test_dies(): os._exit(7)
 def test_behind(): pass
 """
 
-NEVER_RUNS_PYTHON_AGAIN = """
+HANGS_IN_C_CODE = """
 import collections, itertools, pytest
 
 def test_before(): pass
@@ -47,7 +47,7 @@ def test_hangs():
 def test_behind(): pass
 """
 
-BY_A_THREAD = """
+TIMES_OUT_BY_THREAD = """
 import threading, pytest
 
 @pytest.mark.timeout(1, method="thread")
@@ -55,7 +55,7 @@ def test_hangs(): threading.Event().wait()
 def test_behind(): pass
 """
 
-HANGS_WHEN_IT_HAS_FAILED = """
+HANGS_IN_TEARDOWN = """
 import threading, pytest
 
 @pytest.fixture
@@ -74,7 +74,7 @@ import threading
 def test_leaves_a_thread(): threading.Thread(target=threading.Event().wait, name="left").start()
 """
 
-ALONE = """
+SINGLE_TEST = """
 def test_alone(): pass
 """
 
@@ -125,7 +125,7 @@ def write(folder: Path, **files: str) -> None:
 
 
 def test_crashed_process_fails_only_its_current_test(folder: Path) -> None:
-    write(folder, dies=DIES, alone=ALONE, other="def test_other(): pass\ndef test_another(): pass\n")
+    write(folder, dies=DIES, alone=SINGLE_TEST, other="def test_other(): pass\ndef test_another(): pass\n")
 
     code, said = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2", "--junitxml=report.xml")
 
@@ -143,7 +143,7 @@ def test_crashed_process_fails_only_its_current_test(folder: Path) -> None:
 
 
 def test_last_failed_reruns_the_crashed_test(folder: Path) -> None:
-    write(folder, dies=DIES, alone=ALONE)
+    write(folder, dies=DIES, alone=SINGLE_TEST)
     run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2")
     write(folder, dies=DIES.replace("os._exit(7)", "pass"))
 
@@ -159,7 +159,7 @@ def test_tests_continue_after_the_only_process_crashes(folder: Path) -> None:
         folder,
         dies="import os\ndef test_dies(): os._exit(7)\n",
         other="def test_other(): pass\n",
-        alone=ALONE,
+        alone=SINGLE_TEST,
         last="def test_last(): pass\n",
     )
 
@@ -176,11 +176,11 @@ def test_tests_continue_after_the_only_process_crashes(folder: Path) -> None:
 
 @pytest.mark.parametrize(
     ("program", "what"),
-    [(NEVER_RUNS_PYTHON_AGAIN, "test_hangs"), (LOSES_THE_SIGNAL, "test_hangs"), (BY_A_THREAD, "test_hangs")],
+    [(HANGS_IN_C_CODE, "test_hangs"), (LOSES_THE_SIGNAL, "test_hangs"), (TIMES_OUT_BY_THREAD, "test_hangs")],
     ids=["a call of C", "a lost signal", "a limit by a thread"],
 )
 def test_hanging_test_is_killed_with_a_stack_trace(folder: Path, program: str, what: str) -> None:
-    write(folder, hangs=program, alone=ALONE)
+    write(folder, hangs=program, alone=SINGLE_TEST)
 
     code, said = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2", "--junitxml=report.xml")
 
@@ -193,7 +193,7 @@ def test_hanging_test_is_killed_with_a_stack_trace(folder: Path, program: str, w
 
 
 def test_teardown_that_hangs_after_a_failure_times_out(folder: Path) -> None:
-    write(folder, fails=HANGS_WHEN_IT_HAS_FAILED)
+    write(folder, fails=HANGS_IN_TEARDOWN)
 
     code, said = run(folder, "--junitxml=report.xml")
 

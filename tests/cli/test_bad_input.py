@@ -21,7 +21,7 @@ def book(body: str) -> None:
 """
 
 
-def refused(done: object, *said: str) -> None:
+def assert_usage_error(done: object, *said: str) -> None:
     code, out, err = done.returncode, done.stdout, done.stderr  # type: ignore[attr-defined]
     assert code == 2, out + err
     assert out == ""
@@ -101,7 +101,7 @@ def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, argu
     before = jmsclient.files()
     app = (jmsclient.folder / "app.py").read_bytes()
     done = jmsclient(*arguments)
-    refused(done, *said)
+    assert_usage_error(done, *said)
     assert "secret" not in done.stderr
     assert jmsclient.files() == before
     assert (jmsclient.folder / "app.py").read_bytes() == app
@@ -111,7 +111,7 @@ def test_second_worker_on_the_same_store_is_refused(jmsclient: CommandLine) -> N
     jmsclient.write("app.py", WORKER.format(url=STORE, history=None, destination="orders"))
     first = jmsclient.start("run", "app:worker")
     first.wait_for("runs queue:///orders")
-    refused(jmsclient("run", "app:worker"), "shop.db", "process")
+    assert_usage_error(jmsclient("run", "app:worker"), "shop.db", "process")
     assert first.process.poll() is None
 
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
-class Terminal:
+class DestinationsCommand:
     """Runs `jmsclient destinations` subcommands against one broker."""
 
     def __init__(self, command: CommandLine, url: str) -> None:
@@ -35,13 +35,13 @@ class Terminal:
     def __call__(self, *arguments: str) -> CompletedProcess[str]:
         return self._command("destinations", *arguments, JMSCLIENT_URL=self.url)
 
-    def ask(self, *arguments: str) -> str:
+    def output(self, *arguments: str) -> str:
         done = self(*arguments)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
     def json(self, *arguments: str) -> Any:
-        return json_lines(self.ask(*arguments, "--format", "json"))
+        return json_lines(self.output(*arguments, "--format", "json"))
 
 
 @pytest.fixture
@@ -51,8 +51,8 @@ def url(request: pytest.FixtureRequest) -> str:
 
 
 @pytest.fixture
-def terminal(jmsclient: CommandLine, url: str) -> Terminal:
-    return Terminal(jmsclient, url)
+def terminal(jmsclient: CommandLine, url: str) -> DestinationsCommand:
+    return DestinationsCommand(jmsclient, url)
 
 
 @pytest.fixture
@@ -98,20 +98,20 @@ ON_RABBITMQ_4 = pytest.mark.parametrize("url", ["rabbitmq4"], indirect=True)
 
 @ON_ARTEMIS
 def test_artemis_supports_list_stats_pause_move_and_release(
-    jmsclient: CommandLine, terminal: Terminal, name: str, sent: list[str], hung: str
+    jmsclient: CommandLine, terminal: DestinationsCommand, name: str, sent: list[str], hung: str
 ) -> None:
-    assert f"queue:///{name}" in terminal.ask("list").splitlines()
+    assert f"queue:///{name}" in terminal.output("list").splitlines()
     assert jmsclient("browse", f"none.{name}", "--url", terminal.url).returncode == 0
-    assert f"queue:///none.{name}" not in terminal.ask("list").splitlines(), "looking made it"
+    assert f"queue:///none.{name}" not in terminal.output("list").splitlines(), "looking made it"
     (numbers,) = terminal.json("stats", name)
     assert (numbers["messages_current"], numbers["messages_pending"], numbers["messages_high"]) == (2, 1, None)
-    row = terminal.ask("stats", name).splitlines()[1].split()
+    row = terminal.output("stats", name).splitlines()[1].split()
     assert row[:5] == [f"queue:///{name}", "2", "1", "?", "3"]
-    assert any(row.startswith(f"queue:///{name} ") for row in terminal.ask("stats").splitlines())
+    assert any(row.startswith(f"queue:///{name} ") for row in terminal.output("stats").splitlines())
     refused = terminal("move", name, f"live.{name}")
     assert refused.returncode == 1
     assert f"jmsclient destinations pause consumption queue:///{name}" in refused.stderr
-    assert "is paused\n" in terminal.ask("pause", "consumption", name)
+    assert "is paused\n" in terminal.output("pause", "consumption", name)
     assert "its consumption is paused" in jmsclient("receive", name, "--url", terminal.url).stderr
     moved = terminal("move", name, f"live.{name}")
     assert moved.returncode == 1
@@ -121,23 +121,23 @@ def test_artemis_supports_list_stats_pause_move_and_release(
     done = terminal("release", holder["owner"], "--yes")
     assert done.stdout == f"{holder['owner']} no longer holds 1 message\n"
     assert "uncounted, and that consumer is closed" in done.stderr
-    assert terminal.ask("move", name, f"live.{name}") == f"moved {hung}\n"
-    assert "is not paused\n" in terminal.ask("resume", "consumption", name)
+    assert terminal.output("move", name, f"live.{name}") == f"moved {hung}\n"
+    assert "is not paused\n" in terminal.output("resume", "consumption", name)
 
 
 @ON_ARTEMIS
-def test_artemis_refuses_to_pause_production(terminal: Terminal, name: str, sent: list[str]) -> None:
+def test_artemis_refuses_to_pause_production(terminal: DestinationsCommand, name: str, sent: list[str]) -> None:
     done = terminal("pause", "production", name)
     assert (done.returncode, done.stdout) == (2, "")
     assert "use pause_consumption" in done.stderr
 
 
 @ON_BROKER_J
-def test_broker_j_moves_and_releases_without_pausing(terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
+def test_broker_j_moves_and_releases_without_pausing(terminal: DestinationsCommand, name: str, sent: list[str], hung: str) -> None:
     """The move runs while a consumer is active, and the consumer keeps its unacknowledged message."""
-    assert f"queue:///{name}" in terminal.ask("list").splitlines()
-    assert terminal.ask("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "1", "3", "3"]
-    everything = terminal.ask("stats").splitlines()
+    assert f"queue:///{name}" in terminal.output("list").splitlines()
+    assert terminal.output("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "1", "3", "3"]
+    everything = terminal.output("stats").splitlines()
     assert [row.split()[:4] for row in everything if row.startswith("topic:///topic.1 ")] == [["topic:///topic.1", "?", "?", "?"]]
     refused = terminal("pause", "consumption", name)
     assert (refused.returncode, refused.stdout) == (2, "")
@@ -153,9 +153,11 @@ def test_broker_j_moves_and_releases_without_pausing(terminal: Terminal, name: s
 
 
 @ON_RABBITMQ_4
-def test_rabbitmq4_supports_stats_and_move_but_not_list(terminal: Terminal, name: str, sent: list[str], hung: str) -> None:
-    assert terminal.ask("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "?", "?", "?"]
-    assert terminal.ask("move", name, f"live.{name}").splitlines() == [f"moved {one}" for one in sent if one != hung]
+def test_rabbitmq4_supports_stats_and_move_but_not_list(
+    terminal: DestinationsCommand, name: str, sent: list[str], hung: str
+) -> None:
+    assert terminal.output("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "?", "?", "?"]
+    assert terminal.output("move", name, f"live.{name}").splitlines() == [f"moved {one}" for one in sent if one != hung]
     for command, said in (("list", "rabbitmqctl list_queues"), ("stuck", "management plugin")):
         refused = terminal(command)
         assert (refused.returncode, refused.stdout) == (2, "")
@@ -163,7 +165,9 @@ def test_rabbitmq4_supports_stats_and_move_but_not_list(terminal: Terminal, name
 
 
 @pytest.mark.parametrize("url", ["artemis", "broker_j", "rabbitmq4"], indirect=True)
-def test_worker_receives_messages_moved_to_its_queue(jmsclient: CommandLine, terminal: Terminal, url: str, name: str) -> None:
+def test_worker_receives_messages_moved_to_its_queue(
+    jmsclient: CommandLine, terminal: DestinationsCommand, url: str, name: str
+) -> None:
     """Operators retry dead letters this way. A broker that supports pausing requires a pause of the source queue first."""
     with library.connect(url) as connection:
         producer = connection.create_session().create_producer(f"live.{name}")
@@ -175,11 +179,11 @@ def test_worker_receives_messages_moved_to_its_queue(jmsclient: CommandLine, ter
     while terminal("stats", name).returncode or terminal.json("stats", name)[0]["consumers_current"] == 0:
         assert time.monotonic() < end, worker.text()
     terminal("pause", "consumption", f"live.{name}")
-    assert terminal.ask("move", f"live.{name}", name).count("moved ID:") == 3
+    assert terminal.output("move", f"live.{name}", name).count("moved ID:") == 3
     for n in range(3):
         worker.wait_for(f"booked order {n}")
     worker.signal(signal.SIGTERM)
-    assert worker.end() == 0, worker.text()
+    assert worker.wait_for_exit() == 0, worker.text()
     assert worker.text().count("booked") == 3
 
 

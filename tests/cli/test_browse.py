@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 def store(request: pytest.FixtureRequest, jmsclient: CommandLine) -> CommandLine:
     """Fill a store with three messages. With the parameter "held", another process holds the store."""
     if request.param == "held":
-        jmsclient.hold()
+        jmsclient.start_store_owner()
     for number, body in enumerate(("tea", "milk", "jam")):
         arguments = ("--property", f"n:int={number}", "--priority", str(number))
         assert jmsclient("send", "orders", body, "--url", STORE, *arguments).returncode == 0

@@ -31,13 +31,13 @@ def book(order: str) -> None:
 """
 
 
-def work(jmsclient: CommandLine, *, bug: bool, until: str, times: int = 1) -> str:
+def run_worker(jmsclient: CommandLine, *, bug: bool, until: str, times: int = 1) -> str:
     """Run the worker until it has printed `until` the given number of times, and return its output."""
     jmsclient.write("app.py", APP.format(url=STORE, bug=bug))
     worker = jmsclient.start("run", "app:worker", "--log-level", "error")
     worker.wait_for(until, times)
     worker.signal(signal.SIGTERM)
-    assert worker.end() == 0, worker.text()
+    assert worker.wait_for_exit() == 0, worker.text()
     return worker.text()
 
 
@@ -46,11 +46,11 @@ def failed(jmsclient: CommandLine) -> CommandLine:
     """Dead-letter three messages and stop the worker."""
     for body in ("bad 1", "good", "bad 2", "bad 3"):
         assert jmsclient("send", "orders", body, "--url", STORE).returncode == 0
-    work(jmsclient, bug=True, until="began", times=4)
+    run_worker(jmsclient, bug=True, until="began", times=4)
     return jmsclient
 
 
-def listed(jmsclient: CommandLine, *arguments: str) -> list[dict[str, str]]:
+def list_dead_letters(jmsclient: CommandLine, *arguments: str) -> list[dict[str, str]]:
     done = jmsclient("dead-letters", "list", "--url", STORE, "--format", "json", *arguments)
     assert done.returncode == 0, done.stderr
     return json_lines(done.stdout)
@@ -59,9 +59,9 @@ def listed(jmsclient: CommandLine, *arguments: str) -> list[dict[str, str]]:
 def test_from_option_excludes_dead_letters_of_other_queues(failed: CommandLine) -> None:
     theirs = ["--property", "uuid=theirs", "--property", "JMS_jmsclient_original_destination=queue:///mails"]
     assert failed("send", "DLQ", "hello", *theirs, "--url", STORE).returncode == 0
-    assert len(listed(failed, "--from", "orders")) == 3
+    assert len(list_dead_letters(failed, "--from", "orders")) == 3
     assert failed("dead-letters", "drop", "--from", "orders", "--yes", "--url", STORE).returncode == 0
-    assert [one["uuid"] for one in listed(failed)] == ["theirs"]
+    assert [one["uuid"] for one in list_dead_letters(failed)] == ["theirs"]
 
 
 @pytest.mark.parametrize(("failed_at", "said"), [(86400.0, "1970-01-"), (1e300, "1e+300"), (float("nan"), "NaN")])
@@ -69,7 +69,7 @@ def test_unusual_properties_do_not_break_list_or_show(jmsclient: CommandLine, fa
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}") as connection:
         properties = {"JMS_jmsclient_failed_at": failed_at, "body": "coffee"}
         sent = connection.create_session().create_producer("DLQ").send("tea", properties=properties)
-    assert [one["id"] for one in listed(jmsclient)] == [sent]
+    assert [one["id"] for one in list_dead_letters(jmsclient)] == [sent]
     shown = jmsclient("dead-letters", "show", sent, "--url", STORE).stdout
     for line in ("body +tea", "  body +coffee", r"timestamp +\d{4}-", f"  failed_at .*{re.escape(said)}"):
         assert re.search(f"(?m)^{line}", shown), shown
@@ -78,7 +78,7 @@ def test_unusual_properties_do_not_break_list_or_show(jmsclient: CommandLine, fa
 
 def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     """The dead letters are listed, shown, and then requeued while the fixed worker runs."""
-    letters = listed(failed)
+    letters = list_dead_letters(failed)
     assert [(one["from"], one["reason"], one["error"], one["says"]) for one in letters] == [
         ("queue:///orders", "handler_failed", "KeyError", "'no price'")
     ] * 3
@@ -96,37 +96,37 @@ def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     assert (done.returncode, done.stdout.splitlines()) == (0, [f"{one['id']} was requeued on queue:///orders" for one in letters])
     worker.wait_for("booked", 3)
     worker.signal(signal.SIGTERM)
-    assert worker.end() == 0
+    assert worker.wait_for_exit() == 0
     assert sorted(line for line in worker.text().splitlines() if "began" in line) == ["began bad 1", "began bad 2", "began bad 3"]
-    assert listed(failed) == []
+    assert list_dead_letters(failed) == []
 
 
 def test_filters_and_ids_select_the_dead_letters(failed: CommandLine) -> None:
-    one, two, three = listed(failed)
-    assert listed(failed, "--limit", "1", "--reason", "KeyError") == [one]
-    assert listed(failed, "--reason", "ValueError") == listed(failed, "--before", "1h") == []
-    assert listed(failed, "--since", "1h", "--reason", "handler_failed") == [one, two, three]
+    one, two, three = list_dead_letters(failed)
+    assert list_dead_letters(failed, "--limit", "1", "--reason", "KeyError") == [one]
+    assert list_dead_letters(failed, "--reason", "ValueError") == list_dead_letters(failed, "--before", "1h") == []
+    assert list_dead_letters(failed, "--since", "1h", "--reason", "handler_failed") == [one, two, three]
     assert failed("dead-letters", "retry", two["id"], "--to", "aside", "--url", STORE).returncode == 0
     assert failed("browse", "aside", "--url", STORE).stdout == "bad 2\n"
     assert failed("dead-letters", "drop", "--since", "1h", "--limit", "1", "--yes", "--url", STORE).returncode == 0
-    assert listed(failed) == [three]
+    assert list_dead_letters(failed) == [three]
     missing = failed("dead-letters", "retry", three["id"], two["id"], "--url", STORE)
     assert (missing.returncode, missing.stdout) == (1, "")
     assert f"so nothing was done: {two['id']}" in missing.stderr
-    assert listed(failed) == [three]
+    assert list_dead_letters(failed) == [three]
 
 
 def test_retry_with_edit_changes_the_body(failed: CommandLine) -> None:
-    one, two, three = listed(failed)
+    one, two, three = list_dead_letters(failed)
     editor = failed.write("editor.sh", '#!/bin/sh\nsed -i "s/bad/mended/" "$1"\n')
     editor.chmod(0o755)
     done = failed("dead-letters", "retry", one["id"], "--edit", "--url", STORE, EDITOR=str(editor), VISUAL="")
     assert done.returncode == 0, done.stderr
-    assert "booked mended 1" in work(failed, bug=True, until="booked")
+    assert "booked mended 1" in run_worker(failed, bug=True, until="booked")
     idle = failed("dead-letters", "retry", two["id"], "--edit", "--url", STORE, EDITOR="true", VISUAL="")
     assert (idle.returncode, idle.stdout) == (1, "")
     assert "nothing was saved" in idle.stderr
-    assert listed(failed) == [two, three]
+    assert list_dead_letters(failed) == [two, three]
 
 
 def test_drop_needs_confirmation_and_retry_accepts_a_delay(failed: CommandLine) -> None:
@@ -144,7 +144,7 @@ def test_dead_letter_without_origin_is_not_retried(jmsclient: CommandLine) -> No
     done = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
     assert (done.returncode, done.stdout) == (1, "")
     assert "give --to" in done.stderr
-    assert [one["from"] for one in listed(jmsclient)] == [None]
+    assert [one["from"] for one in list_dead_letters(jmsclient)] == [None]
 
 
 @pytest.mark.parametrize(
@@ -167,8 +167,8 @@ def test_bad_input_fails_without_creating_the_queue(jmsclient: CommandLine, argu
 
 def test_time_filters_accept_a_utc_offset(failed: CommandLine) -> None:
     now = time.strftime("%Y-%m-%dT%H:%M:%S+00:00", time.gmtime(time.time() + 60))
-    assert len(listed(failed, "--before", now)) == 3
-    assert listed(failed, "--since", now) == []
+    assert len(list_dead_letters(failed, "--before", now)) == 3
+    assert list_dead_letters(failed, "--since", now) == []
 
 
 TOPIC_APP = """
@@ -199,8 +199,8 @@ def test_topic_dead_letter_is_retried_only_by_its_trigger(jmsclient: CommandLine
     worker.wait_for("noted 7")
     worker.wait_for("failed: KeyError")
     worker.signal(signal.SIGTERM)
-    assert worker.end() == 0, worker.text()
-    (letter,) = listed(jmsclient)
+    assert worker.wait_for_exit() == 0, worker.text()
+    (letter,) = list_dead_letters(jmsclient)
     stays = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
     assert (stays.returncode, stays.stdout) == (1, "")
     assert "give --history" in stays.stderr
@@ -213,6 +213,6 @@ def test_topic_dead_letter_is_retried_only_by_its_trigger(jmsclient: CommandLine
     worker = jmsclient.start("run", "app:worker")
     worker.wait_for("drew 7")
     worker.signal(signal.SIGTERM)
-    assert worker.end() == 0
+    assert worker.wait_for_exit() == 0
     assert "noted" not in worker.text()
-    assert listed(jmsclient) == []
+    assert list_dead_letters(jmsclient) == []

@@ -14,7 +14,7 @@ COMMAND = [sys.executable, "-m", "jmsclient", "demo"]
 DEMO = ["--seed", "7", "--keep"]
 
 
-def balanced(done: subprocess.CompletedProcess[str]) -> None:
+def assert_balanced(done: subprocess.CompletedProcess[str]) -> None:
     """Assert that the demo's summary reports every departure as either announced once or parked."""
     assert done.returncode == 0, done.stdout + done.stderr
     numbers = dict(re.findall(r"│ (.+?) +│ +(\d+) │", done.stdout))
@@ -37,7 +37,7 @@ def test_every_departure_is_announced_exactly_once(history: str, request: pytest
     command = [*COMMAND, *DEMO, str(tmp_path / "demo")]
     if history == "redis":
         command += ["--history", str(request.getfixturevalue("redis_url"))]
-    balanced(subprocess.run(command, capture_output=True, text=True, timeout=200, check=False))
+    assert_balanced(subprocess.run(command, capture_output=True, text=True, timeout=200, check=False))
     assert (tmp_path / "demo" / "shop.db").is_file(), "without --broker the messages are in the embedded one"
 
 
@@ -48,7 +48,7 @@ def test_every_departure_is_announced_exactly_once(history: str, request: pytest
 def test_every_departure_is_announced_exactly_once_on_artemis(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
     command = [*COMMAND, *DEMO, str(tmp_path / "demo"), "--broker", artemis_url, "--history", redis_url]
     done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
-    balanced(done)
+    assert_balanced(done)
     assert not (tmp_path / "demo" / "shop.db").exists(), "the messages are on the broker only"
     password = urlsplit(artemis_url).password or "a password that it has not"
     assert password not in done.stdout + done.stderr + (tmp_path / "demo" / "worker.log").read_text(encoding="utf-8")

@@ -12,7 +12,7 @@ import pytest
 from tests.support.cli import STORE, json_lines
 
 if TYPE_CHECKING:
-    from tests.support.cli import CommandLine, Running
+    from tests.support.cli import CommandLine, RunningCommand
 
 
 WORKER = """
@@ -29,18 +29,18 @@ def book(order: str) -> None:
 
 @pytest.fixture
 def held(jmsclient: CommandLine) -> CommandLine:
-    jmsclient.hold()
+    jmsclient.start_store_owner()
     return jmsclient
 
 
 @pytest.fixture(params=["held", "free"])
 def store(request: pytest.FixtureRequest, jmsclient: CommandLine) -> CommandLine:
     if request.param == "held":
-        jmsclient.hold()
+        jmsclient.start_store_owner()
     return jmsclient
 
 
-def ask(jmsclient: CommandLine, *arguments: str) -> str:
+def run_destinations(jmsclient: CommandLine, *arguments: str) -> str:
     done = jmsclient("destinations", *arguments, "--url", STORE)
     assert done.returncode == 0, done.stderr
     return done.stdout
@@ -52,8 +52,8 @@ def send(jmsclient: CommandLine, body: str = "tea", count: int = 1, queue: str =
     return done.stdout.split()
 
 
-def numbers(jmsclient: CommandLine, queue: str = "orders") -> dict[str, Any]:
-    (found,) = json_lines(ask(jmsclient, "stats", queue, "--format", "json"))
+def stats(jmsclient: CommandLine, queue: str = "orders") -> dict[str, Any]:
+    (found,) = json_lines(run_destinations(jmsclient, "stats", queue, "--format", "json"))
     assert found["destination"] == f"queue:///{queue}"
     return found  # type: ignore[no-any-return]
 
@@ -64,17 +64,17 @@ def numbers(jmsclient: CommandLine, queue: str = "orders") -> dict[str, Any]:
 def test_list_prints_sorted_destinations(store: CommandLine) -> None:
     send(store)
     send(store, queue="a b")
-    lines = ask(store, "list").splitlines()
+    lines = run_destinations(store, "list").splitlines()
     assert lines == sorted(lines)
     assert {"queue:///orders", "queue:///a%20b"} <= set(lines)
-    assert json_lines(ask(store, "list", "--format", "json")) == [{"destination": line} for line in lines]
+    assert json_lines(run_destinations(store, "list", "--format", "json")) == [{"destination": line} for line in lines]
 
 
 def test_stats_count_current_and_pending_messages(store: CommandLine) -> None:
     """A delayed message counts as pending, not as current (IF-15)."""
     send(store, "tea!", 3)
     send(store, "later", 1, "orders", "--delivery-delay", "3600")
-    found = numbers(store)
+    found = stats(store)
     assert (found["messages_current"], found["messages_pending"], found["messages_received"]) == (3, 1, 4)
     assert (found["bytes_current"], found["bytes_pending"]) == (12, 5)
     assert found["messages_high"] >= 3
@@ -85,14 +85,14 @@ def test_stats_count_current_and_pending_messages(store: CommandLine) -> None:
 
 def test_stats_of_all_destinations_are_printed_as_a_table(store: CommandLine) -> None:
     send(store, "tea!", 3)
-    head, *rows = ask(store, "stats").splitlines()
+    head, *rows = run_destinations(store, "stats").splitlines()
     assert head.split()[:5] == ["destination", "current", "pending", "high", "received"]
     (row,) = [row for row in rows if row.startswith("queue:///orders ")]
     assert row.split() == ["queue:///orders", "3", "0", "3", "3", "12", "0", "0", "-", "-"]
 
 
 def test_stats_count_the_consumer_of_another_process(held: CommandLine) -> None:
-    assert numbers(held, "work")["consumers_current"] == 1
+    assert stats(held, "work")["consumers_current"] == 1
 
 
 def test_stats_of_an_emptied_queue_are_zero(jmsclient: CommandLine) -> None:
@@ -101,7 +101,7 @@ def test_stats_of_an_emptied_queue_are_zero(jmsclient: CommandLine) -> None:
     done = jmsclient("destinations", "stats", "orders", "--format", "json", "--url", STORE)
     assert (done.returncode, [one["messages_current"] for one in json_lines(done.stdout)]) == (0, [0])
     assert "emptied, or never used" in done.stderr
-    assert "orders" not in ask(jmsclient, "list")
+    assert "orders" not in run_destinations(jmsclient, "list")
 
 
 def test_stats_of_an_unknown_destination_fail(held: CommandLine) -> None:
@@ -116,35 +116,35 @@ def test_stats_of_an_unknown_destination_fail(held: CommandLine) -> None:
 def test_paused_consumption_delivers_nothing_until_resumed(held: CommandLine) -> None:
     """The worker receives the waiting message only after the resume (IF-20)."""
     worker = held.started[0]
-    assert ask(held, "pause", "consumption", "work") == "consumption of queue:///work is paused\n"
-    assert ask(held, "pause", "consumption", "work") == "consumption of queue:///work is paused (unchanged)\n"
+    assert run_destinations(held, "pause", "consumption", "work") == "consumption of queue:///work is paused\n"
+    assert run_destinations(held, "pause", "consumption", "work") == "consumption of queue:///work is paused (unchanged)\n"
     send(held, "order 1", queue="work")
-    assert numbers(held, "work")["consumption_paused"]
-    assert numbers(held, "work")["messages_current"] == 1
+    assert stats(held, "work")["consumption_paused"]
+    assert stats(held, "work")["messages_current"] == 1
     assert "worked" not in worker.text()
     done = held("receive", "work", "--url", STORE)
     assert done.stderr == "jmsclient: no message came from queue:///work within 0 s; its consumption is paused\n"
-    assert ask(held, "resume", "consumption", "work") == "consumption of queue:///work is not paused\n"
+    assert run_destinations(held, "resume", "consumption", "work") == "consumption of queue:///work is not paused\n"
     worker.wait_for("worked order 1\n")
-    assert ask(held, "resume", "consumption", "work") == "consumption of queue:///work is not paused (unchanged)\n"
+    assert run_destinations(held, "resume", "consumption", "work") == "consumption of queue:///work is not paused (unchanged)\n"
 
 
 @pytest.mark.parametrize("kind", ["production", "insertion"])
 def test_paused_destination_refuses_sends(held: CommandLine, kind: str) -> None:
     send(held)
-    ask(held, "pause", kind, "orders")
+    run_destinations(held, "pause", kind, "orders")
     done = held("send", "orders", "tea", "--url", STORE)
     assert (done.returncode, done.stdout) == (1, "")
     assert done.stderr.startswith("jmsclient: DestinationPausedError: ")
     send(held, queue="others")
-    ask(held, "resume", kind, "orders")
+    run_destinations(held, "resume", kind, "orders")
     send(held)
 
 
 def test_pause_all_applies_to_new_destinations(held: CommandLine) -> None:
-    assert ask(held, "pause", "production", "--all") == "production of every destination is paused\n"
+    assert run_destinations(held, "pause", "production", "--all") == "production of every destination is paused\n"
     assert held("send", "new", "tea", "--url", STORE).returncode == 1
-    ask(held, "resume", "production", "--all")
+    run_destinations(held, "resume", "production", "--all")
     send(held, queue="new")
 
 
@@ -172,11 +172,11 @@ def test_move_by_selector_or_id_keeps_message_ids(held: CommandLine) -> None:
     first = send(held, "tea", 2, "orders", "--property", "n:int=1")
     second = send(held, "milk", 2, "orders", "--property", "n:int=2")
     send(held, queue="rest")
-    ask(held, "pause", "consumption", "orders")
-    assert ask(held, "move", "orders", "rest", "--selector", "n = 1").splitlines() == [f"moved {one}" for one in first]
-    moved = ask(held, "move", "orders", "rest", "--id", second[1], "--format", "json")
+    run_destinations(held, "pause", "consumption", "orders")
+    assert run_destinations(held, "move", "orders", "rest", "--selector", "n = 1").splitlines() == [f"moved {one}" for one in first]
+    moved = run_destinations(held, "move", "orders", "rest", "--id", second[1], "--format", "json")
     assert json.loads(moved) == {"moved": [second[1]], "moved_unnamed": 0, "not_moved": []}
-    ask(held, "resume", "consumption", "orders")
+    run_destinations(held, "resume", "consumption", "orders")
     left = held("receive", "orders", "--all", "--format", "json", "--url", STORE).stdout.splitlines()
     assert [json.loads(line)["message_id"] for line in left] == [second[0]]
     there = held("browse", "rest", "--format", "json", "--url", STORE).stdout.splitlines()
@@ -186,7 +186,7 @@ def test_move_by_selector_or_id_keeps_message_ids(held: CommandLine) -> None:
 def test_move_reports_skipped_messages_with_the_reason(held: CommandLine) -> None:
     (known,) = send(held)
     send(held, queue="rest")
-    ask(held, "pause", "consumption", "orders")
+    run_destinations(held, "pause", "consumption", "orders")
     done = held("destinations", "move", "orders", "rest", "--id", known, "--id", "ID:unknown", "--url", STORE)
     assert done.returncode == 1
     assert done.stdout.splitlines() == [f"moved {known}", "not moved ID:unknown: not there"]
@@ -199,15 +199,15 @@ def test_move_without_pause_fails_with_instructions(held: CommandLine) -> None:
     done = held("destinations", "move", "orders", "rest", "--url", STORE)
     assert (done.returncode, done.stdout) == (1, "")
     assert "jmsclient destinations pause consumption queue:///orders" in done.stderr
-    assert numbers(held)["messages_current"] == 1
+    assert stats(held)["messages_current"] == 1
 
 
 def test_move_in_an_unused_store_needs_no_pause(jmsclient: CommandLine) -> None:
     ids = send(jmsclient, "tea", 3)
     send(jmsclient, queue="rest")
-    assert ask(jmsclient, "move", "orders", "rest").splitlines() == [f"moved {one}" for one in ids]
-    assert numbers(jmsclient, "rest")["messages_current"] == 4
-    assert not numbers(jmsclient, "rest")["consumption_paused"], "the pause ended with the command"
+    assert run_destinations(jmsclient, "move", "orders", "rest").splitlines() == [f"moved {one}" for one in ids]
+    assert stats(jmsclient, "rest")["messages_current"] == 4
+    assert not stats(jmsclient, "rest")["consumption_paused"], "the pause ended with the command"
 
 
 # -- a worker ------------------------------------------------------------------------------------------------------------
@@ -219,39 +219,39 @@ def test_running_workers_can_be_inspected_paused_and_resumed(jmsclient: CommandL
     send_when_ready(jmsclient)
     attached = jmsclient.start("run", "app:worker", "--log-level", "warning", "--url", f"{STORE}&attach=yes")
     wait_for_either(worker, attached, "booked first")
-    wait_until_two_consume(jmsclient)
-    ask(jmsclient, "pause", "consumption", "orders")
+    wait_for_two_consumers(jmsclient)
+    run_destinations(jmsclient, "pause", "consumption", "orders")
     ids = send(jmsclient, "second", 2)
     assert jmsclient("browse", "orders", "--url", STORE).stdout == "second\nsecond\n"
-    assert (numbers(jmsclient)["messages_current"], numbers(jmsclient)["messages_pending"]) == (2, 0)
+    assert (stats(jmsclient)["messages_current"], stats(jmsclient)["messages_pending"]) == (2, 0)
     assert "second" not in worker.text() + attached.text()
     send(jmsclient, queue="parked")
-    assert ask(jmsclient, "move", "orders", "parked", "--id", ids[0]) == f"moved {ids[0]}\n"
-    ask(jmsclient, "resume", "consumption", "orders")
+    assert run_destinations(jmsclient, "move", "orders", "parked", "--id", ids[0]) == f"moved {ids[0]}\n"
+    run_destinations(jmsclient, "resume", "consumption", "orders")
     wait_for_either(worker, attached, "booked second")
     for running in (attached, worker):
         running.signal(signal.SIGTERM)
-        assert running.end() == 0, running.text()
+        assert running.wait_for_exit() == 0, running.text()
         assert "Traceback" not in running.text()
     assert (worker.text() + attached.text()).count("booked") == 2
 
 
 def send_when_ready(jmsclient: CommandLine) -> None:
     """Send the first message as soon as the worker has created its store."""
-    end = time.monotonic() + 60
+    deadline = time.monotonic() + 60
     while not (jmsclient.folder / "shop.db.sock").exists():
-        assert time.monotonic() < end, [one.text() for one in jmsclient.started]
+        assert time.monotonic() < deadline, [one.text() for one in jmsclient.started]
         time.sleep(0.02)
     send(jmsclient, "first")
 
 
-def wait_until_two_consume(jmsclient: CommandLine) -> None:
+def wait_for_two_consumers(jmsclient: CommandLine) -> None:
     end = time.monotonic() + 60
-    while numbers(jmsclient)["consumers_current"] < 2:
+    while stats(jmsclient)["consumers_current"] < 2:
         assert time.monotonic() < end, [one.text() for one in jmsclient.started]
 
 
-def wait_for_either(one: Running, other: Running, text: str) -> None:
+def wait_for_either(one: RunningCommand, other: RunningCommand, text: str) -> None:
     end = time.monotonic() + 60
     while text not in one.text() + other.text():
         assert time.monotonic() < end, one.text() + other.text()

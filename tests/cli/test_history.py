@@ -89,18 +89,18 @@ def test_forgotten_message_runs_again_when_resent(tmp_path: Path, capsys: pytest
     assert (said["state"], said["decided_by"]) == ("completed", "ada")
 
 
-def _joined(store: DocumentHistory) -> None:
+def _complete_as_joined(store: DocumentHistory) -> None:
     store.claim("orders", "1", token="a")
     store.complete("orders", "1", token="a", outcome="joined")
 
 
-def _twice(store: DocumentHistory) -> None:
+def _complete_with_two_sources(store: DocumentHistory) -> None:
     for source in ("uuid", "JMSMessageID"):
         store.claim("orders", "1", token="a", source=source)
         store.complete("orders", "1", token="a", source=source)
 
 
-def _released(to: State) -> Callable[[DocumentHistory], None]:
+def _release_to(to: State) -> Callable[[DocumentHistory], None]:
     def make(store: DocumentHistory) -> None:
         store.claim("orders", "1", token="a")
         store.release("orders", "1", token="a", to=to)
@@ -116,10 +116,10 @@ def _released(to: State) -> Callable[[DocumentHistory], None]:
         (lambda store: store.claim("orders", "1"), "its handler is running"),
         (lambda store: store.claim("orders", "1", lease=0.0), "its worker died while handling it"),
         (lambda store: store.park("orders", "1", token="a", envelope=b"", reason="failed"), "jmsclient in-doubt decide ID --new"),
-        (_joined, "it belongs to a join set"),
-        (_released(State.RETRYING), "a retry is already scheduled"),
-        (_released(State.FAILED), "about to be dead-lettered"),
-        (_twice, "2 id sources"),
+        (_complete_as_joined, "it belongs to a join set"),
+        (_release_to(State.RETRYING), "a retry is already scheduled"),
+        (_release_to(State.FAILED), "about to be dead-lettered"),
+        (_complete_with_two_sources, "2 id sources"),
     ],
     ids=["unknown", "running", "abandoned", "parked", "joined", "retrying", "failed", "twice"],
 )

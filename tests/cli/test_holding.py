@@ -13,7 +13,7 @@ from tests.support.cli import STORE, json_lines
 if TYPE_CHECKING:
     from tests.support.cli import CommandLine
 
-HUNG = f"""
+HUNG_CONSUMER = f"""
 import time
 from jmsclient import AcknowledgeMode, connect
 
@@ -28,13 +28,13 @@ with connect("{STORE}&attach=yes") as connection:
 @pytest.fixture
 def hung(jmsclient: CommandLine) -> CommandLine:
     """Send two messages to a store that another process holds."""
-    jmsclient.hold()
+    jmsclient.start_store_owner()
     for text in ("tea", "milk"):
         assert jmsclient("send", "orders", text, "--url", STORE).returncode == 0
     return jmsclient
 
 
-def held(jmsclient: CommandLine) -> list[dict[str, object]]:
+def list_holders(jmsclient: CommandLine) -> list[dict[str, object]]:
     done = jmsclient("destinations", "stuck", "--format", "json", "--url", STORE)
     assert done.returncode == 0, done.stderr
     found: list[dict[str, object]] = json_lines(done.stdout)
@@ -44,9 +44,9 @@ def held(jmsclient: CommandLine) -> list[dict[str, object]]:
 def test_release_requeues_the_message_of_a_hung_consumer(hung: CommandLine) -> None:
     """Another consumer receives the message with a higher delivery count."""
     assert hung("destinations", "stuck", "--url", STORE).stderr == "no consumer holds a message\n"
-    running = hung.run_script("hung", HUNG)
+    running = hung.run_script("hung", HUNG_CONSUMER)
     running.wait_for("hangs on tea")
-    (holder,) = held(hung)
+    (holder,) = list_holders(hung)
     assert (holder["destination"], holder["messages"], holder["ends"]) == ("queue:///orders", 1, "nothing")
     table = hung("destinations", "stuck", "orders", "--url", STORE).stdout.splitlines()
     assert table[0].split() == ["owner", "destination", "holds", "since", "host", "process", "address", "client"]
@@ -56,7 +56,7 @@ def test_release_requeues_the_message_of_a_hung_consumer(hung: CommandLine) -> N
     refused = hung("destinations", "release", owner, "--url", STORE, stdin=b"n\n")
     assert refused.returncode == 130
     assert "holds 1 message of queue:///orders: all of them are requeued, counted as failed" in refused.stderr
-    assert len(held(hung)) == 1
+    assert len(list_holders(hung)) == 1
     done = hung("destinations", "release", owner, "--yes", "--url", STORE)
     assert (done.returncode, done.stdout) == (0, f"{owner} no longer holds 1 message\n")
     (line,) = hung("receive", "orders", "--format", "json", "--url", STORE).stdout.splitlines()

@@ -192,7 +192,7 @@ def book(body: str) -> None:
     running.wait_for("booked tea")
     running.wait_for("was marked", times=2)
     running.signal(signal.SIGTERM)
-    assert running.end() == 0
+    assert running.wait_for_exit() == 0
     assert running.text().count("booked") == 1
     assert jmsclient("in-doubt", "list", "--decided", *HISTORY).stdout == "no decided messages are waiting\n"
 

@@ -35,13 +35,13 @@ def test_logged_command_resolves_the_message(jmsclient, reason, key, bodies):
         sent = jmsclient("send", "orders", body, "--url", "embedded:?store=shop.db", "--property", f"uuid={key}")
         assert sent.returncode == 0, sent.stderr
     if reason == "abandoned":
-        assert jmsclient.start("run", "app:worker").end() == 1
+        assert jmsclient.start("run", "app:worker").wait_for_exit() == 1
     worker = jmsclient.start("run", "app:worker")
     worker.wait_for(f"is In Doubt ({reason})")
     command, old, new = re.search(r"`jmsclient (.*?)`, then replace `(.*?)` with `(.*?)`", worker.text()).groups()
     # The worker logs the line before it parks the message. Stopping the worker ensures that parking has finished.
     worker.signal(signal.SIGTERM)
-    assert worker.end() == 0
+    assert worker.wait_for_exit() == 0
     assert bodies[-1] in jmsclient(*shlex.split(command)).stdout
     assert jmsclient(*shlex.split(command.replace(old, new, 1))).returncode == 0
     jmsclient.start("run", "app:worker").wait_for(f"booked {bodies[-1]}")

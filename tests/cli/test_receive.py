@@ -36,7 +36,7 @@ def bodies(jmsclient: CommandLine, *arguments: str) -> list[str]:
 def store(request: pytest.FixtureRequest, jmsclient: CommandLine) -> CommandLine:
     """Return the command line. With the parameter "held", another process holds the store."""
     if request.param == "held":
-        jmsclient.hold()
+        jmsclient.start_store_owner()
     return jmsclient
 
 
@@ -108,7 +108,7 @@ def test_follow_stops_on_ctrl_c_without_losing_messages(store: CommandLine) -> N
         send(store, "milk")
         following.wait_for("milk\n")
     following.signal(signal.SIGINT)
-    assert following.end() == 130
+    assert following.wait_for_exit() == 130
     assert following.text().endswith("jmsclient: interrupted\n")
     assert bodies(store, "--all") == []
     send(store, "jam")
@@ -120,7 +120,7 @@ def test_follow_stops_on_sigterm(store: CommandLine) -> None:
     following = store.start("receive", "orders", "--follow", "--url", STORE)
     following.wait_for("tea\n")
     following.signal(signal.SIGTERM)
-    assert following.end() == 130
+    assert following.wait_for_exit() == 130
     assert bodies(store, "--all") == []
 
 
@@ -144,12 +144,12 @@ def test_closed_output_pipe_loses_no_messages(store: CommandLine) -> None:
 
 def test_killed_receiver_loses_no_messages(jmsclient: CommandLine) -> None:
     """The broker requeues the unacknowledged messages and counts the deliveries of printed messages (IF-10, IF-11)."""
-    jmsclient.hold()
+    jmsclient.start_store_owner()
     assert jmsclient("send", "orders", "tea", "--count", "300", "--url", STORE).returncode == 0
     following = jmsclient.start("receive", "orders", "--follow", "--format", "json", "--url", STORE)
     following.wait_for("\n", times=20)
     following.process.kill()
-    following.end()
+    following.wait_for_exit()
     seen = {json.loads(line)["message_id"] for line in following.text().splitlines() if line.endswith("}")}
     rest = [json.loads(line) for line in bodies(jmsclient, "--all", "--format", "json", "--timeout", "1")]
     ids = [message["message_id"] for message in rest]
@@ -163,7 +163,7 @@ def test_killed_receiver_loses_no_messages(jmsclient: CommandLine) -> None:
 
 
 def test_send_and_receive_do_not_disturb_the_worker(jmsclient: CommandLine) -> None:
-    worker = jmsclient.hold()
+    worker = jmsclient.start_store_owner()
     for number in range(5):
         send(jmsclient, f"order {number}", queue="work")
         send(jmsclient, f"tea {number}")
@@ -172,12 +172,12 @@ def test_send_and_receive_do_not_disturb_the_worker(jmsclient: CommandLine) -> N
     assert stat.S_IMODE(os.stat(jmsclient.folder / "shop.db.sock").st_mode) == 0o600
     assert worker.process.poll() is None
     worker.signal(signal.SIGINT)
-    worker.end()
+    worker.wait_for_exit()
     assert not (jmsclient.folder / "shop.db.sock").exists()
 
 
 def test_follow_reports_connection_loss_when_the_worker_stops(jmsclient: CommandLine) -> None:
-    worker = jmsclient.hold()
+    worker = jmsclient.start_store_owner()
     following = jmsclient.start("receive", "orders", "--follow", "--url", STORE)
     send(jmsclient, "tea")
     following.wait_for("tea")
@@ -185,16 +185,16 @@ def test_follow_reports_connection_loss_when_the_worker_stops(jmsclient: Command
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}&attach=yes") as connection:
         wait_until(lambda: not connection._core.transport.administration().messages("orders"))
     worker.signal(signal.SIGINT)
-    assert following.end() == 1
+    assert following.wait_for_exit() == 1
     assert "jmsclient: ConnectionLostError: the connection to the process that holds store" in following.text()
     assert bodies(jmsclient, "--all") == []
 
 
 def test_store_opens_despite_stale_socket_of_killed_worker(jmsclient: CommandLine) -> None:
-    worker = jmsclient.hold()
+    worker = jmsclient.start_store_owner()
     send(jmsclient, "tea")
     worker.process.kill()
-    worker.end()
+    worker.wait_for_exit()
     assert (jmsclient.folder / "shop.db.sock").exists()
     assert bodies(jmsclient) == ["tea"]
     assert not (jmsclient.folder / "shop.db.sock").exists()

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
 
 ROOT = Path(__file__).resolve().parents[2]
 STORE = "embedded:?store=shop.db"
-SLOW = """
+SLOW_APP = """
 import time
 from jmsclient import Worker
 
@@ -55,7 +55,7 @@ def test_readme_worker_books_each_order_once(jmsclient: CommandLine) -> None:
     running.wait_for("was processed before")
     running.wait_for("booking order", times=2)
     running.signal(signal.SIGTERM)
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
     said = running.text()
     assert sorted(re.findall(r"booking order (\d+)", said)) == ["17", "18"]
     assert "jmsclient: queue:///orders: " in said
@@ -68,12 +68,12 @@ def test_readme_worker_has_at_most_twelve_lines() -> None:
 
 def test_first_signal_finishes_the_handler_and_releases_buffered_messages(jmsclient: CommandLine) -> None:
     """Buffered messages are redelivered with an unchanged delivery count (RA-14)."""
-    jmsclient.write("app.py", SLOW.format(seconds=0.5, concurrency=1))
+    jmsclient.write("app.py", SLOW_APP.format(seconds=0.5, concurrency=1))
     send(jmsclient, "tea", "--count", "5")
     running = jmsclient.start("run", "app:worker")
     running.wait_for("begun tea")
     running.signal(signal.SIGINT)
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
     said = running.text()
     assert said.count("begun") == said.count("ended")
     finished, released = (int(number) for number in re.findall(r"(\d+) (?:finished|given back)", said.splitlines()[-1]))
@@ -82,18 +82,18 @@ def test_first_signal_finishes_the_handler_and_releases_buffered_messages(jmscli
     again = jmsclient.start("run", "app:worker")
     again.wait_for("ended tea", times=released)
     again.signal(signal.SIGTERM)
-    assert again.end() == 0, again.text()
+    assert again.wait_for_exit() == 0, again.text()
     assert again.text().count("begun") == released
 
 
 def test_second_signal_aborts_the_drain_with_exit_code_130(jmsclient: CommandLine) -> None:
-    jmsclient.write("app.py", SLOW.format(seconds=60, concurrency=1))
+    jmsclient.write("app.py", SLOW_APP.format(seconds=60, concurrency=1))
     send(jmsclient, "tea")
     running = jmsclient.start("run", "app:worker")
     running.wait_for("begun tea")
     running.signal(signal.SIGTERM)
     running.signal(signal.SIGINT)
-    assert running.end(15) == 130, running.text()
+    assert running.wait_for_exit(15) == 130, running.text()
     assert "ended tea" not in running.text()
     assert "1 unfinished" in running.text()
 
@@ -139,11 +139,11 @@ def book(body: str) -> None:
     running = jmsclient.start("run", "app:worker")
     running.wait_for("ended with")
     running.signal(signal.SIGTERM)
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
     assert f"ended with {-signal.SIGTERM}" in running.text()
 
 
-AHEAD = """
+READ_AHEAD_APP = """
 import time
 from jmsclient import Worker
 
@@ -158,7 +158,7 @@ def book(body: str) -> None:
 
 
 def test_signals_first_report_and_then_discard_read_ahead_messages(jmsclient: CommandLine) -> None:
-    jmsclient.write("app.py", AHEAD)
+    jmsclient.write("app.py", READ_AHEAD_APP)
     running = jmsclient.start("run", "app:worker")
     running.wait_for("runs queue:///orders")
     sent = jmsclient("send", "orders", "tea", "--count", "4", "--non-persistent", "--url", STORE)
@@ -168,51 +168,51 @@ def test_signals_first_report_and_then_discard_read_ahead_messages(jmsclient: Co
     running.signal(signal.SIGTERM)
     running.wait_for("first handles 3 read-ahead messages")
     running.signal(signal.SIGTERM)
-    assert running.end() == 130, running.text()
+    assert running.wait_for_exit() == 130, running.text()
     for message_id in sent.stdout.split():
         assert message_id in running.text()
 
 
 def test_concurrency_option_overrides_the_module(jmsclient: CommandLine) -> None:
-    jmsclient.write("app.py", SLOW.format(seconds=1.0, concurrency=1))
+    jmsclient.write("app.py", SLOW_APP.format(seconds=1.0, concurrency=1))
     send(jmsclient, "tea", "--count", "3")
     running = jmsclient.start("run", "app:worker", "--concurrency", "3")
     running.wait_for("ended tea")
     assert running.text().index("ended tea") > [match.start() for match in re.finditer("begun tea", running.text())][2]
     running.signal(signal.SIGTERM)
-    assert running.end() == 0
+    assert running.wait_for_exit() == 0
 
 
 def test_url_and_app_dir_options_are_applied(jmsclient: CommandLine) -> None:
     (jmsclient.folder / "code").mkdir()
-    (jmsclient.folder / "code" / "app.py").write_text(SLOW.format(seconds=0, concurrency=1), encoding="utf-8")
+    (jmsclient.folder / "code" / "app.py").write_text(SLOW_APP.format(seconds=0, concurrency=1), encoding="utf-8")
     done = jmsclient("send", "orders", "tea", "--url", "embedded:?store=other.db")
     assert done.returncode == 0, done.stderr
     running = jmsclient.start("run", "app:worker", "--app-dir", "code", "--url", "embedded:?store=other.db")
     running.wait_for("ended tea")
     running.signal(signal.SIGTERM)
-    assert running.end() == 0
+    assert running.wait_for_exit() == 0
     assert not (jmsclient.folder / "shop.db").exists()
 
 
 def test_message_id_cannot_forge_log_lines(jmsclient: CommandLine) -> None:
-    jmsclient.write("app.py", SLOW.format(seconds=0, concurrency=1))
+    jmsclient.write("app.py", SLOW_APP.format(seconds=0, concurrency=1))
     send(jmsclient, "tea", "--property", "uuid=17\n2026-01-01 ERROR forged: \x1b[31mred")
     send(jmsclient, "tea", "--property", "uuid=17\n2026-01-01 ERROR forged: \x1b[31mred")
     running = jmsclient.start("run", "app:worker")
     running.wait_for("was processed before")
     running.signal(signal.SIGTERM)
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
     assert "message 17\\n2026-01-01 ERROR forged: \\x1b[31mred was processed before" in running.text()
     assert not [line for line in running.text().splitlines() if line.startswith("2026-01-01")]
 
 
 def test_log_format_json_writes_structured_lines(jmsclient: CommandLine) -> None:
-    jmsclient.write("app.py", SLOW.format(seconds=0, concurrency=1))
+    jmsclient.write("app.py", SLOW_APP.format(seconds=0, concurrency=1))
     running = jmsclient.start("run", "app:worker", "--log-format", "json")
     running.wait_for('"started"')
     running.signal(signal.SIGTERM)
-    assert running.end() == 0
+    assert running.wait_for_exit() == 0
     lines = [json.loads(line) for line in running.text().splitlines()]
     assert "0 unfinished during shutdown" in lines[-1]["message"]
     started = next(line for line in lines if line.get("event") == "started")
@@ -222,7 +222,7 @@ def test_log_format_json_writes_structured_lines(jmsclient: CommandLine) -> None
     assert "queue:///orders" in started["message"]
 
 
-DRAINED = """
+DRAIN_APP = """
 import threading
 import time
 from jmsclient import Delivery, Worker
@@ -242,40 +242,40 @@ def book(body: str, delivery: Delivery) -> None:
 
 
 def test_sigterm_finishes_running_handlers_and_requeues_the_rest(jmsclient: CommandLine) -> None:
-    jmsclient.write("app.py", DRAINED.format(grace=60.0, hangs=False, quick=False))
+    jmsclient.write("app.py", DRAIN_APP.format(grace=60.0, hangs=False, quick=False))
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}") as connection:
         connection.create_session().create_producer("orders").send_many(map(str, range(20)))
     running = jmsclient.start("run", "app:worker")
     running.wait_for("begun", times=3)
     running.signal(signal.SIGTERM)
     signalled = time.monotonic()
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
     assert time.monotonic() - signalled < 20.0
     assert running.text().count("begun") == 3  # no handler starts after the signal
     written = (jmsclient.folder / "written.txt").read_text().split()
     assert len(written) == len(set(written)) == 3
     assert "3 finished, 7 given back" in running.text()  # only the prefetched messages had left the broker
-    jmsclient.write("app.py", DRAINED.format(grace=10.0, hangs=False, quick=True))
+    jmsclient.write("app.py", DRAIN_APP.format(grace=10.0, hangs=False, quick=True))
     second = jmsclient.start("run", "app:worker")
     second.wait_for("begun", times=17)
     second.wait_for("count=1 redelivered=False", times=17)
     second.signal(signal.SIGTERM)
-    assert second.end() == 0, second.text()
+    assert second.wait_for_exit() == 0, second.text()
     written = (jmsclient.folder / "written.txt").read_text().split()
     assert sorted(written, key=int) == [str(number) for number in range(20)]
 
 
 def test_hung_handlers_message_is_redelivered_after_the_grace_period(jmsclient: CommandLine) -> None:
-    jmsclient.write("app.py", DRAINED.format(grace=1.0, hangs=True, quick=True))
+    jmsclient.write("app.py", DRAIN_APP.format(grace=1.0, hangs=True, quick=True))
     send(jmsclient, "0")
     running = jmsclient.start("run", "app:worker")
     running.wait_for("begun 0 count=1")
     running.signal(signal.SIGTERM)
-    assert running.end(60) == 1, running.text()
+    assert running.wait_for_exit(60) == 1, running.text()
     assert "1 unfinished" in running.text()
     again = jmsclient("browse", "orders", "--url", STORE)
     assert again.returncode == 0, again.stderr
-    jmsclient.write("app.py", DRAINED.format(grace=1.0, hangs=False, quick=True).replace('history="sqlite:history.db", ', ""))
+    jmsclient.write("app.py", DRAIN_APP.format(grace=1.0, hangs=False, quick=True).replace('history="sqlite:history.db", ', ""))
     (jmsclient.folder / "app.py").write_text(
         (jmsclient.folder / "app.py")
         .read_text()
@@ -285,10 +285,10 @@ def test_hung_handlers_message_is_redelivered_after_the_grace_period(jmsclient: 
     second = jmsclient.start("run", "app:worker")
     second.wait_for("begun 0 count=2 redelivered=True")
     second.signal(signal.SIGTERM)
-    assert second.end() == 0, second.text()
+    assert second.wait_for_exit() == 0, second.text()
 
 
-ASYNC = """
+ASYNC_APP = """
 import asyncio
 from pathlib import Path
 
@@ -314,7 +314,7 @@ async def book(body: str, delivery: Delivery) -> None:
 
 
 def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: CommandLine) -> None:
-    jmsclient.write("app.py", ASYNC)
+    jmsclient.write("app.py", ASYNC_APP)
     for body in ("short", "long", "never begun"):
         send(jmsclient, body)
     running = jmsclient.start("run", "app:worker")
@@ -323,7 +323,7 @@ def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: 
     signalled = time.monotonic()
     time.sleep(0.5)  # let the worker process the signal
     jmsclient.write("it may end", "")
-    assert running.end(60) == 1, running.text()
+    assert running.wait_for_exit(60) == 1, running.text()
     assert 1.5 < time.monotonic() - signalled < 20.0
     text = running.text()
     for expected in ("booked short", "cleaned up short", "cancelled long", "cleaned up long"):
@@ -341,11 +341,11 @@ def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: 
     assert listed.stdout.count("abandoned") == 1
     second.signal(signal.SIGTERM)
     second.signal(signal.SIGTERM)
-    second.end(60)
+    second.wait_for_exit(60)
     assert "begun long" not in second.text()
 
 
-KILLED = """
+HANGING_APP = """
 import time
 from jmsclient import Worker
 
@@ -363,13 +363,13 @@ def book(body: str) -> None:
 @pytest.mark.rule("TR-69")
 def test_restart_after_a_kill_does_not_wait_for_the_lease(jmsclient: CommandLine) -> None:
     """With the default settings, waiting for the killed worker's lease would block the trigger."""
-    jmsclient.write("app.py", KILLED)
+    jmsclient.write("app.py", HANGING_APP)
     for body in ("long", "short"):
         send(jmsclient, body)
     running = jmsclient.start("run", "app:worker")
     running.wait_for("begun long")
     running.signal(signal.SIGKILL)
-    running.end()
+    running.wait_for_exit()
     killed = time.monotonic()
     again = jmsclient.start("run", "app:worker")
     again.wait_for("begun short")
@@ -377,7 +377,7 @@ def test_restart_after_a_kill_does_not_wait_for_the_lease(jmsclient: CommandLine
     assert "is In Doubt (abandoned)" in again.text()
     assert "begun long" not in again.text()
     again.signal(signal.SIGTERM)
-    assert again.end() == 0, again.text()
+    assert again.wait_for_exit() == 0, again.text()
 
 
 def test_import_error_names_the_line_in_the_application(jmsclient: CommandLine) -> None:

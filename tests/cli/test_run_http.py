@@ -14,7 +14,7 @@ import pytest
 from tests.support.amqp.peer import Peer
 from tests.support.brokers.proxy import Proxy
 from tests.support.cli import COMMAND, environment
-from tests.support.endpoints import TOKEN, TOKENS, address, get, until
+from tests.support.endpoints import TOKEN, TOKENS, address, get, wait_for_status
 
 if TYPE_CHECKING:
     from tests.support.cli import CommandLine
@@ -77,10 +77,10 @@ def test_health_and_metrics_endpoints_respond_during_a_long_handler(jmsclient: C
     assert "Address already in use; give another port" in second.stderr
 
     running.signal(signal.SIGTERM)
-    until(f"{url}/readyz", 503, "stopping")
+    wait_for_status(f"{url}/readyz", 503, "stopping")
     assert get(f"{url}/livez") == (200, "alive\n")
     jmsclient.write("go on", "")
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
     assert TOKEN not in running.text()
     assert "Traceback" not in running.text()
 
@@ -92,7 +92,7 @@ def test_web_packages_are_not_imported_without_http_option(jmsclient: CommandLin
     running = jmsclient.start("run", "app:worker")
     running.wait_for("begun without starlette")
     running.signal(signal.SIGTERM)
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
 
 
 @pytest.mark.rule("OP-2")
@@ -104,26 +104,26 @@ def test_readiness_follows_broker_and_history_outages(jmsclient: CommandLine) ->
         where = f"failover:({between.url})?max_reconnect_delay=0.05"
         running = jmsclient.start("run", "app:worker", "--http", "127.0.0.1:0", "--url", where, **TOKENS)
         url = address(running)
-        until(f"{url}/readyz", 503, "disconnected")
+        wait_for_status(f"{url}/readyz", 503, "disconnected")
         between.heal()
-        until(f"{url}/readyz", 200, "ready")
+        wait_for_status(f"{url}/readyz", 200, "ready")
 
         silent = jmsclient.write("silent", "")
-        until(f"{url}/readyz", 503, "history")
+        wait_for_status(f"{url}/readyz", 503, "history")
         assert get(f"{url}/livez") == (200, "alive\n")
         silent.unlink()
-        until(f"{url}/readyz", 200, "ready")
+        wait_for_status(f"{url}/readyz", 200, "ready")
 
         between.swallow("from the broker")
         between.cut()
-        until(f"{url}/readyz", 503, "disconnected")
+        wait_for_status(f"{url}/readyz", 503, "disconnected")
         assert get(f"{url}/livez") == (200, "alive\n")
         status, text = get(f"{url}/metrics", Authorization=f"Bearer {TOKEN}")
         assert (status, "jmsclient_connected 0.0" in text, "jmsclient_destination_messages_current{" in text) == (200, True, False)
         between.heal()
-        until(f"{url}/readyz", 200, "ready")
+        wait_for_status(f"{url}/readyz", 200, "ready")
         running.signal(signal.SIGTERM)
-        assert running.end() == 0, running.text()
+        assert running.wait_for_exit() == 0, running.text()
 
 
 @pytest.mark.rule("OP-3")

@@ -11,7 +11,7 @@ import pytest
 from tests.support.cli import json_lines
 
 if TYPE_CHECKING:
-    from tests.support.cli import CommandLine, Running
+    from tests.support.cli import CommandLine, RunningCommand
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
@@ -37,7 +37,7 @@ def url(request: pytest.FixtureRequest) -> str:
     return str(request.getfixturevalue(f"{request.param}_url"))
 
 
-class Shop:
+class OrderService:
     """Runs commands and workers against a private queue on one broker."""
 
     def __init__(self, command: CommandLine, url: str) -> None:
@@ -45,67 +45,67 @@ class Shop:
         self._url = url
         self.name = f"live.{secrets.token_hex(6)}"
 
-    def ask(self, *arguments: str) -> str:
+    def run(self, *arguments: str) -> str:
         done = self._command(*arguments, JMSCLIENT_URL=self._url)
         assert done.returncode == 0, done.stderr
         return done.stdout
 
-    def listed(self) -> list[dict[str, str]]:
-        everybodys = json_lines(self.ask("dead-letters", "list", "--format", "json"))  # includes the dead letters of other tests
-        return [one for one in everybodys if one["from"] == f"queue:///{self.name}"]
+    def dead_letters(self) -> list[dict[str, str]]:
+        all_letters = json_lines(self.run("dead-letters", "list", "--format", "json"))  # includes the dead letters of other tests
+        return [one for one in all_letters if one["from"] == f"queue:///{self.name}"]
 
-    def work(self, *, bug: bool) -> Running:
+    def start_worker(self, *, bug: bool) -> RunningCommand:
         """Start a worker and wait until it consumes."""
         self._command.write("app.py", APP.format(url=self._url, name=self.name, bug=bug))
         worker = self._command.start("run", "app:worker")
         worker.wait_for("runs queue")
         return worker
 
-    def fail(self, number: int) -> Running:
+    def fail(self, number: int) -> RunningCommand:
         """Start a worker with a failing handler, and wait until it has dead-lettered `number` orders."""
-        worker = self.work(bug=True)
+        worker = self.start_worker(bug=True)
         for order in range(number):
-            self.ask("send", self.name, f"order {order}")
+            self.run("send", self.name, f"order {order}")
         worker.wait_for("is dead-lettered", number)
         return worker
 
 
 @pytest.fixture
-def shop(jmsclient: CommandLine, url: str) -> Shop:
-    return Shop(jmsclient, url)
+def shop(jmsclient: CommandLine, url: str) -> OrderService:
+    return OrderService(jmsclient, url)
 
 
-def test_retried_dead_letters_run_once_after_the_fix(shop: Shop) -> None:
-    ask, listed = shop.ask, shop.listed
+def test_retried_dead_letters_run_once_after_the_fix(shop: OrderService) -> None:
+    run, dead_letters = shop.run, shop.dead_letters
     worker = shop.fail(4)
     worker.signal(signal.SIGTERM)
-    assert worker.end() == 0, worker.text()
-    letters = listed()
+    assert worker.wait_for_exit() == 0, worker.text()
+    letters = dead_letters()
     assert [one["error"] for one in letters] == ["KeyError"] * 4
-    assert "order 2" in ask("dead-letters", "show", letters[2]["id"])
-    assert ask("dead-letters", "drop", letters[3]["id"], "--yes") == f"{letters[3]['id']} was deleted\n"
+    assert "order 2" in run("dead-letters", "show", letters[2]["id"])
+    assert run("dead-letters", "drop", letters[3]["id"], "--yes") == f"{letters[3]['id']} was deleted\n"
 
-    worker = shop.work(bug=False)
-    ask("dead-letters", "retry", *(one["id"] for one in letters[:3]))
+    worker = shop.start_worker(bug=False)
+    run("dead-letters", "retry", *(one["id"] for one in letters[:3]))
     for number in range(3):
         worker.wait_for(f"booked order {number}")
     worker.signal(signal.SIGTERM)
-    assert worker.end() == 0, worker.text()
+    assert worker.wait_for_exit() == 0, worker.text()
     assert worker.text().count("booked") == 3
-    assert listed() == []
+    assert dead_letters() == []
 
 
 @pytest.mark.parametrize("url", ["embedded", "artemis", "rabbitmq4"], indirect=True)
-def test_dead_letters_of_a_killed_worker_run_once(shop: Shop) -> None:
+def test_dead_letters_of_a_killed_worker_run_once(shop: OrderService) -> None:
     """The broker may redeliver the originals, which are then dead-lettered again and therefore requeued twice."""
     shop.fail(3).signal(signal.SIGKILL)
-    before = shop.listed()
-    shop.ask("dead-letters", "retry", *(one["id"] for one in before))
-    worker = shop.work(bug=False)
+    before = shop.dead_letters()
+    shop.run("dead-letters", "retry", *(one["id"] for one in before))
+    worker = shop.start_worker(bug=False)
     for order in range(3):
         worker.wait_for(f"booked order {order}")
-    while letters := shop.listed():
-        shop.ask("dead-letters", "retry", *(one["id"] for one in letters))
+    while letters := shop.dead_letters():
+        shop.run("dead-letters", "retry", *(one["id"] for one in letters))
     worker.signal(signal.SIGTERM)
-    assert worker.end() == 0, worker.text()
+    assert worker.wait_for_exit() == 0, worker.text()
     assert worker.text().count("booked") == 3

@@ -47,24 +47,24 @@ def run_worker(folder: Path, *messages: tuple[str, str | None]) -> list[str]:
     return [str(one) for one in ids]
 
 
-def traced(jmsclient: CommandLine, id_: str, *sources: str) -> list[dict[str, Any]]:
+def trace(jmsclient: CommandLine, id_: str, *sources: str) -> list[dict[str, Any]]:
     done = jmsclient("trace", id_, *sources, "--format", "json")
     assert done.returncode == 0, done.stderr
     return [json.loads(line) for line in done.stdout.splitlines()]
 
 
-def told(steps: list[dict[str, Any]], by: str) -> list[str]:
+def events_from(steps: list[dict[str, Any]], by: str) -> list[str]:
     return [one["what"] for one in steps if one["told_by"] == by]
 
 
 def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLine) -> None:
     (id_, _) = run_worker(jmsclient.folder, ("bad", None), ("tea", None))
-    steps = traced(jmsclient, id_, *JOURNAL, *HISTORY, *URL)
-    assert told(steps, "journal") == [
+    steps = trace(jmsclient, id_, *JOURNAL, *HISTORY, *URL)
+    assert events_from(steps, "journal") == [
         "sent", "buffered", "claimed", "new", "handler_failed", "released", "dead_lettered", "completed", "acknowledged",
     ]  # fmt: skip
-    assert told(steps, "history") == ["last claimed", "is completed"]
-    assert told(steps, "broker") == ["is visible"]
+    assert events_from(steps, "history") == ["last claimed", "is completed"]
+    assert events_from(steps, "broker") == ["is visible"]
     assert [one["time"] for one in steps] == sorted(one["time"] for one in steps)
     assert (steps[0]["what"], steps[-1]["what"]) == ("sent", "is visible")
     assert (steps[-1]["where"], steps[-1]["reason"]) == ("queue:///DLQ", "handler_failed")
@@ -74,16 +74,16 @@ def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLin
     assert table[0].split() == ["time", "told", "by", "where", "what", "who", "details"]
     assert len(table) == 1 + len(steps)
     # Without a journal, the trigger's name comes from the dead letter's properties.
-    assert told(traced(jmsclient, id_, *HISTORY, *URL), "history") == ["last claimed", "is completed"]
+    assert events_from(trace(jmsclient, id_, *HISTORY, *URL), "history") == ["last claimed", "is completed"]
 
 
 def test_trace_by_message_id_finds_duplicates_with_same_uuid(jmsclient: CommandLine) -> None:
     first, second, _ = run_worker(jmsclient.folder, ("tea", "order-17"), ("tea", "order-17"), ("tea", "order-18"))
-    found = [traced(jmsclient, id_, *JOURNAL, *HISTORY) for id_ in ("order-17", first, second)]
+    found = [trace(jmsclient, id_, *JOURNAL, *HISTORY) for id_ in ("order-17", first, second)]
     for steps in found:
         assert {one["message_id"] for one in steps if one["what"] == "acknowledged"} == {first, second}
-        assert told(steps, "journal").count("duplicate") == 1
-        assert told(steps, "history") == ["last claimed", "is completed"]
+        assert events_from(steps, "journal").count("duplicate") == 1
+        assert events_from(steps, "history") == ["last claimed", "is completed"]
 
 
 @pytest.mark.rule("TR-34")
@@ -91,9 +91,9 @@ def test_parked_message_and_decision_are_traced_from_the_history(jmsclient: Comm
     content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="ID:1", destination=Q)
     with open_history(f"sqlite:{jmsclient.folder / 'history.db'}") as history:
         history.park("billing", "it's", source="uuid", token=new_token(), envelope=encode(content), reason="abandoned")
-    assert told(traced(jmsclient, "it's", *HISTORY), "history") == ["last claimed", "is in doubt"]
+    assert events_from(trace(jmsclient, "it's", *HISTORY), "history") == ["last claimed", "is in doubt"]
     assert jmsclient("in-doubt", "decide", "it's", "--new", "--by", "ada", *HISTORY).returncode == 0
-    steps = traced(jmsclient, "it's", *HISTORY, "--trigger", "billing")
+    steps = trace(jmsclient, "it's", *HISTORY, "--trigger", "billing")
     assert ("decided new", "ada") in [(one["what"], one["who"]) for one in steps]
 
 
@@ -141,5 +141,5 @@ def test_trace_finds_a_waiting_message_on_artemis(jmsclient: CommandLine, artemi
     with library.connect(artemis_url) as connection:
         id_ = connection.create_session().create_producer(queue).send("tea", properties={"uuid": queue})
     for name in (str(id_), queue):
-        steps = traced(jmsclient, name, "--url", artemis_url)
+        steps = trace(jmsclient, name, "--url", artemis_url)
         assert [(one["what"], one["where"]) for one in steps] == [("sent", None), ("is visible", f"queue:///{queue}")]

@@ -38,7 +38,7 @@ def test_triggers_can_be_suspended_disabled_and_restarted(jmsclient: CommandLine
     assert (shown["name"], shown["state"], shown["counters"]["new"]) == (NAME, "enabled", 2)
 
     running.signal(signal.SIGTERM)
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
     gone = jmsclient("triggers", "list", *at)
     assert gone.returncode == 2
     assert "no worker responds at 'worker.sock'" in gone.stderr

@@ -74,15 +74,15 @@ def defined_names(module):
                 yield name
 
 
-def is_ours(value):
+def is_library_object(value):
     return (getattr(value, "__module__", None) or "").startswith("jmsclient")
 
 
 def describe(key, value):
     yield key
-    if is_ours(value) and inspect.isclass(value):
+    if is_library_object(value) and inspect.isclass(value):
         yield from members(key, value)
-    elif is_ours(value) and inspect.isfunction(value):
+    elif is_library_object(value) and inspect.isfunction(value):
         yield from parameters(key, value)
 
 
@@ -92,9 +92,9 @@ def members(key, cls):
         return
     if issubclass(cls, BaseException):
         yield f"{key} | " + " ".join(base.__name__ for base in cls.__mro__[1:-2] if not base.__name__.startswith("_"))
-    if is_ours(cls.__init__) and cls.__name__ not in INTERNAL_CONSTRUCTORS:
+    if is_library_object(cls.__init__) and cls.__name__ not in INTERNAL_CONSTRUCTORS:
         yield from parameters(key, cls.__init__, skip=1)
-    for name in {name for base in filter(is_ours, cls.__mro__) for name in attribute_names(base)}:
+    for name in {name for base in filter(is_library_object, cls.__mro__) for name in attribute_names(base)}:
         if not name.startswith("_") or PROTOCOL_METHOD.fullmatch(name):
             member = inspect.getattr_static(cls, name, None)
             if isinstance(member, DeprecatedMember):
@@ -112,7 +112,7 @@ def forwarded_member(cls, forwarder):
         annotation = inspect.get_annotations(owner)[name]
         cls = eval(annotation, vars(sys.modules[owner.__module__])) if isinstance(annotation, str) else annotation
         cls = typing.get_origin(cls) or cls
-    known = {name for base in filter(is_ours, cls.__mro__) for name in attribute_names(base)}
+    known = {name for base in filter(is_library_object, cls.__mro__) for name in attribute_names(base)}
     assert forwarder.attribute in known, f"{forwarder.label} forwards to {cls.__name__}.{forwarder.attribute}, which does not exist"
     return inspect.getattr_static(cls, forwarder.attribute, None)
 

@@ -47,7 +47,7 @@ def names_in_the_code() -> tuple[dict[str, set[str]], set[str]]:
 
 
 METHODS = sorted(set(re.findall(r"\b[A-Z]\w+\.[a-z_]\w*\b", " ".join(QUOTED))))
-PLAIN = sorted(set(re.findall(r"`([A-Z][a-z]\w+|history_id|apply|classify|bind|never_close)`", ALL_PAGES)) - {"None"})
+TOP_LEVEL_NAMES = sorted(set(re.findall(r"`([A-Z][a-z]\w+|history_id|apply|classify|bind|never_close)`", ALL_PAGES)) - {"None"})
 
 
 def test_each_cited_method_exists() -> None:
@@ -58,9 +58,9 @@ def test_each_cited_method_exists() -> None:
 
 
 def test_each_cited_class_and_function_exists() -> None:
-    assert PLAIN
+    assert TOP_LEVEL_NAMES
     _, top = names_in_the_code()
-    assert [name for name in PLAIN if name not in top] == []
+    assert [name for name in TOP_LEVEL_NAMES if name not in top] == []
 
 
 def test_each_call_of_the_hot_path_is_explained() -> None:

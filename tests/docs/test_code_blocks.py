@@ -49,7 +49,7 @@ def test_python_blocks_run(document: Path, tmp_path: Path) -> None:
                 assert printed == next(one.text for one in found[index:] if one.language == "text")
 
 
-def refusal(line: str) -> str | None:
+def parser_error(line: str) -> str | None:
     """Return the parser's error for a shell line, or None. The parser raises exceptions of many types."""
     _, name, *arguments = shlex.split(line, comments=True)
     try:
@@ -64,13 +64,13 @@ def refusal(line: str) -> str | None:
 
 
 def test_documented_shell_commands_parse() -> None:
-    assert [(document, line, why) for document, line in SHELL_LINES if (why := refusal(line))] == []
+    assert [(document, line, why) for document, line in SHELL_LINES if (why := parser_error(line))] == []
 
 
 def test_parser_rejects_unknown_commands_and_options() -> None:
-    assert refusal("jmsclient send orders x") is None
+    assert parser_error("jmsclient send orders x") is None
     for wrong in ("jmsclient fly", "jmsclient send --fly x y", "jmsclient history fly"):
-        assert refusal(wrong), wrong
+        assert parser_error(wrong), wrong
 
 
 def test_python_blocks_and_shell_lines_are_found() -> None:

@@ -10,7 +10,7 @@ from tests.support.docs import ROOT
 
 PAGE = (ROOT / "docs" / "reference" / "events.md").read_text(encoding="utf-8")
 DOCUMENTED = {name for row in re.findall(r"^\| (`[^|]+) \|", PAGE, re.MULTILINE) for name in re.findall(r"`([a-z_]+)`", row)}
-ROOMS = ("jmsclient", "backends")
+SOURCE_FOLDERS = ("jmsclient", "backends")
 CALLS = {"emit": 1, "emit_messages": 1, "tell": 0, "_tell": 0, "add_event": 0, "add_messages_event": 1, "_emit_warning": 0}
 METHODS = {"emit": 0, "_emit": 0, "_report": 0}
 """Methods that emit an event, with the position of the event's name among their arguments."""
@@ -20,7 +20,7 @@ METHODS = {"emit": 0, "_emit": 0, "_report": 0}
 def emitted() -> dict[str, str]:
     """Map each event name to the source location that emits it. Only string literals and module constants are recognised."""
     found: dict[str, str] = {}
-    for path in [path for room in ROOMS for path in sorted((ROOT / room).rglob("*.py"))]:
+    for path in [path for folder in SOURCE_FOLDERS for path in sorted((ROOT / folder).rglob("*.py"))]:
         tree = ast.parse(path.read_text(encoding="utf-8"))
         constants = {
             target.id: node.value.value

@@ -8,15 +8,15 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[2]
-GIVEN = re.compile(
-    r"""(?:InDoubt|AskResolver)\("(\w+)"                # decided so, or asked because of it and parked for want of an answer
-      | \b_?in_doubt\(item,\s"(\w+)"                     # as its way says
+REASON_PATTERN = re.compile(
+    r"""(?:InDoubt|AskResolver)\("(\w+)"                # a verdict, or a resolver call that may end in parking
+      | \b_?in_doubt\(item,\s"(\w+)"                     # set by a policy
       | \bpark\(item,\s"(\w+)"
       | failed\("(resolver_\w+)"
     """,
     re.VERBOSE,
 )
-ASKED_ONLY = {"count_unknown"}
+RESOLVER_ONLY = {"count_unknown"}
 """Reasons for calling a resolver that never park a message. Without a resolver, such a message is New."""
 COUNTED_ONLY = {"parked"}
 """The reason for a further copy of a message that is already parked."""
@@ -26,9 +26,9 @@ COUNTED_ONLY = {"parked"}
 def test_every_in_doubt_reason_is_documented() -> None:
     given: set[str] = set()
     for file in (ROOT / "jmsclient" / "trigger").rglob("*.py"):
-        for found in GIVEN.findall(file.read_text(encoding="utf-8")):
+        for found in REASON_PATTERN.findall(file.read_text(encoding="utf-8")):
             given.update(name for name in found if name)
-    given -= ASKED_ONLY | COUNTED_ONLY
+    given -= RESOLVER_ONLY | COUNTED_ONLY
     assert {"abandoned", "failed", "join_taken", "history_unavailable", "resolver_timed_out"} <= given
     text = (ROOT / "docs" / "howto" / "in-doubt.md").read_text(encoding="utf-8")
     table = text.split("| reason | means |")[1].split("\n## ")[0]

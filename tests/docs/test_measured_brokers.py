@@ -23,26 +23,26 @@ OFFERS = {
 """The capabilities that each broker offers in its open frame and that affect the table."""
 
 
-def module() -> ModuleType:
+def load_generator() -> ModuleType:
     spec = importlib.util.spec_from_file_location("measured_brokers", ROOT / "docs" / "measured_brokers.py")
     assert spec is not None
     assert spec.loader is not None
-    made = importlib.util.module_from_spec(spec)
-    spec.loader.exec_module(made)
-    return made
+    generator = importlib.util.module_from_spec(spec)
+    spec.loader.exec_module(generator)
+    return generator
 
 
-MADE = module()
+GENERATOR = load_generator()
 
 
 def test_page_matches_the_measurement_files() -> None:
-    assert MADE.PAGE.read_text(encoding="utf-8") == MADE.page(), "run: python docs/measured_brokers.py"
+    assert GENERATOR.PAGE.read_text(encoding="utf-8") == GENERATOR.page(), "run: python docs/measured_brokers.py"
 
 
-@pytest.mark.parametrize("name", MADE.BROKERS.values())
+@pytest.mark.parametrize("name", GENERATOR.BROKERS.values())
 def test_assumed_capabilities_match_the_measurements(name: str) -> None:
     """The library may assume less than was measured, because a few attempts cannot prove that something never happens."""
-    document: dict[str, Any] = MADE.found(name)
+    document: dict[str, Any] = GENERATOR.found(name)
     offered = frozenset(OFFERS[name])
     product = select_profile(Peer(**document["broker"]), None, offered)
     capabilities = effective_capabilities(product, offered)

@@ -21,7 +21,7 @@ SHARED = {
     "Session": "a session of Jakarta Messaging, as applications have it; a session of AMQP, as the protocol's engine has it",
 }
 """Class names that may be used twice, each with the reason."""
-POINTS_BACK = re.compile(r"(It|Its|They|Them|Their|Those|These|That|Of them|As that|The same)\b")
+LEADING_PRONOUN = re.compile(r"(It|Its|They|Them|Their|Those|These|That|Of them|As that|The same)\b")
 
 
 def test_class_names_are_unique() -> None:
@@ -49,6 +49,9 @@ def docstrings(tree: ast.Module) -> Iterator[tuple[int, str]]:
 def test_docstrings_do_not_begin_with_a_pronoun() -> None:
     """If this test fails, replace the pronoun with its noun, such as the message, the thread or the receiver."""
     found = [
-        f"{path}:{line}: {text:.60}" for path, tree in TREES.items() for line, text in docstrings(tree) if POINTS_BACK.match(text)
+        f"{path}:{line}: {text:.60}"
+        for path, tree in TREES.items()
+        for line, text in docstrings(tree)
+        if LEADING_PRONOUN.match(text)
     ]
     assert found == []

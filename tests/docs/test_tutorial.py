@@ -41,12 +41,12 @@ class Reader:
                 done = self._commands(*arguments, **self._variables)
                 assert done.returncode == 0, f"{line}\n{done.stderr}"
 
-    def see(self, lines: list[str]) -> None:
+    def expect_output(self, lines: list[str]) -> None:
         worker = self._commands.started[-1]
         for line in lines:
             worker.wait_for(line)
         worker.signal(signal.SIGINT)
-        assert worker.end() == 0, worker.text()
+        assert worker.wait_for_exit() == 0, worker.text()
 
 
 @pytest.mark.parametrize(
@@ -61,5 +61,5 @@ def test_documented_commands_produce_the_documented_output(jmsclient: CommandLin
             for line in block.text.splitlines():
                 reader.type(line)
         elif block.language == "text":
-            reader.see(block.text.splitlines())
+            reader.expect_output(block.text.splitlines())
     assert f"= {tests} passed" in run_pytest(jmsclient.folder)

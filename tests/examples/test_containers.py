@@ -20,7 +20,7 @@ from tests.support.cli import (
     jmsclient,  # noqa: F401
 )
 from tests.support.docs import ROOT
-from tests.support.endpoints import TOKEN, get, until
+from tests.support.endpoints import TOKEN, get, wait_for_status
 from tests.support.waiting import wait_until
 
 FOLDER = ROOT / "examples" / "containers"
@@ -33,15 +33,15 @@ def instructions(name: str) -> list[str]:
     return re.findall(rf"^{name} (.*)", dockerfile.replace("\\\n", ""), re.MULTILINE)
 
 
-def settings_of_the_container() -> dict[str, str]:
-    of_the_image = dict(pair.split("=") for line in instructions("ENV") for pair in shlex.split(line))
-    return {name: value for name, value in (of_the_image | SERVICE["environment"]).items() if name.startswith("JMSCLIENT_")}
+def container_settings() -> dict[str, str]:
+    image_settings = dict(pair.split("=") for line in instructions("ENV") for pair in shlex.split(line))
+    return {name: value for name, value in (image_settings | SERVICE["environment"]).items() if name.startswith("JMSCLIENT_")}
 
 
 def test_container_files_are_consistent_and_allow_graceful_stop() -> None:
     copied = [source for line in instructions("COPY") if "--from" not in line for source in line.split()[:-1]]
     assert [source for source in copied if not (CONTEXT / source).exists()] == []
-    settings = settings_of_the_container()
+    settings = container_settings()
     assert settings.keys() <= set(VARIABLES.values())
     assert float(SERVICE["stop_grace_period"].removesuffix("s")) > float(settings["JMSCLIENT_GRACE"])
 
@@ -55,7 +55,7 @@ def test_container_command_deduplicates_messages_across_both_processes(
     redis_url: str,
 ) -> None:
     broker = parse_url(artemis_url)
-    text = json.dumps(settings_of_the_container())
+    text = json.dumps(container_settings())
     for inside, here in {
         "shop@artemis:5672": f"{broker.username}@{broker.address.strip('/')}",
         "redis://redis:6379/0": redis_url,
@@ -73,7 +73,7 @@ def test_container_command_deduplicates_messages_across_both_processes(
     running = jmsclient.start(*json.loads(instructions("CMD")[0])[1:], **settings)
     running.wait_for('"started"', 2)
     url = re.findall(r'"url": ?"(http://[^"]+)"', running.text())[0]
-    until(f"{url}/readyz", 200, "ready")
+    wait_for_status(f"{url}/readyz", 200, "ready")
     check = json.loads(instructions("HEALTHCHECK")[0].partition("CMD")[2].replace("http://127.0.0.1:8161", url))
     subprocess.run([sys.executable, *check[1:]], check=True, timeout=60)
 
@@ -84,5 +84,5 @@ def test_container_command_deduplicates_messages_across_both_processes(
     for command in ("config", "triggers list", "in-doubt list"):
         assert jmsclient(*command.split(), **settings).returncode == 0
     running.signal(signal.SIGTERM)
-    assert running.end() == 0
+    assert running.wait_for_exit() == 0
     assert running.text().count("shipped order 7") == 1

@@ -1,4 +1,4 @@
-/* What is wrong with the page as it is now: markup of a stranger's, sideways scrolling, text below the contrast of WCAG AA. */
+/* Lists the page's defects: injected markup, horizontal scrolling, and text with less contrast than WCAG AA requires. */
 async () => {
 	await new Promise(requestAnimationFrame);
 	const faults = [];

@@ -78,7 +78,7 @@ def test_invalid_requests_are_refused_and_responses_have_csp_header(shop: Shop) 
 def test_hidden_bodies_are_neither_returned_nor_searchable(open_shop: Callable[..., Shop], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("JMSCLIENT_CONSOLE_BODIES", "hide")
     shop = open_shop()
-    shop.doubt("order-1", card="s3cret")
+    shop.make_in_doubt("order-1", card="s3cret")
     shop.send("order-2", fails="key", card="s3cret")
     reasons = shop.reasons(1)
     rows = shop.get("find", q="order")["items"]

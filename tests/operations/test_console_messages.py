@@ -18,8 +18,8 @@ def events(message: Any) -> list[str]:
 
 @pytest.mark.rule("OP-11")
 def test_decision_is_applied_and_recorded_under_the_token_name(shop: Shop) -> None:
-    shop.doubt("order-1", "order-2")
-    assert shop.problem("2 messages are In Doubt")["go"] == ["in-doubt"]
+    shop.make_in_doubt("order-1", "order-2")
+    assert shop.wait_for_problem("2 messages are In Doubt")["go"] == ["in-doubt"]
     first, second = sorted(one["key"] for one in shop.get("in-doubt")["items"])
     assert shop.get("message", key=first)["content"]["body"] == [["item", "tea"]]
     assert shop.get("find", q="item=TEA")["total"] == 2
@@ -28,21 +28,21 @@ def test_decision_is_applied_and_recorded_under_the_token_name(shop: Shop) -> No
     assert shop.act("duplicate", second)["whole"]
     shop.worker.triggers["book"].pipeline.poll_decided()
     for key in (first, second):
-        done = shop.once("message", lambda one: one["state"] == "completed", key=key)
+        done = shop.poll("message", lambda one: one["state"] == "completed", key=key)
     assert shop.booked == ["order-1"]
     assert "ada decided: mark as done." in [step["text"] for step in done["steps"]]
     assert shop.act("new", second)["text"].startswith("Nothing was done. 1 refused: it was already handled")
 
 
 def test_send_again_sends_the_stored_messages_without_running_the_handler(shop: Shop) -> None:
-    onward = shop.doubt_send("order-1")
-    shop.doubt("order-2")
+    onward = shop.park_unconfirmed_send("order-1")
+    shop.make_in_doubt("order-2")
     first, second = sorted(one["key"] for one in shop.get("in-doubt")["items"])
     assert len(shop.get("message", key=first)["outgoing"]) == 1
     assert "without outgoing messages" in shop.act("send", second)["text"]
     assert shop.act("send", first)["whole"]
     shop.worker.triggers["book"].pipeline.poll_decided()
-    shop.once("message", lambda one: one["state"] == "completed", key=first)
+    shop.poll("message", lambda one: one["state"] == "completed", key=first)
     wait_until(lambda: shop.booked == [onward])
 
 
@@ -56,15 +56,15 @@ def test_timeline_follows_dead_letter_from_send_to_retry(open_shop: Callable[...
     assert (group["error"], group["trigger"], group["destination"]) == ("KeyError", "book", "orders")
     assert group["traceback"].endswith(" book")
     (row,) = shop.get("find", q="order-1")["items"]
-    shop.mended = True
+    shop.bug_fixed = True
     assert shop.act("retry", row["key"])["whole"]
     story = ["sent", "buffered", "claimed", "new", "handler_failed", "dead_lettered", "put_back", "new", "completed"]
 
-    def whole_story(message: Any) -> bool:
+    def has_full_timeline(message: Any) -> bool:
         told = iter(events(message))
         return message["state"] == "completed" and all(one in told for one in (story if journal else ["put_back", "is completed"]))
 
-    done = shop.once("message", whole_story, key=row["key"])
+    done = shop.poll("message", has_full_timeline, key=row["key"])
     assert [step["text"] for step in done["steps"]].count("ada requeued it.") == 1
     assert bool(done["gaps"]) != journal
     assert not shop.act("retry", row["key"])["done"]
@@ -92,7 +92,7 @@ def test_topic_dead_letter_is_retried_only_by_its_trigger(open_shop: Callable[..
     (group,) = shop.reasons(1)
     wait_until(lambda: shop.worker.triggers["book"].counters["completed"])
     other = shop.session.create_consumer("topic://news")
-    shop.mended = True
+    shop.bug_fixed = True
     assert shop.act("retry", reason=group["reason"], until=group["last"])["whole"]
     shop.worker.triggers["book"].pipeline.poll_decided()
     wait_until(lambda: shop.booked == ["news-1"])
@@ -103,10 +103,10 @@ def test_topic_dead_letter_is_retried_only_by_its_trigger(open_shop: Callable[..
 def test_search_finds_a_waiting_message_on_the_broker(shop: Shop) -> None:
     shop.act("pause_consumption", "queue:///orders")
     shop.send("it's")
-    (row,) = shop.once("find", lambda found: found["total"], q="it's")["items"]
+    (row,) = shop.poll("find", lambda found: found["total"], q="it's")["items"]
     assert (row["state"], row["hint"], events(row)) == ("waiting", "item tea", ["sent", "is visible"])
     assert shop.get("find", q="nobody")["total"] == 0
-    paused = shop.problem("orders: consumption is paused")
+    paused = shop.wait_for_problem("orders: consumption is paused")
     shop.act(paused["act"]["act"], *paused["act"]["on"])
     wait_until(lambda: shop.booked)
     shop.connection.administration.pause_consumption()

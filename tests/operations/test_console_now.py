@@ -28,18 +28,18 @@ from tests.support.waiting import wait_until
 
 @pytest.mark.rule("OP-10")
 def test_console_shows_and_controls_all_workers_of_a_history(shop: Shop) -> None:
-    other = shop.another_worker(concurrency=3)
+    other = shop.start_worker(concurrency=3)
     shop.send("order-1")
-    now = shop.once("now", lambda now: len(now["workers"]) == 2 and now["triggers"][0]["median"] and not now["problems"])
+    now = shop.poll("now", lambda now: len(now["workers"]) == 2 and now["triggers"][0]["median"] and not now["problems"])
     assert (now["headline"], now["triggers"][0]["concurrency"]) == ("All is well", 4)
     assert shop.act("suspend", "book")["whole"]
     wait_until(lambda: {one.triggers["book"].state for one in (shop.worker, other)} == {"suspended"})
-    later = shop.another_worker()
-    assert shop.problem("book is suspended in 2 of 3 workers")["label"] == "Resume"
+    later = shop.start_worker()
+    assert shop.wait_for_problem("book is suspended in 2 of 3 workers")["label"] == "Resume"
     assert shop.act("resume_trigger", "book")["whole"]
     wait_until(lambda: other.triggers["book"].running)
     later.stop()
-    shop.once("now", lambda now: len(now["workers"]) == 2 and "book: resumed. (ada)" in [one["text"] for one in now["log"]])
+    shop.poll("now", lambda now: len(now["workers"]) == 2 and "book: resumed. (ada)" in [one["text"] for one in now["log"]])
     assert shop.act("suspend", "fly")["refused"] == [["fly", "no worker runs this trigger"]]
 
 
@@ -49,7 +49,7 @@ def test_unresponsive_worker_and_undelivered_action_are_reported(shop: Shop, mon
     status = status_of(current_run(shop.worker)) | {"run": "far", "owner": "far:7"}
     shop.history.notices.post(HEARTBEATS, "far", json.dumps({"status": status, "interval": 0.0, "answers": {}}), 600)
     shop.history.notices.post(HEARTBEATS, "rubbish", "[", 600)
-    assert shop.problem("Worker far:7 is not responding")["level"] == "wrong"
+    assert shop.wait_for_problem("Worker far:7 is not responding")["level"] == "wrong"
     assert shop.act("suspend", "book")["text"] == "book: suspended. Not applied everywhere: far:7: no response."
 
 
@@ -59,15 +59,15 @@ def test_freed_message_is_parked_and_later_messages_run(open_shop: Callable[...,
     shop = open_shop(lease=1.0)
     shop.send("hanging", hangs=True)
     shop.send("behind")
-    now = shop.once("now", lambda now: any("is still in charge() at shop.py:" in one["text"] for one in now["problems"]))
+    now = shop.poll("now", lambda now: any("is still in charge() at shop.py:" in one["text"] for one in now["problems"]))
     assert "book: processing is stuck" in [one["title"] for one in now["problems"]]
     assert shop.act("free", "book", tokens=[now["triggers"][0]["long_runs"][0]["token"]])["whole"]
-    shop.problem("1 message is In Doubt")
+    shop.wait_for_problem("1 message is In Doubt")
     wait_until(lambda: shop.booked == ["behind"])
     (parked,) = shop.get("in-doubt")["items"]
-    shop.once("message", lambda one: "no outcome was recorded" in str(one["steps"]), key=parked["key"])
-    shop.go_on.set()  # the handler finishes late, which resolves the In Doubt entry
-    shop.once("now", lambda now: not now["problems"])
+    shop.poll("message", lambda one: "no outcome was recorded" in str(one["steps"]), key=parked["key"])
+    shop.unblock.set()  # the handler finishes late, which resolves the In Doubt entry
+    shop.poll("now", lambda now: not now["problems"])
     assert shop.booked == ["behind", "hanging"]
 
 
@@ -77,10 +77,10 @@ def test_free_does_not_resume_trigger_suspended_by_retry_failure(open_shop: Call
     shop = open_shop(concurrency=2, retry=Retry(0, on=(KeyError,)), on_retry_failure="suspend")
     trigger = shop.worker.triggers["book"]
     shop.send("hanging", hangs=True)
-    (run,) = shop.once("now", lambda now: now["triggers"][0]["long_runs"])["triggers"][0]["long_runs"]
+    (run,) = shop.poll("now", lambda now: now["triggers"][0]["long_runs"])["triggers"][0]["long_runs"]
     shop.send("failing", fails="key")
     wait_until(lambda: trigger.reason == "retry_failure")
-    shop.mended = True
+    shop.bug_fixed = True
     assert shop.act("free", "book", tokens=[run["token"]])["whole"]
     wait_until(lambda: trigger.reason or shop.booked)
     assert (trigger.reason, shop.booked) == ("retry_failure", [])
@@ -105,41 +105,41 @@ def test_long_run_location_is_found_for_async_and_batch_handlers(shop: Shop, kin
 
     async def charge() -> None:
         asyncio.get_running_loop().call_soon(waits.set)
-        while not shop.go_on.is_set():
+        while not shop.unblock.is_set():
             await asyncio.sleep(0.1)
 
-    async def awaits(body: str) -> None:
+    async def handle_async(body: str) -> None:
         await charge()
 
-    def takes_many(bodies: list[str]) -> None:
+    def handle_batch(bodies: list[str]) -> None:
         waits.set()
         shop.charge()
 
     worker = Worker(shop.url)
-    worker.trigger("slow", batch=1 if kind == "async" else 2, concurrency=2)(awaits if kind == "async" else takes_many)
+    worker.trigger("slow", batch=1 if kind == "async" else 2, concurrency=2)(handle_async if kind == "async" else handle_batch)
     with worker:
         shop.session.create_producer("slow").send("x")
         wait_until(waits.is_set)
         wait_until(lambda: [run["where"][:8] for run in status_of(current_run(worker))["triggers"][0]["long_runs"]] == ["charge()"])
-        shop.go_on.set()
+        shop.unblock.set()
 
 
 @pytest.mark.rule("OP-9")
 def test_unresponsive_history_is_reported_and_other_data_stays_visible(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
-    def silent(*_: object) -> None:
+    def hang(*_: object) -> None:
         asked.append(1)
-        shop.go_on.wait()
+        shop.unblock.wait()
         raise HistoryUnavailableError("connection refused")
 
     monkeypatch.setattr("jmsclient.operations.console.polled_query.RESPONSE_TIMEOUT", 0.1)
-    monkeypatch.setattr(shop.worker.triggers["book"].declaration.history, "in_doubt", silent)
-    assert shop.problem("The history is not responding")["text"].startswith("No response for")
-    now = shop.once("now", lambda now: asked and now["destinations"]["items"] and now["triggers"])
+    monkeypatch.setattr(shop.worker.triggers["book"].declaration.history, "in_doubt", hang)
+    assert shop.wait_for_problem("The history is not responding")["text"].startswith("No response for")
+    now = shop.poll("now", lambda now: asked and now["destinations"]["items"] and now["triggers"])
     assert (now["counts"]["in_doubt"], asked) == (None, [1])
-    shop.go_on.set()
-    shop.once("now", lambda now: "connection refused" in now["history"]["error"])
+    shop.unblock.set()
+    shop.poll("now", lambda now: "connection refused" in now["history"]["error"])
 
 
 @pytest.mark.rule("OP-9")
@@ -171,7 +171,7 @@ def test_charts_are_updated_without_viewers(open_shop: Callable[..., Shop], monk
 
 @pytest.mark.rule("OP-9")
 def test_chart_shows_gaps_and_detects_a_growing_queue(shop: Shop) -> None:
-    now, chart = shop.once("now", lambda now: len(now["destinations"]["items"]) == 2 and not now["problems"]), Chart()
+    now, chart = shop.poll("now", lambda now: len(now["destinations"]["items"]) == 2 and not now["problems"]), Chart()
 
     def titles(point: int, waiting: int, received: int) -> list[str]:
         row.update(chart.add(DestinationStatistics(messages_current=waiting, messages_received=received), point * CHART_STEP))
@@ -190,9 +190,9 @@ def test_chart_shows_gaps_and_detects_a_growing_queue(shop: Shop) -> None:
 def test_top_prints_the_same_problems_as_the_page(
     shop: Shop, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    shop.doubt("order-1")
+    shop.make_in_doubt("order-1")
     shop.connection.administration.create_queue("[red]x")
-    problem = shop.problem("In Doubt")
+    problem = shop.wait_for_problem("In Doubt")
     monkeypatch.setenv("JMSCLIENT_HTTP_TOKENS", f"ada:{TOKEN}")
 
     def shown() -> bool:

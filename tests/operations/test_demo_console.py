@@ -15,18 +15,18 @@ import pytest
 from jmsclient import connect
 from jmsclient.cli.demo import departure_id, example_folder, read_departures
 from jmsclient.history import open_history
-from tests.support.browser import Visit, go, sees, updates
+from tests.support.browser import Visit, click_link, wait_for_text, wait_for_updates
 from tests.support.cli import (
     CommandLine,
     jmsclient,  # noqa: F401
 )
-from tests.support.shop import TOKEN, Visitor
+from tests.support.shop import TOKEN, ConsoleClient
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(600)]
 IMAGES = Path(__file__).parents[2] / "docs" / "images"
 
 
-def leave_one_in_doubt(folder: Path, namespace: str) -> None:
+def make_departure_in_doubt(folder: Path, namespace: str) -> None:
     """Make one departure In Doubt. The demo's kills do so in most runs, but the test needs it in every run."""
     row = next(one for one in read_departures(example_folder() / "departures.csv") if one["origin"] == "LGA") | {"flight": "0"}
     with open_history(f"sqlite:{folder}/history.db", namespace=namespace) as history:
@@ -43,40 +43,42 @@ def test_demo_console_survives_worker_kills_and_renders_every_view(
 ) -> None:
     folder = Path(os.environ.get("JMSCLIENT_TEST_SCREENSHOTS") or jmsclient.folder)
     demo = jmsclient.start("demo", "--console", "--seed=7", "--keep=demo", JMSCLIENT_HTTP_TOKENS=f"ada:{TOKEN}")
-    request.addfinalizer(lambda: (demo.signal(signal.SIGINT), demo.end()))  # Killing the demo would leave its worker running.
+    request.addfinalizer(
+        lambda: (demo.signal(signal.SIGINT), demo.wait_for_exit())
+    )  # Killing the demo would leave its worker running.
     demo.wait_for("the console is at")
-    console = Visitor(re.findall(r"the console is at (\S+)", demo.text())[0])
+    console = ConsoleClient(re.findall(r"the console is at (\S+)", demo.text())[0])
     page = visit(console.address, reduced_motion="reduce")
 
-    def picture(name: str, text: str) -> None:
-        sees(page.get_by_role("main"), text)
+    def screenshot(name: str, text: str) -> None:
+        wait_for_text(page.get_by_role("main"), text)
         page.mouse.move(0, 0)
         page.screenshot(path=folder / f"console-{name}.png")
 
     page.get_by_text(re.compile("[23] workers died")).wait_for(timeout=300_000)
-    updates(page, 8)
+    wait_for_updates(page, 8)
     page.reload()
-    picture("now", "from departures")
+    screenshot("now", "from departures")
     demo.wait_for("the console stays", timeout=330)
     assert "the books balance" in demo.text()
     console.reasons(12)
     if not console.get("in-doubt")["total"]:
-        leave_one_in_doubt(jmsclient.folder / "demo", console.get("now")["name"])
-    console.problem("In Doubt")
+        make_departure_in_doubt(jmsclient.folder / "demo", console.get("now")["name"])
+    console.wait_for_problem("In Doubt")
     page.reload()
-    go(page, "In Doubt")
-    picture("in-doubt", "Timeline")
-    go(page, "Dead letters")
-    picture("dead-letters", "2013-01-01")
+    click_link(page, "In Doubt")
+    screenshot("in-doubt", "Timeline")
+    click_link(page, "Dead letters")
+    screenshot("dead-letters", "2013-01-01")
     page.get_by_role("searchbox").fill("UA1545-2013-01-01-EWR")
     page.keyboard.press("Enter")
-    sees(page.get_by_role("main"), "Timeline")
-    picture("message", "Completed")
+    wait_for_text(page.get_by_role("main"), "Timeline")
+    screenshot("message", "Completed")
     page.set_viewport_size({"width": 390, "height": 800})
     page.emulate_media(color_scheme="dark")
     page.goto(console.address)
-    picture("telephone", "Decide")
+    screenshot("telephone", "Decide")
     assert {one.name for one in folder.glob("console-*.png")} == {one.name for one in IMAGES.glob("console-*.png")}
     demo.signal(signal.SIGINT)
-    assert demo.end() == 0
+    assert demo.wait_for_exit() == 0
     assert TOKEN not in demo.text()

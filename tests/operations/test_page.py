@@ -14,7 +14,7 @@ from jmsclient import AcknowledgeMode, Message
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
 from jmsclient.trigger.execution import dead_letters as names
 from jmsclient.web.server import HttpServer
-from tests.support.browser import Visit, go, sees, updates
+from tests.support.browser import Visit, click_link, wait_for_text, wait_for_updates
 from tests.support.shop import HOSTILE, TOKEN, Shop
 from tests.support.waiting import wait_until
 
@@ -36,50 +36,50 @@ def row(page: Any, text: str) -> Any:
 
 @pytest.mark.rule("OP-11")
 def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: Visit) -> None:
-    shop.doubt("doubt-1", "doubt-2", "doubt-3")
+    shop.make_in_doubt("doubt-1", "doubt-2", "doubt-3")
     shop.send("dead-1", "dead-2", "dead-3", "dead-4", fails="key")
     shop.send("bad-1", fails="value")
     shop.reasons(5)
-    shop.mended = True
-    shop.doubt_send("unsent-1")
+    shop.bug_fixed = True
+    shop.park_unconfirmed_send("unsent-1")
     page = visit(shop.address)
-    go(page, "Decide")
-    go(page, "unsent-1")
+    click_link(page, "Decide")
+    click_link(page, "unsent-1")
     press(page, "Send again")
     confirm(page, "Send again")
-    sees(row(page, "unsent-1"), "sends again")
-    go(page, "doubt-1")
+    wait_for_text(row(page, "unsent-1"), "sends again")
+    click_link(page, "doubt-1")
     press(page, "Run it again")
     confirm(page, "Run again")
-    sees(row(page, "doubt-1"), "runs again")
-    sees(page.locator(".state"), "Completed")
+    wait_for_text(row(page, "doubt-1"), "runs again")
+    wait_for_text(page.locator(".state"), "Completed")
     for one in ("doubt-2", "doubt-3"):
         page.get_by_label(f"Select {one}").check()
     press(page.get_by_role("group"), "Mark as done")
     confirm(page, "Mark as done")
-    sees(row(page, "doubt-3"), "marked done")
+    wait_for_text(row(page, "doubt-3"), "marked done")
 
-    go(page, "Dead letters")
-    go(page, "dead-1")
-    sees(page, "Timeline")
+    click_link(page, "Dead letters")
+    click_link(page, "dead-1")
+    wait_for_text(page, "Timeline")
     press(page, "Retry")
-    sees(page, "ada requeued it.")
+    wait_for_text(page, "ada requeued it.")
     page.keyboard.press("Escape")
-    sees(row(page, "dead-1"), "requeued")
+    wait_for_text(row(page, "dead-1"), "requeued")
     page.get_by_label("Select dead-2").check()
     shop.act("drop", shop.get("find", q="dead-2")["items"][0]["key"])
     press(page, "Drop 1 selected")
     confirm(page, "Drop")
-    sees(page.get_by_role("status"), "Nothing was done. 1 refused: it was already handled")
+    wait_for_text(page.get_by_role("status"), "Nothing was done. 1 refused: it was already handled")
     for reason, act, word in (("KeyError", "Retry", "requeued"), ("ValueError", "Drop", "dropped")):
-        go(page, reason)
+        click_link(page, reason)
         page.get_by_role("heading", name=reason).wait_for()
         press(page, f"{act} all")
         confirm(page, act)
-        sees(row(page, reason), word)
+        wait_for_text(row(page, reason), word)
     wait_until(lambda: sorted(shop.booked) == ["dead-1", "dead-3", "dead-4", "doubt-1", "unsent-1-onward"])
     press(page, "Refresh")
-    sees(page, "No dead letters")
+    wait_for_text(page, "No dead letters")
 
 
 @pytest.mark.rule("OP-11")
@@ -88,27 +88,27 @@ def test_destination_and_trigger_action_buttons_apply(open_shop: Callable[..., S
     shop = open_shop(lease=1.0)
     shop.send("hanging", hangs=True)
     shop.session.create_producer("held").send("x")
-    forgetful = shop.connection.create_session(AcknowledgeMode.CLIENT).create_consumer("held")
-    assert forgetful.receive(30) is not None
+    stuck_consumer = shop.connection.create_session(AcknowledgeMode.CLIENT).create_consumer("held")
+    assert stuck_consumer.receive(30) is not None
     page = visit(shop.address)
-    go(page, "Show handlers")
+    click_link(page, "Show handlers")
     press(page, "Free hanging")
     confirm(page, "Free")
-    sees(page.locator(".problems"), "1 message is In Doubt")
+    wait_for_text(page.locator(".problems"), "1 message is In Doubt")
     press(page, "Suspend")
-    sees(page.locator("table.triggers"), "suspended")
+    wait_for_text(page.locator("table.triggers"), "suspended")
     press(page.locator(".problems"), "Resume")
-    sees(page.locator("table.triggers"), "from orders")
-    go(page, "held")
+    wait_for_text(page.locator("table.triggers"), "from orders")
+    click_link(page, "held")
     press(page, "Release")
     confirm(page, "Release")
-    sees(page, "released")
-    assert forgetful.receive(30).delivery_count == 2
+    wait_for_text(page, "released")
+    assert stuck_consumer.receive(30).delivery_count == 2
     for kind in ("consumption", "production"):
         press(page, f"Pause {kind}")
-        sees(page.locator("table.destinations"), f"{kind} paused")
+        wait_for_text(page.locator("table.destinations"), f"{kind} paused")
         press(page, f"Resume {kind}")
-        sees(page, f"Pause {kind}")
+        wait_for_text(page, f"Pause {kind}")
 
 
 @pytest.mark.rule("OP-12")
@@ -117,7 +117,7 @@ def test_page_requires_token_for_actions_and_blocks_other_sites(shop: Shop, visi
     for token, then in (("wrong", "This token is not valid for this console."), (TOKEN, "All is well")):
         page.locator("#token").fill(token)
         confirm(page, "Sign in")
-        sees(page, then)
+        wait_for_text(page, then)
     assert [(one["httpOnly"], one["sameSite"], one["path"]) for one in page.context.cookies()] == [(True, "Strict", "/jms/api")]
 
     other = page.context.new_page()
@@ -137,22 +137,22 @@ def test_page_requires_token_for_actions_and_blocks_other_sites(shop: Shop, visi
     assert not shop.connection.administration.statistics("orders").consumption_paused
 
     other.goto(shop.address)
-    go(other, "orders")
+    click_link(other, "orders")
     press(other, "Pause consumption")
     other.locator("#token").fill(TOKEN)
     confirm(other, "Sign in")
-    sees(other.locator(".log"), "orders: consumption paused. (ada)")
+    wait_for_text(other.locator(".log"), "orders: consumption paused. (ada)")
 
 
 @pytest.mark.rule("OP-12")
 def test_token_link_signs_in_despite_a_failed_request(shop: Shop, visit: Visit) -> None:
     page = visit(shop.address, signed_in=False)
-    sees(page, "Token needed")
+    wait_for_text(page, "Token needed")
     page.route("**/api/session", lambda route: route.abort(), times=1)
     page.evaluate("(token) => { location.hash = `#token=${token}`; }", TOKEN)
-    sees(page.get_by_role("status"), "The worker is not responding.")
+    wait_for_text(page.get_by_role("status"), "The worker is not responding.")
     press(page, "Enter token")
-    sees(page, "All is well")
+    wait_for_text(page, "All is well")
 
 
 @pytest.mark.rule("OP-9")
@@ -162,22 +162,22 @@ def test_layout_focus_and_selection_stay_stable_during_updates(shop: Shop, visit
         administration.create_queue(name)
         administration.pause_consumption(name)
     page = visit(shop.address, viewport={"width": 1280, "height": 500})
-    reached_for = page.locator(".problems li", has_text="second").get_by_role("button")
-    reached_for.focus()
+    button = page.locator(".problems li", has_text="second").get_by_role("button")
+    button.focus()
     page.evaluate("""() => {
         getSelection().selectAllChildren(document.querySelector("#destinations"));
         scrollTo(0, 60);
         window.shift = 0;
         new PerformanceObserver((seen) => seen.getEntries().forEach((one) => (shift += one.value))).observe({type: "layout-shift"});
     }""")
-    place = reached_for.bounding_box()
+    place = button.bounding_box()
     for number in range(30):
         shop.send(*(f"order-{number}-{one}" for one in range(number % 3 * 6)))
-        updates(page, 1)
+        wait_for_updates(page, 1)
     administration.resume_consumption("first")
-    sees(page.locator(".problems .over"), "resolved")
-    assert reached_for.bounding_box() == place
-    assert reached_for.evaluate("(one) => [one === document.activeElement, `${getSelection()}`, scrollY]") == [
+    wait_for_text(page.locator(".problems .over"), "resolved")
+    assert button.bounding_box() == place
+    assert button.evaluate("(one) => [one === document.activeElement, `${getSelection()}`, scrollY]") == [
         True,
         "Destinations",
         60,
@@ -192,24 +192,24 @@ def test_page_flags_stale_data_and_recovers_without_reload(shop: Shop, visit: Vi
     page.evaluate("() => { window.same = true; sessionStorage.clear(); }")
     shop.stop_serving()
     shop.worker.stop()
-    sees(page.get_by_role("alert"), "This data is out of date.")
+    wait_for_text(page.get_by_role("alert"), "This data is out of date.")
     shop.worker.start()
     shop.serve(shop.server.url.rpartition(":")[2])
-    updates(page, 1)
+    wait_for_updates(page, 1)
     assert page.evaluate("same")
 
 
 @pytest.mark.rule("OP-12")
 def test_views_of_hostile_messages_are_escaped_accessible_and_responsive(open_shop: Callable[..., Shop], visit: Visit) -> None:
     shop = open_shop(queue="<img src=x onerror=alert(3)>" + "w" * 60)
-    shop.doubt(HOSTILE, **{HOSTILE: HOSTILE * 9})
+    shop.make_in_doubt(HOSTILE, **{HOSTILE: HOSTILE * 9})
     shop.send(f"{HOSTILE}/2%", fails=HOSTILE)
     shop.reasons(1)
     page = visit(shop.address)
     tree = page.context.new_cdp_session(page)
 
     def audit(text: str) -> None:
-        sees(page.get_by_role("main"), text)
+        wait_for_text(page.get_by_role("main"), text)
         for width, scheme in ((390, "dark"), (640, "light"), (1280, "dark")):  # a phone, a desktop at 200 % zoom, and a desktop
             page.set_viewport_size({"width": width, "height": 800})
             page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
@@ -220,13 +220,13 @@ def test_views_of_hostile_messages_are_escaped_accessible_and_responsive(open_sh
         assert {"main", "navigation", "search", "heading"} <= {role for role, _ in nodes}
         assert [role for role, name in nodes if role in ("button", "link", "checkbox", "searchbox", "image") and not name] == []
 
-    go(page, "<img")
+    click_link(page, "<img")
     audit("Pause production")
-    go(page, "In Doubt")
-    go(page, '"><img')
+    click_link(page, "In Doubt")
+    click_link(page, '"><img')
     audit(HOSTILE * 9)
-    go(page, "Dead letters")
-    go(page, "ValueError")
+    click_link(page, "Dead letters")
+    click_link(page, "ValueError")
     audit(f"{HOSTILE}/2%")
     page.get_by_role("searchbox").fill(f"{HOSTILE}/2%")
     page.keyboard.press("Enter")
@@ -235,8 +235,8 @@ def test_views_of_hostile_messages_are_escaped_accessible_and_responsive(open_sh
 
 @pytest.mark.rule("OP-11")
 def test_console_can_be_operated_by_keyboard_alone(shop: Shop, visit: Visit) -> None:
-    shop.doubt("doubt-1")
-    shop.doubt("doubt-2")
+    shop.make_in_doubt("doubt-1")
+    shop.make_in_doubt("doubt-2")
     page = visit(shop.address)
     steps = [
         ("?", "dialog[open] :text('switch view')"),
@@ -250,7 +250,7 @@ def test_console_can_be_operated_by_keyboard_alone(shop: Shop, visit: Visit) -> 
         ("j j j j Enter", "button:text('Suspend')"),
         ("Tab Enter", ".problems :text('book is suspended')"),
     ]
-    sees(page, "2 messages are In Doubt")
+    wait_for_text(page, "2 messages are In Doubt")
     for keys, then in steps:
         for key in keys.split():
             page.keyboard.press(key)
@@ -265,17 +265,17 @@ def test_page_handles_many_dead_letters_and_destinations(shop: Shop, visit: Visi
     shown, add = threading.Event(), DeadLetterIndex._add
     shop.stack.callback(shown.set)
 
-    def slowly(index: DeadLetterIndex, *message: Any, **how: Any) -> None:
+    def add_slowly(index: DeadLetterIndex, *message: Any, **how: Any) -> None:
         if not shown.is_set() and len(index) == 500:
             shown.wait()
         add(index, *message, **how)
 
-    monkeypatch.setattr(DeadLetterIndex, "_add", slowly)
+    monkeypatch.setattr(DeadLetterIndex, "_add", add_slowly)
     monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.SCAN_TIMEOUT", 0.1)
     page = visit(shop.address)
     page.get_by_label("Filter destinations").press_sequentially("987")
-    sees(page, "airport-987")
-    go(page, "Dead letters")
+    wait_for_text(page, "airport-987")
+    click_link(page, "Dead letters")
     rows = page.locator("article .rows li")
     rows.first.wait_for()  # the first rows appear before the scan has finished
     assert page.get_by_role("button", name="Drop all").is_disabled()
@@ -289,5 +289,5 @@ def test_page_handles_many_dead_letters_and_destinations(shop: Shop, visit: Visi
         const all = {subtree: true, childList: true, attributes: true, characterData: true};
         new MutationObserver(() => changes++).observe(document.querySelector("article .rows"), all);
     }""")
-    updates(page, 2)
+    wait_for_updates(page, 2)
     assert page.evaluate("changes") == 0

@@ -9,15 +9,15 @@ from typing import Any
 Visit = Callable[..., Any]
 
 
-def sees(within: Any, text: str) -> None:
+def wait_for_text(within: Any, text: str) -> None:
     within.get_by_text(text).filter(visible=True).first.wait_for()
 
 
-def go(page: Any, name: str) -> None:
+def click_link(page: Any, name: str) -> None:
     page.get_by_role("link", name=re.compile(f"^{re.escape(name)}")).first.click()
 
 
-def updates(page: Any, count: int) -> None:
+def wait_for_updates(page: Any, count: int) -> None:
     """Wait until the page has received `count` updates from the worker."""
     for _ in range(count):
         page.locator("#live span", has_not_text=page.locator("#live span").inner_text()).wait_for()

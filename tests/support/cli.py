@@ -45,7 +45,7 @@ def json_lines(printed: str) -> list[dict[str, Any]]:
 
 
 @dataclass
-class Running:
+class RunningCommand:
     """A running command. Its output goes to a file instead of a pipe, so waiting for a line cannot deadlock."""
 
     process: subprocess.Popen[bytes]
@@ -70,7 +70,7 @@ class Running:
         else:
             self.lifeline.close()
 
-    def end(self, timeout: float = 60.0) -> int:
+    def wait_for_exit(self, timeout: float = 60.0) -> int:
         return self.process.wait(timeout)
 
 
@@ -79,33 +79,33 @@ class CommandLine:
     """Runs the `jmsclient` command in one folder."""
 
     folder: Path
-    started: list[Running] = field(default_factory=list)
+    started: list[RunningCommand] = field(default_factory=list)
 
     def __call__(self, *arguments: str, stdin: bytes = b"", **more: str) -> subprocess.CompletedProcess[str]:
         """Run a command and wait for it to exit."""
         return run_python("-m", "jmsclient", *arguments, folder=self.folder, environment=environment(**more), stdin=stdin)
 
-    def start(self, *arguments: str, **more: str) -> Running:
+    def start(self, *arguments: str, **more: str) -> RunningCommand:
         """Start a command in the background."""
         return self._start([*COMMAND, *arguments], f"output-{len(self.started)}.txt", environment(**more))
 
-    def run_script(self, name: str, text: str) -> Running:
+    def run_script(self, name: str, text: str) -> RunningCommand:
         """Save a Python script and start it in the background."""
         command = [sys.executable, "-W", "error", str(self.write(f"{name}.py", text))]
         return self._start(command, f"output-{name}.txt", environment())
 
-    def _start(self, command: list[str], output: str, variables: dict[str, str]) -> Running:
+    def _start(self, command: list[str], output: str, variables: dict[str, str]) -> RunningCommand:
         with (self.folder / output).open("wb") as file:
             options = {"cwd": self.folder, "stdout": file, "stderr": file}
             if sys.platform == "win32":
                 process, lifeline = spawn(command, variables, **options)
             else:
                 process, lifeline = subprocess.Popen(command, env=variables, **options), None
-        running = Running(process, self.folder / output, lifeline)
+        running = RunningCommand(process, self.folder / output, lifeline)
         self.started.append(running)
         return running
 
-    def hold(self) -> Running:
+    def start_store_owner(self) -> RunningCommand:
         """Start a process that holds the store at `STORE` and consumes the queue `work`."""
         running = self.run_script("holder", HOLDER)
         running.wait_for("holding")

@@ -7,13 +7,13 @@ import time
 import urllib.error
 import urllib.request
 
-from tests.support.cli import Running
+from tests.support.cli import RunningCommand
 
 TOKEN = "0123456789abcdef-ada"
 TOKENS = {"JMSCLIENT_HTTP_TOKENS": f"ada:{TOKEN}"}
 
 
-def address(running: Running) -> str:
+def address(running: RunningCommand) -> str:
     running.wait_for("answers at http://")
     return re.findall(r"answers at (http://\S+)", running.text())[0]
 
@@ -28,7 +28,7 @@ def get(url: str, **headers: str) -> tuple[int, str]:
             return refused.code, refused.read().decode()
 
 
-def until(url: str, status: int, word: str) -> None:
+def wait_for_status(url: str, status: int, word: str) -> None:
     end = time.monotonic() + 60
     while (found := get(url))[0] != status or not found[1].startswith((f"{word}\n", f"{word}: ")):
         assert time.monotonic() < end, f"expected {word!r}, found {found}"

@@ -16,7 +16,7 @@ from jmsclient import Connection, Message
 from jmsclient.exporters.journal_check import JournalCheck, Report
 
 PROGRAM = Path(__file__).with_name("chaos_program.py")
-QUIET = 2.5
+IDLE_SECONDS = 2.5
 """The seconds without journal writes after which workers count as idle. Longer than a lease and than a claim's wait for it."""
 
 
@@ -29,19 +29,19 @@ class Fleet:
     def __init__(self, size: int, *arguments: str, ahead: tuple[float, ...] = (), **settings: str) -> None:
         self._command = [sys.executable, str(PROGRAM), *arguments]
         self._environment = {**os.environ, **settings}
-        self._ahead = ahead or (0.0,) * size
-        self._said = tempfile.TemporaryFile()  # noqa: SIM115  # A file, because a full pipe would block the workers.
-        self._run: set[int] = set()
+        self._clock_offsets = ahead or (0.0,) * size
+        self._stderr = tempfile.TemporaryFile()  # noqa: SIM115  # A file, because a full pipe would block the workers.
+        self._running_pids: set[int] = set()
         self.kills = 0
         self.workers = [self._start(number) for number in range(size)]
 
     def _start(self, number: int) -> subprocess.Popen[bytes]:
-        environment = {**self._environment, "CHAOS_AHEAD": str(self._ahead[number])}
-        return subprocess.Popen(self._command, env=environment, stdout=subprocess.PIPE, stderr=self._said)
+        environment = {**self._environment, "CHAOS_AHEAD": str(self._clock_offsets[number])}
+        return subprocess.Popen(self._command, env=environment, stdout=subprocess.PIPE, stderr=self._stderr)
 
     def wait_until_they_run(self) -> None:
         for worker in self.workers:
-            self._wait_until_it_runs(worker)
+            self._wait_until_started(worker)
 
     def kill_one(self, *, wait: bool = True) -> None:
         """Kill a random worker and start a replacement. With `wait`, wait until the replacement runs, so the next kill cannot
@@ -53,7 +53,7 @@ class Fleet:
         self.kills += 1
         self.workers[number] = self._start(number)
         if wait:
-            self._wait_until_it_runs(self.workers[number])
+            self._wait_until_started(self.workers[number])
 
     def check(self) -> None:
         """Fail the test if any worker has exited by itself."""
@@ -62,24 +62,24 @@ class Fleet:
 
     def _check(self, worker: subprocess.Popen[bytes]) -> None:
         if worker.poll() is not None:
-            pytest.fail(f"a worker ended by itself with {worker.returncode}: {self._last_words()}")
+            pytest.fail(f"a worker ended by itself with {worker.returncode}: {self._stderr_tail()}")
 
-    def _wait_until_it_runs(self, worker: subprocess.Popen[bytes]) -> None:
+    def _wait_until_started(self, worker: subprocess.Popen[bytes]) -> None:
         assert worker.stdout is not None
-        if worker.pid in self._run:
+        if worker.pid in self._running_pids:
             return
         if worker.stdout.readline() != b"running\n":
-            pytest.fail(f"a worker does not run: {self._last_words()}")
-        self._run.add(worker.pid)
+            pytest.fail(f"a worker does not run: {self._stderr_tail()}")
+        self._running_pids.add(worker.pid)
 
-    def _last_words(self) -> str:
-        self._said.seek(0)
-        return self._said.read()[-4000:].decode()
+    def _stderr_tail(self) -> str:
+        self._stderr.seek(0)
+        return self._stderr.read()[-4000:].decode()
 
     def end(self) -> None:
         for worker in self.workers:
             _end(worker)
-        self._said.close()
+        self._stderr.close()
 
 
 def _end(worker: subprocess.Popen[bytes]) -> None:
@@ -105,4 +105,4 @@ def checked(journal: Path) -> Report:
 
 def quiet(journal: Path) -> bool:
     """Return whether the journal has been unchanged for longer than a lease."""
-    return time.time() - journal.stat().st_mtime > QUIET
+    return time.time() - journal.stat().st_mtime > IDLE_SECONDS

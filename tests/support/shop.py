@@ -29,32 +29,32 @@ BEARER = {"Authorization": f"Bearer {TOKEN}"}
 HOSTILE = '"><img src=x onerror=alert(1)><script>alert(2)</script>'
 
 
-class Answer(NamedTuple):
+class ConsoleResponse(NamedTuple):
     status: int
     headers: HTTPMessage
     text: str
 
 
-class Visitor:
+class ConsoleClient:
     """An HTTP client for the API of the console at `address`."""
 
     def __init__(self, address: str) -> None:
         self.address = address
 
-    def http(self, path: str, headers: dict[str, str], body: str | None = None) -> Answer:
+    def http(self, path: str, headers: dict[str, str], body: str | None = None) -> ConsoleResponse:
         _, _, host, folder = self.address.split("/", 3)
         with closing(HTTPConnection(host, timeout=90)) as connection:
             connection.request("GET" if body is None else "POST", f"/{folder}{path}", body, headers)
             answer = connection.getresponse()
-            return Answer(answer.status, answer.headers, answer.read().decode())
+            return ConsoleResponse(answer.status, answer.headers, answer.read().decode())
 
     def get(self, view: str, **query: object) -> Any:
-        return _strictly(self.http(f"api/{view}?{urlencode(query)}", BEARER))
+        return _parse_json(self.http(f"api/{view}?{urlencode(query)}", BEARER))
 
     def act(self, act: str, *on: str, **more: object) -> Any:
-        return _strictly(self.http("api/act", BEARER, json.dumps({"act": act, "on": on, **more})))
+        return _parse_json(self.http("api/act", BEARER, json.dumps({"act": act, "on": on, **more})))
 
-    def once(self, view: str, condition: Any, **query: object) -> Any:
+    def poll(self, view: str, condition: Any, **query: object) -> Any:
         """Poll a view and return the first response that meets the condition. The delay between polls grows to save CPU time."""
         for tries in range(600):
             if condition(found := self.get(view, **query)):
@@ -62,28 +62,28 @@ class Visitor:
             threading.Event().wait(min(0.2, 0.02 * tries))
         raise AssertionError(found)
 
-    def problem(self, title: str) -> Any:
+    def wait_for_problem(self, title: str) -> Any:
         """Wait for a problem whose title contains `title`, and return it."""
-        now = self.once("now", lambda now: any(title in one["title"] for one in now["problems"]))
+        now = self.poll("now", lambda now: any(title in one["title"] for one in now["problems"]))
         return next(one for one in now["problems"] if title in one["title"])
 
     def reasons(self, count: int) -> list[Any]:
         """Wait until the console has read `count` dead letters, and return their groups by reason."""
 
         def all_read(_: object) -> bool:
-            return bool(self.once("reasons", lambda found: found["complete"], more="")["read"] == count)
+            return bool(self.poll("reasons", lambda found: found["complete"], more="")["read"] == count)
 
-        self.once("reasons", all_read)
-        return list(self.once("reasons", lambda found: found["complete"], more="")["items"])
+        self.poll("reasons", all_read)
+        return list(self.poll("reasons", lambda found: found["complete"], more="")["items"])
 
 
-def _strictly(answer: Answer) -> Any:
+def _parse_json(answer: ConsoleResponse) -> Any:
     """Assert that the status is 200 and parse the JSON body. Reject NaN, as a browser does."""
     assert answer.status == 200, answer.text
     return json.loads(answer.text, parse_constant=lambda name: {}[name])
 
 
-class Shop(Visitor):
+class Shop(ConsoleClient):
     """A worker with a console. Its trigger `book` consumes `queue`.
 
     The handler raises for a body with the key `fails` until `bug_fixed` is set. It blocks for a body with the key `hangs` until
@@ -97,22 +97,22 @@ class Shop(Visitor):
         self.history_url = trigger.pop("history", f"sqlite:{folder / 'history.db'}")
         self.name = f"shop-{uuid4().hex[:6]}"
         self.booked: list[str] = []
-        self.mended = False
-        self.go_on = threading.Event()
+        self.bug_fixed = False
+        self.unblock = threading.Event()
         self.connection = stack.enter_context(jmsclient.connect(self.url))
         self.session = self.connection.create_session()
         self.history = stack.enter_context(open_history(self.history_url, namespace=self.name))
-        self.worker = self.another_worker(folder / "journal.jsonl" if trigger.pop("journal", True) else None, **trigger)
+        self.worker = self.start_worker(folder / "journal.jsonl" if trigger.pop("journal", True) else None, **trigger)
         self._bodies = bodies
         self.serve("0")
         stack.callback(self.stop_serving)
 
-    def another_worker(self, journal: Path | None = None, **trigger: Any) -> Worker:
+    def start_worker(self, journal: Path | None = None, **trigger: Any) -> Worker:
         options = WorkerOptions(journal=journal, heartbeat_interval=0.2)
         worker = Worker(self.url, name=self.name, history=self.history_url, options=options)
         worker.trigger(self.queue, name="book", **trigger)(self.book)
         self.stack.enter_context(worker)
-        self.stack.callback(self.go_on.set)
+        self.stack.callback(self.unblock.set)
         return worker
 
     def serve(self, port: str) -> None:
@@ -126,20 +126,20 @@ class Shop(Visitor):
         self.server.stop()
 
     def book(self, message: Message) -> None:
-        if "fails" in message.body and not self.mended:
+        if "fails" in message.body and not self.bug_fixed:
             raise (KeyError if message.body["fails"] == "key" else ValueError)(message.body["fails"])
         if "hangs" in message.body:
             self.charge()
         self.booked.append(message.properties["uuid"])
 
     def charge(self) -> None:
-        self.go_on.wait()
+        self.unblock.wait()
 
     def send(self, *ids: str, **body: object) -> None:
         with self.session.create_producer(self.queue) as producer:
             producer.send_many([Message({"item": "tea", **body}, properties={"uuid": one}) for one in ids])
 
-    def doubt_send(self, id_: str) -> str:
+    def park_unconfirmed_send(self, id_: str) -> str:
         """Park a message with an unconfirmed outgoing message to this worker's queue, and return the outgoing message's id."""
         queue, onward = parse_destination(self.queue), f"{id_}-onward"
         handled, sent = (
@@ -150,7 +150,7 @@ class Shop(Visitor):
         self.history.park("book", id_, source="uuid", token="t", envelope=copy, reason="send_in_doubt")
         return onward
 
-    def doubt(self, *ids: str, **body: object) -> None:
+    def make_in_doubt(self, *ids: str, **body: object) -> None:
         """Make the worker park these ids, as if a previous worker had been killed while handling them."""
         for one in ids:
             self.history.claim("book", one, source="uuid", lease=0.0)

@@ -14,24 +14,24 @@ from jmsclient.worker.worker import current_run
 Q = "queue:///orders"
 
 
-def worker_of(url: str | None, history: Any = None) -> Worker:
+def create_worker(url: str | None, history: Any = None) -> Worker:
     worker = Worker(url, history=history)
     worker.trigger(Q, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
     return worker
 
 
-class Silent:
+class BlockedConnect:
     """Blocks a backend's `connect` until `unblock` is set, like a broker that does not respond."""
 
     def __init__(self, backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, error: Exception | None = None) -> None:
         self.reached = threading.Event()
-        self.go_on = threading.Event()
+        self.unblock = threading.Event()
         self.closed: list[bool] = []
         connect = backend.connect
 
         def reach(endpoint: Any, listener: Any, *, deadline: float | None) -> Any:
             self.reached.set()
-            self.go_on.wait(60.0)
+            self.unblock.wait(60.0)
             if error is not None:
                 raise error
             transport = connect(endpoint, listener, deadline=deadline)
@@ -47,6 +47,6 @@ class Silent:
         monkeypatch.setattr(backend, "connect", reach)
 
 
-def open_of(worker: Worker) -> list[object]:
+def open_resources(worker: Worker) -> list[object]:
     run = current_run(worker)
     return [one for one in (run.transport, run._journal, run._lifespan, *run._histories, *worker.triggers) if one is not None]

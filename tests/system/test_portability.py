@@ -71,7 +71,7 @@ def test_other_processes_reach_a_worker_and_ctrl_c_stops_it(project, flags):
     listed = project("triggers", "list", "--control", "worker.sock")
     assert "orders" in listed.stdout, listed.stderr
     project.write("ctrl-c", "")
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
     assert "Traceback" not in running.text()
     assert [name for name in project.files() if name.endswith((".sock", ".lock"))] == []
 
@@ -86,7 +86,7 @@ def test_reload_restarts_the_worker_gracefully(project):
     running.wait_for("worker 'default' runs", 2)
     assert "0 unfinished" in running.text()
     running.signal(signal.SIGINT)
-    assert running.end() == 0, running.text()
+    assert running.wait_for_exit() == 0, running.text()
 
 
 @pytest.mark.slow
@@ -99,7 +99,7 @@ def test_killed_worker_is_detected_as_dead_and_frees_its_store(project):
     with pytest.raises(StoreError, match=f"process {running.process.pid}"):
         connect(f"embedded:?store={project.folder / 'shop.db'}&attach=no")
     running.process.kill()
-    running.end()
+    running.wait_for_exit()
     assert is_dead(owner)
     send(project, "second")
     project.start("run", "app:worker").wait_for("booked second")

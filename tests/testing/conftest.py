@@ -62,6 +62,6 @@ def bench() -> Iterator[Bench]:
 
 
 @pytest.fixture
-def own() -> Iterator[Jms]:
+def private_jms() -> Iterator[Jms]:
     with Jms() as jms:
         yield jms

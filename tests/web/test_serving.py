@@ -17,7 +17,7 @@ from tests.support.fork_server import run_python
 REQUEST = b"GET / HTTP/1.1\r\nHost: x\r\n"
 
 
-async def says_yes(scope: Any, receive: Any, send: Any) -> None:
+async def yes_app(scope: Any, receive: Any, send: Any) -> None:
     await send({"type": "http.response.start", "status": 200, "headers": [(b"content-length", b"3")]})
     await send({"type": "http.response.body", "body": b"yes"})
 
@@ -25,20 +25,20 @@ async def says_yes(scope: Any, receive: Any, send: Any) -> None:
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[HttpServer]:
     monkeypatch.setattr("jmsclient.web.server.IDLE_TIMEOUT", 0.1)
-    one = HttpServer("0", says_yes)
+    one = HttpServer("0", yes_app)
     one.start()
     yield one
     one.stop()
     one.stop()
 
 
-def connected(server: HttpServer) -> socket.socket:
+def connect_to(server: HttpServer) -> socket.socket:
     return socket.create_connection(("127.0.0.1", int(server.url.rpartition(":")[2])), timeout=30)
 
 
-def answer(server: HttpServer, request: bytes) -> bytes:
+def exchange(server: HttpServer, request: bytes) -> bytes:
     """Send a request and return all bytes received until the server closes the connection."""
-    with connected(server) as one:
+    with connect_to(server) as one:
         one.sendall(request)
         found = b""
         try:
@@ -67,8 +67,8 @@ def answer(server: HttpServer, request: bytes) -> bytes:
 def test_malformed_request_is_closed_and_other_clients_are_served(
     server: HttpServer, caplog: pytest.LogCaptureFixture, request_: bytes, begins: bytes
 ) -> None:
-    assert answer(server, request_).startswith(begins)
-    assert answer(server, REQUEST + b"Connection: close\r\n\r\n").endswith(b"yes")
+    assert exchange(server, request_).startswith(begins)
+    assert exchange(server, REQUEST + b"Connection: close\r\n\r\n").endswith(b"yes")
     assert caplog.records == []  # an untrusted client cannot fill the log
 
 
@@ -76,13 +76,13 @@ def test_malformed_request_is_closed_and_other_clients_are_served(
 def test_oldest_idle_connection_is_closed_at_the_limit(server: HttpServer, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient.web.server.IDLE_TIMEOUT", 60.0)
     monkeypatch.setattr("jmsclient.web.server.MAX_CONNECTIONS", 3)
-    idle = [connected(server) for _ in range(4)]
+    idle = [connect_to(server) for _ in range(4)]
     with idle[0] as first:
         try:
             assert first.recv(1) == b""
         except ConnectionResetError:
             pass
-    assert answer(server, REQUEST + b"Connection: close\r\n\r\n").endswith(b"yes")
+    assert exchange(server, REQUEST + b"Connection: close\r\n\r\n").endswith(b"yes")
     for one in idle:
         one.close()
 
@@ -90,16 +90,16 @@ def test_oldest_idle_connection_is_closed_at_the_limit(server: HttpServer, monke
 @pytest.mark.parametrize("where", ["", "here", "host:", ":8161", "1:2:3", "::1:8161", "127.0.0.1:99999", "no.such.host.invalid:1"])
 def test_invalid_listen_address_is_refused(where: str) -> None:
     with pytest.raises(ConfigurationError, match="--http"):
-        HttpServer(where, says_yes)
+        HttpServer(where, yes_app)
 
 
 def test_port_is_refused_while_used_and_free_after_stop(server: HttpServer) -> None:
     where = server.url.removeprefix("http://")
     with pytest.raises(ConfigurationError, match=r"Address already in use; give another port"):
-        HttpServer(where, says_yes)
-    with connected(server):  # closing this connection leaves the port in TIME_WAIT
+        HttpServer(where, yes_app)
+    with connect_to(server):  # closing this connection leaves the port in TIME_WAIT
         server.stop()
-    HttpServer(where, says_yes).stop()
+    HttpServer(where, yes_app).stop()
 
 
 def test_forked_child_does_not_keep_the_port_open(tmp_path: Path) -> None:
@@ -130,6 +130,6 @@ print("free")
 def test_server_sends_date_header_without_a_periodic_timer(monkeypatch: pytest.MonkeyPatch) -> None:
     ticks = AsyncMock(return_value=False)
     monkeypatch.setattr("uvicorn.Server.on_tick", ticks)
-    with HttpServer("0", says_yes) as server:
-        assert b"\r\ndate: " in answer(server, REQUEST + b"Connection: close\r\n\r\n")
+    with HttpServer("0", yes_app) as server:
+        assert b"\r\ndate: " in exchange(server, REQUEST + b"Connection: close\r\n\r\n")
     ticks.assert_not_called()

@@ -99,7 +99,7 @@ def test_malformed_requests_do_not_block_other_clients(
     monkeypatch.setattr("jmsclient.worker.control_socket.SOCKET_TIMEOUT", 0.1)
     monkeypatch.setattr("jmsclient.worker.control_socket.MAX_REQUEST_SIZE", 100_000)
 
-    def says(text: bytes) -> bytes:
+    def send_raw(text: bytes) -> bytes:
         with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as peer:
             peer.connect(str(control))
             try:
@@ -110,10 +110,10 @@ def test_malformed_requests_do_not_block_other_clients(
 
     with worker_on(backend, control):
         for text in (b"", b"\n", b"{", b"no json\n", b"\xff\xfe\n", b"x" * 300_000, b"[" * 90_000 + b"\n", b"9" * 5000 + b"\n"):
-            assert says(text) == b""
+            assert send_raw(text) == b""
         huge = {"do": "disable", "triggers": [Q], "by": "ada", "grace": 10**4000}
         for request in ([], {}, {"do": "list"}, {"do": "list", "triggers": 3}, {"do": "suspend", "triggers": [Q]}, huge):
-            assert "invalid request" in json.loads(says(json.dumps(request).encode() + b"\n"))["error"]
+            assert "invalid request" in json.loads(send_raw(json.dumps(request).encode() + b"\n"))["error"]
         assert len(send_request(control, "list", [], by="ada")) == 2
 
 

@@ -10,12 +10,12 @@ import pytest
 from jmsclient import ConfigurationError, TriggerSettings, Worker
 from jmsclient.trigger.declaration.spec import Declaration
 
-OF_THE_CALL = {"destination", "function", "join", "one_of", "loop", "destination_settings", "buffers", "relay"}
+NON_SETTING_FIELDS = {"destination", "function", "join", "one_of", "loop", "destination_settings", "buffers", "relay"}
 """The fields of `Declaration` that are not settings. They come from the call's arguments or from the running worker."""
 
 
 def test_trigger_settings_match_declaration_fields_and_have_defaults() -> None:
-    declared = {one.name: one for one in fields(Declaration) if one.name not in OF_THE_CALL}
+    declared = {one.name: one for one in fields(Declaration) if one.name not in NON_SETTING_FIELDS}
     assert TriggerSettings.__annotations__.keys() - {"max_retries", "retry_interval"} == declared.keys()
     without = [name for name, one in declared.items() if one.default is MISSING and one.default_factory is MISSING]
     assert without == ["name"]  # the name defaults to the destination

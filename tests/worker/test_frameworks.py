@@ -15,42 +15,42 @@ from jmsclient import Worker
 from jmsclient.testing import Jms
 
 Lifespan = Callable[[Any], AsyncIterator[None]]
-Answer = Callable[[], Awaitable[str]]
+Responder = Callable[[], Awaitable[str]]
 
 
-def ask_asgi(module: str, name: str, lifespan: Lifespan, answer: Answer) -> str:
+def request_via_asgi(module: str, name: str, lifespan: Lifespan, respond: Responder) -> str:
     from starlette.responses import PlainTextResponse
     from starlette.routing import Route
     from starlette.testclient import TestClient
 
     async def page(request: Any) -> PlainTextResponse:
-        return PlainTextResponse(await answer())
+        return PlainTextResponse(await respond())
 
     app = getattr(importlib.import_module(module), name)(lifespan=asynccontextmanager(lifespan), routes=[Route("/", page)])
     with TestClient(app) as client:
         return client.get("/").text
 
 
-def ask_aiohttp(lifespan: Lifespan, answer: Answer) -> str:
+def request_via_aiohttp(lifespan: Lifespan, respond: Responder) -> str:
     from aiohttp import test_utils, web
 
     async def page(request: Any) -> web.Response:
-        return web.Response(text=await answer())
+        return web.Response(text=await respond())
 
-    async def ask() -> str:
+    async def fetch() -> str:
         app = web.Application()
         app.cleanup_ctx.append(lifespan)
         app.router.add_get("/", page)
         async with test_utils.TestClient(test_utils.TestServer(app)) as client:
             return await (await client.get("/")).text()
 
-    return asyncio.run(ask())
+    return asyncio.run(fetch())
 
 
 FRAMEWORKS = {  # Each test imports its own framework, which keeps test collection fast.
-    "Starlette": partial(ask_asgi, "starlette.applications", "Starlette"),
-    "FastAPI": partial(ask_asgi, "fastapi", "FastAPI"),
-    "aiohttp": ask_aiohttp,
+    "Starlette": partial(request_via_asgi, "starlette.applications", "Starlette"),
+    "FastAPI": partial(request_via_asgi, "fastapi", "FastAPI"),
+    "aiohttp": request_via_aiohttp,
 }
 
 
@@ -68,14 +68,14 @@ def test_requests_and_handlers_share_one_loop(jms: Jms, framework: str) -> None:
         async with worker:
             yield
 
-    async def answer() -> str:
+    async def respond() -> str:
         jms.send("orders", "tea")
         body, loop = await asyncio.wait_for(booked.get(), 30)
         assert loop is asyncio.get_running_loop()
         return body
 
     jms.isolate(worker)
-    assert FRAMEWORKS[framework](lifespan, answer) == "tea"
+    assert FRAMEWORKS[framework](lifespan, respond) == "tea"
     assert (worker.running, jms.messages("orders")) == (False, [])
 
 

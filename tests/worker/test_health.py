@@ -20,7 +20,7 @@ from jmsclient.worker.health import Health
 from tests.support.waiting import wait_until
 
 Q = "queue:///orders"
-LONG = 3600.0
+ONE_HOUR = 3600.0
 
 
 @pytest.fixture
@@ -29,32 +29,32 @@ def backend() -> Iterator[ScriptedBackend]:
         yield scripted
 
 
-class Held:
+class Gate:
     """Blocks threads until the test sets `unblock` or leaves the `with` block."""
 
     def __init__(self) -> None:
         self.reached = threading.Event()
-        self.go_on = threading.Event()
+        self.unblock = threading.Event()
 
-    def __enter__(self) -> Held:
+    def __enter__(self) -> Gate:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self.go_on.set()
+        self.unblock.set()
 
     def wait(self) -> None:
         self.reached.set()
-        self.go_on.wait(60.0)
+        self.unblock.wait(60.0)
 
 
-class StandingHistory(MemoryHistory):
-    """A history whose `exchange` blocks while `gate` is set."""
+class BlockingHistory(MemoryHistory):
+    """A history whose `exchange` blocks at `gate`, once the test has assigned that attribute."""
 
-    held: Held | None = None
+    gate: Gate | None = None
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
-        if self.held is not None:
-            self.held.wait()
+        if self.gate is not None:
+            self.gate.wait()
         return super().exchange(commands)
 
 
@@ -64,76 +64,76 @@ class StandingHistory(MemoryHistory):
 )
 @pytest.mark.parametrize("awaits", [False, True], ids=["def", "async"])
 def test_long_handler_is_not_reported_as_stuck(backend: ScriptedBackend, settings: dict[str, Any], awaits: bool) -> None:
-    held, clock = Held(), ManualClock()
+    gate, clock = Gate(), ManualClock()
     worker = Worker(backend.url, history="memory:")
 
     async def handle_async(messages: list[str]) -> None:
-        await asyncio.to_thread(held.wait)
+        await asyncio.to_thread(gate.wait)
 
     def handle(messages: list[str]) -> None:
-        held.wait()
+        gate.wait()
 
     def handle_one(body: str) -> None:
-        held.wait()
+        gate.wait()
 
     async def handle_one_async(body: str) -> None:
-        await asyncio.to_thread(held.wait)
+        await asyncio.to_thread(gate.wait)
 
     many = "batch" in settings
     worker.trigger(Q, **settings)((handle_async if many else handle_one_async) if awaits else (handle if many else handle_one))
-    with worker, held:
+    with worker, gate:
         health = Health(worker, clock=clock)
         backend.deliver(Q, ["1"])
-        assert held.reached.wait(30.0)
+        assert gate.reached.wait(30.0)
         for _ in range(3):
             assert health.stuck_triggers() == []
             wait_until(lambda: not health._pinged_at)
-            clock.advance(LONG)
+            clock.advance(ONE_HOUR)
 
 
 @pytest.mark.rule("OP-1")
 def test_long_handler_on_the_pipeline_thread_is_not_stuck(backend: ScriptedBackend) -> None:
-    held, clock = Held(), ManualClock()
+    gate, clock = Gate(), ManualClock()
     worker = Worker(backend.url, history="memory:")
 
     @worker.trigger(Q, concurrency=2)
     def handle(body: str) -> None:
         if body == "long":
-            held.wait()
+            gate.wait()
 
-    with worker, held:
+    with worker, gate:
         health = Health(worker, clock=clock)
         backend.deliver(Q, [*map(str, range(500)), "long"])
-        assert held.reached.wait(30.0)
+        assert gate.reached.wait(30.0)
         for _ in range(3):
             assert health.stuck_triggers() == []
             wait_until(lambda: not health._pinged_at)
-            clock.advance(LONG)
+            clock.advance(ONE_HOUR)
 
 
 @pytest.mark.rule("OP-1")
 def test_stuck_pipeline_is_reported_once_and_clears_on_recovery(backend: ScriptedBackend) -> None:
-    history, clock = StandingHistory(), ManualClock()
+    history, clock = BlockingHistory(), ManualClock()
     heard: list[Event] = []
     unsubscribe = subscribe(lambda event: heard.append(event) if event.name == "pipeline_stands" else None)
     worker = Worker(backend.url, history=history)
     worker.trigger(Q)(lambda: None)
     worker.trigger("other", history=None, in_doubt="acknowledge")(lambda: None)
-    with worker, Held() as held:
+    with worker, Gate() as gate:
         health = Health(worker, clock=clock)
-        history.held = held
+        history.gate = gate
         backend.deliver(Q, ["1"])
-        assert held.reached.wait(30.0)
+        assert gate.reached.wait(30.0)
         assert health.stuck_triggers() == []  # this call sends the first ping
         wait_until(lambda: len(health._pinged_at) == 1)
         clock.advance(30.0)
         assert health.stuck_triggers() == []  # a broker call may take this long
         wait_until(lambda: len(health._pinged_at) == 1)
-        clock.advance(LONG)
+        clock.advance(ONE_HOUR)
         assert health.stuck_triggers() == health.stuck_triggers() == [Q]
         assert [one.fields["trigger"] for one in heard] == [Q]
-        history.held = None
-        held.go_on.set()
+        history.gate = None
+        gate.unblock.set()
         wait_until(lambda: not health._pinged_at)
         assert health.stuck_triggers() == []
     unsubscribe()
@@ -150,7 +150,7 @@ def test_disabled_trigger_and_stopped_worker_are_not_stuck(backend: ScriptedBack
         worker.triggers[Q].disable(0.0)
         for _ in range(2):
             assert health.stuck_triggers() == []
-            clock.advance(LONG)
+            clock.advance(ONE_HOUR)
     assert health.stuck_triggers() == []
 
 
@@ -185,26 +185,26 @@ def test_worker_is_ready_only_when_connected_and_subscribed(backend: ScriptedBac
 
 @pytest.mark.rule("OP-2")
 def test_each_history_is_probed_once(backend: ScriptedBackend) -> None:
-    class Counting(MemoryHistory):
-        asked = 0
+    class CountingHistory(MemoryHistory):
+        lookups = 0
         error: Exception | None = None
 
         def lookup_many(self, trigger: str, ids: Any) -> Any:
-            self.asked += 1
+            self.lookups += 1
             if self.error is not None:
                 raise self.error
             return super().lookup_many(trigger, ids)
 
-    shared, own = Counting(), Counting()
+    shared, own = CountingHistory(), CountingHistory()
     worker = Worker(backend.url, history=shared)
     for name, history in (("one", shared), ("two", shared), ("three", own)):
         worker.trigger(name, history=history)(lambda: None)
     worker.trigger("four", history=None, in_doubt="acknowledge")(lambda: None)
     with worker:
-        before = shared.asked, own.asked
+        before = shared.lookups, own.lookups
         health = Health(worker)
         health.probe_histories()
-        assert (shared.asked, own.asked) == (before[0] + 1, before[1] + 1)
+        assert (shared.lookups, own.lookups) == (before[0] + 1, before[1] + 1)
         own.error = HistoryUnavailableError("gone")
         with pytest.raises(HistoryUnavailableError):
             health.probe_histories()

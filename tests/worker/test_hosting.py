@@ -18,12 +18,12 @@ from jmsclient.events import Event
 from jmsclient.testing import Jms, ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.recorded import named, verbs
-from tests.support.waiting import async_wait_until
-from tests.support.worker import Silent, open_of, worker_of
+from tests.support.waiting import async_wait_until, wait_until
+from tests.support.worker import BlockedConnect, create_worker, open_resources
 from tests.worker import test_starting
 
 Q, OUT = "queue:///orders", "queue:///invoices"
-AGAIN = "?reconnect=yes&initial_reconnect_delay=0.01&max_reconnect_delay=0.05&max_reconnect_attempts=100000"
+RECONNECT = "?reconnect=yes&initial_reconnect_delay=0.01&max_reconnect_delay=0.05&max_reconnect_attempts=100000"
 TENANT: ContextVar[str] = ContextVar("tenant")
 events = test_starting.events
 LOOPS = {"asyncio": asyncio.new_event_loop, "uvloop": uvloop.new_event_loop}
@@ -41,16 +41,16 @@ def backend() -> Iterator[ScriptedBackend]:
         yield scripted
 
 
-def on_a_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
+def run_on_new_loop(test: Callable[..., Awaitable[None]]) -> Callable[..., None]:
     """Run an async test on a new event loop, and assert that the loop's exception handler was never called."""
 
     @functools.wraps(test)
     def run(**fixtures: Any) -> None:
-        complaints: list[object] = []
+        errors: list[object] = []
         with asyncio.Runner(loop_factory=NEW_LOOP.get()) as runner:
-            runner.get_loop().set_exception_handler(lambda _, complaint: complaints.append(complaint))
+            runner.get_loop().set_exception_handler(lambda _, error: errors.append(error))
             runner.run(asyncio.wait_for(test(**fixtures), 60))
-        assert complaints == []
+        assert errors == []
 
     return run
 
@@ -63,7 +63,7 @@ def cancel_handlers() -> None:
 
 @pytest.mark.rule("TR-72")
 @pytest.mark.parametrize("transacted", [False, True])
-@on_a_loop
+@run_on_new_loop
 async def test_handlers_share_application_locks_and_copy_its_context(jms: Jms, transacted: bool) -> None:
     worker, lock = Worker(), asyncio.Lock()
     tenants: list[str] = []
@@ -93,15 +93,15 @@ async def test_handlers_share_application_locks_and_copy_its_context(jms: Jms, t
 
 
 @pytest.mark.rule("TR-72")
-@on_a_loop
+@run_on_new_loop
 async def test_batches_and_resolvers_use_application_loop_after_reenabling(backend: ScriptedBackend) -> None:
     worker, loops = Worker(backend.url), []
 
-    async def ask(request: Any) -> Status:
+    async def resolve(request: Any) -> Status:
         loops.append(asyncio.get_running_loop())
         return Status.NEW
 
-    @worker.trigger(Q, batch=5, resolver=ask)
+    @worker.trigger(Q, batch=5, resolver=resolve)
     async def book(bodies: list[str]) -> None:
         loops.append(asyncio.get_running_loop())
 
@@ -114,7 +114,7 @@ async def test_batches_and_resolvers_use_application_loop_after_reenabling(backe
 
 
 @pytest.mark.rule("TR-62")
-@on_a_loop
+@run_on_new_loop
 async def test_concurrent_transactions_on_one_loop_are_isolated(jms: Jms) -> None:
     worker, both = Worker(history="memory:"), asyncio.Barrier(2)
 
@@ -136,9 +136,9 @@ async def test_concurrent_transactions_on_one_loop_are_isolated(jms: Jms) -> Non
 
 
 @pytest.mark.rule("TR-72")
-@on_a_loop
+@run_on_new_loop
 async def test_application_starts_and_stops_while_the_broker_is_down(backend: ScriptedBackend, events: list[Event]) -> None:
-    worker = worker_of(backend.url + AGAIN)
+    worker = create_worker(backend.url + RECONNECT)
     backend.refuse_connect(ConnectionLostError("away"))
     backend.deliver(Q, "a")
     async with worker:
@@ -153,41 +153,41 @@ async def test_application_starts_and_stops_while_the_broker_is_down(backend: Sc
 
 
 @pytest.mark.rule("TR-72")
-@on_a_loop
+@run_on_new_loop
 async def test_unresponsive_broker_does_not_block_application_start(
     backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.worker.connector.SLOW_CONNECT_THRESHOLD", 0.01)
-    silent = Silent(backend, monkeypatch)
+    blocked = BlockedConnect(backend, monkeypatch)
     backend.deliver(Q, "a")
-    async with worker_of(backend.url):
-        silent.go_on.set()
+    async with create_worker(backend.url):
+        blocked.unblock.set()
         await async_wait_until(lambda: backend.settlements)
 
 
 @pytest.mark.parametrize("at_once", [True, False])
-@on_a_loop
+@run_on_new_loop
 async def test_cancelled_start_leaves_nothing_open(
     backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, at_once: bool
 ) -> None:
     monkeypatch.setattr("jmsclient.worker.connector.SLOW_CONNECT_THRESHOLD", 600)
-    silent, worker = Silent(backend, monkeypatch), worker_of(backend.url)
+    blocked, worker = BlockedConnect(backend, monkeypatch), create_worker(backend.url)
     entering = asyncio.create_task(worker.__aenter__())
-    await (asyncio.sleep(0) if at_once else async_wait_until(silent.reached.is_set))
+    await (asyncio.sleep(0) if at_once else async_wait_until(blocked.reached.is_set))
     entering.cancel()
     with pytest.raises(asyncio.CancelledError):
         await entering
-    assert (worker.running, open_of(worker)) == (False, [])
-    silent.go_on.set()
+    assert (worker.running, open_resources(worker)) == (False, [])
+    blocked.unblock.set()
 
 
 @pytest.mark.rule("TR-72")
-@on_a_loop
+@run_on_new_loop
 async def test_permanent_connect_error_raises_on_entry_or_exit(
     backend: ScriptedBackend, events: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.worker.connector.SLOW_CONNECT_THRESHOLD", 600)
-    worker = worker_of(backend.url + AGAIN)
+    worker = create_worker(backend.url + RECONNECT)
     backend.refuse_connect(ConfigurationError("wrong password"))
     with pytest.raises(ConfigurationError, match="wrong password"):
         await worker.__aenter__()
@@ -201,9 +201,9 @@ async def test_permanent_connect_error_raises_on_entry_or_exit(
 
 
 @pytest.mark.rule("TR-72")
-@on_a_loop
+@run_on_new_loop
 async def test_wait_stopped_returns_on_request_and_raises_on_connection_loss(backend: ScriptedBackend) -> None:
-    worker = worker_of(backend.url)
+    worker = create_worker(backend.url)
     async with worker:
         with pytest.raises(IllegalStateError, match="would block"):
             worker.stop()
@@ -220,7 +220,7 @@ async def test_wait_stopped_returns_on_request_and_raises_on_connection_loss(bac
 
 
 @pytest.mark.parametrize(("then", "verb"), [("finishes", Verb.ACCEPT), ("grace ends", Verb.RETRY), ("cancelled again", Verb.RETRY)])
-@on_a_loop
+@run_on_new_loop
 async def test_cancelled_application_gives_its_handlers_the_grace_period(
     backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch, then: str, verb: Verb
 ) -> None:
@@ -228,12 +228,12 @@ async def test_cancelled_application_gives_its_handlers_the_grace_period(
         "jmsclient.trigger.pipeline.shutdown.CLEANUP_TIMEOUT", 30.0
     )  # the handlers need this time only on a busy machine
     worker = Worker(backend.url, grace=0.01 if then == "grace ends" else 600)
-    begun, go_on = asyncio.Event(), asyncio.Event()
+    begun, unblock = asyncio.Event(), asyncio.Event()
 
     @worker.trigger(Q)
     async def book() -> None:
         begun.set()
-        await go_on.wait()
+        await unblock.wait()
 
     async def application() -> None:
         async with worker:
@@ -245,18 +245,18 @@ async def test_cancelled_application_gives_its_handlers_the_grace_period(
     running.cancel()
     await async_wait_until(lambda: worker.stopping)
     if then == "finishes":
-        go_on.set()
+        unblock.set()
     elif then == "cancelled again":
         running.cancel()
     with pytest.raises(asyncio.CancelledError):
         await running
-    assert (verbs(backend), open_of(worker), bystander.done()) == ([verb], [], False)
+    assert (verbs(backend), open_resources(worker), bystander.done()) == ([verb], [], False)
 
 
 @pytest.mark.rule("TR-73")
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("begun", [True, False], ids=["while it waits", "before its first step"])
-@on_a_loop
+@run_on_new_loop
 async def test_cancelled_handlers_message_is_in_doubt_not_dead_lettered(jms: Jms, transacted: bool, begun: bool) -> None:
     worker, loop = Worker(history="sqlite:unused.db"), asyncio.get_running_loop()
 
@@ -284,7 +284,7 @@ async def test_cancelled_handlers_message_is_in_doubt_not_dead_lettered(jms: Jms
 
 
 @pytest.mark.rule("TR-73")
-@on_a_loop
+@run_on_new_loop
 async def test_returned_handler_is_completed_despite_task_cancellation(backend: ScriptedBackend) -> None:
     worker, returned = Worker(backend.url), []
 
@@ -331,6 +331,6 @@ def test_worker_stops_and_requeues_when_its_loop_is_closed(backend: ScriptedBack
     with asyncio.Runner(loop_factory=NEW_LOOP.get()) as runner:
         runner.run(worker.__aenter__())
     backend.deliver(Q, "a")
-    test_starting.until(lambda: named(events, "ended"))
+    wait_until(lambda: named(events, "ended"))
     assert "event loop is closed" in named(events, "ended")[0].text
     assert len(backend.waiting(Q)) == 1

@@ -22,7 +22,7 @@ from tests.support.docs import ROOT, blocks
 
 
 @pytest.fixture(autouse=True)
-def _an_empty_folder_and_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
+def _empty_folder_and_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setattr(sys, "path", list(sys.path))
     for name in [name for name in os.environ if name.startswith("JMSCLIENT_")]:
@@ -50,7 +50,7 @@ def with_trigger(worker: Worker, **settings: Any) -> Worker:
 
 PROJECT = {"pyproject.toml": "[tool.jmsclient]\nconcurrency = 2"}
 FILES = {**PROJECT, "jmsclient.toml": "concurrency = 3"}
-EVERYWHERE = {**FILES, "CONCURRENCY": "4"}
+FILES_AND_VARIABLE = {**FILES, "CONCURRENCY": "4"}
 
 
 @pytest.mark.rule("OP-4")
@@ -61,10 +61,10 @@ EVERYWHERE = {**FILES, "CONCURRENCY": "4"}
         (PROJECT, {}, None, 2, "concurrency in pyproject.toml"),
         ({**FILES, "CONCURRENCY": ""}, {}, None, 3, "concurrency in jmsclient.toml"),
         ({**FILES, "CONFIG": "other", "other": "concurrency = 7"}, {}, None, 7, "concurrency in other"),
-        (EVERYWHERE, {}, None, 4, "JMSCLIENT_CONCURRENCY"),
-        (EVERYWHERE, {"concurrency": 1}, None, 1, "trigger 'orders'"),
-        (EVERYWHERE, {"ordered": True}, None, 1, "trigger 'orders'"),
-        (EVERYWHERE, {"concurrency": 5}, 6, 6, "--concurrency"),
+        (FILES_AND_VARIABLE, {}, None, 4, "JMSCLIENT_CONCURRENCY"),
+        (FILES_AND_VARIABLE, {"concurrency": 1}, None, 1, "trigger 'orders'"),
+        (FILES_AND_VARIABLE, {"ordered": True}, None, 1, "trigger 'orders'"),
+        (FILES_AND_VARIABLE, {"concurrency": 5}, 6, 6, "--concurrency"),
     ],
 )
 def test_precedence_is_flag_then_module_then_environment_then_file(
@@ -78,7 +78,7 @@ def test_precedence_is_flag_then_module_then_environment_then_file(
     assert config_of(worker).settings("orders").origin("concurrency") == origin
 
 
-PLACES = {
+LOCATION_SETTINGS = {
     "jmsclient.toml": 'url_file = "url"\ncontrol = "control"\njournal = "journal"',
     "url": "embedded:?store=store\n",
     "HISTORY": "sqlite:history",
@@ -90,7 +90,7 @@ PLACES = {
 def test_worker_connect_and_commands_use_the_same_settings(
     monkeypatch: pytest.MonkeyPatch, module: dict[str, Any], history: bool
 ) -> None:
-    arrange(monkeypatch, PLACES)
+    arrange(monkeypatch, LOCATION_SETTINGS)
     with with_trigger(Worker(**module)), connect() as connection:
         assert main(["triggers", "list"]) == main(["send", "other", "tea"]) == 0
         assert connection.create_session().create_consumer("other").receive(30).text == "tea"
@@ -99,7 +99,7 @@ def test_worker_connect_and_commands_use_the_same_settings(
 
 @pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(
-    "given", [PLACES, {"URL_FILE": "absent", "JOURNAL": "journal", "jmsclient.toml": "history_file = 'absent'"}]
+    "given", [LOCATION_SETTINGS, {"URL_FILE": "absent", "JOURNAL": "journal", "jmsclient.toml": "history_file = 'absent'"}]
 )
 def test_jms_fixture_ignores_configured_urls_and_files(monkeypatch: pytest.MonkeyPatch, given: dict[str, str]) -> None:
     arrange(monkeypatch, given)

@@ -36,22 +36,22 @@ def worker(monkeypatch: pytest.MonkeyPatch) -> Iterator[Worker]:
         yield worker
 
 
-def signalled(call: Callable[..., Any], times: int) -> Callable[..., Any]:
+def with_signals(call: Callable[..., Any], times: int) -> Callable[..., Any]:
     """Return a wrapper that raises SIGTERM `times` times and then calls `call`."""
 
-    def signalled(*arguments: Any) -> Any:
+    def with_signals(*arguments: Any) -> Any:
         for _ in range(times):
             signal.raise_signal(signal.SIGTERM)
         return call(*arguments)
 
-    return signalled
+    return with_signals
 
 
 @pytest.mark.parametrize(("times", "code"), [(1, 0), (2, INTERRUPTED)])
 def test_signal_before_startup_stops_the_worker(
     worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch, times: int, code: int
 ) -> None:
-    monkeypatch.setattr(worker, "_discard_inherited_run", signalled(worker._discard_inherited_run, times))
+    monkeypatch.setattr(worker, "_discard_inherited_run", with_signals(worker._discard_inherited_run, times))
     assert run_with_signals(worker) == code
     assert started == []
 
@@ -59,14 +59,14 @@ def test_signal_before_startup_stops_the_worker(
 def test_signal_while_creating_the_run_stops_the_worker(
     worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("jmsclient.worker.worker.WorkerRun", signalled(WorkerRun, 1))
+    monkeypatch.setattr("jmsclient.worker.worker.WorkerRun", with_signals(WorkerRun, 1))
     assert run_with_signals(worker) == 0
     assert started == []
 
 
 def test_signalled_worker_can_run_again(worker: Worker, started: list[Event], monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patched:
-        patched.setattr(worker, "_discard_inherited_run", signalled(worker._discard_inherited_run, 1))
+        patched.setattr(worker, "_discard_inherited_run", with_signals(worker._discard_inherited_run, 1))
         assert run_with_signals(worker) == 0
     monkeypatch.setattr(worker, "wait", lambda: None)
     assert run_with_signals(worker) == 0
@@ -89,6 +89,6 @@ def test_second_signal_during_the_first_still_aborts_the_drain(worker: Worker, m
 
     monkeypatch.setattr(worker, "stop", stopping)
     monkeypatch.setattr(worker, "request_stop", interrupted)
-    monkeypatch.setattr(worker, "wait", signalled(lambda: None, 1))
+    monkeypatch.setattr(worker, "wait", with_signals(lambda: None, 1))
     assert run_with_signals(worker) == INTERRUPTED
     assert graces == [0.0]

@@ -23,7 +23,7 @@ from jmsclient.trigger.running import RunningTrigger
 from jmsclient.worker.run import WorkerRun
 from jmsclient.worker.worker import current_run
 from tests.support.waiting import wait_until
-from tests.support.worker import Q, Silent, open_of, worker_of
+from tests.support.worker import BlockedConnect, Q, create_worker, open_resources
 
 
 @pytest.fixture
@@ -40,82 +40,82 @@ def test_stop_does_not_wait_for_an_unresponsive_broker(
     monkeypatch: pytest.MonkeyPatch, reconnect: str, error: Exception | None
 ) -> None:
     with ScriptedBackend() as backend:
-        silent = Silent(backend, monkeypatch, error)
-        worker = worker_of(f"{backend.url}{reconnect}")
+        blocked = BlockedConnect(backend, monkeypatch, error)
+        worker = create_worker(f"{backend.url}{reconnect}")
         reports: list[StopReport] = []
         running = threading.Thread(target=lambda: reports.append(worker.run()))
         running.start()
-        assert silent.reached.wait(30.0)
+        assert blocked.reached.wait(30.0)
         worker.request_stop()
         running.join(30.0)
         assert [(one.clean, one.lines()) for one in reports] == [(True, [])]
-        silent.go_on.set()
+        blocked.unblock.set()
         wait_until(lambda: not [one for one in threading.enumerate() if one.name == "jmsclient-reaching"])
-        assert silent.closed == ([True] if error is None else [])  # a connection that opens late is closed
+        assert blocked.closed == ([True] if error is None else [])  # a connection that opens late is closed
 
 
 def test_stop_requested_before_connecting_ends_the_run(monkeypatch: pytest.MonkeyPatch) -> None:
     """A signal handler can request the stop while the worker is still building its declarations."""
     with ScriptedBackend() as backend:
-        worker = worker_of(backend.url)
+        worker = create_worker(backend.url)
         declaration = WorkerRun._declaration
 
-        def struck(*arguments: Any) -> Any:
+        def interrupt(*arguments: Any) -> Any:
             worker.request_stop()
             return declaration(*arguments)
 
-        monkeypatch.setattr(WorkerRun, "_declaration", struck)
+        monkeypatch.setattr(WorkerRun, "_declaration", interrupt)
         assert worker.run().lines() == []
 
 
 def test_exception_in_run_lets_handlers_finish_and_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
     """`run` behaves like `with worker:`. Otherwise Ctrl-C would leave the message of every running handler In Doubt."""
-    begun, go_on, ended = threading.Event(), threading.Event(), threading.Event()
+    begun, unblock, ended = threading.Event(), threading.Event(), threading.Event()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:", grace=600.0)
 
         @worker.trigger(Q, in_doubt="acknowledge", concurrency=2)
         def book(body: str) -> None:
             begun.set()
-            go_on.wait(60.0)
+            unblock.wait(60.0)
             ended.set()
 
-        def struck(timeout: float | None = None) -> bool:
+        def interrupt(timeout: float | None = None) -> bool:
             assert begun.wait(30.0)
-            threading.Timer(0.05, go_on.set).start()
+            threading.Timer(0.05, unblock.set).start()
             raise KeyboardInterrupt
 
-        monkeypatch.setattr(worker, "wait", struck)
+        monkeypatch.setattr(worker, "wait", interrupt)
         backend.deliver(Q, "a")
         with pytest.raises(KeyboardInterrupt):
             worker.run()
         assert ended.is_set()
-        assert open_of(worker) == []
+        assert open_resources(worker) == []
         assert [one.outcome.verb.value for one in backend.settlements] == ["accept"]
 
 
-class Slow(MemoryHistory):
+class CheckRecordingHistory(MemoryHistory):
     """A history that records each call of `check` and runs a callback during it."""
 
-    def __init__(self, began: Callable[[], None] = lambda: None) -> None:
+    def __init__(self, on_check: Callable[[], None] = lambda: None) -> None:
         super().__init__()
         self.checked: list[bool] = []
-        self._began = began
+        self._on_check = on_check
 
     def check(self, *, strict: bool = False) -> None:
         self.checked.append(strict)
-        self._began()
+        self._on_check()
 
 
 def test_stop_during_history_checks_skips_the_remaining_checks() -> None:
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
-        histories = [Slow(worker.request_stop) for _ in range(3)]
+        histories = [CheckRecordingHistory(worker.request_stop) for _ in range(3)]
         for history in histories:
             worker.trigger(Q, name=f"{id(history)}", history=history, on_error="acknowledge")(lambda: None)
         assert worker.run().lines() == []
         assert [history.checked for history in histories] == [[False], [], []]
-        assert open_of(worker) == []
+        assert open_resources(worker) == []
 
 
 def test_stop_while_starting_triggers_skips_the_remaining_triggers(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -134,13 +134,13 @@ def test_stop_while_starting_triggers_skips_the_remaining_triggers(monkeypatch: 
             worker.trigger(Q, name=name, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
         assert worker.run().lines() == []
         assert begun == ["one"]
-        assert open_of(worker) == []
+        assert open_resources(worker) == []
 
 
 @pytest.mark.rule("TR-52")
 def test_shared_history_is_checked_once_with_the_strictest_setting() -> None:
     """A check of an unresponsive history blocks, and the delay must not grow with the number of triggers."""
-    shared, own = Slow(), Slow()
+    shared, own = CheckRecordingHistory(), CheckRecordingHistory()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history=shared)
         for number in range(3):
@@ -152,19 +152,19 @@ def test_shared_history_is_checked_once_with_the_strictest_setting() -> None:
                 assert (shared.checked, own.checked) == ([True] * number, [False] * number)
 
 
-class Away(Slow):
+class UnavailableHistory(CheckRecordingHistory):
     """A history that counts its lookups and fails each of them."""
 
-    asked = 0
+    lookups = 0
 
     def lookup_many(self, trigger: str, ids: Any) -> Any:
-        self.asked += 1
+        self.lookups += 1
         raise HistoryUnavailableError("no answer")
 
 
 @pytest.mark.rule("TR-49")
 def test_unavailable_history_is_probed_once_and_checked_only_if_strict() -> None:
-    lenient, strict = Away(), Away()
+    lenient, strict = UnavailableHistory(), UnavailableHistory()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
         for number in range(2):
@@ -174,7 +174,7 @@ def test_unavailable_history_is_probed_once_and_checked_only_if_strict() -> None
                     lambda: None
                 )
         worker.start()
-        assert [(one.asked, one.checked) for one in (lenient, strict)] == [(1, []), (1, [True])]
+        assert [(one.lookups, one.checked) for one in (lenient, strict)] == [(1, []), (1, [True])]
         worker.stop()
 
 
@@ -182,23 +182,23 @@ def test_worker_without_url_warns_about_the_in_memory_broker(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.delenv("JMSCLIENT_URL", raising=False)
-    with caplog.at_level(logging.WARNING), worker_of(None):
+    with caplog.at_level(logging.WARNING), create_worker(None):
         pass
     assert [one.getMessage() for one in caplog.records if "in-memory" in one.getMessage()] != []
     caplog.clear()
-    with caplog.at_level(logging.WARNING), worker_of("embedded:"):
+    with caplog.at_level(logging.WARNING), create_worker("embedded:"):
         pass
     assert caplog.records == []
 
 
-class Unreachable(MemoryHistory):
+class UnauthorizedHistory(MemoryHistory):
     def lookup_many(self, trigger: str, ids: Any) -> Any:
         raise HistoryUnavailableError("wrong password")
 
 
 @pytest.mark.rule("TR-49")
 def test_unavailable_history_is_reported_once_at_startup(events: list[Event]) -> None:
-    with ScriptedBackend() as backend, worker_of(backend.url, Unreachable()) as worker:
+    with ScriptedBackend() as backend, create_worker(backend.url, UnauthorizedHistory()) as worker:
         worker.triggers[Q].suspend()
         (told,) = [one for one in events if one.name == "history_not_there"]
         assert "wrong password" in told.text
@@ -206,13 +206,13 @@ def test_unavailable_history_is_reported_once_at_startup(events: list[Event]) ->
 
 
 @contextmanager
-def ends_badly(worker: Worker) -> Iterator[None]:
+def fails_on_exit(worker: Worker) -> Iterator[None]:
     yield
     raise ValueError("at its end")
 
 
 @contextmanager
-def begins_badly(worker: Worker) -> Iterator[None]:
+def fails_on_entry(worker: Worker) -> Iterator[None]:
     if worker.triggers == {}:
         raise ValueError("at its beginning")
     yield
@@ -221,26 +221,26 @@ def begins_badly(worker: Worker) -> Iterator[None]:
 def test_lifespan_error_on_exit_closes_everything_and_allows_restart(tmp_path: Path) -> None:
     with ScriptedBackend() as backend:
         options = WorkerOptions(journal=tmp_path / "journal.jsonl")
-        worker = Worker(backend.url, history=f"sqlite:{tmp_path / 'history.db'}", lifespan=ends_badly, options=options)
+        worker = Worker(backend.url, history=f"sqlite:{tmp_path / 'history.db'}", lifespan=fails_on_exit, options=options)
         worker.trigger(Q)(lambda: None)
         for _ in range(2):
             worker.start()
             (history,) = current_run(worker)._histories.values()
             with pytest.raises(ValueError, match="at its end"):
                 worker.stop()
-            assert open_of(worker) == []
+            assert open_resources(worker) == []
             with pytest.raises(HistoryUnavailableError, match="closed"):
                 history.lookup(Q, "1")
 
 
-@pytest.mark.parametrize("lifespan", [begins_badly, lambda worker: None], ids=["raises", "no context manager"])
+@pytest.mark.parametrize("lifespan", [fails_on_entry, lambda worker: None], ids=["raises", "no context manager"])
 def test_lifespan_error_on_entry_leaves_nothing_open(lifespan: Any) -> None:
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:", lifespan=lifespan)
         worker.trigger(Q, in_doubt="acknowledge")(lambda: None)
         with pytest.raises(ValueError, match=r"at its beginning|context manager"):  # ConfigurationError is a ValueError
             worker.start()
-        assert open_of(worker) == []
+        assert open_resources(worker) == []
 
 
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")  # Python 3.12 warns about forking a process that has threads.
@@ -262,7 +262,7 @@ def test_stop_in_forked_child_leaves_the_parents_worker_running(tmp_path: Path) 
                 signal.alarm(30)  # kill the child if it hangs
                 status = 1
                 try:
-                    status = 0 if worker.stop().triggers == () and open_of(worker) == [] else 2
+                    status = 0 if worker.stop().triggers == () and open_resources(worker) == [] else 2
                 finally:
                     os._exit(status)
             assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0

@@ -29,12 +29,12 @@ def test_stop_on_full_disk_closes_everything_and_reports_errors(
     """
     url = f"embedded:shop-{secrets.token_hex(4)}?store={tmp_path / 'shop.db'}"
     worker = Worker(url, history=f"sqlite:{tmp_path / 'history.db'}")
-    started, go_on = threading.Event(), threading.Event()
+    started, unblock = threading.Event(), threading.Event()
 
     @worker.trigger("queue:///first", concurrency=concurrency)
     def first() -> None:
         started.set()
-        assert go_on.wait(30)
+        assert unblock.wait(30)
 
     worker.trigger("queue:///second")(lambda: None)
 
@@ -48,7 +48,7 @@ def test_stop_on_full_disk_closes_everything_and_reports_errors(
             session.create_producer("first").send("tea")
         assert started.wait(30)
         disk.setattr(Store, "write", write)
-        go_on.set()
+        unblock.set()
         report = worker.stop()
     assert [type(error) for error in report.errors] == [StoreError] * 2
     assert not report.clean
@@ -82,11 +82,11 @@ def test_stop_returns_while_startup_is_failing(monkeypatch: pytest.MonkeyPatch) 
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
         worker.trigger(Q, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
-        begun, go_on = threading.Event(), threading.Event()
+        begun, unblock = threading.Event(), threading.Event()
 
         def connecting(run: WorkerRun) -> Any:
             begun.set()
-            assert go_on.wait(30)
+            assert unblock.wait(30)
             raise ConfigurationError("no such place")
 
         monkeypatch.setattr(WorkerRun, "_connect", connecting)
@@ -105,7 +105,7 @@ def test_stop_returns_while_startup_is_failing(monkeypatch: pytest.MonkeyPatch) 
         stopping = threading.Thread(target=lambda: reports.append(worker.stop()))
         stopping.start()
         wait_until(lambda: worker.stopping)
-        go_on.set()
+        unblock.set()
         for thread in (running, stopping):
             thread.join(30)
         assert (len(failures), reports) == (1, [StopReport(())])

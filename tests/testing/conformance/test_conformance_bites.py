@@ -22,7 +22,7 @@ from jmsclient.transport.registry import parse_url
 Patch = pytest.MonkeyPatch
 
 
-class ImpatientHarness(Harness):
+class ShortTimeoutHarness(Harness):
     wait_timeout = 0.3
 
     def __init__(self) -> None:
@@ -35,41 +35,41 @@ class ImpatientHarness(Harness):
         self.backend.lose_link()
 
 
-def replacing(cls: type, name: str, make: Callable[[Any], Any]) -> Callable[[Patch], None]:
+def replace_method(cls: type, name: str, make: Callable[[Any], Any]) -> Callable[[Patch], None]:
     """Return a function that injects a fault by replacing a method of `cls` with `make(original_method)`."""
     return lambda patch: patch.setattr(cls, name, make(getattr(cls, name)))
 
 
-def push_unasked(right: Any) -> Any:
+def push_without_demand(original: Any) -> Any:
     def push(self: ScriptedReceiver) -> bool:
         self.demand = max(self.demand, 1) if self.open else 0
-        return bool(right(self))
+        return bool(original(self))
 
     return push
 
 
-def request_one_too_many(right: Any) -> Any:
-    return lambda self, count: right(self, count + 1)
+def request_one_too_many(original: Any) -> Any:
+    return lambda self, count: original(self, count + 1)
 
 
-def request_without_adding(right: Any) -> Any:
+def request_without_adding(original: Any) -> Any:
     def request(self: ScriptedReceiver, count: int) -> None:
         self.demand = 0
-        right(self, count)
+        original(self, count)
 
     return request
 
 
-def deliver_backwards(right: Any) -> Any:
+def deliver_backwards(original: Any) -> Any:
     def take(self: Queues, *arguments: Any) -> list[ScriptedMessage]:
-        return list(reversed(right(self, *arguments)))
+        return list(reversed(original(self, *arguments)))
 
     return take
 
 
-def deliver_twice(right: Any) -> Any:
+def deliver_twice(original: Any) -> Any:
     def take(self: Queues, address: str, *arguments: Any) -> list[ScriptedMessage]:
-        taken: list[ScriptedMessage] = right(self, address, *arguments)
+        taken: list[ScriptedMessage] = original(self, address, *arguments)
         for held in taken[:1]:
             if held.content.body() != "the end" and not held.excluded_receivers:
                 self.put(address, held.content)
@@ -78,89 +78,89 @@ def deliver_twice(right: Any) -> Any:
     return take
 
 
-def settle_as_release(right: Any) -> Any:
+def settle_as_release(original: Any) -> Any:
     def settle(self: ScriptedReceiver, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        right(self, arrivals, RELEASE)
+        original(self, arrivals, RELEASE)
 
     return settle
 
 
-def settle_forgetting(right: Any) -> Any:
+def settle_but_keep_unsettled(original: Any) -> Any:
     def settle(self: ScriptedReceiver, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         held = {arrival.tag: self.unsettled[arrival.tag] for arrival in arrivals if arrival.tag in self.unsettled}
-        right(self, arrivals, outcome)
+        original(self, arrivals, outcome)
         self.unsettled.update(held)
 
     return settle
 
 
-def count_all(right: Any) -> Any:
-    return lambda self, held, *, counted, **more: right(self, held, counted=True, **more)
+def count_all(original: Any) -> Any:
+    return lambda self, held, *, counted, **more: original(self, held, counted=True, **more)
 
 
-def count_none(right: Any) -> Any:
-    return lambda self, held, *, counted, **more: right(self, held, counted=False, **more)
+def count_none(original: Any) -> Any:
+    return lambda self, held, *, counted, **more: original(self, held, counted=False, **more)
 
 
-def append_what_comes_back(right: Any) -> Any:
+def requeue_at_the_end(original: Any) -> Any:
     def requeue(self: Queues, held: ScriptedMessage, *, counted: bool, **more: Any) -> None:
         self.put(held.address, held.content, held.delivery_count + counted)
 
     return requeue
 
 
-def do_nothing(right: Any) -> Any:
+def do_nothing(original: Any) -> Any:
     return lambda self, *arguments, **more: None
 
 
-def drain_only_the_demand(right: Any) -> Any:
+def drain_only_the_demand(original: Any) -> Any:
     def drain(self: ScriptedReceiver) -> None:
         self.demand = 0
 
     return drain
 
 
-def drain_without_deadline(right: Any) -> Any:
+def drain_without_deadline(original: Any) -> Any:
     return lambda self, deadline: self.transport.call(self._drain, None)
 
 
-def close_only_in_name(right: Any) -> Any:
+def ignore_detach(original: Any) -> Any:
     def detach(self: ScriptedReceiver) -> None:
         return
 
     return detach
 
 
-def tell_twice(right: Any) -> Any:
+def report_loss_twice(original: Any) -> Any:
     def die(self: ScriptedTransport, error: Exception) -> None:
         self._jobs.append(lambda: self._listener.lost(error))
-        right(self, error)
+        original(self, error)
 
     return die
 
 
-def confirm_backwards(right: Any) -> Any:
+def confirm_backwards(original: Any) -> Any:
     def send(self: ScriptedSender, *arguments: Any, **more: Any) -> list[Receipt]:
-        return list(reversed(right(self, *arguments, **more)))
+        return list(reversed(original(self, *arguments, **more)))
 
     return send
 
 
-def dead_letters_vanish(right: Any) -> Any:
+def discard_dead_letters(original: Any) -> Any:
     return lambda self, held, outcome: None
 
 
-def roll_back_instead(right: Any) -> Any:
+def roll_back_instead(original: Any) -> Any:
     return lambda self, queues: self.roll_back(queues)
 
 
-def commit_instead(right: Any) -> Any:
+def commit_instead(original: Any) -> Any:
     return lambda self, queues, **more: self.commit(queues)
 
 
-def send_at_once(right: Any) -> Any:
+def send_at_once(original: Any) -> Any:
     def write(self: ScriptedSender, content: PlainContent) -> str:
-        message_id: str = right(self, content)
+        message_id: str = original(self, content)
         transaction = self._session.transaction
         if transaction is not None:
             self._transport.state.queues.put(*transaction.sent.pop())
@@ -169,22 +169,22 @@ def send_at_once(right: Any) -> Any:
     return write
 
 
-def show_backwards(right: Any) -> Any:
-    return lambda self, *arguments: list(reversed(right(self, *arguments)))
+def browse_backwards(original: Any) -> Any:
+    return lambda self, *arguments: list(reversed(original(self, *arguments)))
 
 
-def take_what_is_shown(right: Any) -> Any:
+def consume_when_browsing(original: Any) -> Any:
     def seen(self: ScriptedReceiver) -> list[Arrival]:
         return self._take_next()
 
     return seen
 
 
-def settle_all_that_waits(right: Any) -> Any:
+def settle_unsent_messages(original: Any) -> Any:
     """Imitate a broker that settles messages that it has not yet sent to a `takes_all` receiver."""
 
     def taken(self: ScriptedReceiver) -> list[Arrival]:
-        arrivals: list[Arrival] = right(self)
+        arrivals: list[Arrival] = original(self)
         if self.spec.takes_all:
             self.state.queues.take(self.address, self.number, 1000, self.transport.clock.monotonic())
         return arrivals
@@ -192,7 +192,7 @@ def settle_all_that_waits(right: Any) -> Any:
     return taken
 
 
-def withdraw_in_name(right: Any) -> Any:
+def withdraw_without_effect(original: Any) -> Any:
     def withdraw(self: ScriptedReceiver) -> int:
         return self.demand
 
@@ -200,100 +200,106 @@ def withdraw_in_name(right: Any) -> Any:
 
 
 FAULTS: dict[str, tuple[Callable[[Patch], None], str]] = {
-    "pushes unasked": (replacing(ScriptedReceiver, "push", push_unasked), "nothing_arrives_before_it_is_requested"),
-    "one too many": (replacing(ScriptedReceiver, "request", request_one_too_many), "demands_add_up_and_are_never_exceeded"),
-    "demand replaced": (replacing(ScriptedReceiver, "request", request_without_adding), "demands_add_up_and_are_never_exceeded"),
-    "backwards": (replacing(Queues, "take", deliver_backwards), "order_within_a_receiver_is_the_order_sent"),
-    "twice": (replacing(Queues, "take", deliver_twice), "two_receivers_never_get_the_same_message"),
-    "accept releases": (replacing(ScriptedReceiver, "settle", settle_as_release), "accept_removes"),
+    "pushes unasked": (replace_method(ScriptedReceiver, "push", push_without_demand), "nothing_arrives_before_it_is_requested"),
+    "one too many": (replace_method(ScriptedReceiver, "request", request_one_too_many), "demands_add_up_and_are_never_exceeded"),
+    "demand replaced": (
+        replace_method(ScriptedReceiver, "request", request_without_adding),
+        "demands_add_up_and_are_never_exceeded",
+    ),
+    "backwards": (replace_method(Queues, "take", deliver_backwards), "order_within_a_receiver_is_the_order_sent"),
+    "twice": (replace_method(Queues, "take", deliver_twice), "two_receivers_never_get_the_same_message"),
+    "accept releases": (replace_method(ScriptedReceiver, "settle", settle_as_release), "accept_removes"),
     "taken not removed": (
-        replacing(ScriptedReceiver, "settle", settle_as_release),
+        replace_method(ScriptedReceiver, "settle", settle_as_release),
         "taken_messages_are_gone_whatever_happens",
     ),
     "all that waits settled": (
-        replacing(ScriptedReceiver, "_take_next", settle_all_that_waits),
+        replace_method(ScriptedReceiver, "_take_next", settle_unsent_messages),
         "what_is_all_taken_is_not_lost_by_an_orderly_end",
     ),
-    "withdrawn in name": (replacing(ScriptedReceiver, "withdraw", withdraw_in_name), "what_is_withdrawn_brings_nothing"),
-    "settled twice": (replacing(ScriptedReceiver, "settle", settle_forgetting), "settling_twice_is_settling_once"),
-    "release counted": (replacing(Queues, "requeue", count_all), "release_gives_back_with_the_count_unchanged"),
-    "unseen counted": (replacing(Queues, "requeue", count_all), "close_of_a_session_counts_what_was_seen_and_nothing_else"),
-    "retry not counted": (replacing(Queues, "requeue", count_none), "retry_raises_the_count"),
-    "seen not counted": (replacing(Queues, "requeue", count_none), "close_of_a_receiver_returns_what_is_unsettled"),
-    "loss not counted": (replacing(Queues, "requeue", count_none), "a_lost_link_is_told_once_and_its_messages_come_back"),
-    "place lost": (replacing(Queues, "requeue", append_what_comes_back), "a_released_message_returns_to_its_place"),
-    "never given back": (replacing(ScriptedSession, "end", do_nothing), "close_of_a_transport_closes_its_sessions"),
+    "withdrawn in name": (
+        replace_method(ScriptedReceiver, "withdraw", withdraw_without_effect),
+        "what_is_withdrawn_brings_nothing",
+    ),
+    "settled twice": (replace_method(ScriptedReceiver, "settle", settle_but_keep_unsettled), "settling_twice_is_settling_once"),
+    "release counted": (replace_method(Queues, "requeue", count_all), "release_gives_back_with_the_count_unchanged"),
+    "unseen counted": (replace_method(Queues, "requeue", count_all), "close_of_a_session_counts_what_was_seen_and_nothing_else"),
+    "retry not counted": (replace_method(Queues, "requeue", count_none), "retry_raises_the_count"),
+    "seen not counted": (replace_method(Queues, "requeue", count_none), "close_of_a_receiver_returns_what_is_unsettled"),
+    "loss not counted": (replace_method(Queues, "requeue", count_none), "a_lost_link_is_told_once_and_its_messages_come_back"),
+    "place lost": (replace_method(Queues, "requeue", requeue_at_the_end), "a_released_message_returns_to_its_place"),
+    "never given back": (replace_method(ScriptedSession, "end", do_nothing), "close_of_a_transport_closes_its_sessions"),
     "drain undelivered": (
-        replacing(ScriptedReceiver, "_drain", drain_only_the_demand),
+        replace_method(ScriptedReceiver, "_drain", drain_only_the_demand),
         "drain_delivers_what_is_on_its_way_and_leaves_no_demand",
     ),
     "demand left": (
-        replacing(ScriptedReceiver, "_drain", do_nothing),
+        replace_method(ScriptedReceiver, "_drain", do_nothing),
         "drain_delivers_what_is_on_its_way_and_leaves_no_demand",
     ),
-    "demand left on empty": (replacing(ScriptedReceiver, "_drain", do_nothing), "drain_of_an_empty_queue_returns"),
-    "deadline ignored": (replacing(ScriptedReceiver, "drain", drain_without_deadline), "what_waits_respects_its_deadline"),
-    "open after close": (replacing(ScriptedReceiver, "detach", close_only_in_name), "nothing_is_delivered_after_close"),
+    "demand left on empty": (replace_method(ScriptedReceiver, "_drain", do_nothing), "drain_of_an_empty_queue_returns"),
+    "deadline ignored": (replace_method(ScriptedReceiver, "drain", drain_without_deadline), "what_waits_respects_its_deadline"),
+    "open after close": (replace_method(ScriptedReceiver, "detach", ignore_detach), "nothing_is_delivered_after_close"),
     "streams after close": (
-        replacing(ScriptedReceiver, "detach", close_only_in_name),
+        replace_method(ScriptedReceiver, "detach", ignore_detach),
         "close_while_messages_stream_in_loses_none",
     ),
     "told twice": (
-        replacing(ScriptedTransport, "lose_connection", tell_twice),
+        replace_method(ScriptedTransport, "lose_connection", report_loss_twice),
         "a_lost_link_is_told_once_and_its_messages_come_back",
     ),
-    "alive after loss": (replacing(ScriptedTransport, "check_alive", do_nothing), "a_lost_link_is_dead_for_good"),
-    "receipts mixed up": (replacing(ScriptedSender, "send", confirm_backwards), "sends_are_confirmed_in_order"),
-    "dead letter lost": (replacing(ScriptedState, "_reject", dead_letters_vanish), "a_dead_letter_does_what_reject_says"),
+    "alive after loss": (replace_method(ScriptedTransport, "check_alive", do_nothing), "a_lost_link_is_dead_for_good"),
+    "receipts mixed up": (replace_method(ScriptedSender, "send", confirm_backwards), "sends_are_confirmed_in_order"),
+    "dead letter lost": (replace_method(ScriptedState, "_reject", discard_dead_letters), "a_dead_letter_does_what_reject_says"),
 }
 FAULTS |= {
     "commit rolls back": (
-        replacing(ScriptedTransaction, "commit", roll_back_instead),
+        replace_method(ScriptedTransaction, "commit", roll_back_instead),
         "what_is_sent_is_there_after_the_commit",
     ),
-    "sent at once": (replacing(ScriptedSender, "_write", send_at_once), "what_is_sent_is_gone_after_the_rollback"),
+    "sent at once": (replace_method(ScriptedSender, "_write", send_at_once), "what_is_sent_is_gone_after_the_rollback"),
     "rollback commits": (
-        replacing(ScriptedTransaction, "roll_back", commit_instead),
+        replace_method(ScriptedTransaction, "roll_back", commit_instead),
         "what_is_accepted_comes_again_after_the_rollback_counted_and_first",
     ),
     "accepted comes again": (
-        replacing(ScriptedTransaction, "commit", roll_back_instead),
+        replace_method(ScriptedTransaction, "commit", roll_back_instead),
         "what_is_accepted_is_gone_after_the_commit",
     ),
     "rollback not counted": (
-        replacing(Queues, "requeue", count_none),
+        replace_method(Queues, "requeue", count_none),
         "what_is_accepted_comes_again_after_the_rollback_counted_and_first",
     ),
     "rolled back to the end": (
-        replacing(Queues, "requeue", append_what_comes_back),
+        replace_method(Queues, "requeue", requeue_at_the_end),
         "what_is_accepted_comes_again_after_the_rollback_counted_and_first",
     ),
-    "transaction left open": (replacing(ScriptedSession, "_undo", do_nothing), "a_closed_session_rolls_back_at_once"),
-    "commits anywhere": (replacing(ScriptedSession, "commit", do_nothing), "a_session_that_is_not_transacted_refuses"),
+    "transaction left open": (replace_method(ScriptedSession, "_undo", do_nothing), "a_closed_session_rolls_back_at_once"),
+    "commits anywhere": (replace_method(ScriptedSession, "commit", do_nothing), "a_session_that_is_not_transacted_refuses"),
     "shown backwards": (
-        replacing(ScriptedReceiver, "_browse_next", show_backwards),
+        replace_method(ScriptedReceiver, "_browse_next", browse_backwards),
         "a_browser_shows_all_in_order_and_changes_nothing",
     ),
     "browser takes": (
-        replacing(ScriptedReceiver, "_browse_next", take_what_is_shown),
+        replace_method(ScriptedReceiver, "_browse_next", consume_when_browsing),
         "a_browser_shows_all_in_order_and_changes_nothing",
     ),
     "deleted while in use": (
-        replacing(ScriptedSession, "delete_temporary", do_nothing),
+        replace_method(ScriptedSession, "delete_temporary", do_nothing),
         "a_temporary_queue_is_its_connections_own",
     ),
 }
 BY_NAME = {check.name: check for check in CHECKS}
 
 
-class DeadLetterHarness(ImpatientHarness):
+class DeadLetterHarness(ShortTimeoutHarness):
     def error_destination(self, queue: Destination) -> Destination:
         return parse_destination(self.backend.error_destination)
 
 
-def judge(trial: CheckContext, name: str) -> None:
-    BY_NAME[name].run(trial)
-    trial.finish()
+def run_check(context: CheckContext, name: str) -> None:
+    BY_NAME[name].run(context)
+    context.finish()
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -301,10 +307,10 @@ def test_injected_fault_fails_its_check(fault: str) -> None:
     plant, name = FAULTS[fault]
     with pytest.MonkeyPatch.context() as patch:
         plant(patch)
-        trial = CheckContext(DeadLetterHarness())
+        context = CheckContext(DeadLetterHarness())
         with pytest.raises((AssertionError, JmsClientError, pytest.fail.Exception)):  # pytest.fail.Exception covers "did not raise"
-            judge(trial, name)
-    for transport in trial._transports:
+            run_check(context, name)
+    for transport in context._transports:
         transport.close(None)
 
 

@@ -182,8 +182,8 @@ def test_close_receivers_notifies_once_and_requeues_messages(bench: Any) -> None
 
 def test_undeclared_delayed_release_is_a_violation() -> None:
     with ScriptedBackend() as backend:
-        transport = backend.connect(parse_url(backend.url), _Nobody(), deadline=None)
-        sink = _Nobody()
+        transport = backend.connect(parse_url(backend.url), _StrictSink(), deadline=None)
+        sink = _StrictSink()
         session = transport.open_session(transacted=False, deadline=None)
         receiver = session.open_receiver(ReceiverSpec(destination=Queue("Q")), sink, None)
         backend.deliver("Q", "a")
@@ -194,7 +194,7 @@ def test_undeclared_delayed_release_is_a_violation() -> None:
         assert len(backend.violations) == 2
 
 
-class _Nobody:
+class _StrictSink:
     def __init__(self) -> None:
         self.arrivals: list[Any] = []
 
@@ -223,9 +223,9 @@ def test_unsupported_capabilities_are_refused(capabilities: Capabilities) -> Non
 
 def test_unsupported_features_raise_when_used(bench: Any) -> None:
     with pytest.raises(UnsupportedFeatureError):
-        bench.session.open_receiver(ReceiverSpec(destination=Topic("T"), kind="topic"), _Nobody(), None)
+        bench.session.open_receiver(ReceiverSpec(destination=Topic("T"), kind="topic"), _StrictSink(), None)
     with pytest.raises(UnsupportedFeatureError):
-        bench.session.open_receiver(ReceiverSpec(destination=Queue("Q"), selector="a = 1"), _Nobody(), None)
+        bench.session.open_receiver(ReceiverSpec(destination=Queue("Q"), selector="a = 1"), _StrictSink(), None)
     sender = bench.session.open_sender(Queue("Q"), None)
     late = PlainContent(kind=MessageKind.TEXT, body="x", delivery_time=2e9)
     with pytest.raises(UnsupportedFeatureError):
@@ -235,7 +235,7 @@ def test_unsupported_features_raise_when_used(bench: Any) -> None:
 def test_exit_unregisters_the_scheme_and_closes_transports() -> None:
     with ScriptedBackend() as backend:
         assert find_backend(backend.scheme) is backend
-        transport = backend.connect(parse_url(backend.url), _Nobody(), deadline=None)
+        transport = backend.connect(parse_url(backend.url), _StrictSink(), deadline=None)
     with pytest.raises(ConfigurationError, match="unknown scheme"):
         find_backend(backend.scheme)
     with pytest.raises(ConnectionLostError):
@@ -247,8 +247,8 @@ def test_retry_delay_uses_the_connections_clock() -> None:
     clock = ManualClock()
     capabilities = replace(DEFAULT_CAPABILITIES, delayed_release=True)
     with ScriptedBackend(capabilities) as backend:
-        transport = backend.connect(parse_url(backend.url, clock=clock), _Nobody(), deadline=None)
-        sink = _Nobody()
+        transport = backend.connect(parse_url(backend.url, clock=clock), _StrictSink(), deadline=None)
+        sink = _StrictSink()
         receiver = transport.open_session(transacted=False, deadline=None).open_receiver(
             ReceiverSpec(destination=Queue("Q")), sink, None
         )
@@ -271,8 +271,8 @@ def test_blocking_call_times_out_on_the_connections_clock() -> None:
     clock = ManualClock()
     gate = threading.Event()
     with ScriptedBackend() as backend:
-        transport = backend.connect(parse_url(backend.url, clock=clock), _Nobody(), deadline=None)
-        sink = _Nobody()
+        transport = backend.connect(parse_url(backend.url, clock=clock), _StrictSink(), deadline=None)
+        sink = _StrictSink()
         sink.delivered = lambda batch: gate.wait(5)  # type: ignore[assignment,method-assign]
         receiver = transport.open_session(transacted=False, deadline=None).open_receiver(
             ReceiverSpec(destination=Queue("Q")), sink, None
