@@ -68,7 +68,7 @@ class SimulatedBroker(contract.Backend):
         there = self._accept()
         transport = SimulatedTransport(self, Link(self._world, listener.lost, there.lose), there)
         transport.peer, transport.capabilities = there.peer, self._capabilities
-        self.connections[transport.connection.worker] = transport
+        self.connections[transport.link.worker] = transport
         return transport
 
     def send(self, destination: Destination, contents: Sequence[PlainContent]) -> None:
