@@ -23,7 +23,7 @@ from jmsclient.events import logger_of
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 from jmsclient_embedded import registry
 from tests.support.brokers.fixtures import *  # noqa: F403  fixtures for all tests
-from tests.support.brokers.launching import mortal
+from tests.support.brokers.launching import die_with_parent
 from tests.support.embedded.shutdown import close_broker
 from tests.support.environment import free_port, unavailable
 from tests.support.hang_watchdog import (  # noqa: F401  hooks
@@ -96,7 +96,7 @@ def redis_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     port = free_port()
     options = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--appendonly", "no", "--dir", str(folder)]
     with (folder / "log.txt").open("wb") as log:
-        process = subprocess.Popen([*mortal(), server, *options], stdout=log, stderr=log)
+        process = subprocess.Popen([*die_with_parent(), server, *options], stdout=log, stderr=log)
     try:
         wait_until_it_answers(process, port, folder / "log.txt")
         yield f"redis://127.0.0.1:{port}/0"

@@ -16,12 +16,12 @@ from tests.support.brokers.proxy import Proxy
 
 
 @pytest.fixture
-def heard() -> Iterator[list[events.Event]]:
+def emitted() -> Iterator[list[events.Event]]:
     """The events emitted during the test."""
-    found: list[events.Event] = []
-    end = events.subscribe(found.append)
-    yield found
-    end()
+    recorded: list[events.Event] = []
+    unsubscribe = events.subscribe(recorded.append)
+    yield recorded
+    unsubscribe()
 
 
 @pytest.fixture(params=["artemis", "broker_j", "classic", "rabbitmq", "rabbitmq4"], scope="module")
@@ -32,20 +32,20 @@ def url(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def connection(url: str) -> Iterator[jmsclient.Connection]:
-    with jmsclient.connect(url) as one:
-        yield one
+    with jmsclient.connect(url) as connection:
+        yield connection
 
 
 @pytest.fixture
 def peer() -> Iterator[Peer]:
-    with Peer() as one:
-        one.product = "apache-activemq-artemis"  # the profile with the most features
-        one.offers = ("DELAYED_DELIVERY", "SHARED-SUBS")
-        yield one
+    with Peer() as peer:
+        peer.product = "apache-activemq-artemis"  # the profile with the most features
+        peer.offers = ("DELAYED_DELIVERY", "SHARED-SUBS")
+        yield peer
 
 
 @pytest.fixture
-def behind() -> Iterator[Callable[[str], Proxy]]:
+def start_proxy() -> Iterator[Callable[[str], Proxy]]:
     """A function that starts a proxy in front of the broker with the given URL."""
     with contextlib.ExitStack() as stack:
         yield lambda url: stack.enter_context(Proxy(url))
@@ -62,10 +62,10 @@ def connect() -> Iterator[Callable[..., Client]]:
     """A function that creates a `Client`. Each client is closed after the test."""
     clients: list[Client] = []
 
-    def make(url: str, **options: Any) -> Client:
+    def create(url: str, **options: Any) -> Client:
         clients.append(Client(url, **options))
         return clients[-1]
 
-    yield make
+    yield create
     for client in clients:
         client.transport.close(client.deadline(2.0))

@@ -66,7 +66,7 @@ def message(rng, number):
 def outcomes(conversation):
     return {
         number: frame[4].descriptor
-        for frame in conversation.heard(DISPOSITION)
+        for frame in conversation.frames_of(DISPOSITION)
         for number in range(frame[1], (frame[2] or frame[1]) + 1)
     }
 
@@ -91,7 +91,7 @@ SETUPS = {
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", range(2))
 @pytest.mark.parametrize("setup", SETUPS)
-def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, heard, tmp_path, setup, seed):
+def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, emitted, tmp_path, setup, seed):
     rng = random.Random(f"{setup} {seed}")
     peer.product, peer.credit = "generic", 10 * MESSAGES
     if setup == "parked":
@@ -108,11 +108,11 @@ def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, heard, tmp_p
     def deliver(raw):
         """Send one message, and return the names of the events up to its settlement."""
         number = broker.delivered
-        heard.clear()
+        emitted.clear()
         broker.transfer(broker.receiving_link(), raw)
         ends = {"left_on_queue", "pipeline_failed", "dead_letter_failed"}
-        broker.wait_for(lambda: broker.ended or number in outcomes(broker) or ends & {one.name for one in heard}, repr(raw))
-        return {one.name for one in heard}
+        broker.wait_for(lambda: broker.ended or number in outcomes(broker) or ends & {event.name for event in emitted}, repr(raw))
+        return {event.name for event in emitted}
 
     with worker:
         broker = peer.last
@@ -122,10 +122,10 @@ def test_arbitrary_messages_neither_stop_worker_nor_disappear(peer, heard, tmp_p
             raw = message(rng, number)
             expired = trigger.buffer["expired"]
             names = deliver(raw)
-            context = f"{[one.text for one in heard]} after {raw!r}"
+            context = f"{[event.text for event in emitted]} after {raw!r}"
             assert not names & {"pipeline_failed", "dead_letter_failed"}, context
             if "dead_lettered" in names:
-                copies = broker.heard(TRANSFER)
+                copies = broker.frames_of(TRANSFER)
                 assert len(copies) == (copied := copied + 1), context
                 assert b"JMS_jmsclient_reason" in copies[-1].payload, context
             elif "left_on_queue" in names:

@@ -32,7 +32,7 @@ from jmsclient.transport.contract import ACCEPT
 from tests.support.amqp.faults import cut
 from tests.support.amqp.transport import Client, wait_for
 from tests.support.signals import inject_signals
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
@@ -46,8 +46,8 @@ def url(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def connection(url: str) -> Iterator[Connection]:
-    with jmsclient.connect(url, client_id=f"live-{secrets.token_hex(4)}") as one:
-        yield one
+    with jmsclient.connect(url, client_id=f"live-{secrets.token_hex(4)}") as connection:
+        yield connection
 
 
 @pytest.fixture
@@ -62,18 +62,18 @@ def topic(connection: Connection) -> str:
     return f"topic:///topic.{number}"
 
 
-def needs(connection: Connection, *capabilities: str) -> bool:
+def supports(connection: Connection, *capabilities: str) -> bool:
     """Return whether the broker has all these capabilities."""
-    return all(getattr(connection.capabilities, one) for one in capabilities)
+    return all(getattr(connection.capabilities, capability) for capability in capabilities)
 
 
 def bodies(consumer: Any, count: int) -> list[Any]:
-    found = []
+    received = []
     for _ in range(count):
         message = consumer.receive(TIMEOUT)
-        assert message is not None, f"only {found} came"
-        found.append(message.body)
-    return found
+        assert message is not None, f"only {received} came"
+        received.append(message.body)
+    return received
 
 
 # -- product detection and login ---------------------------------------------------------------------------------------
@@ -117,7 +117,7 @@ JSON: list[Any] = [{"id": 1, "lines": [{"article": "größe", "price": None}]}, 
 """Bodies that are sent as JSON text and decoded to the original value."""
 
 
-def widths(values: Any) -> Any:
+def value_types(values: Any) -> Any:
     """Return the types of the values in a map or stream body."""
     if isinstance(values, dict):
         return {name: type(value) for name, value in values.items()}
@@ -146,9 +146,9 @@ def test_each_message_kind_round_trips(connection: Connection, queue: str) -> No
         message = consumer.receive(TIMEOUT)
         assert message is not None
         assert (message.kind, message.body) == (kind, body)
-        assert widths(message.body) == widths(body)
+        assert value_types(message.body) == value_types(body)
         assert dict(message.properties) == {**properties, **count}
-        assert widths({name: message.properties[name] for name in properties}) == widths(properties)
+        assert value_types({name: message.properties[name] for name in properties}) == value_types(properties)
         assert (message.correlation_id, str(message.reply_to), message.type) == ("c", "queue:///back", "t")
         assert (message.priority, message.persistent, message.redelivered) == (7, True, False)
         assert str(message.destination) == queue
@@ -182,9 +182,9 @@ def test_large_and_small_messages_arrive_intact_and_in_order(url: str, queue: st
         for body in (large, b"small", b"small"):
             producer.send(body)
         consumer = session.create_consumer(queue)
-        found = [consumer.receive(30) for _ in range(3)]
-    assert [None if one is None else one.delivery_count for one in found] in ([1, 1, 1], [-1, -1, -1])
-    digests = [hashlib.sha256(one.body).hexdigest() if one is not None else None for one in found]  # type: ignore[arg-type]
+        received = [consumer.receive(30) for _ in range(3)]
+    assert [None if message is None else message.delivery_count for message in received] in ([1, 1, 1], [-1, -1, -1])
+    digests = [hashlib.sha256(message.body).hexdigest() if message is not None else None for message in received]  # type: ignore[arg-type]
     assert digests == [hashlib.sha256(body).hexdigest() for body in (large, b"small", b"small")]
 
 
@@ -256,11 +256,11 @@ def test_consumer_close_releases_unread_messages(connection: Connection, queue: 
     session.create_producer(queue).send_many(str(number) for number in range(50))
     with session.create_consumer(queue, prefetch=20) as first:
         assert bodies(first, 3) == ["0", "1", "2"]
-    left = session.create_consumer(queue)
-    found = [left.receive(TIMEOUT) for _ in range(47)]
-    assert sorted(int(str(one.body)) for one in found if one is not None) == list(range(3, 50))
+    second = session.create_consumer(queue)
+    received = [second.receive(TIMEOUT) for _ in range(47)]
+    assert sorted(int(str(message.body)) for message in received if message is not None) == list(range(3, 50))
     if connection.capabilities.release_without_count:
-        assert [one.delivery_count for one in found if one is not None] == [1] * 47
+        assert [message.delivery_count for message in received if message is not None] == [1] * 47
 
 
 def test_at_most_once_delivers_all_and_rejects_client_mode(connection: Connection, queue: str) -> None:
@@ -280,7 +280,7 @@ def test_selector_filters_messages_if_supported(connection: Connection, queue: s
     producer = session.create_producer(queue)
     for number in range(4):
         producer.send(str(number), properties={"n": number})
-    if not needs(connection, "selectors"):
+    if not supports(connection, "selectors"):
         with pytest.raises(UnsupportedFeatureError, match="selector"):
             session.create_consumer(queue, "n > 1")
         return
@@ -294,7 +294,7 @@ def test_selector_filters_messages_if_supported(connection: Connection, queue: s
 def test_browser_lists_messages_without_consuming_if_supported(connection: Connection, queue: str) -> None:
     session = connection.create_session()
     session.create_producer(queue).send_many(str(number) for number in range(30))
-    if not needs(connection, "browse"):
+    if not supports(connection, "browse"):
         with pytest.raises(UnsupportedFeatureError, match="browse"):
             session.create_browser(queue)
         return
@@ -304,7 +304,7 @@ def test_browser_lists_messages_without_consuming_if_supported(connection: Conne
 
 
 def test_if_28_transactions_commit_and_roll_back_if_supported(connection: Connection, queue: str) -> None:
-    if not needs(connection, "transactions"):
+    if not supports(connection, "transactions"):
         with pytest.raises(UnsupportedFeatureError, match="does not support transactions"):
             connection.create_session(AcknowledgeMode.TRANSACTED)
         return
@@ -367,7 +367,7 @@ def test_no_local_skips_messages_from_same_connection(connection: Connection, ur
 def test_durable_subscription_keeps_messages_until_unsubscribe(connection: Connection, topic: str) -> None:
     session = connection.create_session()
     name = f"sub-{secrets.token_hex(4)}"
-    if not needs(connection, "durable_subscriptions"):
+    if not supports(connection, "durable_subscriptions"):
         with pytest.raises(UnsupportedFeatureError, match="durable"):
             session.create_durable_consumer(topic, name)
         return
@@ -391,7 +391,7 @@ def test_durable_subscription_keeps_messages_until_unsubscribe(connection: Conne
 def test_shared_subscription_delivers_each_message_once(connection: Connection, topic: str) -> None:
     session = connection.create_session()
     name = f"shared-{secrets.token_hex(4)}"
-    if not needs(connection, "shared_subscriptions"):
+    if not supports(connection, "shared_subscriptions"):
         with pytest.raises(UnsupportedFeatureError, match="shared"):
             session.create_shared_consumer(topic, name)
         return
@@ -399,18 +399,18 @@ def test_shared_subscription_delivers_each_message_once(connection: Connection, 
     producer = session.create_producer(topic)
     for number in range(10):
         producer.send(str(number))
-    found: list[Any] = []
+    received: list[Any] = []
     end = time.monotonic() + TIMEOUT
-    while len(found) < 10 and time.monotonic() < end:
-        found += [message.body for consumer in consumers if (message := consumer.receive(0.05)) is not None]
-    assert sorted(found) == [str(number) for number in range(10)], "each message once"
+    while len(received) < 10 and time.monotonic() < end:
+        received += [message.body for consumer in consumers if (message := consumer.receive(0.05)) is not None]
+    assert sorted(received) == [str(number) for number in range(10)], "each message once"
 
 
 def test_unsubscribe_ignores_non_durable_subscription_with_same_name(connection: Connection, topic: str) -> None:
     """A shared non-durable subscription is distinct from a durable subscription of the same name (Jakarta Messaging 4.11)."""
     session = connection.create_session()
     name = f"sub-{secrets.token_hex(4)}"
-    if not needs(connection, "shared_subscriptions", "durable_subscriptions"):
+    if not supports(connection, "shared_subscriptions", "durable_subscriptions"):
         return
     session.create_durable_consumer(topic, name).close()
     shared = session.create_shared_consumer(topic, name)
@@ -428,7 +428,7 @@ def test_shared_durable_subscription_persists_until_unsubscribe(url: str, topic:
     identity = f"live-{secrets.token_hex(4)}" if client_id else None
     with jmsclient.connect(url, client_id=identity) as first:
         session = first.create_session()
-        if not needs(first, "shared_subscriptions", "durable_subscriptions"):
+        if not supports(first, "shared_subscriptions", "durable_subscriptions"):
             with pytest.raises(UnsupportedFeatureError, match=r"shared|durable"):
                 session.create_shared_durable_consumer(topic, name)
             if not client_id:
@@ -474,7 +474,7 @@ def test_temporary_queue_delivers_and_can_be_deleted(connection: Connection) -> 
 
 def test_delivery_delay_is_applied_if_supported(connection: Connection, queue: str) -> None:
     session = connection.create_session()
-    if not needs(connection, "delayed_delivery"):
+    if not supports(connection, "delayed_delivery"):
         with pytest.raises(UnsupportedFeatureError, match="delayed delivery"):
             session.create_producer(queue, delivery_delay=1.0)
         return
@@ -488,15 +488,15 @@ def test_delivery_delay_is_applied_if_supported(connection: Connection, queue: s
 def test_concurrent_sessions_share_one_io_thread(connection: Connection, queue: str) -> None:
     """Sessions of one connection work at the same time and share its one I/O thread."""
     before = set(threading.enumerate())  # includes the I/O threads of this connection and of earlier tests
-    found: list[list[Any]] = [[], []]
+    received: list[list[Any]] = [[], []]
 
     def take(number: int) -> None:
         session = connection.create_session()
         with session.create_consumer(queue, prefetch=10) as consumer:
-            while len(found[0]) + len(found[1]) < 200:
+            while len(received[0]) + len(received[1]) < 200:
                 message = consumer.receive(0.1)
                 if message is not None:
-                    found[number].append(message.body)
+                    received[number].append(message.body)
 
     threads = [threading.Thread(target=take, args=(number,)) for number in range(2)]
     for thread in threads:
@@ -504,7 +504,7 @@ def test_concurrent_sessions_share_one_io_thread(connection: Connection, queue: 
     connection.create_session().create_producer(queue).send_many(str(number) for number in range(200))
     for thread in threads:
         thread.join(30)
-    assert sorted(map(int, found[0] + found[1])) == list(range(200))
+    assert sorted(map(int, received[0] + received[1])) == list(range(200))
     assert not [thread for thread in set(threading.enumerate()) - before if thread.name.startswith("jmsclient-amqp-io")]
 
 
@@ -561,7 +561,7 @@ def test_unacknowledged_messages_survive_broker_kill(artemis: Any, connect_to: C
     receiver.settle(wait_for(sink, 5)[:3], ACCEPT)
     client.session.flush(client.deadline())
     artemis.kill()
-    lost(client)
+    wait_for_loss(client)
     receiver.settle(sink.arrivals, ACCEPT)
     artemis.start()
     again = connect_to(artemis.url)
@@ -579,7 +579,7 @@ def test_frozen_broker_is_detected_by_idle_timeout(artemis: Any, connect_to: Cal
     artemis.send_signal(signal.SIGSTOP)
     try:
         start = time.monotonic()
-        assert "idle timeout" in str(lost(client))
+        assert "idle timeout" in str(wait_for_loss(client))
         assert time.monotonic() - start < 10.0
     finally:
         artemis.send_signal(signal.SIGCONT)
@@ -590,7 +590,7 @@ def test_connection_loss_before_commit_rolls_back(artemis: Any, connect_to: Call
     client = connect_to(artemis.url, transacted=True)
     client.send("never", to=queue)
     cut(client.transport)
-    lost(client)
+    wait_for_loss(client)
     with pytest.raises(TransactionRolledBackError):
         client.session.commit(client.deadline())
     client.session.rollback(redelivery_delay=0.0, deadline=client.deadline())
@@ -604,23 +604,23 @@ def test_connection_loss_before_commit_rolls_back(artemis: Any, connect_to: Call
 @pytest.mark.timeout(300, method="thread")  # the test raises from its own signal handler
 def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis_url: str, queue: str) -> None:
     count = 4000
-    found: list[int] = []
+    received: list[int] = []
     message: Message | None = None
     ended = False
 
-    def note() -> None:
+    def record() -> None:
         """Record the current message. This is idempotent, because a signal may interrupt it too."""
         nonlocal message
         if message is not None:
             number = int(str(message.body))
-            if found[-1:] != [number]:
-                found.append(number)
+            if received[-1:] != [number]:
+                received.append(number)
             message = None
 
     def take() -> None:
         nonlocal message, ended
-        while (message := consumer.receive(1.0 if len(found) >= count - 2 else TIMEOUT)) is not None:
-            note()
+        while (message := consumer.receive(1.0 if len(received) >= count - 2 else TIMEOUT)) is not None:
+            record()
         ended = True
 
     with jmsclient.connect(artemis_url) as connection, inject_signals(0.0005, 0.0025) as injector:
@@ -630,13 +630,13 @@ def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis
         end = time.monotonic() + 60
         interrupts = 0
         while not ended and time.monotonic() < end:
-            if len(found) < count - 2:  # inject signals until the final wait
+            if len(received) < count - 2:  # inject signals until the final wait
                 interrupts += injector.interrupts_call(take)
             else:
                 take()
-            note()
-        assert found == sorted(set(found)), "in order, none twice"
-        assert len(found) >= count - 2, "one may be struck after it was returned and before it was stored"
+            record()
+        assert received == sorted(set(received)), "in order, none twice"
+        assert len(received) >= count - 2, "one may be struck after it was returned and before it was stored"
         assert interrupts > 20
         start = time.monotonic()
         session.close()
@@ -644,12 +644,9 @@ def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis
         assert connection.create_session().create_consumer(queue).receive(0.0) is None, "each was acknowledged"
 
 
-def lost(client: Client) -> Exception:
+def wait_for_loss(client: Client) -> Exception:
     """Wait until the connection is lost, and return the error."""
-    end = time.monotonic() + TIMEOUT
-    while not client.listener.losses:
-        assert time.monotonic() < end, "nobody was told"
-        time.sleep(0.01)
+    wait_until(lambda: client.listener.losses, message="the loss was not reported")
     return client.listener.losses[0]
 
 
@@ -670,11 +667,8 @@ def test_trigger_handles_each_message_once(url: str, queue: str, tmp_path: Path)
         delivery.send(f"{queue}.done", str(order["n"]))
 
     with worker:
-        end = time.monotonic() + 30
         (trigger,) = worker.triggers.values()
-        while trigger.counters["duplicate"] < 10:
-            assert time.monotonic() < end, trigger.counters
-            time.sleep(0.01)
+        wait_until(lambda: trigger.counters["duplicate"] >= 10, message=lambda: trigger.counters)
     assert sorted(seen) == list(range(40))
     with jmsclient.connect(url) as connection:
         session = connection.create_session()

@@ -48,12 +48,12 @@ def test_ra_11_time_to_live_is_unaffected_by_clock_skew(
     connect_ahead: Callable[[float], Connection], sender: float, receiver: float
 ) -> None:
     queue = f"queue:///live.{secrets.token_hex(6)}"
-    with connect_ahead(sender) as ours, connect_ahead(receiver) as theirs:
-        producer = ours.create_session().create_producer(queue)
+    with connect_ahead(sender) as sending, connect_ahead(receiver) as receiving:
+        producer = sending.create_session().create_producer(queue)
         producer.send("dead", time_to_live=0.1)
         producer.send("alive", time_to_live=60.0)
         time.sleep(0.3)  # lets the first message expire
-        message = theirs.create_session().create_consumer(queue).receive(TIMEOUT)
+        message = receiving.create_session().create_consumer(queue).receive(TIMEOUT)
         now = time.time() + receiver
         assert message is not None
         assert message.body == "alive"
@@ -64,9 +64,9 @@ def test_ra_11_time_to_live_is_unaffected_by_clock_skew(
 @pytest.mark.parametrize("sender", [-HOUR, HOUR], ids=["sender behind", "sender ahead"])
 def test_if_30_delivery_delay_is_unaffected_by_clock_skew(connect_ahead: Callable[[float], Connection], sender: float) -> None:
     queue = f"queue:///live.{secrets.token_hex(6)}"
-    with connect_ahead(sender) as ours:
-        session = ours.create_session()
-        if not ours.capabilities.delayed_delivery:
+    with connect_ahead(sender) as sending:
+        session = sending.create_session()
+        if not sending.capabilities.delayed_delivery:
             with pytest.raises(jmsclient.UnsupportedFeatureError, match="delayed delivery"):
                 session.create_producer(queue, delivery_delay=1.0)
             return

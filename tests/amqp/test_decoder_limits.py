@@ -15,10 +15,10 @@ def array(count, elements):
 
 
 PAIRS = {
-    "array": lambda one: array(2, one + one[1:]),
-    "list": lambda one: encode_list([one, one]),
-    "map": lambda one: encode_map([long(1), one, long(2), one]),
-    "descriptor": lambda one: b"\x00" + one + one,
+    "array": lambda item: array(2, item + item[1:]),
+    "list": lambda item: encode_list([item, item]),
+    "map": lambda item: encode_map([long(1), item, long(2), item]),
+    "descriptor": lambda item: b"\x00" + item + item,
 }
 
 

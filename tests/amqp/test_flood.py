@@ -20,10 +20,10 @@ from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]  # the first test may have to download the broker
 MIB = 1 << 20
-FRAME = 16384
+FRAME_SIZE = 16384
 WINDOW_BYTES = 8 * MIB
-ON_ITS_WAY = INCOMING_WINDOW * FRAME
-BOUND = 2 * WINDOW_BYTES + ON_ITS_WAY
+MAX_IN_FLIGHT_BYTES = INCOMING_WINDOW * FRAME_SIZE
+MAX_BUFFERED_BYTES = 2 * WINDOW_BYTES + MAX_IN_FLIGHT_BYTES
 TAKEN = "?readAheadAllowed=yes"
 
 
@@ -32,29 +32,29 @@ class Flood:
 
     def __init__(self, peer: Peer, sizes: list[int]) -> None:
         self._sizes = sizes
-        self._room = 0
+        self._window = 0
         self._frames = 0
         self.sent = 0
-        self.on_its_way: list[int] = []
+        self.burst_sizes: list[int] = []
         """The number of bytes sent in each burst."""
         peer.on[BEGIN] = self._begin
         peer.on[FLOW] = self._flow
 
     def _begin(self, conversation: Conversation, frame: Frame) -> None:
-        self._room = frame[2]
+        self._window = frame[2]
         plain_answer(conversation, frame)
 
     def _flow(self, conversation: Conversation, frame: Frame) -> None:
-        self._room = frame[0] + frame[1] - self._frames if frame[0] is not None else frame[1]
+        self._window = frame[0] + frame[1] - self._frames if frame[0] is not None else frame[1]
         link = conversation.links.get((frame.channel, frame[4]))
         if link is None:
             return
         assert frame[6] < 1 << 20, "a credit below zero went out as a very large one"
         link.limit = frame[5] + frame[6]
         bytes_before = sum(self._sizes[: self.sent])
-        while link.credit > 0 and self._room > 0 and self.sent < len(self._sizes):
+        while link.credit > 0 and self._window > 0 and self.sent < len(self._sizes):
             self._send(conversation, link, self._sizes[self.sent])
-        self.on_its_way.append(sum(self._sizes[: self.sent]) - bytes_before)
+        self.burst_sizes.append(sum(self._sizes[: self.sent]) - bytes_before)
         if not frame[8] or not link.credit or self.sent == len(self._sizes):  # otherwise the drain is not complete yet
             plain_answer(conversation, frame)
 
@@ -63,10 +63,10 @@ class Flood:
         number, self.sent = self.sent, self.sent + 1
         link.sent += 1
         body = described(0x77, text(f"{number}:" + "x" * size))
-        parts = [body[start : start + FRAME - 256] for start in range(0, len(body), FRAME - 256)]
+        parts = [body[start : start + FRAME_SIZE - 256] for start in range(0, len(body), FRAME_SIZE - 256)]
         for index, part in enumerate(parts):
             self._frames += 1
-            self._room -= 1
+            self._window -= 1
             more = TRUE if index + 1 < len(parts) else FALSE
             first = index == 0
             conversation.send(
@@ -78,16 +78,16 @@ class Flood:
 
 def receive_all(consumer: MessageConsumer, count: int) -> int:
     """Receive `count` messages, assert their order, and return the peak number of buffered bytes."""
-    most = 0
+    peak = 0
     for number in range(count):
-        most = max(most, consumer.read_ahead.buffered_bytes)
+        peak = max(peak, consumer.read_ahead.buffered_bytes)
         message = consumer.receive(TIMEOUT)
         assert message is not None, f"{number} did not come"
         assert str(message.text).split(":")[0] == str(number)
-    return most
+    return peak
 
 
-def settled_down(consumer: MessageConsumer) -> int:
+def buffered_bytes_when_idle(consumer: MessageConsumer) -> int:
     """Request the prefetch window, wait until no more messages arrive, and return the number of buffered bytes."""
     consumer._core.intake.request_window()
     end, last, since = time.monotonic() + TIMEOUT, -1, time.monotonic()
@@ -111,25 +111,25 @@ def test_ra_9_consumer_buffer_stays_bounded_under_flood(peer: Peer, taken: bool,
         consumer = connection.create_session().create_consumer(
             "queue:///flood" + (TAKEN if taken else ""), prefetch=None if taken else 1000
         )
-        assert settled_down(consumer) <= BOUND
-        assert receive_all(consumer, len(sizes)) <= BOUND
-        assert max(flood.on_its_way) <= ON_ITS_WAY + max(sizes)
+        assert buffered_bytes_when_idle(consumer) <= MAX_BUFFERED_BYTES
+        assert receive_all(consumer, len(sizes)) <= MAX_BUFFERED_BYTES
+        assert max(flood.burst_sizes) <= MAX_IN_FLIGHT_BYTES + max(sizes)
 
 
 SMALL_PAGES = [100] * (FIRST_PAGE_SIZE + 2 * MAX_PAGE_SIZE)
 
 
-def most_held(browser: jmsclient.QueueBrowser, count: int) -> int:
+def peak_page_bytes(browser: jmsclient.QueueBrowser, count: int) -> int:
     """Browse `count` messages, assert their order, and return the peak number of bytes in the browser's page."""
     loop: Any = iter(browser)
     page = loop._page
-    most, number = 0, 0
+    peak, number = 0, 0
     for message in loop:
         assert str(message.text).split(":")[0] == str(number)
-        most = max(most, sum(arrival.size for arrival in tuple(page.arrivals)) + len(str(message.text)))
+        peak = max(peak, sum(arrival.size for arrival in tuple(page.arrivals)) + len(str(message.text)))
         number += 1
     assert number == count
-    return most
+    return peak
 
 
 @pytest.mark.parametrize(
@@ -142,14 +142,14 @@ def test_ra_9_browser_page_stays_bounded_under_flood(peer: Peer, sizes: list[int
     flood = Flood(peer, sizes)
     with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
         browser = connection.create_session().create_browser("flood")
-        assert most_held(browser, len(sizes)) <= BOUND
-        assert max(flood.on_its_way) <= ON_ITS_WAY + max(sizes)
+        assert peak_page_bytes(browser, len(sizes)) <= MAX_BUFFERED_BYTES
+        assert max(flood.burst_sizes) <= MAX_IN_FLIGHT_BYTES + max(sizes)
 
 
 @pytest.fixture
 def connection(url: str) -> Iterator[Connection]:
-    with jmsclient.connect(url, request_timeout=60.0) as one:
-        yield one
+    with jmsclient.connect(url, request_timeout=60.0) as connection:
+        yield connection
 
 
 @pytest.mark.real
@@ -171,13 +171,13 @@ def test_ra_9_consumer_buffer_stays_bounded_when_message_size_grows(connection: 
     producer.send_many(bodies[20:30])
     # A broker sends all that it dispatched under the old credit, so the rest must not reach the queue before the credit is lowered.
     deadline = time.monotonic() + TIMEOUT
-    while settled_down(consumer) < MIB:
+    while buffered_bytes_when_idle(consumer) < MIB:
         assert time.monotonic() < deadline
     for start in range(30, 400, 10):
         producer.send_many(bodies[start : start + 10])
-    assert settled_down(consumer) <= BOUND
+    assert buffered_bytes_when_idle(consumer) <= MAX_BUFFERED_BYTES
     rest = [consumer.receive(TIMEOUT) for _ in range(390)]
-    numbers = [int(str(one.text).split(":")[0]) for one in rest if one is not None]
+    numbers = [int(str(received.text).split(":")[0]) for received in rest if received is not None]
     assert numbers == list(range(10, 400))
     assert consumer.receive(0.0) is None
 
@@ -196,10 +196,10 @@ def test_ra_9_browser_page_stays_bounded_when_message_size_grows(connection: Con
     bodies += [f"{number}:" for number in range(small + 70, 400)]
     for start in range(0, 400, 10):
         producer.send_many(bodies[start : start + 10])
-    held = most_held(session.create_browser(queue), len(bodies))
+    held = peak_page_bytes(session.create_browser(queue), len(bodies))
     consumer = session.create_consumer(queue)
     for number in range(400):
         message = consumer.receive(TIMEOUT)
         assert message is not None
         assert str(message.text).split(":")[0] == str(number)
-    assert held <= BOUND
+    assert held <= MAX_BUFFERED_BYTES

@@ -15,10 +15,10 @@ pytestmark = THREAD_TIMEOUT
 
 
 def sending_link(peer: Peer) -> Link:
-    found: Link = peer.last.wait_for(
+    attached: Link = peer.last.wait_for(
         lambda: next((link for link in peer.last.links.values() if not link.is_receiver), None), "no sender was attached"
     )
-    return found
+    return attached
 
 
 @pytest.mark.parametrize("many", [False, True], ids=["send", "send_many"])
@@ -33,5 +33,5 @@ def test_signal_interrupts_send_waiting_for_credit(peer: Peer, many: bool) -> No
         connection.create_session()  # waits until the I/O thread has run its earlier calls
         grant(peer.last, sending_link(peer), 5)
         producer.send("later")
-        assert len(peer.last.heard(TRANSFER)) == 1, "what was not on its way then never goes"
-        assert b"later" in peer.last.heard(TRANSFER)[0].payload
+        assert len(peer.last.frames_of(TRANSFER)) == 1, "what was not on its way then never goes"
+        assert b"later" in peer.last.frames_of(TRANSFER)[0].payload

@@ -34,9 +34,9 @@ def peer(url: str, java: None) -> Peer:
     classpath = compiled_java(JAVA / "pom-jms.xml", JAVA / "JmsPeer.java", "jms-peer-2.10.0")
     endpoint = parse_url(url)
 
-    def run(what: str, queue: str, count: int = 0) -> list[str]:
+    def run(action: str, queue: str, count: int = 0) -> list[str]:
         uri = f"amqp:{endpoint.address}?amqp.saslMechanisms=PLAIN"
-        words = [
+        command = [
             "java",
             "-Xmx64m",
             "-XX:TieredStopAtLevel=1",
@@ -44,9 +44,9 @@ def peer(url: str, java: None) -> Peer:
             "-Dfile.encoding=UTF-8",
             "-Dstdout.encoding=UTF-8",
         ]
-        words += ["-cp", classpath, "JmsPeer", what, uri, str(endpoint.username), queue, str(count)]
+        command += ["-cp", classpath, "JmsPeer", action, uri, str(endpoint.username), queue, str(count)]
         environment = {**os.environ, "BROKER_PASSWORD": str(endpoint.password)}
-        done = subprocess.run(words, capture_output=True, text=True, encoding="utf-8", env=environment, timeout=90, check=False)
+        done = subprocess.run(command, capture_output=True, text=True, encoding="utf-8", env=environment, timeout=90, check=False)
         assert done.returncode == 0, done.stderr
         return done.stdout.splitlines()
 
@@ -80,7 +80,7 @@ PROPERTIES = {
 }  # fmt: skip
 
 
-def widths(values: Any) -> Any:
+def value_types(values: Any) -> Any:
     """Return the types of the values in a map or stream body."""
     if isinstance(values, dict):
         return {name: type(value) for name, value in values.items()}
@@ -89,24 +89,24 @@ def widths(values: Any) -> Any:
 
 def test_messages_from_qpid_jms_are_decoded_correctly(url: str, peer: Peer, queue: str) -> None:
     ids = peer("send", queue)
-    found: dict[str | None, Message] = {}
+    received: dict[str | None, Message] = {}
     with jmsclient.connect(url) as connection:
         consumer = connection.create_session().create_consumer(f"queue:///{queue}")
         for _ in FROM_JAVA:
             message = consumer.receive(20.0)
             assert message is not None
-            found[message.message_id] = message
+            received[message.message_id] = message
     for number, (message_id, (kind, body)) in enumerate(zip(ids, FROM_JAVA, strict=True)):
-        message = found[message_id]
+        message = received[message_id]
         assert message.kind is kind
         if kind is MessageKind.OBJECT:
             assert isinstance(message.body, bytes)
             assert message.body[:2] == b"\xac\xed"
         else:
             assert message.body == body
-            assert widths(message.body) == widths(body)
+            assert value_types(message.body) == value_types(body)
         assert dict(message.properties) == {**PROPERTIES, "JMSXDeliveryCount": 1}
-        assert widths(dict(message.properties)) == widths({**PROPERTIES, "JMSXDeliveryCount": Int(1)})
+        assert value_types(dict(message.properties)) == value_types({**PROPERTIES, "JMSXDeliveryCount": Int(1)})
         assert (message.priority, message.persistent, message.type) == (7, number % 2 == 0, "mytype")
         assert message.correlation_id == ("corr-1" if number == 0 else f"ID:AMQP_UUID:00000000-0000-0000-0000-00000000000{number}")
         assert str(message.reply_to) == ("queue:///reply.q" if number % 2 == 0 else "topic:///reply.t")
@@ -171,14 +171,14 @@ def test_qpid_jms_decodes_sent_messages_correctly(url: str, peer: Peer, queue: s
     lines = peer("receive", queue, len(TO_JAVA))
     assert len(lines) == len(TO_JAVA), lines
     for line, message_id, (_, kind, body) in zip(lines, ids, TO_JAVA, strict=True):
-        said = line.split("\t")
-        assert said[0] == kind
-        assert said[1:11] == [
+        fields = line.split("\t")
+        assert fields[0] == kind
+        assert fields[1:11] == [
             "mode=2", "priority=7", f"id={message_id}", "correlation=ID:AMQP_ULONG:9", "type=mytype", "reply=reply.t",
             f"destination={queue}", "redelivered=false", "count=1", "expires=true",
         ]  # fmt: skip
-        assert [one for one in said if one.startswith("body")] == body
-        properties = [one for one in said if one.startswith(".") and not one.startswith(".JMSXDeliveryCount")]
+        assert [field for field in fields if field.startswith("body")] == body
+        properties = [field for field in fields if field.startswith(".") and not field.startswith(".JMSXDeliveryCount")]
         assert properties == [
             ".JMSXGroupID=g1:String", ".JMSXGroupSeq=3:Integer", ".b=1:Byte", ".f=0.1:Float", ".i=2:Integer", ".n=5:Long",
             ".s=3:Short", ".t=é:String", ".x=0.5:Double", ".yes=true:Boolean",

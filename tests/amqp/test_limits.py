@@ -19,11 +19,11 @@ Connect = Callable[..., Client]
 
 
 @pytest.fixture(params=["channel-max", "ibm-mq", "universal-messaging"])
-def single(peer: Peer, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Peer:
+def single_session_peer(peer: Peer, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Peer:
     """A peer that allows only one session. Its open frame announces the limit, or the provider in the URL implies it."""
 
     def begin(conversation: Conversation, frame: Frame) -> None:
-        assert len(conversation.heard(BEGIN)) == 1, "a second session"
+        assert len(conversation.frames_of(BEGIN)) == 1, "a second session"
         answer(conversation, frame)
 
     if request.param == "channel-max":
@@ -36,40 +36,42 @@ def single(peer: Peer, request: pytest.FixtureRequest, monkeypatch: pytest.Monke
     return peer
 
 
-def test_jms_sessions_share_single_allowed_amqp_session(single: Peer) -> None:
-    with jmsclient.connect(f"{single.url}{'&' if '?' in single.url else '?'}reconnect=no") as connection:
+def test_jms_sessions_share_single_allowed_amqp_session(single_session_peer: Peer) -> None:
+    with jmsclient.connect(f"{single_session_peer.url}{'&' if '?' in single_session_peer.url else '?'}reconnect=no") as connection:
         sessions = [connection.create_session(AcknowledgeMode.CLIENT) for _ in range(3)]
         consumers = [session.create_consumer(f"queue:///q{number}") for number, session in enumerate(sessions)]
         for session in sessions:
             session.create_producer("queue:///out").send("a")
         for number, consumer in enumerate(consumers):
             consumer._core.intake.request_window()  # as `receive` would
-            link = single.last.wait_for(lambda name=f"q{number}": link_from(single.last, name), "no credit")
-            single.last.transfer(link, described(0x77, text(str(number))))
+            link = single_session_peer.last.wait_for(
+                lambda name=f"q{number}": link_from(single_session_peer.last, name), "no credit"
+            )
+            single_session_peer.last.transfer(link, described(0x77, text(str(number))))
             message = consumer.receive(TIMEOUT)
             assert message is not None
             assert message.text == str(number)
         sessions[0].acknowledge()
         sessions[1].close()
-        single.last.wait_for(lambda: len(single.last.heard(DETACH)) == 2, "its links are open still")
-        assert len(single.last.heard(END)) == 0, "the others go on"
-        said = [frame[4].descriptor for frame in single.last.heard(DISPOSITION) if frame[0]]
-        assert said == [0x24, 0x27], "acknowledged, and given back"
+        single_session_peer.last.wait_for(lambda: len(single_session_peer.last.frames_of(DETACH)) == 2, "its links are open still")
+        assert len(single_session_peer.last.frames_of(END)) == 0, "the others go on"
+        outcomes = [frame[4].descriptor for frame in single_session_peer.last.frames_of(DISPOSITION) if frame[0]]
+        assert outcomes == [0x24, 0x27], "acknowledged, and given back"
         sessions[2].create_producer("queue:///out").send("b")
         sessions[2].recover()
-    assert len(single.last.heard(BEGIN)) == 1
+    assert len(single_session_peer.last.frames_of(BEGIN)) == 1
 
 
 def link_from(conversation: Conversation, name: str) -> Any:
     """Return the client's receiving link for this address once it has credit, or None."""
-    wanted = [(frame.channel, frame[1]) for frame in conversation.heard(ATTACH) if frame[2] and frame[5].value[0] == name]
+    wanted = [(frame.channel, frame[1]) for frame in conversation.frames_of(ATTACH) if frame[2] and frame[5].value[0] == name]
     return next((conversation.links[key] for key in wanted if conversation.links[key].credit > 0), None)
 
 
-def test_flush_completes_when_broker_ignores_echo(single: Peer, connect: Connect) -> None:
+def test_flush_completes_when_broker_ignores_echo(single_session_peer: Peer, connect: Connect) -> None:
     """A broker should answer an echo request, but is not required to (AMQP 1.0 section 2.7.4)."""
-    client = connect(single.url)
-    single.on[FLOW] = lambda conversation, frame: None
+    client = connect(single_session_peer.url)
+    single_session_peer.on[FLOW] = lambda conversation, frame: None
     client.session.flush(client.deadline())
 
 

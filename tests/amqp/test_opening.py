@@ -24,7 +24,7 @@ def refused(url: str, **options: Any) -> JmsClientError:
 
 
 @pytest.mark.parametrize(
-    ("name", "client_id", "kind", "says"),
+    ("name", "client_id", "kind", "reason"),
     [
         ("amqp:invalid-field", "me", ConnectionLostError, "client id 'me'.*use another id"),
         ("amqp:invalid-field", None, ConnectionLostError, "check the broker's log"),
@@ -33,7 +33,7 @@ def refused(url: str, **options: Any) -> JmsClientError:
     ],
 )
 def test_close_during_open_raises_with_reason_and_fix(
-    peer: Peer, name: str, client_id: str | None, kind: type[JmsClientError], says: str
+    peer: Peer, name: str, client_id: str | None, kind: type[JmsClientError], reason: str
 ) -> None:
     def close(conversation: Conversation, frame: Frame) -> None:
         conversation.send(0, OPEN, text("peer"))
@@ -43,7 +43,7 @@ def test_close_during_open_raises_with_reason_and_fix(
     error = refused(peer.url, client_id=client_id)
     assert isinstance(error, kind)
     assert "because" in str(error)
-    with pytest.raises(type(error), match=says):
+    with pytest.raises(type(error), match=reason):
         raise error
 
 
@@ -58,8 +58,8 @@ def test_second_sasl_header_raises_credentials_error(peer: Peer) -> None:
 @pytest.mark.real
 @pytest.mark.timeout(300)
 def test_anonymous_login_is_refused(url: str) -> None:
-    where = url.partition("@")[2]
-    error = refused(f"amqp://{where}")
+    authority = url.partition("@")[2]
+    error = refused(f"amqp://{authority}")
     assert isinstance(error, ConfigurationError)
     assert "user name" in str(error)
 
@@ -80,12 +80,12 @@ def test_client_id_is_exclusive_to_one_connection(url: str) -> None:
 
 @pytest.mark.real
 @pytest.mark.timeout(300)
-@pytest.mark.parametrize(("broker", "says"), [("broker_j", "virtual host"), ("rabbitmq", "permissions")])
-def test_unknown_virtual_host_raises_configuration_error(broker: str, says: str, request: pytest.FixtureRequest) -> None:
+@pytest.mark.parametrize(("broker", "reason"), [("broker_j", "virtual host"), ("rabbitmq", "permissions")])
+def test_unknown_virtual_host_raises_configuration_error(broker: str, reason: str, request: pytest.FixtureRequest) -> None:
     running: Any = request.getfixturevalue(broker)
     error = refused(f"{running.url}?vhost=vhost:nowhere")
     assert isinstance(error, ConfigurationError)
-    assert says in str(error)
+    assert reason in str(error)
     if broker == "rabbitmq":
         jmsclient.connect(f"{running.url}?vhost=vhost:/").close()
-        assert says in str(refused(f"{running.url}?vhost=nowhere"))
+        assert reason in str(refused(f"{running.url}?vhost=nowhere"))

@@ -11,7 +11,7 @@ import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, ConsumerOptions, TransactionRolledBackError
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 ROUNDS = 60
@@ -28,23 +28,23 @@ def test_if_20_repeated_recover_keeps_order(artemis_url: str) -> None:
         for number in range(ROUNDS):
             producer.send_many(texts)
             seen = [consumer.receive(TIMEOUT) for _ in range(1 + number % 12)]
-            assert [one.text for one in seen if one is not None] == texts[: len(seen)], f"round {number}"
+            assert [message.text for message in seen if message is not None] == texts[: len(seen)], f"round {number}"
             session.recover()
             again = [consumer.receive(TIMEOUT) for _ in texts]
-            assert [one.text for one in again if one is not None] == texts, f"round {number}"
+            assert [message.text for message in again if message is not None] == texts, f"round {number}"
             session.acknowledge()
 
 
 def test_if_27_session_close_does_not_stall(artemis_url: str) -> None:
     """Artemis sometimes processes an end frame only when more data arrives, or after two seconds."""
-    took: list[float] = []
+    durations: list[float] = []
     with jmsclient.connect(artemis_url) as connection:
         for _ in range(200):
             session = connection.create_session()
             start = time.monotonic()
             session.close()
-            took.append(time.monotonic() - start)
-    assert max(took) < max(1.9, 100 * statistics.median(took))  # a stall takes two seconds
+            durations.append(time.monotonic() - start)
+    assert max(durations) < max(1.9, 100 * statistics.median(durations))  # a stall takes two seconds
 
 
 def test_if_14_rollback_keeps_order_for_non_durable_subscriber(classic_url: str) -> None:
@@ -58,10 +58,10 @@ def test_if_14_rollback_keeps_order_for_non_durable_subscriber(classic_url: str)
         for number in range(ROUNDS):
             producer.send_many(texts)
             seen = [consumer.receive(TIMEOUT) for _ in range(1 + number % 12)]
-            assert [one.text for one in seen if one is not None] == texts[: len(seen)], f"round {number}"
+            assert [message.text for message in seen if message is not None] == texts[: len(seen)], f"round {number}"
             session.rollback()
             again = [consumer.receive(TIMEOUT) for _ in texts]
-            assert [one.text for one in again if one is not None] == texts, f"round {number}"
+            assert [message.text for message in again if message is not None] == texts, f"round {number}"
             session.commit()
 
 
@@ -75,10 +75,7 @@ def test_if_28_idle_release_does_not_undo_open_transaction(classic_url: str) -> 
         first = consumer.receive(TIMEOUT)
         assert first is not None
         assert first.text == "a"
-        end = time.monotonic() + TIMEOUT
-        while not consumer.read_ahead.released:
-            assert time.monotonic() < end
-            time.sleep(0.01)
+        wait_until(lambda: consumer.read_ahead.released)
         session.commit()
         second = consumer.receive(TIMEOUT)
         assert second is not None

@@ -12,7 +12,7 @@ from jmsclient import Message, Retry, Worker, connect
 from jmsclient.history.memory import MemoryHistory
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
-KEYS, EACH = "abcde", 30
+KEYS, MESSAGES_PER_KEY = "abcde", 30
 
 
 @pytest.mark.rule("TR-71")
@@ -32,7 +32,7 @@ def test_each_key_stays_in_order_when_handlers_fail(
     queue = f"queue:///live.keys.{secrets.token_hex(6)}"
     done: list[str] = []
     failed: set[str] = set()
-    over = threading.Event()
+    finished = threading.Event()
     worker = Worker(url, history=MemoryHistory())
 
     @worker.trigger(queue, **settings, **failing)
@@ -41,18 +41,18 @@ def test_each_key_stays_in_order_when_handlers_fail(
             failed.add(body)
             raise ValueError(body)
         done.append(body)
-        if len(done) == len(KEYS) * EACH:
-            over.set()
+        if len(done) == len(KEYS) * MESSAGES_PER_KEY:
+            finished.set()
 
     with connect(url) as connection:
         session = connection.create_session()
         session.create_consumer(queue).close()  # some brokers create the queue only for a consumer
-        texts = [f"{key}{number}" for number in range(EACH) for key in KEYS]
+        texts = [f"{key}{number}" for number in range(MESSAGES_PER_KEY) for key in KEYS]
         session.create_producer(queue).send_many(Message(text, properties={"customer": text[0]}) for text in texts)
         with worker:
-            assert over.wait(60), len(done)
+            assert finished.wait(60), len(done)
     for key in KEYS:
-        assert [text for text in done if text[0] == key] == [f"{key}{number}" for number in range(EACH)]
+        assert [text for text in done if text[0] == key] == [f"{key}{number}" for number in range(MESSAGES_PER_KEY)]
 
 
 @pytest.mark.rule("TR-71")
@@ -62,7 +62,7 @@ def test_message_group_is_handled_by_one_worker(broker: str, request: pytest.Fix
     url: str = request.getfixturevalue(broker)
     queue = f"queue:///live.groups.{secrets.token_hex(6)}"
     ran: list[tuple[str, int]] = []
-    over = threading.Event()
+    finished = threading.Event()
 
     def worker(number: int) -> Worker:
         worker = Worker(url, history=MemoryHistory())
@@ -70,16 +70,16 @@ def test_message_group_is_handled_by_one_worker(broker: str, request: pytest.Fix
         @worker.trigger(queue, concurrency=2, order_by=True)
         def book(body: str) -> None:
             ran.append((body[0], number))
-            if len(ran) == len(KEYS) * EACH:
-                over.set()
+            if len(ran) == len(KEYS) * MESSAGES_PER_KEY:
+                finished.set()
 
         return worker
 
     with connect(url) as connection, worker(1), worker(2):
-        texts = [f"{key}{number}" for number in range(EACH) for key in KEYS]
+        texts = [f"{key}{number}" for number in range(MESSAGES_PER_KEY) for key in KEYS]
         connection.create_session().create_producer(queue).send_many(
             Message(text, properties={"JMSXGroupID": text[0]}) for text in texts
         )
-        assert over.wait(60), len(ran)
+        assert finished.wait(60), len(ran)
     assert len(set(ran)) == len(KEYS)
     assert {number for _, number in ran} == {1, 2}

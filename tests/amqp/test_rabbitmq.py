@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import secrets
-import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -12,7 +11,7 @@ import pytest
 import jmsclient
 from jmsclient import AcknowledgeMode, Connection, events
 from jmsclient.errors import ConfigurationError, SendError
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 
@@ -21,10 +20,10 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
 def connection(rabbitmq: Any) -> Iterator[Connection]:
     """A connection that fails the test if it is ever lost."""
     lost: list[str] = []
-    end = events.subscribe(lambda event: lost.append(event.text) if event.name == "link_lost" else None)
-    with jmsclient.connect(rabbitmq.url) as one:
-        yield one
-    end()
+    unsubscribe = events.subscribe(lambda event: lost.append(event.text) if event.name == "link_lost" else None)
+    with jmsclient.connect(rabbitmq.url) as connection:
+        yield connection
+    unsubscribe()
     assert lost == []
 
 
@@ -62,10 +61,7 @@ def test_released_unread_message_is_flagged_as_redelivered(connection: Connectio
         message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.text == "a"
-        end = time.monotonic() + TIMEOUT
-        while not consumer.read_ahead.buffered_messages:
-            assert time.monotonic() < end
-            time.sleep(0.005)
+        wait_until(lambda: consumer.read_ahead.buffered_messages)
     message = session.create_consumer(queue).receive(TIMEOUT)
     assert message is not None
     assert (message.text, message.delivery_count, message.redelivered) == ("b", 2, True)
@@ -97,7 +93,7 @@ def test_repeated_recover_reaches_quorum_queue_delivery_limit(connection: Connec
 SECRET = "secret-of-the-poor"
 
 
-def make_user(rabbitmq: Any, configure: str, write: str, read: str) -> str:
+def create_user(rabbitmq: Any, configure: str, write: str, read: str) -> str:
     """Create a user with these permission patterns, and return its name."""
     user = f"poor-{secrets.token_hex(4)}"
     name = f'<<"{user}">>'
@@ -110,12 +106,12 @@ def make_user(rabbitmq: Any, configure: str, write: str, read: str) -> str:
 
 def test_unauthorized_send_raises_and_consumers_continue(connection: Connection, rabbitmq: Any) -> None:
     """The broker ends the AMQP session at the first message. Every send fails immediately, and the consumers continue."""
-    user, queue = make_user(rabbitmq, ".*", "^$", ".*"), f"live.{secrets.token_hex(4)}"
+    user, queue = create_user(rabbitmq, ".*", "^$", ".*"), f"live.{secrets.token_hex(4)}"
     lost: list[str] = []
-    end = events.subscribe(lambda event: lost.append(event.text) if event.name.endswith("_lost") else None)
-    with jmsclient.connect(rabbitmq.url, username=user, password=SECRET) as poor:
-        consumer = poor.create_session().create_consumer(queue)
-        producer = poor.create_session().create_producer(queue)
+    unsubscribe = events.subscribe(lambda event: lost.append(event.text) if event.name.endswith("_lost") else None)
+    with jmsclient.connect(rabbitmq.url, username=user, password=SECRET) as restricted:
+        consumer = restricted.create_session().create_consumer(queue)
+        producer = restricted.create_session().create_producer(queue)
         for _ in range(3):
             with pytest.raises(SendError, match="check this user's permissions"):
                 producer.send("x")
@@ -123,15 +119,15 @@ def test_unauthorized_send_raises_and_consumers_continue(connection: Connection,
         message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.text == "another's"
-    end()
+    unsubscribe()
     assert lost == []
 
 
 def test_unauthorized_link_raises_and_keeps_session_usable(connection: Connection, rabbitmq: Any) -> None:
     """The broker ends the AMQP session of a forbidden link. The error names the permissions, and the connection stays open."""
-    user, queue = make_user(rabbitmq, "^mine.*", ".*", "^mine.*"), f"mine.{secrets.token_hex(4)}"
-    with jmsclient.connect(rabbitmq.url, username=user, password=SECRET) as poor:
-        session = poor.create_session()
+    user, queue = create_user(rabbitmq, "^mine.*", ".*", "^mine.*"), f"mine.{secrets.token_hex(4)}"
+    with jmsclient.connect(rabbitmq.url, username=user, password=SECRET) as restricted:
+        session = restricted.create_session()
         attempts: list[Callable[[], object]] = [
             lambda: session.create_consumer("others"),
             lambda: session.create_producer("others").send("x"),

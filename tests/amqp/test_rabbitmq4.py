@@ -30,8 +30,8 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may 
 
 @pytest.fixture
 def connection(rabbitmq4_url: str) -> Iterator[Connection]:
-    with jmsclient.connect(rabbitmq4_url) as one:
-        yield one
+    with jmsclient.connect(rabbitmq4_url) as connection:
+        yield connection
 
 
 @pytest.fixture
@@ -39,12 +39,12 @@ def name() -> str:
     return f"live/{secrets.token_hex(6)} ü"
 
 
-def pair_of(connection: Connection) -> LinkPair:
+def link_pair_of(connection: Connection) -> LinkPair:
     """Return a new management link pair on the same connection."""
     return LinkPair(connection._core.transport.present.context)  # type: ignore[attr-defined]
 
 
-def ask(pair: LinkPair, method: str, path: str, body: Any = None) -> Any:
+def management_request(pair: LinkPair, method: str, path: str, body: Any = None) -> Any:
     return pair.call(method, path, body, SYSTEM_CLOCK.deadline(TIMEOUT))
 
 
@@ -62,20 +62,20 @@ def receive(connection: Connection, queue: str) -> jmsclient.Message:
 def test_repeated_connect_send_receive_always_delivers(rabbitmq4_url: str, name: str) -> None:
     """Most runs fail if the client reuses a channel number immediately or grants credit before the peer's attach."""
     for number in range(20):
-        with jmsclient.connect(rabbitmq4_url) as one:
-            one.create_session().create_producer(jmsclient.Queue(name)).send(str(number))
-            assert receive(one, name).text == str(number)
+        with jmsclient.connect(rabbitmq4_url) as connection:
+            connection.create_session().create_producer(jmsclient.Queue(name)).send(str(number))
+            assert receive(connection, name).text == str(number)
 
 
 @pytest.mark.parametrize("kind", ["quorum", "classic"])
 def test_missing_queue_is_declared_with_dead_letter_routing(rabbitmq4_url: str, name: str, kind: str) -> None:
-    with jmsclient.connect(f"{rabbitmq4_url}?declare={kind}") as one:
-        one.create_session().create_producer(jmsclient.Queue(name)).send("a")
-        made, dead = (ask(pair_of(one), "GET", path(queue)).body for queue in (name, "DLQ"))
-    assert (made["type"], made["durable"]) == (kind, True)
-    assert (made["arguments"]["x-dead-letter-exchange"], made["arguments"]["x-dead-letter-routing-key"]) == ("", "DLQ")
+    with jmsclient.connect(f"{rabbitmq4_url}?declare={kind}") as connection:
+        connection.create_session().create_producer(jmsclient.Queue(name)).send("a")
+        declared, dead = (management_request(link_pair_of(connection), "GET", path(queue)).body for queue in (name, "DLQ"))
+    assert (declared["type"], declared["durable"]) == (kind, True)
+    assert (declared["arguments"]["x-dead-letter-exchange"], declared["arguments"]["x-dead-letter-routing-key"]) == ("", "DLQ")
     if kind == "quorum":
-        assert made["arguments"]["x-dead-letter-strategy"] == "at-least-once"
+        assert declared["arguments"]["x-dead-letter-strategy"] == "at-least-once"
     assert "x-dead-letter-exchange" not in dead["arguments"]
     assert dead["type"] == "classic" or dead["arguments"]["x-delivery-limit"] == -1
 
@@ -85,16 +85,16 @@ def test_concurrent_declarations_of_missing_queue_all_succeed(rabbitmq4_url: str
     together = threading.Barrier(4, timeout=TIMEOUT)
 
     def use_new_queues(sends: bool) -> None:
-        with jmsclient.connect(rabbitmq4_url) as one:
+        with jmsclient.connect(rabbitmq4_url) as connection:
             for number in range(12):
                 queue = jmsclient.Queue(f"{name} {number}")
-                with one.create_session() as session:
+                with connection.create_session() as session:
                     together.wait()
                     if sends:
                         session.create_producer(queue).send("a")
                     else:
                         session.create_consumer(queue)
-            assert receive(one, f"{name} {int(sends)}").text == "a"
+            assert receive(connection, f"{name} {int(sends)}").text == "a"
 
     with ThreadPoolExecutor(4) as pool:
         uses = [pool.submit(use_new_queues, sends) for sends in (True, False, True, False)]
@@ -102,23 +102,23 @@ def test_concurrent_declarations_of_missing_queue_all_succeed(rabbitmq4_url: str
 
 
 def test_existing_queue_without_dead_letter_exchange_warns_once(connection: Connection, name: str) -> None:
-    heard: list[str] = []
-    end = events.subscribe(lambda event: heard.append(event.text) if event.name == "drops_dead_letters" else None)
+    warnings: list[str] = []
+    unsubscribe = events.subscribe(lambda event: warnings.append(event.text) if event.name == "drops_dead_letters" else None)
     arguments = {"x-queue-type": "quorum", "x-max-length": 5}
-    ask(pair_of(connection), "PUT", path(name), {"durable": True, "arguments": arguments})
+    management_request(link_pair_of(connection), "PUT", path(name), {"durable": True, "arguments": arguments})
     session = connection.create_session()
     for body in "ab":
         session.create_producer(jmsclient.Queue(name)).send(body)
     assert receive(connection, name).text == "a"
-    end()
-    assert len(heard) == 1
-    assert "dead letter exchange" in heard[0]
+    unsubscribe()
+    assert len(warnings) == 1
+    assert "dead letter exchange" in warnings[0]
 
 
 @pytest.mark.rule("OP-9")
 def test_peek_is_refused_if_delivery_limit_could_delete_messages(connection: Connection, name: str) -> None:
     queue, arguments = jmsclient.Queue(name), {"x-queue-type": "quorum", "x-delivery-limit": 0}
-    ask(pair_of(connection), "PUT", path(name), {"durable": True, "arguments": arguments})
+    management_request(link_pair_of(connection), "PUT", path(name), {"durable": True, "arguments": arguments})
     assert list(peek_messages(connection, queue, 10)) == []
     connection.create_session().create_producer(queue).send("a")
     for _ in range(70):  # more than the session limit of a connection
@@ -128,18 +128,21 @@ def test_peek_is_refused_if_delivery_limit_could_delete_messages(connection: Con
 
 
 @pytest.mark.rule("TR-70")
-@pytest.mark.parametrize("act", [["retry", "--to", "elsewhere"], ["drop", "--yes"]], ids=["retry", "drop"])
+@pytest.mark.parametrize("action", [["retry", "--to", "elsewhere"], ["drop", "--yes"]], ids=["retry", "drop"])
 def test_dead_letter_action_does_not_delete_other_messages(
-    connection: Connection, rabbitmq4_url: str, capsys: pytest.CaptureFixture[str], act: list[str]
+    connection: Connection, rabbitmq4_url: str, capsys: pytest.CaptureFixture[str], action: list[str]
 ) -> None:
     """Releasing a skipped message would exceed its delivery limit and delete it. The suggested move keeps both messages."""
     limited, safe = secrets.token_hex(6), secrets.token_hex(6)
-    ask(
-        pair_of(connection), "PUT", path(limited), {"durable": True, "arguments": {"x-queue-type": "quorum", "x-delivery-limit": 0}}
+    management_request(
+        link_pair_of(connection),
+        "PUT",
+        path(limited),
+        {"durable": True, "arguments": {"x-queue-type": "quorum", "x-delivery-limit": 0}},
     )
     connection.create_session().create_producer(limited).send_many(["a", "b"])
     connection.administration.create_queue(safe)
-    assert main(["dead-letters", *act, "--all", "--limit", "1", "--queue", limited, "--url", rabbitmq4_url]) != 0
+    assert main(["dead-letters", *action, "--all", "--limit", "1", "--queue", limited, "--url", rabbitmq4_url]) != 0
     assert "jmsclient destinations move" in capsys.readouterr().err
     assert main(["destinations", "move", limited, safe, "--url", rabbitmq4_url]) == 0
     assert {receive(connection, safe).text for _ in "ab"} == {"a", "b"}
@@ -158,8 +161,8 @@ def test_peek_uses_only_one_delivery_attempt(connection: Connection, name: str) 
 def test_only_quorum_queue_reports_exact_delivery_count(rabbitmq4_url: str, name: str) -> None:
     seen = {}
     for kind in ("quorum", "classic"):
-        with jmsclient.connect(f"{rabbitmq4_url}?declare={kind}") as one:
-            session = one.create_session(AcknowledgeMode.CLIENT)
+        with jmsclient.connect(f"{rabbitmq4_url}?declare={kind}") as connection:
+            session = connection.create_session(AcknowledgeMode.CLIENT)
             queue = jmsclient.Queue(f"{name}.{kind}")
             session.create_producer(queue).send("again")
             consumer = session.create_consumer(queue)
@@ -173,13 +176,13 @@ def test_only_quorum_queue_reports_exact_delivery_count(rabbitmq4_url: str, name
 
 
 def test_declare_no_creates_nothing_and_suggests_command(rabbitmq4_url: str, name: str) -> None:
-    with jmsclient.connect(f"{rabbitmq4_url}?declare=no") as one:
-        session = one.create_session()
+    with jmsclient.connect(f"{rabbitmq4_url}?declare=no") as connection:
+        session = connection.create_session()
         with pytest.raises(InvalidDestinationError, match="rabbitmqadmin declare queue"):
             session.create_consumer(jmsclient.Queue(name))
         with pytest.raises(InvalidDestinationError, match="rabbitmqadmin declare queue"):
             session.create_producer(jmsclient.Queue(name)).send("x")
-        assert ask(pair_of(one), "GET", path(name)).status == 404
+        assert management_request(link_pair_of(connection), "GET", path(name)).status == 404
 
 
 def test_unauthorized_declare_suggests_command(rabbitmq4: Any, name: str) -> None:
@@ -192,8 +195,8 @@ def test_unauthorized_declare_suggests_command(rabbitmq4: Any, name: str) -> Non
     with jmsclient.connect(rabbitmq4.url) as admin:
         for queue in ("may", "not"):
             admin.create_session().create_producer(queue).send(queue)
-    with jmsclient.connect(rabbitmq4.url, username="reader", password="secret") as one:
-        session = one.create_session()
+    with jmsclient.connect(rabbitmq4.url, username="reader", password="secret") as connection:
+        session = connection.create_session()
         consumer = session.create_consumer("may")
         with pytest.raises(ConfigurationError, match="rabbitmqadmin declare queue"):
             session.create_producer(jmsclient.Queue(name)).send("x")
@@ -205,19 +208,19 @@ def test_unauthorized_declare_suggests_command(rabbitmq4: Any, name: str) -> Non
 
 
 def test_failed_management_request_does_not_affect_concurrent_requests(connection: Connection) -> None:
-    pair = pair_of(connection)
+    pair = link_pair_of(connection)
     failures: list[Exception] = []
 
     def wrong() -> None:
         try:
-            ask(pair, "GET", "/nonsense")
+            management_request(pair, "GET", "/nonsense")
         except RefusedError as error:
             failures.append(error)
 
     threads = [threading.Thread(target=wrong) for _ in range(3)]
     for thread in threads:
         thread.start()
-    assert [ask(pair, "GET", "/queues/no.such").status for _ in range(5)] == [404] * 5
+    assert [management_request(pair, "GET", "/queues/no.such").status for _ in range(5)] == [404] * 5
     for thread in threads:
         thread.join(TIMEOUT)
     assert len(failures) == 3
@@ -261,9 +264,9 @@ def test_failed_message_goes_to_default_dead_letter_queue(rabbitmq4_url: str, na
     def fail(body: str) -> None:
         raise ValueError(body)
 
-    with jmsclient.connect(rabbitmq4_url) as one, worker:
-        one.create_session().create_producer(jmsclient.Queue(name)).send(name)
-        consumer = one.create_session().create_consumer("DLQ")
+    with jmsclient.connect(rabbitmq4_url) as connection, worker:
+        connection.create_session().create_producer(jmsclient.Queue(name)).send(name)
+        consumer = connection.create_session().create_consumer("DLQ")
         while (message := consumer.receive(TIMEOUT)) is not None and message.text != name:
             pass  # another test's dead letter
     assert message is not None

@@ -45,17 +45,17 @@ def declare_loop(channel, kind):
 
 def take(channel, queue, message_id):
     """Remove a message from a queue that other tests may share, and return its headers."""
-    found = []
+    headers = []
 
     def arrived():
         method, properties, _ = channel.basic_get(queue)
         if method and properties.message_id == message_id:
             channel.basic_ack(method.delivery_tag)
-            found.append(properties.headers)
-        return found
+            headers.append(properties.headers)
+        return headers
 
     wait_until(arrived)
-    return found[0]
+    return headers[0]
 
 
 @kinds
@@ -144,11 +144,11 @@ def test_oversized_dead_letter_is_parked_with_reason(url, channel, tmp_path):
     assert str(MAX_MESSAGE_SIZE) in content.properties()["JMS_jmsclient_copy_refused"]
 
 
-def test_oversized_dead_letter_is_held_without_durable_history(url, channel, heard):
+def test_oversized_dead_letter_is_held_without_durable_history(url, channel, emitted):
     name = declare_loop(channel, "classic")
     publish_largest(channel, name)
     with failing_worker(url, name, error_destination=f"{name}.failed"):
-        wait_until(lambda: texts(heard, "dead_letter_failed"))
+        wait_until(lambda: texts(emitted, "dead_letter_failed"))
         take(channel, f"{name}.failed", "small")
-    assert "durable history" in texts(heard, "error_destination_refused")[-1]
+    assert "durable history" in texts(emitted, "error_destination_refused")[-1]
     take(channel, name, "large")

@@ -154,14 +154,14 @@ def stream(channel, name):
         (None, "d", True),
     ],
 )
-def test_stream_starts_at_offset_or_warns(connection, channel, stream, heard, offset, expected, warns):
+def test_stream_starts_at_offset_or_warns(connection, channel, stream, emitted, offset, expected, warns):
     consumer = connection.create_session().create_consumer(Queue(stream, offset=offset))
     publish(channel, "", stream, "d")
     assert "".join(consumer.receive(20).body for _ in expected) == expected
-    assert bool(texts(heard, "stream_position")) == warns
+    assert bool(texts(emitted, "stream_position")) == warns
 
 
-def test_stream_redelivers_only_unacknowledged_messages(connection, channel, stream, heard):
+def test_stream_redelivers_only_unacknowledged_messages(connection, channel, stream, emitted):
     session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
     consumer = session.create_consumer(f"{stream}?offset=first")
     assert consumer.receive(20).body == "a"
@@ -172,19 +172,19 @@ def test_stream_redelivers_only_unacknowledged_messages(connection, channel, str
     reconnect(connection._core.transport)
     publish(channel, "", stream, "d")
     messages = [consumer.receive(20) for _ in range(3)]
-    assert [(one.body, one.delivery_count) for one in messages] == [("a", 3), ("c", 1), ("d", 1)]
-    assert not texts(heard, "stream_position")
+    assert [(message.body, message.delivery_count) for message in messages] == [("a", 3), ("c", 1), ("d", 1)]
+    assert not texts(emitted, "stream_position")
 
 
 @pytest.mark.parametrize("bodies", ["d", "defg"])
-def test_recreated_stream_is_reported(connection, channel, stream, heard, bodies):
+def test_recreated_stream_is_reported(connection, channel, stream, emitted, bodies):
     consumer = connection.create_session().create_consumer(f"{stream}?offset=first")
     assert [consumer.receive(20).body for _ in "abc"] == list("abc")
     channel.queue_delete(stream)
     channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream"})
     reconnect(connection._core.transport)
     publish(channel, "", stream, *bodies)
-    wait_until(lambda: any("created again" in text for text in texts(heard, "stream_position")))
+    wait_until(lambda: any("created again" in text for text in texts(emitted, "stream_position")))
 
 
 def test_restarted_worker_runs_each_stream_message_once(url, channel, stream, tmp_path):
@@ -204,7 +204,7 @@ def test_restarted_worker_runs_each_stream_message_once(url, channel, stream, tm
     assert "".join(ran) == "abbcde"
 
 
-def test_consumers_start_and_reconnect_during_an_alarm(rabbitmq42, name, heard):
+def test_consumers_start_and_reconnect_during_an_alarm(rabbitmq42, name, emitted):
     with channel_to(rabbitmq42.url) as channel, connect(rabbitmq42.url) as early, ThreadPoolExecutor() as pool:
         channel.exchange_declare(name, "topic")
         channel.queue_declare(name, durable=True)
@@ -223,9 +223,9 @@ def test_consumers_start_and_reconnect_during_an_alarm(rabbitmq42, name, heard):
                     early.create_session().create_producer(queue, send_timeout=0.5).send("never")
             with pytest.raises(ResourceAllocationError, match="blocks publishers"):
                 early.create_session().create_consumer(f"{name}-missing")
-            heard.clear()
+            emitted.clear()
             waiting = pool.submit(early.create_session().create_producer(name, send_timeout=120).send, "c")
-            wait_until(lambda: any("a send" in text for text in texts(heard, "blocked")))
+            wait_until(lambda: any("a send" in text for text in texts(emitted, "blocked")))
         finally:
             rabbitmq42.evaluate("rabbit_alarm:clear_alarm({resource_limit,memory,node()}).")
         waiting.result(20)
@@ -243,7 +243,7 @@ def test_documented_permissions_are_sufficient(rabbitmq42, name):
     }
     commands = []
     for role, names in rights.items():
-        user, patterns = f'<<"{name}{role}">>', ",".join(f'<<"^({one})$">>' for one in names)
+        user, patterns = f'<<"{name}{role}">>', ",".join(f'<<"^({pattern})$">>' for pattern in names)
         commands += [f'add_user({user},<<"pw">>,<<"test">>)', f'set_permissions({user},<<"/">>,{patterns},<<"test">>)']
     rabbitmq42.evaluate(",".join(f"rabbit_auth_backend_internal:{command}" for command in commands) + ".")
     urls = {role: f"amqp://{name}{role}:pw@127.0.0.1:{rabbitmq42.port}" for role in rights}

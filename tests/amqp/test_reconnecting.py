@@ -33,28 +33,28 @@ def fill(url: str, queue: str) -> list[str]:
 
 
 def restart(artemis: Any, times: int) -> None:
-    for left in range(times, 0, -1):
+    for remaining in range(times, 0, -1):
         artemis.kill()
         artemis.start()
-        if left > 1:
+        if remaining > 1:
             threading.Event().wait(1.0)  # the restarts are one second apart
 
 
-def left_over(url: str, *queues: str) -> list[str | None]:
+def remaining_bodies(url: str, *queues: str) -> list[str | None]:
     with jmsclient.connect(url) as connection:
         session = connection.create_session()
-        found = []
-        for one in queues:
-            consumer = session.create_consumer(one)
+        bodies = []
+        for queue_name in queues:
+            consumer = session.create_consumer(queue_name)
             while (message := consumer.receive(0)) is not None:
-                found.append(message.text)
-        return found
+                bodies.append(message.text)
+        return bodies
 
 
 @pytest.mark.parametrize("restarts", [1, 3])
 @pytest.mark.timeout(150)
 def test_client_mode_listener_resumes_after_broker_restart(
-    artemis: Any, queue: str, restarts: int, heard: list[events.Event]
+    artemis: Any, queue: str, restarts: int, emitted: list[events.Event]
 ) -> None:
     sent = fill(artemis.url, queue)
     seen: list[str | None] = []
@@ -73,25 +73,25 @@ def test_client_mode_listener_resumes_after_broker_restart(
         consumer.listener = listen
         wait_until(lambda: len(seen) >= 3)
         restart(artemis, restarts)
-        back = time.monotonic()
+        restarted_at = time.monotonic()
         before = len(seen)
         wait_until(lambda: len(seen) > before, 10.0)
-        assert time.monotonic() - back < 10.0
+        assert time.monotonic() - restarted_at < 10.0
         wait_until(lambda: set(seen) == set(sent))
         wait_until(lambda: acknowledged[-1:] == seen[-1:])
         assert connection._core.failure is None
-    names = Counter(event.name for event in heard)
+    names = Counter(event.name for event in emitted)
     assert names["link_back"] == names["link_lost"] >= 1
-    twice = {one for one, count in Counter(seen).items() if count > 1}
+    twice = {message_id for message_id, count in Counter(seen).items() if count > 1}
     # Artemis writes acknowledgements to its journal with a delay, so one or two acknowledged messages may be redelivered too.
     assert len(twice) <= 3 * restarts
-    assert left_over(artemis.url, queue) == []
+    assert remaining_bodies(artemis.url, queue) == []
 
 
 @pytest.mark.parametrize("restarts", [1, 3])
 @pytest.mark.timeout(150)
 def test_trigger_with_history_runs_each_message_once_across_restarts(
-    artemis: Any, queue: str, restarts: int, tmp_path: Path, heard: list[events.Event]
+    artemis: Any, queue: str, restarts: int, tmp_path: Path, emitted: list[events.Event]
 ) -> None:
     sent = fill(artemis.url, queue)
     ran: list[str | None] = []
@@ -112,12 +112,12 @@ def test_trigger_with_history_runs_each_message_once_across_restarts(
         (trigger,) = worker.triggers.values()
         assert trigger.running
     assert Counter(ran) == Counter(sent)  # the history classified each redelivery as a Duplicate
-    assert left_over(artemis.url, f"{queue}.dead") == []
-    assert [event.name for event in heard if event.name == "in_doubt"] == []
+    assert remaining_bodies(artemis.url, f"{queue}.dead") == []
+    assert [event.name for event in emitted if event.name == "in_doubt"] == []
 
 
 @pytest.mark.timeout(90)
-def test_consumer_resumes_after_broker_freeze(artemis: Any, queue: str, heard: list[events.Event]) -> None:
+def test_consumer_resumes_after_broker_freeze(artemis: Any, queue: str, emitted: list[events.Event]) -> None:
     sent = fill(artemis.url, queue)
     with jmsclient.connect(f"{artemis.url}?idle_timeout=2", request_timeout=5.0) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(queue, prefetch=1)
@@ -126,7 +126,7 @@ def test_consumer_resumes_after_broker_freeze(artemis: Any, queue: str, heard: l
         artemis.send_signal(signal.SIGSTOP)
         try:
             start = time.monotonic()
-            wait_until(lambda: any(event.name == "link_lost" for event in heard))
+            wait_until(lambda: any(event.name == "link_lost" for event in emitted))
             assert time.monotonic() - start < 15.0
         finally:
             artemis.send_signal(signal.SIGCONT)
@@ -167,14 +167,14 @@ def test_broker_restart_rolls_back_open_transaction(artemis: Any, queue: str) ->
         producer.send("r3")
         session.commit()
         session.commit()
-    assert left_over(artemis.url, queue, f"{queue}.r") == ["r3"]
+    assert remaining_bodies(artemis.url, queue, f"{queue}.r") == ["r3"]
 
 
 @pytest.mark.parametrize("how", ["stop", "kill"])
 @pytest.mark.parametrize("broker", ["artemis", "broker_j", "classic", "rabbitmq"])
 @pytest.mark.timeout(300)
 def test_consumer_resumes_after_broker_stop_or_kill(
-    broker: str, how: str, request: pytest.FixtureRequest, queue: str, heard: list[events.Event]
+    broker: str, how: str, request: pytest.FixtureRequest, queue: str, emitted: list[events.Event]
 ) -> None:
     """Some brokers detach their links on a graceful stop, and the consumer must still resume.
 
@@ -207,14 +207,14 @@ def test_consumer_resumes_after_broker_stop_or_kill(
             seen.add(message.message_id)
         session.acknowledge()
         assert connection._core.failure is None
-    names = Counter(event.name for event in heard)
+    names = Counter(event.name for event in emitted)
     assert names["link_back"] == names["link_lost"] >= 1
     assert names["stale_acknowledge"] == 1
-    assert left_over(running.url, queue) == []
+    assert remaining_bodies(running.url, queue) == []
 
 
 @pytest.mark.timeout(90)
-def test_worker_waits_for_broker_to_start(artemis: Any, queue: str, heard: list[events.Event]) -> None:
+def test_worker_waits_for_broker_to_start(artemis: Any, queue: str, emitted: list[events.Event]) -> None:
     """The worker logs once that it is waiting. It does not wait if the password is wrong."""
     sent = fill(artemis.url, queue)
     artemis.kill()
@@ -227,13 +227,13 @@ def test_worker_waits_for_broker_to_start(artemis: Any, queue: str, heard: list[
 
     running = threading.Thread(target=worker.run)
     running.start()
-    wait_until(lambda: any(event.name == "waiting" for event in heard))
+    wait_until(lambda: any(event.name == "waiting" for event in emitted))
     artemis.start()
     wait_until(lambda: len(ran) == len(sent))
     worker.request_stop()
     running.join(TIMEOUT)
     assert not running.is_alive()
-    waits = [event.text for event in heard if event.name == "waiting"]
+    waits = [event.text for event in emitted if event.name == "waiting"]
     assert len(waits) == 1
     assert "that the broker is running" in waits[0]
     wrong = jmsclient.Worker(artemis.url, options=jmsclient.WorkerOptions(password="wrong"))

@@ -36,9 +36,9 @@ def address(frame: Frame) -> str:
     return str((frame[5] if frame[2] else frame[6]).value[0])
 
 
-def wanted(peer: Peer) -> Counter[str]:
+def attach_counts(peer: Peer) -> Counter[str]:
     """Return the number of attach frames for each address, over all connections."""
-    return Counter(address(frame) for one in peer.conversations for frame in one.heard(ATTACH))
+    return Counter(address(frame) for conversation in peer.conversations for frame in conversation.event_names(ATTACH))
 
 
 def closing(name: str, *unwanted: str) -> Callable[[Conversation, Frame], None]:
@@ -55,16 +55,16 @@ def closing(name: str, *unwanted: str) -> Callable[[Conversation, Frame], None]:
 
 @pytest.fixture
 def connection(peer: Peer) -> Iterator[Connection]:
-    with jmsclient.connect(f"{peer.url}?{FAST}", request_timeout=TIMEOUT) as one:
-        yield one
+    with jmsclient.connect(f"{peer.url}?{FAST}", request_timeout=TIMEOUT) as connection:
+        yield connection
 
 
 @pytest.fixture
-def heard() -> Iterator[list[str]]:
+def event_names() -> Iterator[list[str]]:
     names: list[str] = []
-    end = events.subscribe(lambda event: names.append(event.name) if event.area == "connection" else None)
+    unsubscribe = events.subscribe(lambda event: names.append(event.name) if event.area == "connection" else None)
     yield names
-    end()
+    unsubscribe()
 
 
 # -- through the transport ---------------------------------------------------------------------------------------------
@@ -80,31 +80,31 @@ def heard() -> Iterator[list[str]]:
         ("amqp:connection:forced", ConnectionLostError),
     ],
 )
-@pytest.mark.parametrize("what", ["receiver", "sender"])
+@pytest.mark.parametrize("role", ["receiver", "sender"])
 def test_close_during_only_pending_attach_raises_mapped_error(
-    peer: Peer, connect: Connect, name: str, raised: type[Exception], what: str
+    peer: Peer, connect: Connect, name: str, raised: type[Exception], role: str
 ) -> None:
     client = connect(peer.url)
     peer.on[ATTACH] = closing(name, "q")
-    with pytest.raises(raised) as found:
-        client.receive() if what == "receiver" else client.send("x")
-    assert caused_disconnect(found.value) is (raised is not ConnectionLostError)
-    assert not isinstance(found.value, OpeningLostError)
+    with pytest.raises(raised) as caught:
+        client.receive() if role == "receiver" else client.send("x")
+    assert caused_disconnect(caught.value) is (raised is not ConnectionLostError)
+    assert not isinstance(caught.value, OpeningLostError)
 
 
 def test_session_end_during_attach_raises_and_keeps_connection(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     peer.on[ATTACH] = lambda conversation, frame: conversation.end(frame.channel, error("amqp:internal-error"))
-    with pytest.raises(IllegalStateError) as found:
+    with pytest.raises(IllegalStateError) as caught:
         client.receive()
-    assert caused_disconnect(found.value)
+    assert caused_disconnect(caught.value)
     assert client.listener.losses == []
 
 
 # -- through the public API --------------------------------------------------------------------------------------------
 
 
-def test_refused_attach_is_not_retried_and_other_links_recover(peer: Peer, connection: Connection, heard: list[str]) -> None:
+def test_refused_attach_is_not_retried_and_other_links_recover(peer: Peer, connection: Connection, event_names: list[str]) -> None:
     session = connection.create_session()
     consumer = session.create_consumer("good")
     peer.on[ATTACH] = closing("amqp:internal-error", "bad")
@@ -112,8 +112,8 @@ def test_refused_attach_is_not_retried_and_other_links_recover(peer: Peer, conne
         connection.create_session().create_consumer("bad")
     session.create_producer("r").send("x")
     assert consumer.receive(0) is None
-    assert wanted(peer) == {"good": 2, "bad": 1, "r": 1}
-    assert heard == ["link_lost", "link_back"]
+    assert attach_counts(peer) == {"good": 2, "bad": 1, "r": 1}
+    assert event_names == ["link_lost", "link_back"]
 
 
 def test_concurrent_attaches_are_retried_individually_after_close(peer: Peer, connection: Connection) -> None:
@@ -122,19 +122,19 @@ def test_concurrent_attaches_are_retried_individually_after_close(peer: Peer, co
     together = threading.Event()
 
     def all_at_once(conversation: Conversation, frame: Frame) -> None:
-        if len(conversation.heard(ATTACH)) == len(names):
+        if len(conversation.event_names(ATTACH)) == len(names):
             peer.on[ATTACH] = closing("amqp:internal-error", "bad")
             together.set()
             conversation.send(0, CLOSE, error("amqp:internal-error"))
 
     peer.on[ATTACH] = all_at_once
-    found: dict[str, Any] = {}
+    results: dict[str, Any] = {}
 
     def create(name: str) -> None:
         try:
-            found[name] = sessions[name].create_consumer(name)
+            results[name] = sessions[name].create_consumer(name)
         except JmsClientError as failure:
-            found[name] = failure
+            results[name] = failure
 
     threads = [threading.Thread(target=create, args=(name,)) for name in names]
     for thread in threads:
@@ -142,14 +142,14 @@ def test_concurrent_attaches_are_retried_individually_after_close(peer: Peer, co
     for thread in threads:
         thread.join(TIMEOUT)
     assert together.is_set()
-    assert isinstance(found["bad"], IllegalStateError), found
-    assert not isinstance(found["a"], Exception), found
-    assert not isinstance(found["c"], Exception), found
-    assert [found[name].receive(0) for name in ("a", "c")] == [None, None]
+    assert isinstance(results["bad"], IllegalStateError), results
+    assert not isinstance(results["a"], Exception), results
+    assert not isinstance(results["c"], Exception), results
+    assert [results[name].receive(0) for name in ("a", "c")] == [None, None]
     connection.create_session()  # waits for the reconnect
-    assert wanted(peer)["bad"] == 2  # once with the other attaches, and once alone
+    assert attach_counts(peer)["bad"] == 2  # once with the other attaches, and once alone
     assert len(peer.conversations) == 3
-    assert {address(frame) for frame in peer.last.heard(ATTACH)} == {"a", "c"}
+    assert {address(frame) for frame in peer.last.event_names(ATTACH)} == {"a", "c"}
 
 
 @pytest.mark.parametrize("how", ["cut", "amqp:connection:forced"])
@@ -165,10 +165,10 @@ def test_attach_is_retried_after_ordinary_connection_loss(peer: Peer, connection
 
     peer.on[ATTACH] = breaks
     assert session.create_consumer("q").receive(0) is None
-    assert wanted(peer) == {"q": 2}
+    assert attach_counts(peer) == {"q": 2}
 
 
-def test_refusal_on_reconnect_fails_only_that_consumer(peer: Peer, connection: Connection, heard: list[str]) -> None:
+def test_refusal_on_reconnect_fails_only_that_consumer(peer: Peer, connection: Connection, event_names: list[str]) -> None:
     session = connection.create_session()
     good, bad = session.create_consumer("good"), session.create_consumer("bad")
     other = connection.create_session().create_consumer("other")
@@ -177,8 +177,8 @@ def test_refusal_on_reconnect_fails_only_that_consumer(peer: Peer, connection: C
     with pytest.raises(IllegalStateError, match="no such thing here"):
         bad.receive(TIMEOUT)
     assert (good.receive(0), other.receive(0)) == (None, None)
-    assert wanted(peer)["bad"] == 2
-    assert heard.count("receiver_refused") == heard.count("link_lost") == 1
+    assert attach_counts(peer)["bad"] == 2
+    assert event_names.count("receiver_refused") == event_names.count("link_lost") == 1
 
 
 def test_worker_stops_when_trigger_is_refused_on_reconnect(peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
@@ -190,12 +190,14 @@ def test_worker_stops_when_trigger_is_refused_on_reconnect(peer: Peer, caplog: p
     reports: list[Any] = []
     running = threading.Thread(target=lambda: reports.append(worker.run()))
     running.start()
-    wait_until(lambda: wanted(peer) == {"good": 1, "bad": 1} and "runs queue:///good" in caplog.text)  # the worker has started
+    wait_until(
+        lambda: attach_counts(peer) == {"good": 1, "bad": 1} and "runs queue:///good" in caplog.text
+    )  # the worker has started
     peer.on[ATTACH] = closing("amqp:internal-error", "bad")
     peer.last.socket.shutdown(2)
     running.join(TIMEOUT)
-    assert [type(one) for one in reports[0].errors] == [IllegalStateError]
-    assert wanted(peer)["bad"] == 2
+    assert [type(failure) for failure in reports[0].errors] == [IllegalStateError]
+    assert attach_counts(peer)["bad"] == 2
 
 
 def test_refused_coordinator_raises_unsupported_feature(peer: Peer, connection: Connection) -> None:
@@ -211,19 +213,19 @@ def test_refused_coordinator_raises_unsupported_feature(peer: Peer, connection: 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("broker", ["artemis", "broker_j"])
 def test_shared_subscription_selector_conflict_fails_only_new_consumer(
-    request: pytest.FixtureRequest, broker: str, heard: list[str]
+    request: pytest.FixtureRequest, broker: str, event_names: list[str]
 ) -> None:
     url, name, topic = request.getfixturevalue(f"{broker}_url"), f"s{secrets.token_hex(4)}", "topic:///topic.1"
-    with jmsclient.connect(url) as ours, jmsclient.connect(url) as theirs:
-        first = theirs.create_session().create_shared_consumer(topic, name, "x = 1")
-        session = ours.create_session()
+    with jmsclient.connect(url) as connection, jmsclient.connect(url) as other:
+        first = other.create_session().create_shared_consumer(topic, name, "x = 1")
+        session = connection.create_session()
         consumer = session.create_consumer(f"queue:///live.{name}")
         with pytest.raises(IllegalStateError):
-            ours.create_session().create_shared_consumer(topic, name, "x = 2")
+            connection.create_session().create_shared_consumer(topic, name, "x = 2")
         sent = session.create_producer(f"queue:///live.{name}").send("x")
         message = consumer.receive(TIMEOUT)
         assert message is not None
         assert message.message_id == sent
-        theirs.create_session().create_producer(topic).send("y", properties={"x": 1})
+        other.create_session().create_producer(topic).send("y", properties={"x": 1})
         assert first.receive(TIMEOUT) is not None
-    assert heard.count("link_lost") == (1 if broker == "artemis" else 0)
+    assert event_names.count("link_lost") == (1 if broker == "artemis" else 0)

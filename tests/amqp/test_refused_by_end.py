@@ -45,7 +45,7 @@ def client(peer: Peer, connect: Connect) -> Client:
 def test_receiver_falls_back_to_existing_queue_address(peer: Peer, client: Client) -> None:
     peer.on[ATTACH] = refusing("amqp:precondition-failed", "/queue/q")
     receiver, sink = client.receive()
-    assert [address(frame) for frame in peer.last.heard(ATTACH)] == ["/queue/q", "/amq/queue/q"]
+    assert [address(frame) for frame in peer.last.frames_of(ATTACH)] == ["/queue/q", "/amq/queue/q"]
     receiver.request(1)
     peer.last.transfer(peer.last.receiving_link(), MESSAGE)
     wait_for(sink, 1)
@@ -55,7 +55,7 @@ def test_receiver_falls_back_to_existing_queue_address(peer: Peer, client: Clien
 def test_sender_falls_back_to_existing_queue_address(peer: Peer, client: Client) -> None:
     peer.on[ATTACH] = refusing("amqp:precondition-failed", "/queue/q")
     assert client.send("a")[0].message_id == "ID:a"
-    assert [address(frame) for frame in peer.last.heard(ATTACH)] == ["/queue/q", "/amq/queue/q"]
+    assert [address(frame) for frame in peer.last.frames_of(ATTACH)] == ["/queue/q", "/amq/queue/q"]
     assert client.listener.losses == []
 
 
@@ -111,9 +111,9 @@ def test_ended_session_without_sender_is_not_reopened(peer: Peer, client: Client
     """The client would loop forever if the broker allows no session."""
     client.receive()
     peer.last.end(
-        peer.last.heard(BEGIN)[1].channel, described(0x1D, encode_list([symbol("amqp:resource-limit-exceeded"), text("none")]))
+        peer.last.frames_of(BEGIN)[1].channel, described(0x1D, encode_list([symbol("amqp:resource-limit-exceeded"), text("none")]))
     )
-    peer.last.wait_for(lambda: len(peer.last.heard(END)) > 1, "the end was not answered")
+    peer.last.wait_for(lambda: len(peer.last.frames_of(END)) > 1, "the end was not answered")
     with pytest.raises(ConnectionLostError, match="none"):
         client.send("a")
 

@@ -18,7 +18,7 @@ from jmsclient.errors import ConfigurationError, SendError
 from tests.support.waiting import TIMEOUT
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
-POOR = "poor"
+RESTRICTED_USER = "poor"
 """A user on both brokers who has the default password and may use only the `live.` queues."""
 
 
@@ -26,9 +26,9 @@ POOR = "poor"
 def test_unauthorized_access_raises_promptly_and_keeps_session_usable(broker: str, request: pytest.FixtureRequest) -> None:
     running: Any = request.getfixturevalue(broker)
     lost: list[str] = []
-    end = events.subscribe(lambda event: lost.append(event.text) if event.name == "link_lost" else None)
+    unsubscribe = events.subscribe(lambda event: lost.append(event.text) if event.name == "link_lost" else None)
     others, mine = f"q.{secrets.token_hex(4)}", f"live.{secrets.token_hex(4)}"
-    with jmsclient.connect(running.url, username=POOR, request_timeout=TIMEOUT) as connection:
+    with jmsclient.connect(running.url, username=RESTRICTED_USER, request_timeout=TIMEOUT) as connection:
         session = connection.create_session()
         attempts: list[Callable[[], object]] = [
             lambda: session.create_consumer(others),
@@ -45,5 +45,5 @@ def test_unauthorized_access_raises_promptly_and_keeps_session_usable(broker: st
         message = session.create_consumer(mine).receive(TIMEOUT)
         assert message is not None
         assert message.text == "mine"
-    end()
+    unsubscribe()
     assert lost == []

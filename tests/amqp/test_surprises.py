@@ -86,10 +86,10 @@ def test_mixed_persistence_keeps_order_if_supported(connection: Connection, queu
         for number in range(20):
             producer.send(str(number), persistent=number % 3 == 0)
     consumer = connection.create_session().create_consumer(queue)
-    found = [consumer.receive(TIMEOUT) for _ in range(20)]
-    numbers = [int(str(one.text)) for one in found if one is not None]
+    received = [consumer.receive(TIMEOUT) for _ in range(20)]
+    numbers = [int(str(message.text)) for message in received if message is not None]
     assert sorted(numbers) == list(range(20))
-    assert {int(str(one.text)) for one in found if one is not None and one.persistent} == set(range(0, 20, 3))
+    assert {int(str(message.text)) for message in received if message is not None and message.persistent} == set(range(0, 20, 3))
     if connection.capabilities.order_of_mixed_persistence:
         assert numbers == list(range(20))
     for kind in (0, 1, 2):

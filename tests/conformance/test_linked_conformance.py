@@ -17,7 +17,7 @@ from jmsclient.transport.reconnect.transport import ReconnectingTransport, open_
 from jmsclient.transport.registry import parse_failover_urls
 
 
-class LinkedHarness(Harness):
+class ReconnectingHarness(Harness):
     def __init__(self, capabilities: Capabilities) -> None:
         self.backend = ScriptedBackend(capabilities)
         self.backend.__enter__()
@@ -41,11 +41,11 @@ class LinkedHarness(Harness):
         self.backend.__exit__(None, None, None)
 
 
-class TestLinked(ConformanceSuite):
+class TestReconnecting(ConformanceSuite):
     def make_harness(self) -> Harness:
-        return LinkedHarness(DEFAULT_CAPABILITIES)
+        return ReconnectingHarness(DEFAULT_CAPABILITIES)
 
 
-class TestLinkedAtSessionEnd(ConformanceSuite):
+class TestReconnectingWithReleaseAtSessionEnd(ConformanceSuite):
     def make_harness(self) -> Harness:
-        return LinkedHarness(replace(DEFAULT_CAPABILITIES, delayed_release=True, close_returns_unsettled="at_session_end"))
+        return ReconnectingHarness(replace(DEFAULT_CAPABILITIES, delayed_release=True, close_returns_unsettled="at_session_end"))

@@ -35,7 +35,7 @@ class TestScripted(ConformanceSuite):
         return ScriptedHarness(DEFAULT_CAPABILITIES)
 
 
-class TestScriptedAtItsBest(ConformanceSuite):
+class TestScriptedWithAllFeatures(ConformanceSuite):
     def make_harness(self) -> Harness:
         return ScriptedHarness(
             replace(DEFAULT_CAPABILITIES, delayed_release=True, close_returns_unsettled="at_session_end", reject="requeue")
@@ -47,7 +47,7 @@ class TestScriptedWithSessionCommits(ConformanceSuite):
         return ScriptedHarness(replace(DEFAULT_CAPABILITIES, transactions=True, commit_takes_delivered=True))
 
 
-class TestScriptedAtItsWorst(ConformanceSuite):
+class TestScriptedWithFewestFeatures(ConformanceSuite):
     """Behaves like RabbitMQ 3: unreliable drain, derived delivery counts, and no release without a count."""
 
     def make_harness(self) -> Harness:

@@ -15,7 +15,7 @@ import pytest
 
 from jmsclient import connect
 from tests.support.brokers.fixtures import started
-from tests.support.brokers.launching import free_port, mortal
+from tests.support.brokers.launching import die_with_parent, free_port
 from tests.support.brokers.rabbitmq42 import RabbitMQ42
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.waiting import wait_until
@@ -58,7 +58,7 @@ class Service:
 
     def __init__(self, name, *arguments):
         self._log = Path(f"{name}.log")
-        self._command = [*mortal(), *MANAGE, *arguments]
+        self._command = [*die_with_parent(), *MANAGE, *arguments]
 
     def __enter__(self):
         with self._log.open("ab") as log:

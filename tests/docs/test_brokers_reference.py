@@ -50,6 +50,7 @@ BACKED_BY = {
     "a client id is exclusive to one connection": ["test_client_id_is_exclusive_to_one_connection"],
     "without permission for a destination": [
         "test_unauthorized_access_raises_promptly_and_keeps_session_usable",
+        "test_unauthorized_link_raises_and_keeps_session_usable",
         "test_unauthorized_send_raises_and_consumers_continue",
         "test_missing_or_forbidden_queue_raises_and_keeps_session_usable",
     ],
@@ -84,7 +85,7 @@ BACKED_BY = {
         "test_recover_marks_redelivery_on_each_queue_type",
         "test_released_unread_message_is_flagged_as_redelivered",
         "test_repeated_recover_reaches_quorum_queue_delivery_limit",
-        "test_unauthorized_access_raises_promptly_and_keeps_session_usable",
+        "test_unauthorized_link_raises_and_keeps_session_usable",
         "test_consumer_resumes_after_broker_stop_or_kill",
         "close_while_messages_stream_in_loses_none",
         "test_non_amqp_1_0_response_is_identified_in_the_error",

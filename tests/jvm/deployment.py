@@ -7,7 +7,7 @@ import time
 import uuid
 from pathlib import Path
 
-from tests.support.brokers.launching import mortal
+from tests.support.brokers.launching import die_with_parent
 
 PROGRAMS = Path(__file__).with_name("programs")
 PRELUDE = """
@@ -57,7 +57,7 @@ class Deployment:
 
     def start(self, *arguments):
         with self.log.open("ab") as log:
-            command = [*mortal(), sys.executable, *arguments]
+            command = [*die_with_parent(), sys.executable, *arguments]
             self.processes.append(subprocess.Popen(command, cwd=self.folder, env=self.environment, stdout=log, stderr=log))
         return self.processes[-1]
 

@@ -35,8 +35,8 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may 
 
 @pytest.fixture
 def connection(artemis_url: str) -> Iterator[Connection]:
-    with jmsclient.connect(artemis_url) as one:
-        yield one
+    with jmsclient.connect(artemis_url) as connection:
+        yield connection
 
 
 @pytest.fixture
@@ -47,16 +47,16 @@ def admin(connection: Connection) -> Administration:
 @pytest.fixture
 def name(admin: Administration) -> str:
     """The name of a new queue for this test."""
-    made = f"live.{secrets.token_hex(6)}"
-    admin.create_queue(made)
-    return made
+    queue_name = f"live.{secrets.token_hex(6)}"
+    admin.create_queue(queue_name)
+    return queue_name
 
 
 @pytest.fixture
 def target(admin: Administration) -> str:
-    made = f"aside.{secrets.token_hex(6)}"
-    admin.create_queue(made)
-    return made
+    queue_name = f"aside.{secrets.token_hex(6)}"
+    admin.create_queue(queue_name)
+    return queue_name
 
 
 def send(connection: Connection, queue: str, count: int, **options: Any) -> list[str]:
@@ -71,11 +71,11 @@ def send(connection: Connection, queue: str, count: int, **options: Any) -> list
 def test_destinations_omit_temporary_and_internal_addresses(connection: Connection, admin: Administration, name: str) -> None:
     temporary = connection.create_session().create_temporary_queue()
     admin.create_topic(f"news.{name}")
-    found = [one.address for one in admin.destinations()]
-    assert found == sorted(found)
-    assert {f"queue:///{name}", f"topic:///news.{name}", "queue:///DLQ"} <= set(found)
-    assert temporary.address not in found
-    assert not [one for one in found if "activemq." in one]
+    addresses = [entry.address for entry in admin.destinations()]
+    assert addresses == sorted(addresses)
+    assert {f"queue:///{name}", f"topic:///news.{name}", "queue:///DLQ"} <= set(addresses)
+    assert temporary.address not in addresses
+    assert not [entry for entry in addresses if "activemq." in entry]
 
 
 def test_statistics_count_pending_kinds_and_report_unknown_values_as_none(
@@ -86,13 +86,13 @@ def test_statistics_count_pending_kinds_and_report_unknown_values_as_none(
     send(connection, name, 1, delivery_delay=3600)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
     assert consumer.receive(TIMEOUT) is not None
-    found = admin.statistics(name)
-    assert (found.messages_current, found.messages_pending, found.messages_received) == (4, 2, 6)
-    assert (found.pending_by_kind.unborn, found.pending_by_kind.unacknowledged, found.consumers_current) == (1, 1, 1)
-    assert found.bytes_current is not None
-    assert found.bytes_current > 0
-    assert (found.messages_high, found.consumers_total, found.pending_by_kind.uncommitted_sent) == (None, None, None)
-    assert (found.production_paused, found.consumption_paused) == (None, False)
+    statistics = admin.statistics(name)
+    assert (statistics.messages_current, statistics.messages_pending, statistics.messages_received) == (4, 2, 6)
+    assert (statistics.pending_by_kind.unborn, statistics.pending_by_kind.unacknowledged, statistics.consumers_current) == (1, 1, 1)
+    assert statistics.bytes_current is not None
+    assert statistics.bytes_current > 0
+    assert (statistics.messages_high, statistics.consumers_total, statistics.pending_by_kind.uncommitted_sent) == (None, None, None)
+    assert (statistics.production_paused, statistics.consumption_paused) == (None, False)
 
 
 def test_topic_statistics_sum_over_subscriptions(connection: Connection, admin: Administration, name: str) -> None:
@@ -110,14 +110,14 @@ def test_messages_are_listed_with_state_and_owner(connection: Connection, admin:
     later = send(connection, name, 1, delivery_delay=3600, persistent=False, priority=7)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
     assert consumer.receive(TIMEOUT) is not None
-    found = {one.message_id: one for one in admin.messages(name)}
-    assert [found[one].state for one in (*ids, *later)] == ["receive", "visible", "visible", "delayed"]
-    assert (found[ids[1]].owner, found[ids[1]].delivery_count, found[ids[1]].persistent) == (None, 0, True)
-    assert (found[later[0]].persistent, found[later[0]].priority, found[later[0]].size) == (False, 7, None)
+    listed = {entry.message_id: entry for entry in admin.messages(name)}
+    assert [listed[entry].state for entry in (*ids, *later)] == ["receive", "visible", "visible", "delayed"]
+    assert (listed[ids[1]].owner, listed[ids[1]].delivery_count, listed[ids[1]].persistent) == (None, 0, True)
+    assert (listed[later[0]].persistent, listed[later[0]].priority, listed[later[0]].size) == (False, 7, None)
     (holder,) = admin.holders(name)
-    assert found[ids[0]].owner == holder.owner
-    assert [one.message_id for one in admin.messages(name, "n = 0")] == [*later, ids[0]]
-    assert [one.message_id for one in admin.messages(name, state="visible")] == ids[1:]
+    assert listed[ids[0]].owner == holder.owner
+    assert [entry.message_id for entry in admin.messages(name, "n = 0")] == [*later, ids[0]]
+    assert [entry.message_id for entry in admin.messages(name, state="visible")] == ids[1:]
 
 
 def test_messages_are_listed_beyond_the_management_page_limit(connection: Connection, admin: Administration, name: str) -> None:
@@ -168,14 +168,14 @@ def test_if_35_move_reports_moved_and_refused_ids(connection: Connection, admin:
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
     assert consumer.receive(TIMEOUT) is not None
     admin.pause_consumption(name)
-    some = admin.move(name, target, "n <> 2", message_ids=[ids[0], ids[1], ids[2], "ID:unknown"])
-    assert some.done == (ids[1],)
-    assert dict(some.refused) == {
+    partial = admin.move(name, target, "n <> 2", message_ids=[ids[0], ids[1], ids[2], "ID:unknown"])
+    assert partial.done == (ids[1],)
+    assert dict(partial.refused) == {
         ids[0]: "receive", ids[2]: "not there, or not selected", "ID:unknown": "not there, or not selected"
     }  # fmt: skip
     rest = admin.move(name, target)
     assert (set(rest.done), rest.refused, rest.unnamed) == ({ids[2], ids[3], *later}, ((ids[0], "receive"),), 0)
-    assert {one.message_id for one in admin.messages(target)} == {*ids[1:], *later}
+    assert {entry.message_id for entry in admin.messages(target)} == {*ids[1:], *later}
 
 
 def test_if_35_large_move_counts_every_message(connection: Connection, admin: Administration, name: str, target: str) -> None:
@@ -186,9 +186,9 @@ def test_if_35_large_move_counts_every_message(connection: Connection, admin: Ad
     assert result.refused == ()
     assert admin.statistics(target).messages_current == 450
     admin.pause_consumption(target)
-    ids = [str(one.message_id) for one in admin.messages(target)]
-    back = admin.move(target, name, message_ids=ids[:300])
-    assert (back.done, back.refused, back.unnamed) == (tuple(ids[:300]), (), 0)
+    ids = [str(entry.message_id) for entry in admin.messages(target)]
+    moved_back = admin.move(target, name, message_ids=ids[:300])
+    assert (moved_back.done, moved_back.refused, moved_back.unnamed) == (tuple(ids[:300]), (), 0)
 
 
 @pytest.mark.parametrize(
@@ -210,7 +210,7 @@ def test_delete_selector_supports_jms_header_fields(
     ]
     admin.pause_consumption(name)
     result = admin.delete(name, selector.format(*ids))
-    assert sorted(str(one) for one in result.done) == sorted(ids[n] for n in chosen)
+    assert sorted(str(message_id) for message_id in result.done) == sorted(ids[n] for n in chosen)
     assert admin.statistics(name).messages_current == 4 - len(chosen)
 
 
@@ -221,10 +221,10 @@ def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connectio
     admin.pause_consumption(name)
     result = admin.move(name, full)
     assert result.done == tuple(ids[: len(result.done)])
-    assert [one for one, _ in result.refused] == ids[len(result.done) :]
-    assert all("full" in why for _, why in result.refused)
+    assert [entry for entry, _ in result.refused] == ids[len(result.done) :]
+    assert all("full" in reason for _, reason in result.refused)
     assert result.refused
-    assert [one.message_id for one in admin.messages(name)] == ids[len(result.done) :]
+    assert [entry.message_id for entry in admin.messages(name)] == ids[len(result.done) :]
 
 
 def test_move_to_target_with_drop_policy_is_refused(connection: Connection, admin: Administration, name: str, target: str) -> None:
@@ -255,30 +255,30 @@ def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, artemis_url: str
 ) -> None:
     """The queue is paused, moved and resumed while two consumers run. Each message is either consumed or moved, once."""
-    worked: list[str | None] = []
-    over = threading.Event()
+    consumed: list[str | None] = []
+    stop = threading.Event()
 
     def work() -> None:
-        with jmsclient.connect(artemis_url) as one:
-            consumer = one.create_session().create_consumer(name)
-            while (message := consumer.receive(0.2)) is not None or not over.is_set():
+        with jmsclient.connect(artemis_url) as own_connection:
+            consumer = own_connection.create_session().create_consumer(name)
+            while (message := consumer.receive(0.2)) is not None or not stop.is_set():
                 if message is not None:
-                    worked.append(message.message_id)
+                    consumed.append(message.message_id)
 
     sent = connection.create_session().create_producer(name).send_many([str(n) for n in range(2000)])
     threads = [threading.Thread(target=work) for _ in range(2)]
     for thread in threads:
         thread.start()
-    wait_until(lambda: len(worked) > 50)
+    wait_until(lambda: len(consumed) > 50)
     admin.pause_consumption(name)
     admin.move(name, target)
     admin.resume_consumption(name)
     wait_until(lambda: admin.statistics(name).messages_current == 0)
-    over.set()
+    stop.set()
     for thread in threads:
         thread.join(TIMEOUT * 2)
-    moved = [one.message_id for one in admin.messages(target)]
-    assert sorted(map(str, [*worked, *moved])) == sorted(sent)
+    moved = [entry.message_id for entry in admin.messages(target)]
+    assert sorted(map(str, [*consumed, *moved])) == sorted(sent)
 
 
 # -- message holders ---------------------------------------------------------------------------------------------------
@@ -293,7 +293,7 @@ def test_holder_reports_host_and_pid_and_can_be_recovered(
         session = hung.create_session(AcknowledgeMode.CLIENT)
         stuck = session.create_consumer(name)
         assert stuck.receive(TIMEOUT) is not None
-        wait_until(lambda: sum(one.messages for one in admin.holders(name)) == 3)
+        wait_until(lambda: sum(entry.messages for entry in admin.holders(name)) == 3)
         (holder,) = admin.holders(name)
         assert holder.destination == f"queue:///{name}"
         assert (holder.host, holder.process) == (socket.gethostname(), os.getpid())
@@ -307,8 +307,10 @@ def test_holder_reports_host_and_pid_and_can_be_recovered(
         assert admin.recover_stuck(holder.owner, "release") == 3
         assert not stuck.closed
         consumer = connection.create_session().create_consumer(name)
-        found = [consumer.receive(TIMEOUT) for _ in ids]
-        assert [(one.message_id, one.delivery_count) for one in found if one is not None] == [(one, 1) for one in ids]
+        received = [consumer.receive(TIMEOUT) for _ in ids]
+        assert [(entry.message_id, entry.delivery_count) for entry in received if entry is not None] == [
+            (entry, 1) for entry in ids
+        ]
 
 
 def test_recover_stuck_rejects_unknown_owner(admin: Administration) -> None:
@@ -330,7 +332,7 @@ def test_if_13_create_queue_applies_settings_to_existing_queue(connection: Conne
         assert consumer.receive(TIMEOUT) is not None
         session.recover()
     wait_until(lambda: admin.statistics(f"dead.{name}").messages_current)
-    assert [one.message_id for one in admin.messages(f"dead.{name}")] == [sent]
+    assert [entry.message_id for entry in admin.messages(f"dead.{name}")] == [sent]
 
 
 def test_create_queue_keeps_omitted_settings(connection: Connection, admin: Administration, name: str) -> None:
@@ -352,7 +354,7 @@ def test_if_35_topic_move_covers_every_subscription(connection: Connection, admi
     with session.create_shared_durable_consumer(topic, f"a.{name}") as consumer:
         assert consumer.receive(0.3) is None
     assert sorted(map(str, admin.move(topic, target, "n > 0").done)) == sorted(sent[1:] * 2)
-    assert [one.message_id for one in admin.messages(topic)] == [sent[0]] * 2
+    assert [entry.message_id for entry in admin.messages(topic)] == [sent[0]] * 2
     assert admin.statistics(target).messages_current == 4
     admin.resume_consumption(topic)
 
@@ -369,14 +371,14 @@ def test_destination_with_consumers_is_not_deleted(connection: Connection, admin
         admin.delete_destination(name)
     wait_until(lambda: admin.statistics(name).consumers_current == 0)
     admin.delete_destination(name)
-    assert f"queue:///{name}" not in [one.address for one in admin.destinations()]
+    assert f"queue:///{name}" not in [destination.address for destination in admin.destinations()]
 
 
 # -- refusals ------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("call", "error", "said"),
+    ("call", "error", "reason"),
     [
         (lambda admin: admin.reset_statistics("DLQ"), UnsupportedFeatureError, "Artemis keeps no high-water marks"),
         (lambda admin: admin.pause_production("DLQ"), UnsupportedFeatureError, "use pause_consumption"),
@@ -395,20 +397,20 @@ def test_destination_with_consumers_is_not_deleted(connection: Connection, admin
     ],
 )
 def test_invalid_administration_call_raises_with_reason(
-    admin: Administration, call: Callable[[Administration], object], error: type[JmsClientError], said: str
+    admin: Administration, call: Callable[[Administration], object], error: type[JmsClientError], reason: str
 ) -> None:
-    with pytest.raises(error, match=said):
+    with pytest.raises(error, match=reason):
         call(admin)
 
 
 @pytest.mark.parametrize("user", [CLERK, VISITOR])
 def test_unauthorized_administration_names_permission_and_keeps_connection_usable(artemis: Any, user: str) -> None:
-    with jmsclient.connect(artemis.url, username=user) as one:
+    with jmsclient.connect(artemis.url, username=user) as restricted:
         for _ in range(2):
             with pytest.raises(ConfigurationError, match="`manage` and `send` on activemq"):
-                one.administration.destinations()
+                restricted.administration.destinations()
         queue = Queue(f"live.{secrets.token_hex(6)}")
-        session = one.create_session()
+        session = restricted.create_session()
         session.create_producer(queue).send("x")
         assert session.create_consumer(queue).receive(TIMEOUT) is not None
 
@@ -417,24 +419,24 @@ def test_connection_loss_fails_all_concurrent_requests(connection: Connection, n
     """No thread keeps waiting for a response after the connection is lost."""
     admin = connection.administration
     failures: list[Exception] = []
-    asked = threading.Barrier(5)
+    started = threading.Barrier(5)
 
-    def ask() -> None:
+    def poll() -> None:
         assert admin.statistics(name).messages_current == 0
-        asked.wait(TIMEOUT)
+        started.wait(TIMEOUT)
         try:
             while True:
                 admin.statistics(name)
         except JmsClientError as error:
             failures.append(error)
 
-    threads = [threading.Thread(target=ask) for _ in range(4)]
+    threads = [threading.Thread(target=poll) for _ in range(4)]
     for thread in threads:
         thread.start()
-    asked.wait(TIMEOUT)
+    started.wait(TIMEOUT)
     cut(connection._core.transport.present)  # type: ignore[attr-defined]
     for thread in threads:
         thread.join(TIMEOUT)
-    assert [type(one) for one in failures] == [ConnectionLostError] * 4
+    assert [type(failure) for failure in failures] == [ConnectionLostError] * 4
     wait_until(lambda: connection._core.transport.present)  # type: ignore[attr-defined]
     assert connection.administration.statistics(name).messages_current == 0

@@ -75,15 +75,15 @@ def test_long_id_list_is_split_across_selectors() -> None:
     ],
 )
 def test_broker_error_code_maps_to_exception_type(text: str, error: type[Exception]) -> None:
-    found = refusal("move", text)
-    assert type(found) is error
-    assert text in str(found)
+    raised = refusal("move", text)
+    assert type(raised) is error
+    assert text in str(raised)
 
 
 def test_address_settings_merge_with_existing_values() -> None:
     before = {"maxSizeBytes": 20_000, "redeliveryDelay": 7}
-    wishes = {"messages_maximum": 5, "redelivery_limit": 0, "error_destination": "D", "expiration_policy": "redirect"}
-    assert address_settings(before, wishes) == {
+    requested = {"messages_maximum": 5, "redelivery_limit": 0, "error_destination": "D", "expiration_policy": "redirect"}
+    assert address_settings(before, requested) == {
         "maxSizeBytes": 20_000,
         "pageSizeBytes": 20_000,  # Artemis refuses a page size above maxSizeBytes
         "redeliveryDelay": 7,

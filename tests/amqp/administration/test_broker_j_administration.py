@@ -31,8 +31,8 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may 
 
 @pytest.fixture
 def connection(broker_j_url: str) -> Iterator[Connection]:
-    with jmsclient.connect(broker_j_url) as one:
-        yield one
+    with jmsclient.connect(broker_j_url) as connection:
+        yield connection
 
 
 @pytest.fixture
@@ -43,16 +43,16 @@ def admin(connection: Connection) -> Administration:
 @pytest.fixture
 def name(admin: Administration) -> str:
     """The name of a new queue for this test."""
-    made = f"live.{secrets.token_hex(6)}"
-    admin.create_queue(made)
-    return made
+    queue_name = f"live.{secrets.token_hex(6)}"
+    admin.create_queue(queue_name)
+    return queue_name
 
 
 @pytest.fixture
 def target(admin: Administration) -> str:
-    made = f"aside.{secrets.token_hex(6)}"
-    admin.create_queue(made)
-    return made
+    queue_name = f"aside.{secrets.token_hex(6)}"
+    admin.create_queue(queue_name)
+    return queue_name
 
 
 def send(connection: Connection, queue: str, count: int, **options: Any) -> list[str]:
@@ -62,7 +62,7 @@ def send(connection: Connection, queue: str, count: int, **options: Any) -> list
 
 
 def ids(admin: Administration, queue: str) -> list[str | None]:
-    return [one.message_id for one in admin.messages(queue)]
+    return [entry.message_id for entry in admin.messages(queue)]
 
 
 # -- inspection --------------------------------------------------------------------------------------------------------
@@ -70,11 +70,11 @@ def ids(admin: Administration, queue: str) -> list[str | None]:
 
 def test_destinations_omit_temporary_and_internal_addresses(connection: Connection, admin: Administration, name: str) -> None:
     temporary = connection.create_session().create_temporary_queue()
-    found = [one.address for one in admin.destinations()]
-    assert found == sorted(found)
-    assert {f"queue:///{name}", "queue:///DLQ", "topic:///topic.1"} <= set(found)
-    assert temporary.address not in found
-    assert not [one for one in found if "amq." in one or "TempQueue" in one]
+    addresses = [entry.address for entry in admin.destinations()]
+    assert addresses == sorted(addresses)
+    assert {f"queue:///{name}", "queue:///DLQ", "topic:///topic.1"} <= set(addresses)
+    assert temporary.address not in addresses
+    assert not [entry for entry in addresses if "amq." in entry or "TempQueue" in entry]
 
 
 def test_statistics_report_counts_and_reset_high_water_mark(connection: Connection, admin: Administration, name: str) -> None:
@@ -82,29 +82,34 @@ def test_statistics_report_counts_and_reset_high_water_mark(connection: Connecti
     send(connection, name, 5)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
     assert consumer.receive(TIMEOUT) is not None
-    found = admin.statistics(name)
-    assert (found.messages_current, found.messages_pending, found.messages_high, found.messages_received) == (4, 1, 5, 5)
-    assert (found.pending_by_kind.unborn, found.pending_by_kind.unacknowledged, found.consumers_current) == (0, 1, 1)
-    assert (found.messages_acknowledged, found.blocked_senders, found.consumption_paused) == (None, None, False)
+    statistics = admin.statistics(name)
+    assert (statistics.messages_current, statistics.messages_pending, statistics.messages_high, statistics.messages_received) == (
+        4,
+        1,
+        5,
+        5,
+    )
+    assert (statistics.pending_by_kind.unborn, statistics.pending_by_kind.unacknowledged, statistics.consumers_current) == (0, 1, 1)
+    assert (statistics.messages_acknowledged, statistics.blocked_senders, statistics.consumption_paused) == (None, None, False)
     admin.reset_statistics(name)
     assert admin.statistics(name).messages_high == 4
 
 
 def test_topic_statistics_have_no_counts(admin: Administration) -> None:
-    found = admin.statistics("topic:///topic.1")
-    assert (found.messages_current, found.consumers_current, found.consumption_paused) == (None, None, False)
+    statistics = admin.statistics("topic:///topic.1")
+    assert (statistics.messages_current, statistics.consumers_current, statistics.consumption_paused) == (None, None, False)
 
 
 def test_messages_are_listed_with_state_and_owner(connection: Connection, admin: Administration, name: str) -> None:
     first, second, third = send(connection, name, 3)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
     assert consumer.receive(TIMEOUT) is not None
-    found = admin.messages(name)
-    assert [(one.message_id, one.state) for one in found] == [(second, "visible"), (third, "visible"), (first, "receive")]
+    listed = admin.messages(name)
+    assert [(entry.message_id, entry.state) for entry in listed] == [(second, "visible"), (third, "visible"), (first, "receive")]
     (holder,) = admin.holders(name)
-    assert [one.owner for one in found] == [None, None, holder.owner]
-    assert [one.message_id for one in admin.messages(name, "n > 1")] == [third]
-    assert [one.message_id for one in admin.messages(name, state="receive")] == [first]
+    assert [entry.owner for entry in listed] == [None, None, holder.owner]
+    assert [entry.message_id for entry in admin.messages(name, "n > 1")] == [third]
+    assert [entry.message_id for entry in admin.messages(name, state="receive")] == [first]
 
 
 # -- moving and deleting -------------------------------------------------------------------------------------------------
@@ -116,9 +121,9 @@ def test_if_35_move_skips_messages_held_by_consumers(connection: Connection, adm
     consumer = session.create_consumer(name, prefetch=0)
     message = consumer.receive(TIMEOUT)
     assert message is not None
-    some = admin.move(name, target, "n <> 2", message_ids=[*sent[:3], "ID:unknown"])
-    assert some.done == (sent[1],)
-    assert {one for one, _ in some.refused} == {sent[0], sent[2], "ID:unknown"}
+    partial = admin.move(name, target, "n <> 2", message_ids=[*sent[:3], "ID:unknown"])
+    assert partial.done == (sent[1],)
+    assert {message_id for message_id, _ in partial.refused} == {sent[0], sent[2], "ID:unknown"}
     rest = admin.move(name, target)
     assert (rest.done, rest.refused, rest.unnamed) == (tuple(sent[2:]), ((sent[0], "receive"),), 0)
     assert ids(admin, target) == sent[1:]
@@ -139,8 +144,8 @@ def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connectio
     result = admin.move(name, full)
     fits = len(result.done)  # the broker accepts one message more than the limit
     assert 0 < fits < 6
-    assert (result.done, [one for one, _ in result.refused]) == (tuple(sent[:fits]), sent[fits:])
-    assert all("no room" in why for _, why in result.refused)
+    assert (result.done, [message_id for message_id, _ in result.refused]) == (tuple(sent[:fits]), sent[fits:])
+    assert all("no room" in reason for _, reason in result.refused)
     assert (ids(admin, full), ids(admin, name)) == (sent[:fits], sent[fits:])
 
 
@@ -159,35 +164,35 @@ def test_delete_skips_held_messages_and_creates_no_dead_letters(connection: Conn
     assert again is not None
     assert again.message_id == sent[0]
     assert ids(admin, f"dead.{name}") == []
-    assert not [one for one in admin.destinations() if "deleted" in one.name]
+    assert not [destination for destination in admin.destinations() if "deleted" in destination.name]
 
 
 def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, broker_j_url: str
 ) -> None:
-    worked: list[str | None] = []
-    over = threading.Event()
+    consumed: list[str | None] = []
+    stop = threading.Event()
 
     def work() -> None:
-        with jmsclient.connect(broker_j_url) as one:
-            consumer = one.create_session().create_consumer(name, prefetch=20)
-            while (message := consumer.receive(0.2)) is not None or not over.is_set():
+        with jmsclient.connect(broker_j_url) as own_connection:
+            consumer = own_connection.create_session().create_consumer(name, prefetch=20)
+            while (message := consumer.receive(0.2)) is not None or not stop.is_set():
                 if message is not None:
-                    worked.append(message.message_id)
+                    consumed.append(message.message_id)
                 time.sleep(0.001)
 
     sent = connection.create_session().create_producer(name).send_many([str(n) for n in range(1000)])
     threads = [threading.Thread(target=work) for _ in range(2)]
     for thread in threads:
         thread.start()
-    wait_until(lambda: len(worked) > 50)
+    wait_until(lambda: len(consumed) > 50)
     result = admin.move(name, target)
     wait_until(lambda: admin.statistics(name).messages_current == 0)
-    over.set()
+    stop.set()
     for thread in threads:
         thread.join(TIMEOUT * 2)
     moved = ids(admin, target)
-    assert sorted(map(str, [*worked, *moved])) == sorted(sent)
+    assert sorted(map(str, [*consumed, *moved])) == sorted(sent)
     assert len(result.done) + result.unnamed == len(moved)
     assert set(result.done) <= set(moved)
 
@@ -203,7 +208,7 @@ def test_holder_reports_host_and_pid_and_can_be_recovered(
     with jmsclient.connect(f"{broker_j_url}?reconnect=no") as hung:
         stuck = hung.create_session(AcknowledgeMode.CLIENT).create_consumer(name)
         assert stuck.receive(TIMEOUT) is not None
-        wait_until(lambda: sum(one.messages for one in admin.holders(name)) == 3)
+        wait_until(lambda: sum(entry.messages for entry in admin.holders(name)) == 3)
         (holder,) = admin.holders()
         assert (holder.destination, holder.host, holder.process) == (f"queue:///{name}", socket.gethostname(), os.getpid())
         assert holder.since is not None
@@ -215,8 +220,10 @@ def test_holder_reports_host_and_pid_and_can_be_recovered(
             admin.recover_stuck(holder.owner, "release")
         assert admin.recover_stuck(holder.owner) == 3
         consumer = connection.create_session().create_consumer(name)
-        found = [consumer.receive(TIMEOUT) for _ in sent]
-        assert [(one.message_id, one.delivery_count) for one in found if one is not None] == [(one, 2) for one in sent]
+        received = [consumer.receive(TIMEOUT) for _ in sent]
+        assert [(entry.message_id, entry.delivery_count) for entry in received if entry is not None] == [
+            (entry, 2) for entry in sent
+        ]
 
 
 # -- creating and deleting destinations --------------------------------------------------------------------------------
@@ -240,7 +247,7 @@ def test_queue_and_messages_are_deleted_only_without_consumers(connection: Conne
         admin.delete_destination(name)
     wait_until(lambda: admin.statistics(name).consumers_current == 0)
     admin.delete_destination(name)
-    assert f"queue:///{name}" not in [one.address for one in admin.destinations()]
+    assert f"queue:///{name}" not in [destination.address for destination in admin.destinations()]
     assert ids(admin, f"dead.{name}") == []
 
 
@@ -253,14 +260,14 @@ def test_topic_can_be_created_and_deleted(connection: Connection, admin: Adminis
     assert consumer.receive(TIMEOUT) is not None
     consumer.close()
     admin.delete_destination(topic)
-    assert topic not in [one.address for one in admin.destinations()]
+    assert topic not in [destination.address for destination in admin.destinations()]
 
 
 # -- refusals ------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("call", "error", "said"),
+    ("call", "error", "reason"),
     [
         (lambda admin: admin.pause_consumption("DLQ"), UnsupportedFeatureError, "with active consumers"),
         (lambda admin: admin.resume_production("DLQ"), UnsupportedFeatureError, "does not support pausing"),
@@ -279,26 +286,26 @@ def test_topic_can_be_created_and_deleted(connection: Connection, admin: Adminis
     ],
 )
 def test_invalid_administration_call_raises_with_reason(
-    admin: Administration, call: Callable[[Administration], object], error: type[JmsClientError], said: str
+    admin: Administration, call: Callable[[Administration], object], error: type[JmsClientError], reason: str
 ) -> None:
-    with pytest.raises(error, match=said):
+    with pytest.raises(error, match=reason):
         call(admin)
 
 
 def test_unauthorized_administration_names_permission_and_keeps_connection_usable(
     broker_j: Any, admin: Administration, name: str
 ) -> None:
-    with jmsclient.connect(broker_j.url, username=CLERK) as one:
-        assert Queue(name) in one.administration.destinations()
-        assert one.administration.statistics(name).messages_current == 0
+    with jmsclient.connect(broker_j.url, username=CLERK) as restricted:
+        assert Queue(name) in restricted.administration.destinations()
+        assert restricted.administration.statistics(name).messages_current == 0
         for forbidden in (
-            lambda: one.administration.messages(name),
-            lambda: one.administration.drain(name),
-            lambda: one.administration.create_queue(name, messages_maximum=7),
-            lambda: one.administration.delete_destination(name),
+            lambda: restricted.administration.messages(name),
+            lambda: restricted.administration.drain(name),
+            lambda: restricted.administration.create_queue(name, messages_maximum=7),
+            lambda: restricted.administration.delete_destination(name),
         ):
             with pytest.raises(ConfigurationError, match="a user needs `CREATE`"):
                 forbidden()
-        session = one.create_session()
+        session = restricted.create_session()
         session.create_producer(name).send("x")
         assert session.create_consumer(name).receive(TIMEOUT) is not None

@@ -25,8 +25,8 @@ SENT = encode(
     "q",
     AddressFormat(),
 )
-BEGINS = scan(SENT).properties - 3
-OURS = [symbol("x-opt-jms-msg-type"), b"\x51\x05", symbol("x-opt-jms-dest"), b"\x51\x00"]
+PROPERTIES_OFFSET = scan(SENT).properties - 3
+JMS_ANNOTATIONS = [symbol("x-opt-jms-msg-type"), b"\x51\x05", symbol("x-opt-jms-dest"), b"\x51\x00"]
 
 
 @pytest.mark.parametrize(
@@ -42,11 +42,11 @@ OURS = [symbol("x-opt-jms-msg-type"), b"\x51\x05", symbol("x-opt-jms-dest"), b"\
 )
 def test_forwarding_strips_broker_annotations(notes: list[bytes]) -> None:
     header = described(HEADER, encode_list([b"\x41", b"\x50\x07", uint(2000), b"\x42", uint(4)]))  # delivered four times
-    came = header + described(ANNOTATIONS, encode_map([*notes, *OURS])) + SENT[BEGINS:]
-    assert encode_forwarded(came) == SENT
+    received = header + described(ANNOTATIONS, encode_map([*notes, *JMS_ANNOTATIONS])) + SENT[PROPERTIES_OFFSET:]
+    assert encode_forwarded(received) == SENT
 
 
 def test_forwarding_adds_default_header_if_missing() -> None:
-    bare = SENT[BEGINS:]
+    bare = SENT[PROPERTIES_OFFSET:]
     assert encode_forwarded(bare).endswith(bare)
     assert encode_forwarded(bare)[: -len(bare)] == described(HEADER, encode_list([b"\x42"]))

@@ -20,7 +20,7 @@ from tests.support.waiting import TIMEOUT
 REPLIES = "answers.1"
 
 
-class Manager:
+class FakeManagementNode:
     """Fakes the Artemis management calls that `statistics` uses. `results` maps an operation or attribute to its result."""
 
     def __init__(self, peer: Peer) -> None:
@@ -28,97 +28,103 @@ class Manager:
         self.holds: dict[str, int] = {}
         """The number of responses to hold back, starting at the named request. They are then sent in reverse order."""
         self._holding = 0
-        self.answers: dict[str, Any] = {
-            "listQueues": json.dumps({"data": [dict.fromkeys(NUMBERS, "0") | {"name": "q", "address": "q", "paused": "false"}]}),
+        self.results: dict[str, Any] = {
+            "listQueues": json.dumps(
+                {"data": [dict.fromkeys(COUNTER_FIELDS, "0") | {"name": "q", "address": "q", "paused": "false"}]}
+            ),
             **dict.fromkeys(("persistentSize", "deliveringSize", "scheduledSize"), 0),
         }
         peer.on[ATTACH] = self._attach
-        peer.on[TRANSFER] = self._asked
+        peer.on[TRANSFER] = self._on_request
 
     def _attach(self, conversation: Conversation, frame: Frame) -> None:
         """Answer an attach, and assign an address to a receiver with a dynamic source."""
         dynamic = frame[2] and frame[5].value[0] is None
         attach(conversation, frame, **({"source": described(0x28, encode_list([text(REPLIES)]))} if dynamic else {}))
 
-    def _asked(self, conversation: Conversation, frame: Frame) -> None:
+    def _on_request(self, conversation: Conversation, frame: Frame) -> None:
         answer(conversation, frame)
         sections = scan(frame.payload)
         fields = read(frame.payload, sections.properties)[0]
-        asked = read(frame.payload, sections.application)[0]
+        request = read(frame.payload, sections.application)[0]
         assert fields[4] == REPLIES
-        name = asked.get("_AMQ_OperationName") or asked["_AMQ_Attribute"]
+        name = request.get("_AMQ_OperationName") or request["_AMQ_Attribute"]
         self._holding = self.holds.get(name, self._holding)
-        result = self.answers[name]
+        result = self.results[name]
         body = result if isinstance(result, bytes) else text(json.dumps([result]))
         message = (
             described(PROPERTIES, encode_list([text("a"), NULL, NULL, NULL, NULL, text(fields[0])]))
             + described(APPLICATION, encode_map([text("_AMQ_OperationSucceeded"), TRUE]))
             + described(VALUE, body)
         )
-        link = [one for one in conversation.links.values() if one.is_receiver][-1]  # the client's credit may not have arrived yet
+        link = [candidate for candidate in conversation.links.values() if candidate.is_receiver][
+            -1
+        ]  # the client's credit may not have arrived yet
         self.held.append(lambda: conversation.transfer(link, message))
         if len(self.held) > self._holding:
             held, self.held, self._holding = self.held, [], 0
-            for give in reversed(held):
-                give()
+            for respond in reversed(held):
+                respond()
 
 
-NUMBERS = (
+COUNTER_FIELDS = (
     "messageCount", "deliveringCount", "scheduledCount", "messagesAdded", "messagesAcked", "messagesExpired", "messagesKilled",
     "consumerCount",
 )  # fmt: skip
 
 
 @pytest.fixture
-def manager(peer: Peer) -> Manager:
-    return Manager(peer)
+def manager(peer: Peer) -> FakeManagementNode:
+    return FakeManagementNode(peer)
 
 
 @pytest.fixture
-def admin(peer: Peer, manager: Manager) -> Iterator[Administration]:
+def admin(peer: Peer, manager: FakeManagementNode) -> Iterator[Administration]:
     with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
         yield connection.administration
 
 
-def test_out_of_order_responses_are_matched_to_requests(admin: Administration, manager: Manager) -> None:
+def test_out_of_order_responses_are_matched_to_requests(admin: Administration, manager: FakeManagementNode) -> None:
     """The client requests the three sizes concurrently."""
-    manager.answers |= {"persistentSize": 70, "deliveringSize": 20, "scheduledSize": 5}
+    manager.results |= {"persistentSize": 70, "deliveringSize": 20, "scheduledSize": 5}
     manager.holds = {"persistentSize": 2}
-    found = admin.statistics("q")
-    assert (found.bytes_current, found.bytes_pending) == (45, 25)
+    statistics = admin.statistics("q")
+    assert (statistics.bytes_current, statistics.bytes_pending) == (45, 25)
 
 
-def test_malformed_response_fails_only_its_request(admin: Administration, manager: Manager) -> None:
-    good = manager.answers["listQueues"]
+def test_malformed_response_fails_only_its_request(admin: Administration, manager: FakeManagementNode) -> None:
+    good = manager.results["listQueues"]
     for wrong in (text("no JSON"), b"\xa1\x01x"):
-        manager.answers["listQueues"] = wrong
+        manager.results["listQueues"] = wrong
         with pytest.raises(MessageFormatError, match="not valid JSON"):
             admin.statistics("q")
-    manager.answers["listQueues"] = good
+    manager.results["listQueues"] = good
     assert admin.statistics("q").messages_current == 0
 
 
-def test_missing_response_field_is_named_in_the_error(admin: Administration, manager: Manager) -> None:
-    manager.answers["listQueues"] = json.dumps({"data": [{"name": "q", "address": "q"}]})
+def test_missing_response_field_is_named_in_the_error(admin: Administration, manager: FakeManagementNode) -> None:
+    manager.results["listQueues"] = json.dumps({"data": [{"name": "q", "address": "q"}]})
     with pytest.raises(UnsupportedFeatureError, match="this version of the broker does not report 'deliveringCount'"):
         admin.statistics("q")
 
 
-def test_rejected_request_raises_configuration_error(admin: Administration, peer: Peer, manager: Manager) -> None:
+def test_rejected_request_raises_configuration_error(admin: Administration, peer: Peer, manager: FakeManagementNode) -> None:
     assert admin.statistics("q").messages_current == 0
     rejected = described(0x25, encode_list([described(0x1D, encode_list([b"\xa3\x06failed", text("tx is null")]))]))
-    usual = peer.on[TRANSFER]
+    default_handler = peer.on[TRANSFER]
     peer.on[TRANSFER] = lambda conversation, frame: conversation.send(
         frame.channel, DISPOSITION, TRUE, uint(frame[1]), uint(frame[1]), TRUE, rejected
     )
     with pytest.raises(ConfigurationError, match="tx is null"):
         admin.statistics("q")
-    peer.on[TRANSFER] = usual
+    peer.on[TRANSFER] = default_handler
     assert admin.statistics("q").messages_current == 0
 
 
-def test_detach_fails_pending_request_and_next_request_reattaches(admin: Administration, peer: Peer, manager: Manager) -> None:
-    usual = peer.on[TRANSFER]
+def test_detach_fails_pending_request_and_next_request_reattaches(
+    admin: Administration, peer: Peer, manager: FakeManagementNode
+) -> None:
+    default_handler = peer.on[TRANSFER]
     error = described(0x1D, encode_list([b"\xa3\x0bamqp:forced", text("go away")]))
 
     def closed(conversation: Conversation, frame: Frame) -> None:
@@ -127,23 +133,23 @@ def test_detach_fails_pending_request_and_next_request_reattaches(admin: Adminis
     peer.on[TRANSFER] = closed
     with pytest.raises(ConfigurationError, match="go away"):
         admin.statistics("q")
-    peer.on[TRANSFER] = usual
+    peer.on[TRANSFER] = default_handler
     assert admin.statistics("q").messages_current == 0
 
 
-def test_connection_loss_fails_pending_request(admin: Administration, peer: Peer, manager: Manager) -> None:
+def test_connection_loss_fails_pending_request(admin: Administration, peer: Peer, manager: FakeManagementNode) -> None:
     failures: list[JmsClientError] = []
 
-    def ask() -> None:
+    def request() -> None:
         try:
             admin.statistics("q")
         except JmsClientError as failure:
             failures.append(failure)
 
     manager.holds = {"listQueues": 10}
-    asking = threading.Thread(target=ask)
-    asking.start()
+    thread = threading.Thread(target=request)
+    thread.start()
     peer.last.wait_for(lambda: manager.held, "nothing was asked")
     peer.last.socket.shutdown(2)
-    asking.join(TIMEOUT)
-    assert [type(one) for one in failures] == [ConnectionLostError]
+    thread.join(TIMEOUT)
+    assert [type(error) for error in failures] == [ConnectionLostError]

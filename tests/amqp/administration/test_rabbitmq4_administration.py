@@ -21,8 +21,8 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may 
 
 @pytest.fixture
 def connection(rabbitmq4_url: str) -> Iterator[Connection]:
-    with jmsclient.connect(rabbitmq4_url) as one:
-        yield one
+    with jmsclient.connect(rabbitmq4_url) as connection:
+        yield connection
 
 
 @pytest.fixture
@@ -33,16 +33,16 @@ def admin(connection: Connection) -> Administration:
 @pytest.fixture
 def name(admin: Administration) -> str:
     """The name of a new queue for this test."""
-    made = f"live/{secrets.token_hex(6)} ü"
-    admin.create_queue(made)
-    return made
+    queue_name = f"live/{secrets.token_hex(6)} ü"
+    admin.create_queue(queue_name)
+    return queue_name
 
 
 @pytest.fixture
 def target(admin: Administration) -> str:
-    made = f"aside.{secrets.token_hex(6)}"
-    admin.create_queue(made)
-    return made
+    queue_name = f"aside.{secrets.token_hex(6)}"
+    admin.create_queue(queue_name)
+    return queue_name
 
 
 def send(connection: Connection, queue: str, count: int, **options: Any) -> list[str]:
@@ -52,8 +52,8 @@ def send(connection: Connection, queue: str, count: int, **options: Any) -> list
 
 def take(connection: Connection, queue: str, count: int) -> list[jmsclient.Message]:
     consumer = connection.create_session().create_consumer(Queue(queue))
-    found = [consumer.receive(TIMEOUT) for _ in range(count)]
-    return [one for one in found if one is not None]
+    received = [consumer.receive(TIMEOUT) for _ in range(count)]
+    return [message for message in received if message is not None]
 
 
 def test_statistics_report_ready_messages_and_consumers(connection: Connection, admin: Administration, name: str) -> None:
@@ -63,8 +63,13 @@ def test_statistics_report_ready_messages_and_consumers(connection: Connection, 
     consumer = session.create_consumer(Queue(name), prefetch=0)
     assert consumer.receive(TIMEOUT) is not None
     wait_until(lambda: admin.statistics(Queue(name)).messages_current == 2)
-    found = admin.statistics(Queue(name))
-    assert (found.messages_current, found.consumers_current, found.messages_pending, found.bytes_current) == (2, 1, None, None)
+    statistics = admin.statistics(Queue(name))
+    assert (statistics.messages_current, statistics.consumers_current, statistics.messages_pending, statistics.bytes_current) == (
+        2,
+        1,
+        None,
+        None,
+    )
 
 
 def test_if_35_move_preserves_content_and_order(connection: Connection, admin: Administration, name: str, target: str) -> None:
@@ -76,10 +81,10 @@ def test_if_35_move_preserves_content_and_order(connection: Connection, admin: A
     wait_until(lambda: admin.statistics(Queue(name)).messages_current == 249)
     result = admin.move(Queue(name), target)
     assert (result.done, result.refused) == (tuple(sent[1:]), ())
-    found = take(connection, target, 249)
-    assert [one.message_id for one in found] == sent[1:]
-    assert {type(one.get_property("small", Byte)) for one in found[:1]} == {Byte}
-    first = found[0]
+    moved = take(connection, target, 249)
+    assert [message.message_id for message in moved] == sent[1:]
+    assert {type(message.get_property("small", Byte)) for message in moved[:1]} == {Byte}
+    first = moved[0]
     assert (first.text, first.persistent, first.priority, first.type, first.delivery_count) == ("body 1", False, 7, "order", 1)
     holding.recover()
     again = consumer.receive(TIMEOUT)
@@ -110,37 +115,37 @@ def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connectio
     result = admin.move(Queue(name), full)
     assert 0 < len(result.done) < 400
     assert result.done == tuple(sent[: len(result.done)])
-    named = [one for one, _ in result.refused if one is not None]
+    named = [entry for entry, _ in result.refused if entry is not None]
     assert named == sent[len(result.done) :][: len(named)]
-    left = take(connection, name, 400 - len(result.done))
-    assert {one.message_id for one in left} == {*sent} - {*result.done}
+    remaining = take(connection, name, 400 - len(result.done))
+    assert {entry.message_id for entry in remaining} == {*sent} - {*result.done}
 
 
 def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, rabbitmq4_url: str
 ) -> None:
-    worked: list[str | None] = []
-    over = threading.Event()
+    consumed: list[str | None] = []
+    stop = threading.Event()
 
     def work() -> None:
-        with jmsclient.connect(rabbitmq4_url) as one:
-            consumer = one.create_session().create_consumer(Queue(name), prefetch=20)
-            while (message := consumer.receive(0.2)) is not None or not over.is_set():
+        with jmsclient.connect(rabbitmq4_url) as own_connection:
+            consumer = own_connection.create_session().create_consumer(Queue(name), prefetch=20)
+            while (message := consumer.receive(0.2)) is not None or not stop.is_set():
                 if message is not None:
-                    worked.append(message.message_id)
+                    consumed.append(message.message_id)
                 time.sleep(0.001)
 
     sent = connection.create_session().create_producer(Queue(name)).send_many([str(n) for n in range(1000)])
     threads = [threading.Thread(target=work) for _ in range(2)]
     for thread in threads:
         thread.start()
-    wait_until(lambda: len(worked) > 50)
+    wait_until(lambda: len(consumed) > 50)
     result = admin.move(Queue(name), target)
     wait_until(lambda: admin.statistics(Queue(name)).messages_current == 0)
-    over.set()
+    stop.set()
     for thread in threads:
         thread.join(TIMEOUT * 2)
-    assert sorted(map(str, [*worked, *result.done])) == sorted(sent)
+    assert sorted(map(str, [*consumed, *result.done])) == sorted(sent)
     assert len(take(connection, target, len(result.done))) == len(result.done)
 
 
@@ -169,7 +174,7 @@ def test_changing_a_queue_or_deleting_a_queue_in_use_is_refused(connection: Conn
 
 
 @pytest.mark.parametrize(
-    ("call", "error", "said"),
+    ("call", "error", "reason"),
     [
         (lambda admin: admin.destinations(), UnsupportedFeatureError, "rabbitmqctl list_queues"),
         (lambda admin: admin.messages("DLQ"), UnsupportedFeatureError, "cannot list messages"),
@@ -188,9 +193,9 @@ def test_changing_a_queue_or_deleting_a_queue_in_use_is_refused(connection: Conn
     ],
 )
 def test_invalid_administration_call_raises_with_reason(
-    admin: Administration, call: Callable[[Administration], object], error: type[JmsClientError], said: str
+    admin: Administration, call: Callable[[Administration], object], error: type[JmsClientError], reason: str
 ) -> None:
-    with pytest.raises(error, match=said):
+    with pytest.raises(error, match=reason):
         call(admin)
 
 
@@ -202,16 +207,16 @@ def test_unauthorized_administration_raises_and_keeps_connection_usable(rabbitmq
     ):
         rabbitmq4.evaluate(f"{expression}.")
     admin.create_queue("may")
-    with jmsclient.connect(rabbitmq4.url, username="clerk", password="secret") as one:
-        assert one.administration.statistics(target).messages_current == 0
+    with jmsclient.connect(rabbitmq4.url, username="clerk", password="secret") as restricted:
+        assert restricted.administration.statistics(target).messages_current == 0
         for forbidden in (
-            lambda: one.administration.drain(target),
-            lambda: one.administration.move(target, "may"),
-            lambda: one.administration.delete_destination(target),
-            lambda: one.administration.create_queue("may.not.be"),
+            lambda: restricted.administration.drain(target),
+            lambda: restricted.administration.move(target, "may"),
+            lambda: restricted.administration.delete_destination(target),
+            lambda: restricted.administration.create_queue("may.not.be"),
         ):
             with pytest.raises(ConfigurationError, match="user's permissions"):
                 forbidden()
-        session = one.create_session()
+        session = restricted.create_session()
         session.create_producer("may").send("x")
         assert session.create_consumer("may").receive(TIMEOUT) is not None

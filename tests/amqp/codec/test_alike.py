@@ -49,7 +49,7 @@ MESSAGES = st.builds(
 )  # fmt: skip
 
 
-def looked_into(raw: bytes) -> Any:
+def uncached_layout(raw: bytes) -> Any:
     """Return the layout without using the cache, or None if `raw` is not a message.
 
     Return the error if the properties are malformed, because the cache may raise it either now or when they are read.
@@ -73,25 +73,25 @@ PLAIN = message(HEADERS[2], ANNOTATIONS[1], IDS[1], (NULL, TIMES[1]), False, 2, 
 @example([PLAIN, message(HEADERS[2], ANNOTATIONS[1], IDS[2], (NULL, TIMES[3]), False, 2, BODIES[1])], [])
 def test_cached_layout_equals_freshly_scanned_layout(messages: list[bytes], changes: list[tuple[int, int]]) -> None:
     changed = []
-    for place, value in changes:
-        one = bytearray(messages[place % len(messages)])
-        one[place % len(one)] = value
-        changed.append(bytes(one))
+    for index, value in changes:
+        mutated = bytearray(messages[index % len(messages)])
+        mutated[index % len(mutated)] = value
+        changed.append(bytes(mutated))
     with pytest.MonkeyPatch.context() as patched:
         patched.setattr(layout_cache, "_LEARN_INTERVAL", 0)
-        finder = LayoutCache()
+        cache = LayoutCache()
         for raw in (*messages, *changed, *messages):
-            expected = looked_into(raw)
+            expected = uncached_layout(raw)
             if isinstance(expected, MessageLayout):
-                assert finder.find(raw) == expected
+                assert cache.find(raw) == expected
             elif expected is None:
                 with pytest.raises(MessageFormatError):
-                    finder.find(raw)
+                    cache.find(raw)
 
 
 def test_messages_with_same_structure_share_a_cached_layout() -> None:
-    finder = LayoutCache()
-    found = finder.find(PLAIN)
+    cache = LayoutCache()
+    layout = cache.find(PLAIN)
     other = message(HEADERS[2], ANNOTATIONS[1], IDS[2], (NULL, TIMES[3]), False, 2, BODIES[1])
     assert len(other) == len(PLAIN)
-    assert finder.find(other) is found
+    assert cache.find(other) is layout

@@ -92,10 +92,10 @@ BODY_CASES: dict[str, tuple[bytes, MessageKind, Any]] = {
 
 @pytest.mark.parametrize(("raw", "kind", "body"), BODY_CASES.values(), ids=BODY_CASES.keys())
 def test_body_sections_decode_to_jms_kind_and_body(raw: bytes, kind: MessageKind, body: Any) -> None:
-    found = content(raw)
-    assert found.kind is kind
-    assert found.body() == body
-    assert found.sections.size >= 0
+    decoded = content(raw)
+    assert decoded.kind is kind
+    assert decoded.body() == body
+    assert decoded.sections.size >= 0
 
 
 BROKEN_BODIES = {
@@ -111,9 +111,9 @@ BROKEN_BODIES = {
 
 @pytest.mark.parametrize("raw", BROKEN_BODIES.values(), ids=BROKEN_BODIES.keys())
 def test_if_19_undecodable_body_raises_on_access(raw: bytes) -> None:
-    found = content(raw)
+    decoded = content(raw)
     with pytest.raises(MessageFormatError):
-        found.body()
+        decoded.body()
 
 
 BROKEN_FRAMES = {
@@ -139,12 +139,12 @@ def test_if_19_malformed_sections_are_detected_before_delivery(raw: bytes) -> No
 @given(st.binary(max_size=100))
 def test_if_19_random_bytes_raise_only_message_format_error(raw: bytes) -> None:
     try:
-        found = content(raw)
-        expiry = absolute_expiry(raw, found.sections)
+        decoded = content(raw)
+        expiry = absolute_expiry(raw, decoded.sections)
         assert expiry is None or expiry > 0
-        found.body()
-        dict(found.properties())
-        found.message_id  # noqa: B018
+        decoded.body()
+        dict(decoded.properties())
+        decoded.message_id  # noqa: B018
     except MessageFormatError:
         pass
 
@@ -178,11 +178,11 @@ def test_correlation_id_of_each_amqp_type_is_decoded(encoded: bytes, expected: s
     assert content(properties(*(NULL,) * 5, encoded)).header("correlation_id") == expected
 
 
-@pytest.mark.parametrize("one", [expected for _, expected in IDS if expected])
-def test_message_and_correlation_ids_round_trip(one: str) -> None:
-    sent = PlainContent(kind=MessageKind.TEXT, body="x", message_id=one, correlation_id=one)
-    found = content(encode(sent, "q", PLAIN))
-    assert found.message_id == found.header("correlation_id") == one or one.startswith("ID:AMQP_NO_PREFIX")
+@pytest.mark.parametrize("message_id", [expected for _, expected in IDS if expected])
+def test_message_and_correlation_ids_round_trip(message_id: str) -> None:
+    sent = PlainContent(kind=MessageKind.TEXT, body="x", message_id=message_id, correlation_id=message_id)
+    decoded = content(encode(sent, "q", PLAIN))
+    assert decoded.message_id == decoded.header("correlation_id") == message_id or message_id.startswith("ID:AMQP_NO_PREFIX")
 
 
 @pytest.mark.parametrize("encoded", [encoded for encoded, _ in IDS])
@@ -193,7 +193,7 @@ def test_received_id_is_reencoded_to_identical_bytes(encoded: bytes) -> None:
 
 
 @pytest.mark.parametrize(
-    "one",
+    "suffix",
     [
         "UUID:",
         "UUID:x",
@@ -206,9 +206,9 @@ def test_received_id_is_reencoded_to_identical_bytes(encoded: bytes) -> None:
         "BINARY:0 1",
     ],
 )
-def test_typed_id_with_invalid_value_is_refused(one: str) -> None:
-    sent = PlainContent(kind=MessageKind.TEXT, body="x", message_id="ID:1", correlation_id=f"ID:AMQP_{one}")
-    with pytest.raises(MessageFormatError, match=f"'ID:AMQP_{one}': expected .* or ID:AMQP_STRING:"):
+def test_typed_id_with_invalid_value_is_refused(suffix: str) -> None:
+    sent = PlainContent(kind=MessageKind.TEXT, body="x", message_id="ID:1", correlation_id=f"ID:AMQP_{suffix}")
+    with pytest.raises(MessageFormatError, match=f"'ID:AMQP_{suffix}': expected .* or ID:AMQP_STRING:"):
         encode(sent, "q", PLAIN)
 
 
@@ -227,8 +227,8 @@ def test_properties_of_each_amqp_type_are_decoded() -> None:
 
 def test_group_and_user_fields_map_to_jmsx_properties() -> None:
     fields = [text("ID:1"), binary(b"ada"), *(NULL,) * 8, text("g"), b"\x52\x03"]
-    found = content(properties(*fields)).properties()
-    assert repr(dict(found)) == repr({"JMSXUserID": "ada", "JMSXGroupID": "g", "JMSXGroupSeq": Int(3)})
+    decoded = content(properties(*fields)).properties()
+    assert repr(dict(decoded)) == repr({"JMSXUserID": "ada", "JMSXGroupID": "g", "JMSXGroupSeq": Int(3)})
     sent = PlainContent(
         kind=MessageKind.TEXT, body="x", message_id="ID:1", properties={"JMSXGroupID": "g", "JMSXGroupSeq": 3, "a": 1}
     )
@@ -239,9 +239,9 @@ def test_destination_type_comes_from_annotation_or_prefix() -> None:
     fields = properties(text("ID:1"), NULL, text("to.here"), NULL, text("back"))
     assert content(fields).header("destination") == "queue:///to.here"
     assert content(fields, topic=True).header("destination") == "topic:///to.here"
-    said = described(0x72, encode_map([symbol("x-opt-jms-dest"), b"\x51\x01", symbol("x-opt-jms-reply-to"), b"\x51\x02"]))
-    assert content(said + fields).header("destination") == "topic:///to.here"
-    assert content(said + fields).header("reply_to") == "queue:///back"
+    annotations = described(0x72, encode_map([symbol("x-opt-jms-dest"), b"\x51\x01", symbol("x-opt-jms-reply-to"), b"\x51\x02"]))
+    assert content(annotations + fields).header("destination") == "topic:///to.here"
+    assert content(annotations + fields).header("reply_to") == "queue:///back"
     naming = AddressFormat(queue_prefix="/queue/", topic_prefix="/topic/")
     prefixed = properties(text("ID:1"), NULL, text("/topic/to.here"), NULL, text("/queue/back"))
     assert content(prefixed, naming=naming).header("destination") == "topic:///to.here"
@@ -281,24 +281,24 @@ def test_encoded_message_matches_golden_bytes() -> None:
 
 
 def test_all_headers_round_trip() -> None:
-    found = content(encode(FULL, "prices", PLAIN))
+    decoded = content(encode(FULL, "prices", PLAIN))
     for name in (
         "destination", "persistent", "priority", "timestamp", "expiration", "delivery_time", "correlation_id", "reply_to", "type",
     ):  # fmt: skip
-        assert found.header(name) == getattr(FULL, name), name
-    assert dict(found.properties()) == FULL.properties()
-    assert (found.kind, found.body(), found.message_id) == (FULL.kind, FULL.body(), FULL.message_id)
-    assert found.header("type") == "t"
+        assert decoded.header(name) == getattr(FULL, name), name
+    assert dict(decoded.properties()) == FULL.properties()
+    assert (decoded.kind, decoded.body(), decoded.message_id) == (FULL.kind, FULL.body(), FULL.message_id)
+    assert decoded.header("type") == "t"
     with pytest.raises(KeyError):
-        found.header("nonsense")
+        decoded.header("nonsense")
 
 
 def test_batch_encoding_equals_individual_encoding() -> None:
     """The encoder reuses the parts that a message shares with the previous message. It must not reuse parts that differ."""
 
-    def one(**given: Any) -> PlainContent:
-        usual = {"kind": MessageKind.BYTES, "body": b"x", "message_id": "ID:1", "destination": "queue:///q", "timestamp": 1.0}
-        return PlainContent(**{**usual, **given})
+    def build(**overrides: Any) -> PlainContent:
+        defaults = {"kind": MessageKind.BYTES, "body": b"x", "message_id": "ID:1", "destination": "queue:///q", "timestamp": 1.0}
+        return PlainContent(**{**defaults, **overrides})
 
     differences: list[dict[str, Any]] = [
         {}, {"message_id": "ID:2"}, {"message_id": None}, {"message_id": "ID:AMQP_ULONG:7"}, {"message_id": "ID:" + "n" * 240},
@@ -308,7 +308,7 @@ def test_batch_encoding_equals_individual_encoding() -> None:
         {"expiration": 61.0}, {"delivery_time": 5.0}, {"correlation_id": "c"}, {"reply_to": "queue:///back"}, {"type": "t"},
         {"properties": {"n": 1}}, {"properties": {"JMSXGroupID": "g", "JMSXGroupSeq": 2}}, {"properties": {"JMSXUserID": "u"}},
     ]  # fmt: skip
-    alike = [
+    equal_values = [
         1,
         True,
         1.0,
@@ -322,19 +322,19 @@ def test_batch_encoding_equals_individual_encoding() -> None:
         None,
         "1",
     ]  # these values compare equal but have different encodings
-    differences += [{"properties": {"n": value}} for value in alike]
-    many = [one(**given) for difference in differences for given in (difference, difference, {})]
-    made = [one if isinstance(one, bytes) else b"".join(one) for one in encode_all(many, "q", PLAIN)]
-    assert made == [encode(content, "q", PLAIN) for content in many]
+    differences += [{"properties": {"n": value}} for value in equal_values]
+    many = [build(**overrides) for difference in differences for overrides in (difference, difference, {})]
+    encoded = [raw if isinstance(raw, bytes) else b"".join(raw) for raw in encode_all(many, "q", PLAIN)]
+    assert encoded == [encode(content, "q", PLAIN) for content in many]
     assert encode_all([], "q", PLAIN) == []
 
 
 def test_large_body_is_encoded_without_copying() -> None:
     """The body passes from the application to the engine without an intermediate copy."""
     body = b"z" * 10_000
-    (made,) = encode_all([PlainContent(kind=MessageKind.BYTES, body=body, message_id="ID:1", destination="q")], "q", PLAIN)
-    assert isinstance(made, tuple)
-    assert made[1] is body
+    (encoded,) = encode_all([PlainContent(kind=MessageKind.BYTES, body=body, message_id="ID:1", destination="q")], "q", PLAIN)
+    assert isinstance(encoded, tuple)
+    assert encoded[1] is body
 
 
 KINDS = [
@@ -353,16 +353,16 @@ KINDS = [
 def test_each_message_kind_round_trips(kind: MessageKind, body: Any, ends: bytes) -> None:
     raw = encode(PlainContent(kind=kind, body=body, message_id="ID:1"), "q", PLAIN)
     assert raw.endswith(ends)
-    found = content(raw)
-    assert found.kind is kind
-    assert found.body() == (b"" if kind is MessageKind.BYTES and body is None else body)
+    decoded = content(raw)
+    assert decoded.kind is kind
+    assert decoded.body() == (b"" if kind is MessageKind.BYTES and body is None else body)
 
 
 def test_ttl_over_49_days_is_sent_as_absolute_expiry() -> None:
     sent = PlainContent(kind=MessageKind.TEXT, body="x", message_id="ID:1", timestamp=0.0, expiration=1e7)
-    found = content(encode(sent, "q", PLAIN))
-    assert found.header("expiration") == 1e7
-    assert found._header.ttl is None
+    decoded = content(encode(sent, "q", PLAIN))
+    assert decoded.header("expiration") == 1e7
+    assert decoded._header.ttl is None
 
 
 @pytest.mark.parametrize("body", [{"a": 1 << 63}, ["\ud800"]])
@@ -394,24 +394,24 @@ def test_header_is_decoded_the_same_with_and_without_cache(raw: bytes, expected:
 def test_if_19_decoding_does_not_depend_on_previous_message() -> None:
     """The cache skips a prefix shared with the previous message. Results and errors must be the same as without the cache."""
     durable, again = described(0x70, encode_list([b"\x41"])), described(0x70, encode_list([b"\x42", NULL, NULL, NULL, b"\x52\x02"]))
-    said, other = (described(0x72, encode_map([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))])) for kind in (3, 5))
+    annotations, other = (described(0x72, encode_map([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))])) for kind in (3, 5))
     delivery, fields = described(0x71, encode_map([symbol("d"), b"\x41"])), properties(text("ID:1"))
     written_out = b"\x00\x80" + (0x73).to_bytes(8, "big") + encode_list([text("ID:1")])
     starts = [
         b"",
         durable,
         again,
-        said,
-        durable + said,
+        annotations,
+        durable + annotations,
         durable + other,
-        again + said,
-        durable + delivery + said,
+        again + annotations,
+        durable + delivery + annotations,
         durable + delivery,
     ]
     more = described(0x74, encode_map([text("n"), b"\x41"]))
     bodies = [data(b"x"), data(b"x" * 300), value(text("x")), value(text("x" * 300)), value(NULL), data(b"x") + data(b"y")]
     rests = [
-        b"", fields, data(b"x"), value(NULL), more, more + fields, fields + fields, fields + said, written_out + data(b"x"),
+        b"", fields, data(b"x"), value(NULL), more, more + fields, fields + fields, fields + annotations, written_out + data(b"x"),
         fields + b"\x00\x53\x75\xa0\x09x", fields + b"\x00\x53\x75\xb0\x00\x00\x00\x09x", b"\x00\x53\x73", b"\x00\x53",
         *(fields + body for body in bodies), *(fields + more + body for body in bodies), *(more + body for body in bodies),
         fields + more + data(b"x") + described(0x78, encode_map([])), fields + more + data(b"x") + b"\x00",
@@ -419,7 +419,12 @@ def test_if_19_decoding_does_not_depend_on_previous_message() -> None:
     messages = [start + rest for start in starts for rest in rests]
     headers = HeaderCache()
     good = 0
-    for before in (durable + said + fields + data(b"x"), again + said + fields, durable + delivery + said + fields, data(b"x")):
+    for before in (
+        durable + annotations + fields + data(b"x"),
+        again + annotations + fields,
+        durable + delivery + annotations + fields,
+        data(b"x"),
+    ):
         for raw in messages:
             headers.find(before)
             try:
@@ -479,9 +484,9 @@ def test_ra_11_expiration_header_tolerates_sender_clock_skew(
     ttl: int | None, absolute: int | None, created: int | None, counts_down: bool, shown: float | None
 ) -> None:
     header = described(0x70, encode_list([b"\x41", NULL, NULL if ttl is None else uint(ttl * 1000)]))
-    times = [NULL if one is None else timestamp(one * 1000) for one in (absolute, created)]
-    found = content(header + properties(text("ID:1"), *[NULL] * 7, *times) + value(NULL), counts_down=counts_down)
-    assert found.header("expiration") == shown
+    times = [NULL if seconds is None else timestamp(seconds * 1000) for seconds in (absolute, created)]
+    decoded = content(header + properties(text("ID:1"), *[NULL] * 7, *times) + value(NULL), counts_down=counts_down)
+    assert decoded.header("expiration") == shown
 
 
 def test_unreadable_message_id_is_none_and_raw_bytes_are_kept() -> None:

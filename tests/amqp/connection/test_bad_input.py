@@ -21,7 +21,7 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientE
 from jmsclient.events import subscribe
 from jmsclient.transport.registry import parse_url
 from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, symbol, symbols, text, uint
-from tests.support.amqp.connection_errors import QUOTED, SECRET, refused, says, server
+from tests.support.amqp.connection_errors import QUOTED, SECRET, refused, responds_with, server
 from tests.support.amqp.peer import Peer
 
 
@@ -39,42 +39,42 @@ PARTS = [
     b"AMQP\x00\x01\x00\x00",
     frame(0, described(0x10, OPEN)),
 ]
-WHOLE = b"".join(PARTS)
+HANDSHAKE = b"".join(PARTS)
 """The broker's side of the handshake. Nothing follows the open frame, so no mutation of these bytes can lead to success."""
 
 
-def cut(chance: random.Random) -> bytes:
-    return WHOLE[: chance.randrange(len(WHOLE))]
+def cut(rng: random.Random) -> bytes:
+    return HANDSHAKE[: rng.randrange(len(HANDSHAKE))]
 
 
-def flipped(chance: random.Random) -> bytes:
-    data = bytearray(WHOLE)
-    for _ in range(chance.choice([1, 1, 2, 5])):
-        data[chance.randrange(len(data))] = chance.randrange(256)
+def flipped(rng: random.Random) -> bytes:
+    data = bytearray(HANDSHAKE)
+    for _ in range(rng.choice([1, 1, 2, 5])):
+        data[rng.randrange(len(data))] = rng.randrange(256)
     return bytes(data)
 
 
-def stuffed(chance: random.Random) -> bytes:
-    place = chance.randrange(len(WHOLE))
-    return WHOLE[:place] + chance.randbytes(chance.choice([1, 7, 100, 70_000])) + WHOLE[place:]
+def stuffed(rng: random.Random) -> bytes:
+    offset = rng.randrange(len(HANDSHAKE))
+    return HANDSHAKE[:offset] + rng.randbytes(rng.choice([1, 7, 100, 70_000])) + HANDSHAKE[offset:]
 
 
-def oversized(chance: random.Random) -> bytes:
+def oversized(rng: random.Random) -> bytes:
     """Return a handshake with a frame whose declared size exceeds the maximum."""
-    number = chance.choice([1, 2, 4])
-    part = struct.pack(">I", chance.choice([0x7FFFFFFF, 0xFFFFFFFF, 1 << 24, 70_000])) + PARTS[number][4:]
-    return b"".join(PARTS[:number]) + part + b"\x00" * chance.choice([0, 100_000])
+    number = rng.choice([1, 2, 4])
+    part = struct.pack(">I", rng.choice([0x7FFFFFFF, 0xFFFFFFFF, 1 << 24, 70_000])) + PARTS[number][4:]
+    return b"".join(PARTS[:number]) + part + b"\x00" * rng.choice([0, 100_000])
 
 
-def undersized(chance: random.Random) -> bytes:
+def undersized(rng: random.Random) -> bytes:
     """Return a handshake with a frame whose declared size is smaller than the frame header."""
-    number = chance.choice([1, 2, 4])
-    return b"".join(PARTS[:number]) + struct.pack(">I", chance.randrange(8)) + PARTS[number][4:]
+    number = rng.choice([1, 2, 4])
+    return b"".join(PARTS[:number]) + struct.pack(">I", rng.randrange(8)) + PARTS[number][4:]
 
 
-def confused(chance: random.Random) -> bytes:
+def confused(rng: random.Random) -> bytes:
     parts = PARTS[:]
-    chance.shuffle(parts)
+    rng.shuffle(parts)
     return b"".join(parts)
 
 
@@ -88,9 +88,9 @@ def _no_secret_in_any_record(caplog: pytest.LogCaptureFixture) -> None:
 def test_corrupt_handshake_raises_within_timeout(
     how: Callable[[random.Random], bytes], seed: int, caplog: pytest.LogCaptureFixture
 ) -> None:
-    chance = random.Random(f"{how.__name__}{seed}")
+    rng = random.Random(f"{how.__name__}{seed}")
     stays = seed % 5 == 0
-    with server(says(how(chance), then_stays=stays)) as port:
+    with server(responds_with(how(rng), keep_open=stays)) as port:
         error = refused(f"amqp://us%3Aer:{QUOTED}@127.0.0.1:{port}", 0.4 if stays else 2.0)
     assert isinstance(error, ConfigurationError | ConnectionLostError | RequestTimeoutError)
     assert f"127.0.0.1:{port}" in str(error), error
@@ -98,7 +98,7 @@ def test_corrupt_handshake_raises_within_timeout(
     assert not [record for record in caplog.records if SECRET in record.getMessage() or QUOTED in record.getMessage()]
 
 
-def piece_by_piece(data: bytes, at: int) -> Callable[[socket.socket], None]:
+def send_in_two_parts(data: bytes, at: int) -> Callable[[socket.socket], None]:
     """Return a server function that sends `data` in two parts, split at offset `at`."""
 
     def serve(connection: socket.socket) -> None:
@@ -115,7 +115,7 @@ def piece_by_piece(data: bytes, at: int) -> Callable[[socket.socket], None]:
 @pytest.mark.parametrize("at", range(1, len(PARTS[0]) + len(PARTS[1]), 3))
 def test_fragmented_handshake_is_parsed(at: int) -> None:
     """The handshake is parsed at any split. The connection fails only because the peer sends nothing after its open frame."""
-    with server(piece_by_piece(WHOLE, at)) as port:
+    with server(send_in_two_parts(HANDSHAKE, at)) as port:
         error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}", 0.4)
     assert isinstance(error, RequestTimeoutError), error
     assert "opening the connection" in str(error), error
@@ -123,15 +123,15 @@ def test_fragmented_handshake_is_parsed(at: int) -> None:
 
 FIXES: dict[str, tuple[bytes, type[JmsClientError], str]] = {
     "it logs in and never opens": (b"".join(PARTS[:3]), RequestTimeoutError, "may be overloaded"),
-    "it opens and then is silent": (WHOLE, RequestTimeoutError, "may be overloaded"),
+    "it opens and then is silent": (HANDSHAKE, RequestTimeoutError, "may be overloaded"),
     "it hangs up after the log in": (b"".join(PARTS[:3]), ConnectionLostError, "check the broker's log"),
-    "it hangs up after the open": (WHOLE, ConnectionLostError, "check the broker's log"),
+    "it hangs up after the open": (HANDSHAKE, ConnectionLostError, "check the broker's log"),
 }
 
 
 @pytest.mark.parametrize(("data", "kind", "fix"), FIXES.values(), ids=FIXES)
 def test_handshake_error_suggests_a_fix(data: bytes, kind: type[JmsClientError], fix: str) -> None:
-    with server(says(data, then_stays=kind is RequestTimeoutError)) as port:
+    with server(responds_with(data, keep_open=kind is RequestTimeoutError)) as port:
         error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}", 0.4 if kind is RequestTimeoutError else 2.0)
     assert isinstance(error, kind)
     assert fix in str(error), error
@@ -144,21 +144,21 @@ ENCODED = quote(PASSWORD, safe="")
 USER = "us:er"
 
 
-def telling(record: logging.LogRecord) -> str:
+def record_text(record: logging.LogRecord) -> str:
     return f"{record.getMessage()} {record.__dict__!r}"
 
 
-def silent_about_it(texts: list[str]) -> None:
+def assert_password_hidden(texts: list[str]) -> None:
     for shown in texts:
         assert PASSWORD not in shown
         assert ENCODED not in shown
 
 
-def failing(kind: str, peer: Peer) -> str:
+def failing_authority(kind: str, peer: Peer) -> str:
     """Return a host and port at which connecting fails in the way that `kind` names."""
     if kind == "refused":
-        with socket.create_server(("127.0.0.1", 0)) as one:
-            return f"127.0.0.1:{one.getsockname()[1]}"
+        with socket.create_server(("127.0.0.1", 0)) as listener:
+            return f"127.0.0.1:{listener.getsockname()[1]}"
     if kind == "wrong password":
         peer.sasl_code = 1
     if kind == "unknown host":
@@ -169,16 +169,16 @@ def failing(kind: str, peer: Peer) -> str:
 @pytest.mark.parametrize("kind", ["refused", "wrong password", "unknown host", "IPv6"])
 @pytest.mark.parametrize("listed_", [False, True], ids=["one place", "a list"])
 def test_errors_events_and_logs_hide_url_password(kind: str, listed_: bool, peer: Peer, caplog: pytest.LogCaptureFixture) -> None:
-    where = failing(kind, peer)
-    url = f"amqp://{quote(USER, safe='')}:{ENCODED}@{where}?sasl=PLAIN"
-    heard: list[str] = []
-    unsubscribe = subscribe(lambda event: heard.append(repr(event)))
+    authority = failing_authority(kind, peer)
+    url = f"amqp://{quote(USER, safe='')}:{ENCODED}@{authority}?sasl=PLAIN"
+    emitted: list[str] = []
+    unsubscribe = subscribe(lambda event: emitted.append(repr(event)))
     with pytest.raises(JmsClientError) as caught:
         jmsclient.connect(f"failover:({url},{url})" if listed_ else url, request_timeout=2.0)
     unsubscribe()
-    silent_about_it(traceback.format_exception(caught.value))
-    silent_about_it([repr(caught.value), str(caught.value), *heard, *map(telling, caplog.records)])
-    assert where.rpartition(":")[0].strip("[]") in str(caught.value)
+    assert_password_hidden(traceback.format_exception(caught.value))
+    assert_password_hidden([repr(caught.value), str(caught.value), *emitted, *map(record_text, caplog.records)])
+    assert authority.rpartition(":")[0].strip("[]") in str(caught.value)
     if kind == "wrong password":
         assert repr(USER) in str(caught.value)
         assert {credentials for _, credentials in peer.credentials} == {f"\0{USER}\0{PASSWORD}".encode()}, "decoded once"
@@ -188,14 +188,14 @@ def test_repr_and_str_hide_url_password(peer: Peer, caplog: pytest.LogCaptureFix
     url = f"amqp://{quote(USER, safe='')}:{ENCODED}@127.0.0.1:{peer.port}?sasl=PLAIN"
     with jmsclient.connect(url) as connection:
         session = connection.create_session()
-        made = [
+        objects = [
             connection, connection.metadata, connection.capabilities, session,
             session.create_consumer("q"), session.create_producer("q"),
             connection._core.transport, connection._core.transport.present, connection._core.transport.present.context.settings,  # type: ignore[attr-defined]
             jmsclient.Worker(url), parse_url(url),
         ]  # fmt: skip
-        silent_about_it([shown for one in made for shown in (repr(one), str(one))])
-    silent_about_it([telling(record) for record in caplog.records])
+        assert_password_hidden([shown for value in objects for shown in (repr(value), str(value))])
+    assert_password_hidden([record_text(record) for record in caplog.records])
 
 
 @pytest.mark.parametrize("raw", ["p@s:s/w#r", "a#b", "a/b"])

@@ -9,8 +9,8 @@ from jmsclient_amqp.connection.container_id import container_id, parse_host_and_
 
 @pytest.mark.parametrize("host", ["vm", "worker-7.shop.example", "a-1-b2"])
 def test_host_and_pid_round_trip_through_container_id(host: str) -> None:
-    made = container_id(host, 1234, "0a1b2c3d4e5f")
-    assert parse_host_and_pid(made) == parse_host_and_pid(f"{made}-receiver-1") == (host, 1234)
+    generated = container_id(host, 1234, "0a1b2c3d4e5f")
+    assert parse_host_and_pid(generated) == parse_host_and_pid(f"{generated}-receiver-1") == (host, 1234)
 
 
 def test_unusual_host_name_is_sanitized() -> None:

@@ -31,7 +31,7 @@ def test_broker_that_hangs_during_reconnect_is_skipped(peer, monkeypatch):
         hanging.on[ATTACH] = lambda *_: None
         with connection.create_session().create_consumer("q"):
             disconnect(peer)
-            until(lambda: len(peer.conversations) > 1 and peer.last.heard(ATTACH))
+            until(lambda: len(peer.conversations) > 1 and peer.last.frames_of(ATTACH))
 
 
 @pytest.mark.parametrize(("option", "connections"), [("", (1, 1)), ("?announced_backups=no", (2, 0))])
@@ -59,8 +59,8 @@ def test_announced_backup_is_used_unless_disabled(peer, option, connections):
 )
 def test_announced_backup_changes_only_host_and_port(entry, authority):
     url = "amqps://app:secret@{}?ca_file=ca.pem"
-    found = announced_backups(parse_url(url.format("one")), {"failover-server-list": [entry]})
-    assert found == ((parse_url(url.format(authority)),) if authority else ())
+    backups = announced_backups(parse_url(url.format("one")), {"failover-server-list": [entry]})
+    assert backups == ((parse_url(url.format(authority)),) if authority else ())
 
 
 @pytest.mark.parametrize("when", ["start", "reconnect"])

@@ -17,14 +17,14 @@ from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.links.batch import SendBatch
 from tests.support.waiting import TIMEOUT
 
-ROOM = 1 << 14
+BUFFER_SIZE = 1 << 14
 
 
 class Engine:
     """A fake engine that counts its input and fails on a zero byte."""
 
     def __init__(self) -> None:
-        self.incoming = bytearray(ROOM)
+        self.incoming = bytearray(BUFFER_SIZE)
         self.fed = 0
 
     def feed(self, count: int) -> None:
@@ -44,66 +44,66 @@ class Owner:
 
     def __init__(self, engine: Engine) -> None:
         self._engine = engine
-        self.looks: list[int] = []
+        self.byte_counts: list[int] = []
         self.error: Exception | None = None
-        self.over = threading.Event()
+        self.finished = threading.Event()
 
     def on_event(self) -> None:
-        self.looks.append(self._engine.fed)
+        self.byte_counts.append(self._engine.fed)
 
     def on_loop_ended(self, error: Exception) -> None:
         self.error = error
-        self.over.set()
+        self.finished.set()
 
 
 @pytest.fixture
 def pair() -> Iterator[tuple[socket.socket, socket.socket]]:
-    ours, theirs = socket.socketpair()
-    for one in (ours, theirs):
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * MAX_READ_BYTES)
-        one.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * MAX_READ_BYTES)
-    yield ours, theirs
-    ours.close()
-    theirs.close()
+    client_socket, peer_socket = socket.socketpair()
+    for sock in (client_socket, peer_socket):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 4 * MAX_READ_BYTES)
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 * MAX_READ_BYTES)
+    yield client_socket, peer_socket
+    client_socket.close()
+    peer_socket.close()
 
 
-def run(ours: socket.socket) -> Owner:
+def run(client_socket: socket.socket) -> Owner:
     """Run an I/O loop on the socket until it ends, and return its owner."""
     engine: Any = Engine()
     owner = Owner(engine)
-    loop = IoLoop(ours, engine, SYSTEM_CLOCK, owner, "loop-under-test")
+    loop = IoLoop(client_socket, engine, SYSTEM_CLOCK, owner, "loop-under-test")
     loop.start()
-    assert owner.over.wait(TIMEOUT)
+    assert owner.finished.wait(TIMEOUT)
     loop.join()
     return owner
 
 
 def test_available_bytes_are_read_before_events_are_handled(pair: tuple[socket.socket, socket.socket]) -> None:
-    ours, theirs = pair
-    theirs.sendall(b"x" * (3 * ROOM + 5))
-    theirs.close()
-    owner = run(ours)
-    assert owner.looks[0] == 3 * ROOM + 5
+    client_socket, peer_socket = pair
+    peer_socket.sendall(b"x" * (3 * BUFFER_SIZE + 5))
+    peer_socket.close()
+    owner = run(client_socket)
+    assert owner.byte_counts[0] == 3 * BUFFER_SIZE + 5
     assert "without an AMQP close frame" in str(owner.error)
 
 
 def test_events_are_handled_while_peer_sends_continuously(pair: tuple[socket.socket, socket.socket]) -> None:
-    ours, theirs = pair
+    client_socket, peer_socket = pair
     whole = 3 * MAX_READ_BYTES
-    sending = threading.Thread(target=lambda: (theirs.sendall(b"x" * whole), theirs.close()))
+    sending = threading.Thread(target=lambda: (peer_socket.sendall(b"x" * whole), peer_socket.close()))
     sending.start()
-    owner = run(ours)
+    owner = run(client_socket)
     sending.join()
-    assert owner.looks[-1] == whole
-    looks = [0, *owner.looks]
-    assert all(after - before < MAX_READ_BYTES + ROOM for before, after in pairwise(looks))
+    assert owner.byte_counts[-1] == whole
+    counts = [0, *owner.byte_counts]
+    assert all(after - before < MAX_READ_BYTES + BUFFER_SIZE for before, after in pairwise(counts))
 
 
 def test_data_before_framing_error_is_handled_and_error_is_reported(pair: tuple[socket.socket, socket.socket]) -> None:
-    ours, theirs = pair
-    theirs.sendall(b"x" * ROOM + b"\0")
-    owner = run(ours)
-    assert owner.looks == [ROOM]
+    client_socket, peer_socket = pair
+    peer_socket.sendall(b"x" * BUFFER_SIZE + b"\0")
+    owner = run(client_socket)
+    assert owner.byte_counts == [BUFFER_SIZE]
     assert "a zero" in str(owner.error)
 
 
@@ -117,14 +117,14 @@ def test_request_posted_during_loop_shutdown_fails_immediately(pair: tuple[socke
     loop = IoLoop(pair[0], engine, SYSTEM_CLOCK, owner, "test")  # type: ignore[arg-type]
     ended = owner.on_loop_ended
 
-    def told_at_the_last_moment(error: Exception) -> None:
+    def post_during_shutdown(error: Exception) -> None:
         loop.post(lambda *_: pytest.fail("the thread has ended"), waiting)
         ended(error)
 
-    owner.on_loop_ended = told_at_the_last_moment  # type: ignore[method-assign]
+    owner.on_loop_ended = post_during_shutdown  # type: ignore[method-assign]
     loop.start()
     pair[1].close()
-    assert owner.over.wait(TIMEOUT)
+    assert owner.finished.wait(TIMEOUT)
     loop.join()
     if isinstance(waiting, SendBatch):
         assert waiting.wakeup.wait(0)

@@ -15,7 +15,7 @@ import pytest
 
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, RequestTimeoutError
 from jmsclient_amqp.connection import connector
-from tests.support.amqp.connection_errors import QUOTED, SECRET, TIMEOUT, connect, refused, says, server
+from tests.support.amqp.connection_errors import QUOTED, SECRET, TIMEOUT, connect, refused, responds_with, server
 from tests.support.amqp.peer import Peer
 
 ANSWERS = {
@@ -44,7 +44,7 @@ ANSWERS = {
 @pytest.mark.parametrize("stays", [False, True], ids=["closes", "stays"])
 def test_non_amqp_1_0_response_is_identified_in_the_error(data: bytes, kind: type[JmsClientError], text: str, stays: bool) -> None:
     silent = stays and kind is ConnectionLostError
-    with server(says(data, then_stays=stays)) as port:
+    with server(responds_with(data, keep_open=stays)) as port:
         error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}", 1.0 if silent else TIMEOUT)
     if silent:
         assert isinstance(error, RequestTimeoutError)
@@ -55,7 +55,7 @@ def test_non_amqp_1_0_response_is_identified_in_the_error(data: bytes, kind: typ
 
 
 def test_unresponsive_peer_times_out() -> None:
-    with server(says(b"", then_stays=True)) as port:
+    with server(responds_with(b"", keep_open=True)) as port:
         error = refused(f"amqp://127.0.0.1:{port}", 0.3)
     assert isinstance(error, RequestTimeoutError)
     assert "amqps://" in str(error)
@@ -69,8 +69,8 @@ def test_missing_open_frame_times_out() -> None:
 
 
 def test_refused_connection_error_suggests_default_port() -> None:
-    with socket.create_server(("127.0.0.1", 0)) as one:
-        port = one.getsockname()[1]
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        port = listener.getsockname()[1]
     error = refused(f"amqp://user:{QUOTED}@127.0.0.1:{port}")
     assert isinstance(error, ConnectionLostError)
     assert "nothing listens on that port; check the host and port, and that the broker is running" in str(error)
@@ -94,21 +94,21 @@ def test_invalid_host_name_raises_configuration_error(host: str) -> None:
 
 def test_hanging_dns_lookup_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """`getaddrinfo` has no timeout, so the client must call it on another thread."""
-    over = threading.Event()
-    asked: list[threading.Thread] = []
+    release = threading.Event()
+    lookup_threads: list[threading.Thread] = []
 
-    def unanswered(*_: object, **__: object) -> None:
-        asked.append(threading.current_thread())
-        over.wait()
+    def hanging_lookup(*_: object, **__: object) -> None:
+        lookup_threads.append(threading.current_thread())
+        release.wait()
         raise socket.gaierror(socket.EAI_AGAIN, "no answer")
 
-    monkeypatch.setattr(socket, "getaddrinfo", unanswered)
+    monkeypatch.setattr(socket, "getaddrinfo", hanging_lookup)
     try:
         with pytest.raises(RequestTimeoutError, match=r"DNS lookup .* 'broker\.example'"):
             connect("amqp://broker.example", 0.2)
     finally:
-        over.set()
-    for thread in asked:
+        release.set()
+    for thread in lookup_threads:
         thread.join()
 
 
@@ -117,15 +117,15 @@ def test_connect_timeout_is_divided_among_host_addresses(monkeypatch: pytest.Mon
     shares: list[float] = []
     connect_to = connector._connect_address
 
-    def connected_to(place: object, timeout: float) -> socket.socket:
+    def connected_to(address: object, timeout: float) -> socket.socket:
         shares.append(timeout)
         if len(shares) < 3:
             raise TimeoutError
-        return connect_to(place, timeout)
+        return connect_to(address, timeout)
 
     with Peer() as peer:
-        places = socket.getaddrinfo("127.0.0.1", peer.port, type=socket.SOCK_STREAM) * 3
-        monkeypatch.setattr(connector, "_resolve", lambda settings: places)
+        addresses = socket.getaddrinfo("127.0.0.1", peer.port, type=socket.SOCK_STREAM) * 3
+        monkeypatch.setattr(connector, "_resolve", lambda settings: addresses)
         monkeypatch.setattr(connector, "_connect_address", connected_to)
         transport = connect(peer.url, 30.0)
         transport.close(None)
@@ -173,8 +173,8 @@ def test_garbage_after_sasl_raises_connection_lost() -> None:
 
 
 KEY_PASSWORD = "k3y/+%41"
-SIGNS = ("-addext", "keyUsage=critical,keyCertSign,cRLSign")  # Python 3.13 requires this extension in a CA certificate
-SIGNED_BY = "authorityKeyIdentifier=keyid"
+CA_KEY_USAGE = ("-addext", "keyUsage=critical,keyCertSign,cRLSign")  # Python 3.13 requires this extension in a CA certificate
+AUTHORITY_KEY_ID = "authorityKeyIdentifier=keyid"
 
 
 @pytest.fixture(scope="module")
@@ -182,15 +182,17 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """A folder with a CA and server certificates: valid, expired, for another host, and without an authority key identifier."""
     folder = tmp_path_factory.mktemp("tls")
 
-    def openssl(*words: str) -> None:
-        subprocess.run(["openssl", *words], cwd=folder, check=True, capture_output=True, timeout=100)
+    def openssl(*arguments: str) -> None:
+        subprocess.run(["openssl", *arguments], cwd=folder, check=True, capture_output=True, timeout=100)
 
     key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
-    openssl("req", "-x509", *key, "-days", "30", "-subj", "/CN=test authority", "-keyout", "ca.key", "-out", "ca.pem", *SIGNS)
+    openssl(
+        "req", "-x509", *key, "-days", "30", "-subj", "/CN=test authority", "-keyout", "ca.key", "-out", "ca.pem", *CA_KEY_USAGE
+    )
     for name, names, extension, extra in (
-        ("good", "DNS:localhost,IP:127.0.0.1,IP:::1", SIGNED_BY, ["-days", "30"]),
-        ("other", "DNS:elsewhere.example", SIGNED_BY, ["-days", "30"]),
-        ("expired", "DNS:localhost,IP:127.0.0.1", SIGNED_BY, ["-days", "-1"]),
+        ("good", "DNS:localhost,IP:127.0.0.1,IP:::1", AUTHORITY_KEY_ID, ["-days", "30"]),
+        ("other", "DNS:elsewhere.example", AUTHORITY_KEY_ID, ["-days", "30"]),
+        ("expired", "DNS:localhost,IP:127.0.0.1", AUTHORITY_KEY_ID, ["-days", "-1"]),
         ("brief", "DNS:localhost", "authorityKeyIdentifier=none", ["-days", "30"]),
     ):
         (folder / f"{name}.ext").write_text(f"subjectAltName={names}\n{extension}\n")
@@ -205,25 +207,25 @@ def certificates(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 def tls_server(
-    certificates: Path, name: str, serve: Callable[[socket.socket], None], *, wants_ours: bool = False
+    certificates: Path, name: str, serve: Callable[[socket.socket], None], *, requires_client_cert: bool = False
 ) -> contextlib.AbstractContextManager[int]:
     """Start a TLS server with the named certificate. With `requires_client_cert`, the client needs a certificate from the CA."""
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.load_cert_chain(certificates / f"{name}.pem", certificates / f"{name}.key")
-    if wants_ours:
+    if requires_client_cert:
         context.verify_mode = ssl.CERT_REQUIRED
         context.load_verify_locations(certificates / "ca.pem")
 
     def encrypted(connection: socket.socket) -> None:
-        with context.wrap_socket(connection, server_side=True, do_handshake_on_connect=False) as inside:
+        with context.wrap_socket(connection, server_side=True, do_handshake_on_connect=False) as tls_socket:
             try:
-                inside.do_handshake()
+                tls_socket.do_handshake()
             except ssl.SSLError:
-                inside.settimeout(5)
-                while socket.socket.recv(inside, 4096):  # unread data would cause a reset, which may discard the TLS alert
+                tls_socket.settimeout(5)
+                while socket.socket.recv(tls_socket, 4096):  # unread data would cause a reset, which may discard the TLS alert
                     pass
             else:
-                serve(inside)
+                serve(tls_socket)
 
     return server(encrypted)
 
@@ -238,7 +240,7 @@ BAD_CERTIFICATES = [
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
 @pytest.mark.parametrize(("name", "query", "text"), BAD_CERTIFICATES, ids=[row[0] for row in BAD_CERTIFICATES])
 def test_invalid_server_certificate_is_refused_with_reason(certificates: Path, host: str, name: str, query: str, text: str) -> None:
-    with tls_server(certificates, name, says(b"")) as port:
+    with tls_server(certificates, name, responds_with(b"")) as port:
         error = refused(f"amqps://user:{QUOTED}@{host}:{port}{query.format(ca=certificates / 'ca.pem')}", 5)
     assert isinstance(error, ConfigurationError)
     assert text in str(error) or (name == "other" and "address" in str(error))
@@ -249,12 +251,12 @@ def test_certificate_failing_strict_checks_suggests_reissuing(certificates: Path
     lenient = ssl.create_default_context
 
     def strict(**settings: Any) -> ssl.SSLContext:
-        made = lenient(**settings)
-        made.verify_flags |= ssl.VERIFY_X509_STRICT
-        return made
+        context = lenient(**settings)
+        context.verify_flags |= ssl.VERIFY_X509_STRICT
+        return context
 
     monkeypatch.setattr(ssl, "create_default_context", strict)
-    with tls_server(certificates, "brief", says(b"")) as port:
+    with tls_server(certificates, "brief", responds_with(b"")) as port:
         error = refused(f"amqps://user:{QUOTED}@localhost:{port}?ca_file={certificates / 'ca.pem'}", 5)
     assert isinstance(error, ConfigurationError)
     assert "reissue it" in str(error)
@@ -262,7 +264,7 @@ def test_certificate_failing_strict_checks_suggests_reissuing(certificates: Path
 
 @pytest.mark.parametrize("host", ["localhost", "127.0.0.1"])
 def test_valid_certificate_is_accepted_by_host_name_and_ip(certificates: Path, host: str) -> None:
-    with tls_server(certificates, "good", says(b"HTTP/1.1 400\r\n")) as port:
+    with tls_server(certificates, "good", responds_with(b"HTTP/1.1 400\r\n")) as port:
         error = refused(f"amqps://user:{QUOTED}@{host}:{port}?ca_file={certificates / 'ca.pem'}", 5)
     assert "HTTP" in str(error)  # the TLS handshake succeeded
 
@@ -272,14 +274,14 @@ def test_certificate_is_verified_against_ipv6_address(
     certificates: Path, monkeypatch: pytest.MonkeyPatch, name: str, text: str
 ) -> None:
     """The address in the URL is verified. The socket itself uses IPv4, because not every machine has IPv6."""
-    with tls_server(certificates, name, says(b"HTTP/1.1 400\r\n")) as port:
+    with tls_server(certificates, name, responds_with(b"HTTP/1.1 400\r\n")) as port:
         monkeypatch.setattr(connector, "_resolve", lambda settings: socket.getaddrinfo("127.0.0.1", port, type=socket.SOCK_STREAM))
         error = refused(f"amqps://user:{QUOTED}@[::1]:{port}?ca_file={certificates / 'ca.pem'}", 5)
     assert text in str(error)
     assert f"amqps://[::1]:{port}" in str(error)
 
 
-OURS = [
+CLIENT_CERTIFICATE_CASES = [
     ("", ConfigurationError, "requires a client certificate"),
     ("&cert_file={stranger.pem}&key_file={stranger.key}", ConfigurationError, "does not accept the client certificate"),
     ("&cert_file={good.pem}&key_file={good.key}", ConfigurationError, "HTTP"),  # the TLS handshake succeeded
@@ -290,13 +292,13 @@ OURS = [
 ]
 
 
-@pytest.mark.parametrize(("query", "kind", "text"), OURS)
+@pytest.mark.parametrize(("query", "kind", "text"), CLIENT_CERTIFICATE_CASES)
 def test_client_certificate_errors_give_reason_and_hide_key_password(
     certificates: Path, query: str, kind: type[JmsClientError], text: str
 ) -> None:
     for name in ("good.pem", "good.key", "stranger.pem", "stranger.key", "locked.key", "other.key"):
         query = query.replace(f"{{{name}}}", str(certificates / name))
-    with tls_server(certificates, "good", says(b"HTTP/1.1 400\r\n"), wants_ours=True) as port:
+    with tls_server(certificates, "good", responds_with(b"HTTP/1.1 400\r\n"), requires_client_cert=True) as port:
         error = refused(f"amqps://user:{QUOTED}@localhost:{port}?ca_file={certificates / 'ca.pem'}{query}", 5)
     assert isinstance(error, kind)
     assert text in str(error)
@@ -312,7 +314,7 @@ def test_reset_during_tls_login_suggests_client_certificate(certificates: Path) 
 
 
 def test_disabled_verification_connects_and_warns_once(certificates: Path, caplog: pytest.LogCaptureFixture) -> None:
-    with tls_server(certificates, "other", says(b"HTTP/1.1 400\r\n")) as port:
+    with tls_server(certificates, "other", responds_with(b"HTTP/1.1 400\r\n")) as port:
         assert "HTTP" in str(refused(f"amqps://localhost:{port}?verify=no", 5))
         refused(f"amqps://localhost:{port}?verify=no", 0.1)
     warnings = [record.getMessage() for record in caplog.records if "verify=no" in record.getMessage()]
@@ -324,14 +326,14 @@ def test_tls_to_plain_port_suggests_amqp_scheme() -> None:
     with Peer() as peer:
         error = refused(f"amqps://127.0.0.1:{peer.port}")
     assert "amqp://" in str(error)
-    with server(says(b"AMQP\x00\x01\x00\x00")) as port:
+    with server(responds_with(b"AMQP\x00\x01\x00\x00")) as port:
         assert "amqp://" in str(refused(f"amqps://127.0.0.1:{port}"))
-    with server(says(b"", then_stays=True)) as port:
+    with server(responds_with(b"", keep_open=True)) as port:
         assert "amqp://" in str(refused(f"amqps://127.0.0.1:{port}", 1.0))
 
 
 def test_missing_ca_file_is_named_in_the_error(tmp_path: Path, certificates: Path) -> None:
-    with server(says(b"", then_stays=True)) as port:
+    with server(responds_with(b"", keep_open=True)) as port:
         error = refused(f"amqps://127.0.0.1:{port}?ca_file={tmp_path / 'absent.pem'}")
     assert isinstance(error, ConfigurationError)
     assert "absent.pem" in str(error)

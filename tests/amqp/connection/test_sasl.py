@@ -15,8 +15,8 @@ SECRET = "p@s:s/w#r%d+ x%41"
 
 
 def settings(**values: Any) -> Settings:
-    given = {"host": "broker", "port": 5672, "tls": False, "username": "user", "password": "pencil", **values}
-    return Settings(**given)
+    merged = {"host": "broker", "port": 5672, "tls": False, "username": "user", "password": "pencil", **values}
+    return Settings(**merged)
 
 
 # -- SCRAM: the examples of RFC 5802 and RFC 7677 ------------------------------------------------------------------------
@@ -89,7 +89,7 @@ def test_credentials_are_normalized_with_saslprep() -> None:
 # -- choosing a mechanism ----------------------------------------------------------------------------------------------
 
 ALL = ("ANONYMOUS", "PLAIN", "SCRAM-SHA-256", "EXTERNAL", "GSSAPI")
-NOBODY: dict[str, Any] = {"username": None, "password": None}
+NO_CREDENTIALS: dict[str, Any] = {"username": None, "password": None}
 
 
 @pytest.mark.parametrize(
@@ -97,7 +97,7 @@ NOBODY: dict[str, Any] = {"username": None, "password": None}
     [
         ({}, ALL, "SCRAM-SHA-256"),
         ({"cert_file": "client.pem", "tls": True}, ALL, "EXTERNAL"),
-        (NOBODY, ALL, "ANONYMOUS"),
+        (NO_CREDENTIALS, ALL, "ANONYMOUS"),
         ({"tls": True}, ("PLAIN", "ANONYMOUS"), "PLAIN"),
         ({"host": "localhost"}, ("PLAIN",), "PLAIN"),
         ({"host": "127.0.0.2"}, ("PLAIN",), "PLAIN"),
@@ -112,26 +112,26 @@ def test_strongest_usable_mechanism_is_chosen(values: dict[str, Any], offered: t
 
 
 @pytest.mark.parametrize(
-    ("values", "offered", "says"),
+    ("values", "offered", "reason"),
     [
         ({}, ("PLAIN",), r"insecure_plain=yes"),
-        (NOBODY, ("PLAIN",), "requires a user name and a password"),
-        (NOBODY, ("SCRAM-SHA-1",), "requires a user name and a password"),
+        (NO_CREDENTIALS, ("PLAIN",), "requires a user name and a password"),
+        (NO_CREDENTIALS, ("SCRAM-SHA-1",), "requires a user name and a password"),
         ({}, ("ANONYMOUS",), "offers ANONYMOUS"),
         ({}, (), "offers nothing"),
         ({}, ("GSSAPI",), "offers GSSAPI"),
         ({"mechanisms": ("EXTERNAL",), "tls": True}, ALL, "cert_file"),
     ],
 )
-def test_no_usable_mechanism_raises_with_reason(values: dict[str, Any], offered: tuple[str, ...], says: str) -> None:
-    with pytest.raises(ConfigurationError, match=says) as caught:
+def test_no_usable_mechanism_raises_with_reason(values: dict[str, Any], offered: tuple[str, ...], reason: str) -> None:
+    with pytest.raises(ConfigurationError, match=reason) as caught:
         choose_mechanism(settings(**values), offered)
     assert "pencil" not in str(caught.value)
 
 
 def test_plain_sends_credentials_unchanged() -> None:
-    one = settings(host="localhost", username="us:er", password=SECRET)
-    assert choose_mechanism(one, ("PLAIN",)).initial_response() == f"\0us:er\0{SECRET}".encode()
+    configured = settings(host="localhost", username="us:er", password=SECRET)
+    assert choose_mechanism(configured, ("PLAIN",)).initial_response() == f"\0us:er\0{SECRET}".encode()
 
 
 # -- the URL ------------------------------------------------------------------------------------------------------------
@@ -139,11 +139,11 @@ def test_plain_sends_credentials_unchanged() -> None:
 
 def test_url_credentials_are_percent_decoded_once() -> None:
     url = "amqp://us%3Aer:p%40s%3As%2Fw%23r%25d%2B%20x%2541@[::1]:1234?vhost=v%2Fh&sasl=plain,scram-sha-1&idle_timeout=0"
-    found = parse_endpoint(parse_url(url))
-    assert (found.host, found.port, found.username, found.password) == ("::1", 1234, "us:er", SECRET)
-    assert (found.vhost, found.mechanisms, found.idle_timeout) == ("v/h", ("PLAIN", "SCRAM-SHA-1"), 0.0)
-    assert SECRET not in repr(found)
-    assert found.peer == "amqp://[::1]:1234"
+    parsed = parse_endpoint(parse_url(url))
+    assert (parsed.host, parsed.port, parsed.username, parsed.password) == ("::1", 1234, "us:er", SECRET)
+    assert (parsed.vhost, parsed.mechanisms, parsed.idle_timeout) == ("v/h", ("PLAIN", "SCRAM-SHA-1"), 0.0)
+    assert SECRET not in repr(parsed)
+    assert parsed.peer == "amqp://[::1]:1234"
 
 
 @pytest.mark.parametrize(("url", "port"), [("amqp://h", 5672), ("amqps://h", 5671), ("amqp://h:7", 7)])
@@ -152,7 +152,7 @@ def test_default_port_depends_on_scheme(url: str, port: int) -> None:
 
 
 @pytest.mark.parametrize(
-    ("url", "says"),
+    ("url", "reason"),
     [
         ("amqp://", "host:port"),
         ("amqp://h:0", "the port of"),
@@ -174,6 +174,6 @@ def test_default_port_depends_on_scheme(url: str, port: int) -> None:
         ("amqps://h?verify=maybe", "verify"),
     ],
 )
-def test_invalid_url_raises_with_reason(url: str, says: str) -> None:
-    with pytest.raises(ConfigurationError, match=says.replace("[", r"\[")):
+def test_invalid_url_raises_with_reason(url: str, reason: str) -> None:
+    with pytest.raises(ConfigurationError, match=reason.replace("[", r"\[")):
         parse_endpoint(parse_url(url))

@@ -19,20 +19,20 @@ SASL_HEADER = b"AMQP\x03\x01\x00\x00"
 
 
 @contextlib.contextmanager
-def waits_for(understood: bytes, answer: bytes) -> Iterator[int]:
+def selective_server(understood: bytes, answer: bytes) -> Iterator[int]:
     """Yield the port of a server that sends `answer` only if the client's first bytes start with `understood`."""
 
-    def talk(one: socket.socket) -> None:
-        with one, contextlib.suppress(OSError):
-            if one.recv(4096).startswith(understood):
-                one.sendall(answer)
-            while one.recv(4096):
+    def handle(connection: socket.socket) -> None:
+        with connection, contextlib.suppress(OSError):
+            if connection.recv(4096).startswith(understood):
+                connection.sendall(answer)
+            while connection.recv(4096):
                 pass
 
     def serve() -> None:
         with contextlib.suppress(OSError):
             while True:
-                threading.Thread(target=talk, args=(listening.accept()[0],), daemon=True).start()
+                threading.Thread(target=handle, args=(listening.accept()[0],), daemon=True).start()
 
     with socket.create_server(("127.0.0.1", 0)) as listening:
         threading.Thread(target=serve, daemon=True).start()
@@ -45,7 +45,7 @@ def waits_for(understood: bytes, answer: bytes) -> Iterator[int]:
     [("amqp", HELLO, ALERT, "write the URL as amqps://"), ("amqps", SASL_HEADER, SASL_HEADER, "write amqp://")],
 )
 def test_tls_mismatch_on_silent_port_is_detected_before_timeout(scheme: str, understood: bytes, answer: bytes, fix: str) -> None:
-    with waits_for(understood, answer) as port:
+    with selective_server(understood, answer) as port:
         began = time.monotonic()
         with pytest.raises(ConfigurationError, match=fix):
             jmsclient.connect(f"{scheme}://user:secret@127.0.0.1:{port}", request_timeout=TIMEOUT)
@@ -54,5 +54,5 @@ def test_tls_mismatch_on_silent_port_is_detected_before_timeout(scheme: str, und
 
 @pytest.mark.parametrize("scheme", ["amqp", "amqps"])
 def test_port_that_ignores_tls_and_amqp_times_out(scheme: str) -> None:
-    with waits_for(b"HELO", b"") as port, pytest.raises(RequestTimeoutError, match=r"127\.0\.0\.1"):
+    with selective_server(b"HELO", b"") as port, pytest.raises(RequestTimeoutError, match=r"127\.0\.0\.1"):
         jmsclient.connect(f"{scheme}://user:secret@127.0.0.1:{port}", request_timeout=2.5)

@@ -14,13 +14,13 @@ from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.performatives import Disposition, Source, Target, Transfer
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
-from tests.support.amqp.engine_pair import Pair, raw, said
+from tests.support.amqp.engine_pair import Pair, raw, take_output
 
 SENT = 40
-TOLD = 100_000
+CREDIT = 100_000
 
 
-class Decodes(dict[bytes, Any]):
+class NoFastPaths(dict[bytes, Any]):
     """A fast path table that stores nothing, so that every frame is decoded."""
 
     def __setitem__(self, key: bytes, value: Any) -> None:
@@ -33,27 +33,30 @@ class Client:
     def __init__(self, *, decodes: bool) -> None:
         self.engine = Engine(container="client", max_frame=1024)
         if decodes:
-            self.engine.fast_paths = Decodes()
+            self.engine.fast_paths = NoFastPaths()
         self.engine.open()
         session = self.engine.session()
         self.receivers = [session.receiver(name, Source(name), Target(name)) for name in "ab"]
         self.sender = session.sender("c", Source("c"), Target("c"))
-        for one in self.receivers:
-            one.grant(TOLD)
+        for receiver in self.receivers:
+            receiver.grant(CREDIT)
         self.first = self.sender.send([b"x"] * SENT)
 
     def result(self) -> object:
         """Return the messages, outcomes and counters that the engine derived from its input."""
-        taken = [one.take() for one in self.receivers]
+        taken = [item.take() for item in self.receivers]
         messages = [
-            [(run.first + place, body, run.settled) for run in one.runs for place, body in enumerate(run.messages)] for one in taken
+            [(run.first + index, body, run.settled) for run in item.runs for index, body in enumerate(run.messages)]
+            for item in taken
         ]
-        decided = [
-            (number, one.outcome) for one in self.sender.take_outcomes() for number in range(one.first, one.first + one.deliveries)
+        outcomes = [
+            (number, item.outcome)
+            for item in self.sender.take_outcomes()
+            for number in range(item.first, item.first + item.deliveries)
         ]
         session = self.sender.session
-        figures = [(one.count, one.credit, one.partial, one.remote_closed) for one in self.receivers]
-        return messages, [one.aborted for one in taken], decided, figures, session.next_incoming, session.next_number
+        counters = [(item.count, item.credit, item.partial, item.remote_closed) for item in self.receivers]
+        return messages, [item.aborted for item in taken], outcomes, counters, session.next_incoming, session.next_number
 
 
 _BODIES = st.lists(
@@ -77,11 +80,11 @@ def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
     server = Engine(container="server", is_server=True, first_id=first_id)
     client = Client(decodes=False)
     server.open()
-    greeting = said(client.engine)
+    greeting = take_output(client.engine)
     server.receive(greeting)
-    data = said(server)
+    data = take_output(server)
     client.engine.receive(data)
-    server.receive(said(client.engine))
+    server.receive(take_output(client.engine))
     links: list[Any] = []
     for event in server.events():
         if event.type is EventType.OPENED and event.endpoint is not server:
@@ -90,34 +93,36 @@ def stream(first_id: int, moves: list[tuple[Any, ...]]) -> bytes:
                 links.append(event.endpoint)
             else:
                 event.endpoint.begin()  # type: ignore[attr-defined]
-    senders = [one for one in links if not one.is_receiver]
-    (receiver,) = [one for one in links if one.is_receiver]
-    data += said(server)
+    senders = [item for item in links if not item.is_receiver]
+    (receiver,) = [item for item in links if item.is_receiver]
+    data += take_output(server)
     session = receiver.session
-    for what, which, first, second in moves:
-        if what == "accept":
+    for action, which, first, second in moves:
+        if action == "accept":
             for number in range(which, min(which + first, SENT)):
                 last = None if second else number
                 data += raw(
                     Disposition(True, client.first + number, last, settled=True, state=ACCEPT.encoded), channel=session.channel
                 )
-        elif what == "flow":
+        elif action == "flow":
             session.flow()
-        elif what == "detach":
+        elif action == "detach":
             senders[which].close()
         elif senders[which].remote_closed or senders[which].local_state.name == "CLOSED":
             continue
-        elif what == "send":
+        elif action == "send":
             senders[which].send(first, settled=second)
         else:
             number = session.dispositions.allocate_numbers(1, None) & 0xFFFFFFFF
-            one = Transfer(senders[which].handle, number, first if what == "odd" else b"t", settled=second)
-            parts = 1 if what == "odd" else first
+            item = Transfer(senders[which].handle, number, first if action == "odd" else b"t", settled=second)
+            parts = 1 if action == "odd" else first
             for part in range(parts):
                 aborted = part == parts - 1 and parts > 1 and second
-                data += said(server) + raw(one._replace(more=part < parts - 1, aborted=aborted), b"part", channel=session.channel)
-                one = one._replace(delivery_id=None, delivery_tag=None, settled=None)
-        data += said(server)
+                data += take_output(server) + raw(
+                    item._replace(more=part < parts - 1, aborted=aborted), b"part", channel=session.channel
+                )
+                item = item._replace(delivery_id=None, delivery_tag=None, settled=None)
+        data += take_output(server)
     return data
 
 
@@ -128,8 +133,8 @@ def test_fast_path_equals_full_decoding_for_any_fragmentation(first_id: int, mov
     decoding, comparing, cut = Client(decodes=True), Client(decodes=False), Client(decodes=False)
     decoding.engine.receive(data)
     comparing.engine.receive(data)
-    places = [0, *sorted(place % (len(data) + 1) for place in cuts), len(data)]
-    for begin, end in pairwise(places):
+    offsets = [0, *sorted(offset % (len(data) + 1) for offset in cuts), len(data)]
+    for begin, end in pairwise(offsets):
         cut.engine.receive(data[begin:end])
     expected = decoding.result()
     assert comparing.result() == expected
@@ -141,7 +146,7 @@ def test_consecutive_transfers_use_fast_path() -> None:
     pair = Pair()
     link, other = pair.receiver(credit=1000)
     decoded: list[object] = []
-    link.on_transfer = lambda *given: decoded.append(given) or ReceivingLink.on_transfer(link, *given)  # type: ignore[func-returns-value,method-assign]
+    link.on_transfer = lambda *arguments: decoded.append(arguments) or ReceivingLink.on_transfer(link, *arguments)  # type: ignore[func-returns-value,method-assign]
     other.send([b"x" * 100] * 500 + [b"y" * size for size in range(300)])
     pair.run()
     assert len(decoded) == 1
@@ -153,12 +158,12 @@ def test_consecutive_single_dispositions_use_fast_path() -> None:
     link, other = pair.sender(credit=1000)
     first = link.send([b"x"] * 600)
     pair.run()
-    numbers = [run.first + place for run in other.take().runs for place in range(len(run.messages))]
+    numbers = [run.first + index for run in other.take().runs for index in range(len(run.messages))]
     for number in numbers:
         other.settle([number], ACCEPT)
-    asked: list[object] = []
-    came = link.session.dispositions.on_disposition
-    link.session.dispositions.on_disposition = lambda *given: asked.append(given) or came(*given)  # type: ignore[func-returns-value,method-assign]
+    calls: list[object] = []
+    original = link.session.dispositions.on_disposition
+    link.session.dispositions.on_disposition = lambda *arguments: calls.append(arguments) or original(*arguments)  # type: ignore[func-returns-value,method-assign]
     pair.run()
-    assert len(asked) == 1
-    assert [(one.first - first, one.deliveries) for one in link.take_outcomes()] == [(0, 600)]
+    assert len(calls) == 1
+    assert [(run_outcome.first - first, run_outcome.deliveries) for run_outcome in link.take_outcomes()] == [(0, 600)]

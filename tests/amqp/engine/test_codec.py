@@ -61,18 +61,22 @@ VALUES: dict[FieldType, st.SearchStrategy[Any]] = {
 }
 
 
-def made(kind: type[Any]) -> st.SearchStrategy[Any]:
+def composites(kind: type[Any]) -> st.SearchStrategy[Any]:
     """Return a strategy for performatives or termini of this type, with some fields omitted."""
     fields = []
     for name, expected in zip(kind._fields, COMPOSITE_TYPES[kind][2], strict=True):
-        value = VALUES[expected] if expected is not TERMINUS else st.one_of(made(Source), made(Target), made(Coordinator))
+        value = (
+            VALUES[expected]
+            if expected is not TERMINUS
+            else st.one_of(composites(Source), composites(Target), composites(Coordinator))
+        )
         default = kind._field_defaults.get(name, value)
         fields.append(value if default is value else st.one_of(st.just(default), value))
     return st.builds(kind, *fields)
 
 
 @given(
-    st.sampled_from([kind for kind in COMPOSITE_TYPES if kind not in (Source, Target, Coordinator)]).flatmap(made),
+    st.sampled_from([kind for kind in COMPOSITE_TYPES if kind not in (Source, Target, Coordinator)]).flatmap(composites),
     st.binary(max_size=20),
 )
 def test_performatives_round_trip(performative: Performative, payload: bytes) -> None:
@@ -98,19 +102,19 @@ WRONG: list[tuple[str, bytes, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("data", "said"), [row[1:] for row in WRONG], ids=[row[0] for row in WRONG])
-def test_malformed_performative_raises_with_reason(data: bytes, said: str) -> None:
-    with pytest.raises(MessageFormatError, match=said):
+@pytest.mark.parametrize(("data", "reason"), [row[1:] for row in WRONG], ids=[row[0] for row in WRONG])
+def test_malformed_performative_raises_with_reason(data: bytes, reason: str) -> None:
+    with pytest.raises(MessageFormatError, match=reason):
         decode_performative(memoryview(data))
 
 
 @pytest.mark.parametrize("last", [7, 9])
 @pytest.mark.parametrize("state", [b"\x00\x53\x24\x45", b"\x00\x53\x25" + encode_list([text("x" * 300)])])
 def test_specialized_disposition_encoder_matches_generic_encoder(last: int, state: bytes) -> None:
-    said, _ = decode_performative(memoryview(disposition(True, 7, last, state)))
+    decoded, _ = decode_performative(memoryview(disposition(True, 7, last, state)))
     expected, _ = decode_performative(memoryview(encode_composite(Disposition(True, 7, last, settled=True, state=state))))
-    assert isinstance(said, Disposition)
-    assert said._replace(last=7 if said.last is None else said.last) == expected
+    assert isinstance(decoded, Disposition)
+    assert decoded._replace(last=7 if decoded.last is None else decoded.last) == expected
 
 
 def test_attach_round_trips_filters_capabilities_and_dynamic_source() -> None:

@@ -10,7 +10,7 @@ from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.frames import HEADER, MIN_MAX_FRAME_SIZE, SASL_HEADER
 from jmsclient_amqp.engine.performatives import Begin, Close, Open
 from jmsclient_amqp.engine.states import FRESH
-from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, said
+from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, take_output
 
 
 def test_open_frames_exchange_properties_and_capabilities() -> None:
@@ -31,15 +31,15 @@ def test_frames_are_limited_to_512_bytes_before_peer_opens() -> None:
     engine = Engine(container="client", properties={"padding": "x" * 600})
     engine.open()
     engine.session()
-    first = said(engine)
+    first = take_output(engine)
     assert len(first) <= MIN_MAX_FRAME_SIZE + len(HEADER)
-    assert [type(one) for _, one, _ in frames(first)] == [Open]
+    assert [type(performative) for _, performative, _ in frames(first)] == [Open]
     engine.receive(HEADER + raw(Open("server")))
-    assert [type(one) for _, one, _ in frames(said(engine))] == [Begin]
+    assert [type(performative) for _, performative, _ in frames(take_output(engine))] == [Begin]
 
 
 @pytest.mark.parametrize(
-    ("data", "what"),
+    ("data", "reason"),
     [
         (SASL_HEADER, "asks for SASL"),
         (b"AMQP\x02\x01\x00\x00", "asks for TLS"),
@@ -48,17 +48,17 @@ def test_frames_are_limited_to_512_bytes_before_peer_opens() -> None:
         (b"H", "begins with b'H'"),
     ],
 )
-def test_wrong_protocol_header_is_named_in_the_error(data: bytes, what: str) -> None:
+def test_wrong_protocol_header_is_named_in_the_error(data: bytes, reason: str) -> None:
     engine = Engine(container="client")
     engine.open()
-    with pytest.raises(EngineError, match=what):
+    with pytest.raises(EngineError, match=reason):
         engine.receive(data)
 
 
 def test_server_sends_protocol_header_before_opening() -> None:
     engine = Engine(container="server", is_server=True)
     engine.receive(HEADER)
-    assert said(engine) == HEADER
+    assert take_output(engine) == HEADER
 
 
 def test_heartbeats_are_sent_and_idle_timeout_is_enforced() -> None:
@@ -67,9 +67,9 @@ def test_heartbeats_are_sent_and_idle_timeout_is_enforced() -> None:
     assert pair.server.remote is not None
     assert pair.server.remote.idle_time_out == 5000
     assert pair.client.tick(100.0) == 101.0
-    assert said(pair.client) == b""
+    assert take_output(pair.client) == b""
     assert pair.client.tick(101.0) == 102.0
-    beat = said(pair.client)
+    beat = take_output(pair.client)
     assert len(beat) == 8
     assert pair.server.tick(100.0) == 102.5
     with pytest.raises(EngineError, match="local-idle-timeout expired"):
@@ -87,14 +87,14 @@ def test_heartbeat_resets_idle_timer_without_events() -> None:
 
 
 def test_frame_above_max_frame_size_ends_connection() -> None:
-    most = READ_BUFFER_SIZE * 2
-    pair = Pair(client={"max_frame": most})
+    max_frame = READ_BUFFER_SIZE * 2
+    pair = Pair(client={"max_frame": max_frame})
     link, other = pair.receiver(credit=2)
-    other.send([b"x" * (most - 100)])
+    other.send([b"x" * (max_frame - 100)])
     pair.run()
-    assert [len(body) for body in bodies(link)] == [most - 100]
+    assert [len(body) for body in bodies(link)] == [max_frame - 100]
     with pytest.raises(EngineError, match="framing-error"):
-        pair.client.receive((most + 1).to_bytes(4, "big") + b"\x02\x00\x00\x00")
+        pair.client.receive((max_frame + 1).to_bytes(4, "big") + b"\x02\x00\x00\x00")
     assert len(pair.client.incoming) > 0, "no memory is set aside for what will not be taken"
 
 
@@ -102,7 +102,7 @@ def test_large_message_is_split_to_peer_max_frame_size() -> None:
     pair = Pair(server={"max_frame": 600})
     link, other = pair.sender(credit=9)
     link.send([b"a" * 5000, (b"b" * 5, b"b" * 5000), b"c"])
-    data = said(pair.client)
+    data = take_output(pair.client)
     assert max(len(payload) for _, _, payload in frames(data)) < 600
     pair.server.receive(data)
     assert bodies(other) == [b"a" * 5000, b"b" * 5005, b"c"]
@@ -145,7 +145,7 @@ def test_channels_respect_channel_max_and_are_not_reused_immediately() -> None:
     first.end()
     pair.run()
     sessions = [pair.session()[0] for _ in range(3)]
-    assert [one.channel for one in sessions] == [1, 2, 0]
+    assert [session.channel for session in sessions] == [1, 2, 0]
     assert pair.client.session_count == 3
     with pytest.raises(EngineError, match="the peer allows 3 sessions"):
         pair.client.session()

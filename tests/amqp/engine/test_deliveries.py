@@ -28,8 +28,8 @@ from tests.support.amqp.engine_pair import Pair, bodies, raw, settle_all
 def transfer(pair: Pair, link: object, payload: bytes, **fields: object) -> None:
     """Feed the client one transfer frame with arbitrary fields, as if the server had sent it."""
     other = link.session  # type: ignore[attr-defined]
-    one = Transfer(**({"handle": link.handle} | fields))  # type: ignore[arg-type, attr-defined]
-    pair.client.receive(raw(one, payload, channel=other.channel))
+    performative = Transfer(**({"handle": link.handle} | fields))  # type: ignore[arg-type, attr-defined]
+    pair.client.receive(raw(performative, payload, channel=other.channel))
 
 
 def test_credit_is_counted_per_message_not_per_frame() -> None:
@@ -90,7 +90,7 @@ def test_grants_are_merged_into_one_flow_after_dispositions() -> None:
     link.grant(2)
     settle_all(link, RELEASE)
     pair.run()
-    assert [type(one) for _, one, _ in pair.to_server[before:]] == [Disposition, Flow]
+    assert [type(performative) for _, performative, _ in pair.to_server[before:]] == [Disposition, Flow]
     assert other.credit == 6
 
 
@@ -148,11 +148,13 @@ def test_out_of_order_outcomes_are_each_reported_once() -> None:
     link, other = pair.sender(credit=100)
     first = link.send([b"x"] * 6)
     pair.run()
-    numbers = [run.first + place for run in other.take().runs for place in range(len(run.messages))]
+    numbers = [run.first + index for run in other.take().runs for index in range(len(run.messages))]
     for chosen in ([numbers[4], numbers[5], numbers[1]], [numbers[1]], [numbers[0]], numbers):
         other.settle(chosen, ACCEPT)
         pair.run()
-    decided = [number - first for one in link.take_outcomes() for number in range(one.first, one.first + one.deliveries)]
+    decided = [
+        number - first for result in link.take_outcomes() for number in range(result.first, result.first + result.deliveries)
+    ]
     assert decided == [1, 4, 5, 0, 2, 3]
 
 
@@ -167,7 +169,7 @@ def test_sender_settles_terminal_outcome_and_ignores_received_state() -> None:
     pair.client.receive(raw(Disposition(True, 0, 2, state=received), channel=channel))
     assert link.take_outcomes() == []
     pair.client.receive(raw(Disposition(True, 0, 2, state=ACCEPT.encoded), channel=channel))
-    assert [one.deliveries for one in link.take_outcomes()] == [3]
+    assert [result.deliveries for result in link.take_outcomes()] == [3]
     pair.run()
     answer = pair.last(Disposition)
     assert (answer.role, answer.first, answer.last, answer.settled) == (False, 0, 2, True)
@@ -179,7 +181,7 @@ def test_settlement_without_state_yields_empty_outcome() -> None:
     link.send([b"x"])
     pair.run()
     pair.client.receive(raw(Disposition(True, 0, settled=True), channel=other.session.channel))
-    assert [one.outcome for one in link.take_outcomes()] == [PeerOutcome(0)]
+    assert [result.outcome for result in link.take_outcomes()] == [PeerOutcome(0)]
 
 
 def test_transactional_transfers_carry_transaction_state() -> None:
@@ -187,7 +189,7 @@ def test_transactional_transfers_carry_transaction_state() -> None:
     link, _ = pair.sender(credit=100)
     link.send([b"small", b"x" * 2000], transactional(b"tx"))
     pair.run()
-    states = [one.state for _, one, _ in pair.to_server if isinstance(one, Transfer)]
+    states = [performative.state for _, performative, _ in pair.to_server if isinstance(performative, Transfer)]
     assert states == [Described(0x34, [b"tx"])] * len(states)
     assert len(states) > 3
 
@@ -200,4 +202,4 @@ def test_abandoned_deliveries_report_no_outcome() -> None:
     pair.run()
     settle_all(other)
     pair.run()
-    assert [(one.first - first, one.deliveries) for one in link.take_outcomes()] == [(0, 1), (3, 2)]
+    assert [(result.first - first, result.deliveries) for result in link.take_outcomes()] == [(0, 1), (3, 2)]

@@ -32,7 +32,7 @@ from jmsclient_amqp.engine.performatives import (
 from jmsclient_amqp.engine.receiving import MAX_EXCESS_FRAMES, ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
 from jmsclient_amqp.primitives import encode_list
-from tests.support.amqp.engine_pair import Pair, raw, said
+from tests.support.amqp.engine_pair import Pair, raw, take_output
 
 TAG = b"t"
 
@@ -44,7 +44,7 @@ def first(**fields: Any) -> Transfer:
 NESTED = b"\x00\x53\x14" + encode_list(
     [b"\x43", b"\x43", b"\xa0\x01t", b"\x43", b"\x42", b"\x42", b"\x40", b"\x00\x53\x24" * 90 + b"\x45"]
 )
-CONNECTION: list[tuple[str, bytes, str]] = [
+CONNECTION_VIOLATIONS: list[tuple[str, bytes, str]] = [
     ("a frame too small", b"\x00\x00\x00\x07\x02\x00\x00\x00", "amqp:connection:framing-error"),
     ("a frame too large", b"\xff\xff\xff\xff\x02\x00\x00\x00", "amqp:connection:framing-error"),
     ("a body that begins in the header", b"\x00\x00\x00\x08\x01\x00\x00\x00", "amqp:connection:framing-error"),
@@ -61,18 +61,20 @@ CONNECTION: list[tuple[str, bytes, str]] = [
 ]
 
 
-@pytest.mark.parametrize(("data", "name"), [row[1:] for row in CONNECTION], ids=[row[0] for row in CONNECTION])
+@pytest.mark.parametrize(
+    ("data", "name"), [row[1:] for row in CONNECTION_VIOLATIONS], ids=[row[0] for row in CONNECTION_VIOLATIONS]
+)
 def test_connection_level_violation_closes_connection(data: bytes, name: str) -> None:
     pair = Pair()
     pair.receiver(credit=5)
     with pytest.raises(EngineError) as caught:
         pair.client.receive(data)
     assert caught.value.condition.name == name
-    pair.server.receive(said(pair.client))
+    pair.server.receive(take_output(pair.client))
     assert pair.server.condition == caught.value.condition, "the peer hears the same"
 
 
-SESSION: list[tuple[str, list[bytes], str]] = [
+SESSION_VIOLATIONS: list[tuple[str, list[bytes], str]] = [
     ("a handle that is not attached", [raw(Transfer(7, 0, TAG))], "amqp:session:unattached-handle"),
     ("a flow of no link", [raw(Flow(0, 1, 0, 1, 7, 0, 1))], "amqp:session:unattached-handle"),
     ("a detach of no link", [raw(Detach(7))], "amqp:session:unattached-handle"),
@@ -84,15 +86,15 @@ SESSION: list[tuple[str, list[bytes], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("data", "name"), [row[1:] for row in SESSION], ids=[row[0] for row in SESSION])
+@pytest.mark.parametrize(("data", "name"), [row[1:] for row in SESSION_VIOLATIONS], ids=[row[0] for row in SESSION_VIOLATIONS])
 def test_session_level_violation_ends_only_that_session(data: list[bytes], name: str) -> None:
     pair = Pair()
     session, _ = pair.session()
     link, _ = pair.receiver(session, credit=5)
     pair.sender(session)
     other, _ = pair.session()
-    for one in data:
-        pair.client.receive(one)
+    for chunk in data:
+        pair.client.receive(chunk)
     assert session.failed
     assert session.condition is not None
     assert session.condition.name == name
@@ -102,7 +104,7 @@ def test_session_level_violation_ends_only_that_session(data: list[bytes], name:
     assert session.fully_closed, "the peer's end is awaited, and what it sends until then is discarded"
 
 
-LINK: list[tuple[str, list[bytes], str]] = [
+LINK_VIOLATIONS: list[tuple[str, list[bytes], str]] = [
     ("a delivery without an id", [raw(first(delivery_id=None), b"x")], "amqp:invalid-field"),
     ("a delivery within another", [raw(first(more=True), b"x"), raw(first(delivery_id=1), b"x")], "amqp:invalid-field"),
     (
@@ -118,14 +120,14 @@ LINK: list[tuple[str, list[bytes], str]] = [
 ]
 
 
-@pytest.mark.parametrize(("data", "name"), [row[1:] for row in LINK], ids=[row[0] for row in LINK])
+@pytest.mark.parametrize(("data", "name"), [row[1:] for row in LINK_VIOLATIONS], ids=[row[0] for row in LINK_VIOLATIONS])
 def test_link_level_violation_detaches_only_that_link(data: list[bytes], name: str) -> None:
     pair = Pair(client={"max_message": 10_000})
     session, _ = pair.session()
     link, other = pair.receiver(session, credit=5)
     beside, more = pair.receiver(session, "beside", credit=5)
-    for one in data:
-        pair.client.receive(one)
+    for chunk in data:
+        pair.client.receive(chunk)
     assert link.failed
     assert link.condition is not None
     assert link.condition.name == name
@@ -144,7 +146,7 @@ def test_transfers_without_credit_use_bounded_memory() -> None:
     other.session._peer_window = 1 << 30
     for _ in range(100):
         other.send([b"x" * 1000] * 100)
-        pair.client.receive(said(pair.server))
+        pair.client.receive(take_output(pair.server))
         if link.failed:
             break
     assert link.failed
@@ -155,10 +157,10 @@ def test_transfers_without_credit_use_bounded_memory() -> None:
 
 SEEDS = (1, 2, 3, 20, 47)
 """Fixed seeds, including those that have found bugs."""
-FRAMES_A_CONNECTION = 60
+FRAMES_PER_CONNECTION = 60
 
 
-class Dice:
+class RandomFrames:
     """Generates random frames, most of which are nearly valid."""
 
     def __init__(self, seed: int) -> None:
@@ -233,7 +235,7 @@ GREETING = b"".join(
 
 def conversations(seed: int) -> Iterator[int]:
     """Feed random frames to one new client engine after another, and yield the number of frames that each received."""
-    dice = Dice(seed)
+    generator = RandomFrames(seed)
     while True:
         engine = Engine(container="client", idle_timeout=30.0, max_frame=4096, max_message=2000)
         engine.open()
@@ -242,38 +244,38 @@ def conversations(seed: int) -> Iterator[int]:
         sender = session.sender("c", Source("c"), Target("c"))
         links.append(sender)
         engine.receive(GREETING)
-        heard = 0
+        frame_count = 0
         try:
-            while heard < FRAMES_A_CONNECTION and not engine.remote_closed:
-                heard += 1
-                engine.receive(dice.frame())
-                for one in links:
-                    if isinstance(one, ReceivingLink):
-                        for run in one.take().runs:
-                            one.settle(list(range(run.first, run.first + len(run.messages))), ACCEPT)
-                        one.grant(1)
-                        assert one._size <= 2000
-                    elif one.credit and one.local_state.name == "OPEN":
+            while frame_count < FRAMES_PER_CONNECTION and not engine.remote_closed:
+                frame_count += 1
+                engine.receive(generator.frame())
+                for link in links:
+                    if isinstance(link, ReceivingLink):
+                        for run in link.take().runs:
+                            link.settle(list(range(run.first, run.first + len(run.messages))), ACCEPT)
+                        link.grant(1)
+                        assert link._size <= 2000
+                    elif link.credit and link.local_state.name == "OPEN":
                         sender.send([b"x" * 700])
                         sender.take_outcomes()
                 engine.events()
                 engine.tick(0.0)
-                said(engine)
+                take_output(engine)
         except EngineError:
-            said(engine)
-        yield heard
+            take_output(engine)
+        yield frame_count
 
 
-def played(seed: int, count: int) -> None:
-    for heard in conversations(seed):
-        count -= heard
+def fuzz(seed: int, count: int) -> None:
+    for frame_count in conversations(seed):
+        count -= frame_count
         if count <= 0:
             return
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_seeded_random_frames_raise_only_engine_error(seed: int) -> None:
-    played(seed, 2000)
+    fuzz(seed, 2000)
 
 
 @pytest.mark.slow
@@ -282,4 +284,4 @@ def test_long_fuzz_run_raises_only_engine_error() -> None:
     """Each run uses a new seed. Set JMSCLIENT_TEST_FRAMES to change the number of frames."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
-    played(seed, int(os.environ.get("JMSCLIENT_TEST_FRAMES", "200000")))
+    fuzz(seed, int(os.environ.get("JMSCLIENT_TEST_FRAMES", "200000")))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.performatives import Attach, Coordinator, Detach, Flow, Source, Target
-from tests.support.amqp.engine_pair import Pair, bodies, frames, said
+from tests.support.amqp.engine_pair import Pair, bodies, frames, take_output
 
 
 def test_attach_exchanges_termini_capabilities_and_properties() -> None:
@@ -14,7 +14,7 @@ def test_attach_exchanges_termini_capabilities_and_properties() -> None:
     pair.server.events()
     link = session.receiver("l", Source("q", filter={"a": 1}), Target("me"), desired=("shared",), properties={"paired": True})
     pair.run()
-    other = pair.served(EventType.OPENED)
+    other = pair.server_endpoint(EventType.OPENED)
     assert other.remote.desired_capabilities == ("shared",)
     assert other.remote.properties == {"paired": True}
     assert other.remote_terminus == Target("me")
@@ -33,15 +33,15 @@ def test_refused_link_gets_null_terminus_and_detach_with_error() -> None:
     pair.server.events()
     link = session.sender("l", Source("me"), Coordinator(("amqp:local-transactions",)))
     pair.run()
-    other = pair.served(EventType.OPENED)
+    other = pair.server_endpoint(EventType.OPENED)
     assert isinstance(other.remote.target, Coordinator)
-    why = Condition("amqp:not-implemented", "no transactions here")
-    other.refuse(why)
+    condition = Condition("amqp:not-implemented", "no transactions here")
+    other.refuse(condition)
     assert [event.type for event in pair.run()] == [EventType.OPENED, EventType.CLOSED]
     assert link.refused
     assert link.remote_closed
     assert link.closed
-    assert link.condition == why
+    assert link.condition == condition
     assert link.fully_closed, "the engine answers the detach"
 
 
@@ -52,7 +52,7 @@ def test_credit_is_not_sent_before_peer_attaches() -> None:
     pair.server.events()
     link = session.receiver("l", Source("q"), Target("me"))
     link.grant(5)
-    assert [type(one) for _, one, _ in frames(said(pair.client))] == [Attach]
+    assert [type(performative) for _, performative, _ in frames(take_output(pair.client))] == [Attach]
     pair.server.receive(b"")
     pair.client.receive(b"")
     assert link.credit == 5
@@ -65,7 +65,7 @@ def test_early_credit_is_sent_when_peer_attaches() -> None:
     link = session.receiver("l", Source("q"), Target("me"))
     link.grant(5)
     pair.run()
-    other = pair.served(EventType.OPENED)
+    other = pair.server_endpoint(EventType.OPENED)
     assert other.credit == 0
     other.attach(other.remote.source, other.remote.target)
     pair.run()
@@ -130,10 +130,10 @@ def test_sender_and_receiver_may_share_a_link_name() -> None:
     """The two links of a link pair share a name."""
     pair = Pair()
     session, _ = pair.session()
-    link, theirs = pair.receiver(session, "pair", credit=1)
+    link, server_link = pair.receiver(session, "pair", credit=1)
     back, other = pair.sender(session, "pair", credit=1)
     back.send([b"request"])
-    theirs.send([b"response"])
+    server_link.send([b"response"])
     pair.run()
     assert bodies(other) == [b"request"]
     assert bodies(link) == [b"response"]

@@ -8,31 +8,31 @@ from jmsclient_amqp.engine.errors import EngineError
 from jmsclient_amqp.engine.events import EventType
 from jmsclient_amqp.engine.performatives import Begin, Detach, End, Flow, Source, Target, Transfer
 from jmsclient_amqp.engine.session import UNLIMITED_WINDOW
-from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, said, settle_all
+from tests.support.amqp.engine_pair import Pair, bodies, frames, raw, settle_all, take_output
 
-NEAR_THE_END = (1 << 32) - 3
+NEAR_WRAPAROUND = (1 << 32) - 3
 
 
 def test_transfers_beyond_session_window_are_held_back() -> None:
     """Three messages of four frames each are twelve transfers, and the peer's window allows five (AMQP 1.0 section 2.5.6)."""
     pair = Pair(server={"max_frame": 512})
     session, other = pair.session()
-    link, theirs = pair.sender(session, credit=10)
+    link, server_link = pair.sender(session, credit=10)
     other.flow = lambda **_: None  # type: ignore[method-assign]  # the server never renews its window
     pair.server.receive(b"")
     pair.client.receive(raw(Flow(session.next_outgoing, 5, 1, UNLIMITED_WINDOW), channel=other.channel))
     link.send([bytes((letter,)) * 1500 for letter in b"abc"])
-    sent = [one for _, one, _ in frames(said(pair.client)) if isinstance(one, Transfer)]
+    sent = [performative for _, performative, _ in frames(take_output(pair.client)) if isinstance(performative, Transfer)]
     assert len(sent) == 5
     assert session.next_outgoing == 5, "transfers are numbered when they go"
     assert not session.is_flushed
     link.close()
-    assert said(pair.client) == b"", "the detach waits behind the transfers of its link"
+    assert take_output(pair.client) == b"", "the detach waits behind the transfers of its link"
     pair.client.receive(raw(Flow(5, 100, 1, UNLIMITED_WINDOW), channel=other.channel))
-    rest = [one for _, one, _ in frames(said(pair.client))]
-    assert [type(one) for one in rest] == [Transfer] * 7 + [Detach]
+    rest = [performative for _, performative, _ in frames(take_output(pair.client))]
+    assert [type(performative) for performative in rest] == [Transfer] * 7 + [Detach]
     assert session.is_flushed
-    assert theirs.credit == 10
+    assert server_link.credit == 10
 
 
 def test_incoming_window_is_renewed_before_exhaustion() -> None:
@@ -47,27 +47,27 @@ def test_incoming_window_is_renewed_before_exhaustion() -> None:
 
 def test_sequence_numbers_wrap_at_32_bits() -> None:
     """Transfer ids, delivery ids and credit keep working after the wraparound (AMQP 1.0 section 2.8.10)."""
-    pair = Pair(client={"first_id": NEAR_THE_END}, server={"first_id": NEAR_THE_END, "max_frame": 600})
+    pair = Pair(client={"first_id": NEAR_WRAPAROUND}, server={"first_id": NEAR_WRAPAROUND, "max_frame": 600})
     session, _ = pair.session()
-    link, theirs = pair.sender(session, credit=1000)
+    link, server_link = pair.sender(session, credit=1000)
     first = link.send([b"%d" % number for number in range(10)] + [b"x" * 2000])
     pair.run()
-    assert settle_all(theirs) == [b"%d" % number for number in range(10)] + [b"x" * 2000]
+    assert settle_all(server_link) == [b"%d" % number for number in range(10)] + [b"x" * 2000]
     pair.run()
-    assert [(one.first - first, one.deliveries) for one in link.take_outcomes()] == [(0, 11)]
+    assert [(item.first - first, item.deliveries) for item in link.take_outcomes()] == [(0, 11)]
     assert link.credit == 989
     back, other = pair.receiver(session, credit=100)
     for number in range(10):
         other.send([b"%d" % number])
         pair.run()
     runs = back.take().runs
-    assert [one for run in runs for one in run.messages] == [b"%d" % number for number in range(10)]
-    numbers = [run.first + place for run in runs for place in range(len(run.messages))]
+    assert [item for run in runs for item in run.messages] == [b"%d" % number for number in range(10)]
+    numbers = [run.first + index for run in runs for index in range(len(run.messages))]
     assert numbers == list(range(numbers[0], numbers[0] + 10))
     for number in numbers:
         back.settle([number], pytest.importorskip("jmsclient_amqp.engine.delivery_states").ACCEPT)
     pair.run()
-    assert sum(one.deliveries for one in other.take_outcomes()) == 10
+    assert sum(item.deliveries for item in other.take_outcomes()) == 10
 
 
 def test_delivery_numbers_are_unique_across_sessions() -> None:
@@ -139,8 +139,8 @@ def test_flow_with_echo_is_answered() -> None:
     pair.client.events()
     other.flow(echo=True)
     pair.run()
-    link, theirs = pair.receiver(session, credit=7)
-    theirs.flow(echo=True)
+    link, server_link = pair.receiver(session, credit=7)
+    server_link.flow(echo=True)
     pair.run()
     answer = pair.last(Flow)
     assert (answer.handle, answer.link_credit) == (link.handle, 7)
@@ -149,5 +149,5 @@ def test_flow_with_echo_is_answered() -> None:
 def test_begin_response_carries_remote_channel() -> None:
     pair = Pair()
     pair.session()
-    ours, theirs = pair.session()
-    assert pair.last(Begin, to_client=True).remote_channel == ours.channel == theirs.remote_channel
+    client_session, server_session = pair.session()
+    assert pair.last(Begin, to_client=True).remote_channel == client_session.channel == server_session.remote_channel

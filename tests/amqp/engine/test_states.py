@@ -42,14 +42,14 @@ def test_frames_after_local_close_are_discarded_until_peer_closes() -> None:
 
 @given(st.lists(st.tuples(st.booleans(), st.sampled_from(FrameRole))))
 def test_endpoint_states_only_advance(moves: list[tuple[bool, FrameRole]]) -> None:
-    one = AmqpEndpoint()
-    for says, step in moves:
-        before = (one.local_state, one.remote_state)
-        if not says:
-            verdict = one.advance_remote(step)
-            assert (one.remote_state is not before[1]) == (verdict is PROCESS and step in NEXT_STATE)
+    endpoint = AmqpEndpoint()
+    for is_local, step in moves:
+        before = (endpoint.local_state, endpoint.remote_state)
+        if not is_local:
+            verdict = endpoint.advance_remote(step)
+            assert (endpoint.remote_state is not before[1]) == (verdict is PROCESS and step in NEXT_STATE)
         elif step in NEXT_STATE:
-            assert one.advance_local(step) == (one.local_state is not before[0])
-        assert one.local_state >= before[0]
-        assert one.remote_state >= before[1]
-    assert one.fully_closed == (one.local_state is CLOSED and one.remote_state is CLOSED)
+            assert endpoint.advance_local(step) == (endpoint.local_state is not before[0])
+        assert endpoint.local_state >= before[0]
+        assert endpoint.remote_state >= before[1]
+    assert endpoint.fully_closed == (endpoint.local_state is CLOSED and endpoint.remote_state is CLOSED)

@@ -22,18 +22,20 @@ def test_unsettled_deliveries_match_dictionary_model(moves: list[tuple[str, int,
     runs: UnsettledDeliveries[str] = UnsettledDeliveries()
     model: dict[int, str] = {}
     number = 0
-    for what, first, other in moves:
-        if what == "add":
+    for action, first, other in moves:
+        if action == "add":
             runs.add(number, first, str(other))
             model |= dict.fromkeys(range(number, number + first), str(other))
             number += first
-        elif what == "decide":
+        elif action == "decide":
             assert isinstance(other, int)
-            found = [(one, run.link) for run in runs.remove_range(first, first + other) for one in range(run.first, run.stop)]
-            assert found == [(one, model.pop(one)) for one in range(first, first + other) if one in model]
+            removed = [
+                (delivery, run.link) for run in runs.remove_range(first, first + other) for delivery in range(run.first, run.stop)
+            ]
+            assert removed == [(delivery, model.pop(delivery)) for delivery in range(first, first + other) if delivery in model]
         else:
             runs.remove_link(str(other))
-            model = {one: link for one, link in model.items() if link != other}
+            model = {delivery: link for delivery, link in model.items() if link != other}
         assert len(runs) == len(model)
 
 

@@ -21,22 +21,22 @@ from tests.support.amqp.peer import ACCEPTED, DISPOSITION, TRANSFER, TRUE, Conve
 from tests.support.amqp.transport import QUEUE, Client
 from tests.support.waiting import TIMEOUT, wait_until
 
-PART = 64
+BATCH_SIZE = 64
 """The batch size in these tests. It is small enough not to fill any of the peer's windows."""
 REJECTED = described(0x25, encode_list([described(0x1D, encode_list([symbol("amqp:precondition-failed")]))]))
 
 
-class Deciding:
+class DelayedConfirmer:
     """Makes the peer delay its confirmations and reject chosen bodies. `received` and `accepted` list the bodies in order."""
 
     def __init__(self, peer: Peer, *, rejects: Iterable[bytes] = ()) -> None:
         peer.credit = 1500
         peer.on[TRANSFER] = self._transfer
-        self.heard: list[bytes] = []
+        self.received: list[bytes] = []
         self.accepted: list[bytes] = []
-        self.most = 0
+        self.max_pending = 0
         """The highest number of messages that were unconfirmed at the same time."""
-        self.at_least = 0
+        self.confirm_threshold = 0
         """The peer confirms once this many messages are pending."""
         self._rejects = frozenset(rejects)
         self._waiting: list[tuple[int, bytes]] = []
@@ -45,22 +45,22 @@ class Deciding:
     def _transfer(self, conversation: Conversation, frame: Frame) -> None:
         with self._lock:
             body = frame.payload[frame.payload.rindex(b"body-") :]
-            self.heard.append(body)
+            self.received.append(body)
             self._waiting.append((frame[1], body))
-            self.most = max(self.most, len(self._waiting))
-            if len(self._waiting) >= self.at_least:
+            self.max_pending = max(self.max_pending, len(self._waiting))
+            if len(self._waiting) >= self.confirm_threshold:
                 self._decide(conversation, frame.channel)
 
-    def on_outcome(self, conversation: Conversation) -> None:
+    def confirm_all(self, conversation: Conversation) -> None:
         """Confirm the pending messages, and confirm later messages immediately."""
         with self._lock:
-            self.at_least = 0
-            self._decide(conversation, conversation.heard(TRANSFER)[0].channel)
+            self.confirm_threshold = 0
+            self._decide(conversation, conversation.frames_of(TRANSFER)[0].channel)
 
     def forget(self) -> None:
         """Drop the pending messages of a lost connection, and confirm later messages immediately."""
         with self._lock:
-            self.at_least = 0
+            self.confirm_threshold = 0
             self._waiting.clear()
 
     def _decide(self, conversation: Conversation, channel: int) -> None:
@@ -72,7 +72,7 @@ class Deciding:
         self._waiting.clear()
 
 
-class Sending(threading.Thread):
+class SendThread(threading.Thread):
     """Runs `send_many` on its own thread."""
 
     def __init__(self, producer: MessageProducer, bodies: Iterable[bytes]) -> None:
@@ -89,7 +89,7 @@ class Sending(threading.Thread):
         except Exception as error:
             self.error = error
 
-    def over(self) -> Sending:
+    def wait(self) -> SendThread:
         self.join(TIMEOUT)
         assert not self.is_alive(), "it does not return"
         return self
@@ -100,171 +100,173 @@ def bodies(count: int) -> list[bytes]:
 
 
 @pytest.fixture(autouse=True)
-def small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(producer_core, "SEND_BATCH_SIZE", PART)
+def small_batches(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(producer_core, "SEND_BATCH_SIZE", BATCH_SIZE)
 
 
 @pytest.fixture
 def connection(peer: Peer) -> Iterator[jmsclient.Connection]:
-    with jmsclient.connect(peer.url) as one:
-        yield one
+    with jmsclient.connect(peer.url) as connection:
+        yield connection
 
 
-def attached(connection: jmsclient.Connection) -> MessageProducer:
+def attached_producer(connection: jmsclient.Connection) -> MessageProducer:
     producer = connection.create_session().create_producer("q")
     producer.send(b"body-first")
     return producer
 
 
 def test_if_30_next_batch_is_sent_before_previous_is_confirmed(peer: Peer, connection: jmsclient.Connection) -> None:
-    deciding = Deciding(peer)
-    producer = attached(connection)
-    deciding.at_least = 10_000
-    sent = bodies(4 * PART)
-    running = Sending(producer, iter(sent))
-    wait_until(lambda: len(deciding.heard) == 1 + 2 * PART, message="the second part does not come before the first is confirmed")
+    confirmer = DelayedConfirmer(peer)
+    producer = attached_producer(connection)
+    confirmer.confirm_threshold = 10_000
+    sent = bodies(4 * BATCH_SIZE)
+    running = SendThread(producer, iter(sent))
+    wait_until(
+        lambda: len(confirmer.received) == 1 + 2 * BATCH_SIZE, message="the second part does not come before the first is confirmed"
+    )
     producer._core.session.transport_session.flush(None)
-    assert len(deciding.heard) == 1 + 2 * PART, "two parts at most, whatever the iterable has"
+    assert len(confirmer.received) == 1 + 2 * BATCH_SIZE, "two parts at most, whatever the iterable has"
     assert running.is_alive(), "it waits for all confirmations"
-    deciding.on_outcome(peer.last)
-    assert running.over().error is None
-    assert deciding.heard[1:] == sent
-    numbers = [int(one.rpartition("-")[2]) for one in running.ids]
+    confirmer.confirm_all(peer.last)
+    assert running.wait().error is None
+    assert confirmer.received[1:] == sent
+    numbers = [int(message_id.rpartition("-")[2]) for message_id in running.ids]
     assert numbers == list(range(numbers[0], numbers[0] + len(sent)))
 
 
 def test_pipelined_bytes_are_bounded(peer: Peer, connection: jmsclient.Connection, monkeypatch: pytest.MonkeyPatch) -> None:
     """If two batches exceed the byte limit, they are sent one after the other."""
-    monkeypatch.setattr(sending, "MAX_PIPELINED_BYTES", PART * 12)
-    deciding = Deciding(peer)
-    producer = attached(connection)
-    deciding.at_least = PART
-    assert len(producer.send_many(bodies(4 * PART))) == 4 * PART
-    assert deciding.most == PART
+    monkeypatch.setattr(sending, "MAX_PIPELINED_BYTES", BATCH_SIZE * 12)
+    confirmer = DelayedConfirmer(peer)
+    producer = attached_producer(connection)
+    confirmer.confirm_threshold = BATCH_SIZE
+    assert len(producer.send_many(bodies(4 * BATCH_SIZE))) == 4 * BATCH_SIZE
+    assert confirmer.max_pending == BATCH_SIZE
 
 
-@pytest.mark.parametrize("refused", [10, PART + 24, 3 * PART + 5], ids=["first part", "second part", "last part"])
+@pytest.mark.parametrize("refused", [10, BATCH_SIZE + 24, 3 * BATCH_SIZE + 5], ids=["first part", "second part", "last part"])
 def test_if_30_send_error_reports_outcome_of_each_pipelined_message(
     peer: Peer, connection: jmsclient.Connection, refused: int
 ) -> None:
-    sent = bodies(4 * PART)
-    deciding = Deciding(peer, rejects=[sent[refused]])
-    producer = attached(connection)
-    error = Sending(producer, sent).over().error
+    sent = bodies(4 * BATCH_SIZE)
+    confirmer = DelayedConfirmer(peer, rejects=[sent[refused]])
+    producer = attached_producer(connection)
+    error = SendThread(producer, sent).wait().error
     assert isinstance(error, SendError)
-    first = refused // PART * PART  # the start of the failed batch
+    first = refused // BATCH_SIZE * BATCH_SIZE  # the start of the failed batch
     names = [*error.confirmed, *error.in_doubt, *error.unsent]
-    start = min(int(one.rpartition("-")[2]) for one in names)
-    known = {one: sent[first + int(one.rpartition("-")[2]) - start] for one in names}
-    assert len(known) == len(names) == min(2 * PART, len(sent) - first), "the part that failed, and the one behind it"
+    start = min(int(message_id.rpartition("-")[2]) for message_id in names)
+    known = {message_id: sent[first + int(message_id.rpartition("-")[2]) - start] for message_id in names}
+    assert len(known) == len(names) == min(2 * BATCH_SIZE, len(sent) - first), "the part that failed, and the one behind it"
     assert sorted(map(sent.index, known.values())) == list(range(first, first + len(names)))
-    assert [known[one] for one in error.confirmed] == deciding.accepted[1 + first :]
+    assert [known[message_id] for message_id in error.confirmed] == confirmer.accepted[1 + first :]
     assert error.in_doubt == ()
-    assert sent[refused] in {known[one] for one in error.unsent}
+    assert sent[refused] in {known[message_id] for message_id in error.unsent}
     producer._core.session.transport_session.flush(None)
-    assert len(deciding.heard) == 1 + first + len(error.confirmed) + 1, "what is unsent is never sent later"
+    assert len(confirmer.received) == 1 + first + len(error.confirmed) + 1, "what is unsent is never sent later"
     producer.send(b"body-after")
 
 
 def test_unconfirmed_batches_are_in_doubt_after_connection_loss(peer: Peer, connection: jmsclient.Connection) -> None:
-    deciding = Deciding(peer)
-    producer = attached(connection)
-    deciding.at_least = 10_000
-    running = Sending(producer, bodies(4 * PART))
-    wait_until(lambda: len(deciding.heard) == 1 + 2 * PART, message="two parts do not come")
+    confirmer = DelayedConfirmer(peer)
+    producer = attached_producer(connection)
+    confirmer.confirm_threshold = 10_000
+    running = SendThread(producer, bodies(4 * BATCH_SIZE))
+    wait_until(lambda: len(confirmer.received) == 1 + 2 * BATCH_SIZE, message="two parts do not come")
     peer.last.socket.shutdown(2)
-    error = running.over().error
+    error = running.wait().error
     assert isinstance(error, SendError)
-    assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (0, 2 * PART, 0)
+    assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (0, 2 * BATCH_SIZE, 0)
 
 
 def test_unwritten_batches_are_sent_in_order_after_reconnect(peer: Peer, connection: jmsclient.Connection) -> None:
-    deciding = Deciding(peer)
+    confirmer = DelayedConfirmer(peer)
     peer.credit = 1
-    producer = attached(connection)
-    sent = bodies(4 * PART)
-    asked = threading.Event()
+    producer = attached_producer(connection)
+    sent = bodies(4 * BATCH_SIZE)
+    second_batch_requested = threading.Event()
 
-    def some() -> Iterator[bytes]:
-        yield from sent[: 2 * PART - 1]
-        asked.set()  # the first batch has started, and the second is about to start
-        yield from sent[2 * PART - 1 :]
+    def generate() -> Iterator[bytes]:
+        yield from sent[: 2 * BATCH_SIZE - 1]
+        second_batch_requested.set()  # the first batch has started, and the second is about to start
+        yield from sent[2 * BATCH_SIZE - 1 :]
 
-    running = Sending(producer, some())
-    assert asked.wait(TIMEOUT)
+    running = SendThread(producer, generate())
+    assert second_batch_requested.wait(TIMEOUT)
     peer.credit = 1500
     peer.last.socket.shutdown(2)
-    assert running.over().error is None
-    assert deciding.heard[1:] == sent
+    assert running.wait().error is None
+    assert confirmer.received[1:] == sent
     assert len(running.ids) == len(set(running.ids)) == len(sent)
 
 
 def test_messages_after_in_doubt_batch_are_not_sent_after_reconnect(peer: Peer, connection: jmsclient.Connection) -> None:
-    deciding = Deciding(peer)
+    confirmer = DelayedConfirmer(peer)
     peer.credit = 1 + 40
-    producer = attached(connection)
-    deciding.at_least = 10_000
-    running = Sending(producer, bodies(4 * PART))
-    wait_until(lambda: len(deciding.heard) == 1 + 40, message="what there is credit for does not come")
+    producer = attached_producer(connection)
+    confirmer.confirm_threshold = 10_000
+    running = SendThread(producer, bodies(4 * BATCH_SIZE))
+    wait_until(lambda: len(confirmer.received) == 1 + 40, message="what there is credit for does not come")
     peer.last.socket.shutdown(2)
-    error = running.over().error
+    error = running.wait().error
     assert isinstance(error, SendError)
     assert (len(error.confirmed), len(error.in_doubt)) == (0, 40)
-    assert len(error.unsent) in (PART - 40, 2 * PART - 40), "as far as it had begun"
-    deciding.forget()
+    assert len(error.unsent) in (BATCH_SIZE - 40, 2 * BATCH_SIZE - 40), "as far as it had begun"
+    confirmer.forget()
     producer.send(b"body-after")
-    assert deciding.heard[41:] == [b"body-after"]
+    assert confirmer.received[41:] == [b"body-after"]
 
 
 def test_credit_timeout_also_cancels_next_batch(peer: Peer, connection: jmsclient.Connection) -> None:
-    deciding = Deciding(peer)
-    peer.credit = 1 + PART + 24
-    producer = attached(connection)
+    confirmer = DelayedConfirmer(peer)
+    peer.credit = 1 + BATCH_SIZE + 24
+    producer = attached_producer(connection)
     producer.send_timeout = 1.0
-    error = Sending(producer, bodies(4 * PART)).over().error
+    error = SendThread(producer, bodies(4 * BATCH_SIZE)).wait().error
     assert isinstance(error, SendError)
-    assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (24, 0, 2 * PART - 24)
+    assert (len(error.confirmed), len(error.in_doubt), len(error.unsent)) == (24, 0, 2 * BATCH_SIZE - 24)
     (link,) = peer.last.links.values()
-    link.sent = len(deciding.heard)
+    link.sent = len(confirmer.received)
     grant(peer.last, link, 1000)
     producer._core.session.transport_session.flush(None)
-    assert len(deciding.heard) == 1 + PART + 24, "what timed out is never sent later"
+    assert len(confirmer.received) == 1 + BATCH_SIZE + 24, "what timed out is never sent later"
 
 
 def test_confirm_timeout_starts_when_batch_is_awaited(peer: Peer, connect: Callable[..., Client]) -> None:
     """Each batch gets the full timeout, as if the batches were sent one after the other."""
-    deciding = Deciding(peer)
+    confirmer = DelayedConfirmer(peer)
     clock = ManualClock()
     client = connect(f"{peer.url}?idle_timeout=0", clock=clock)
     sender = client.session.open_sender(QUEUE, None)
-    deciding.at_least = 10_000
+    confirmer.confirm_threshold = 10_000
     begun = sender.begin([PlainContent(kind=MessageKind.BYTES, body=b"body-1", message_id="ID:1")])
-    wait_until(lambda: deciding.heard == [b"body-1"], message="it does not come")
+    wait_until(lambda: confirmer.received == [b"body-1"], message="it does not come")
     clock.advance(100.0)
-    running = threading.Thread(target=lambda: found.extend(begun.finish(room_deadline=None, confirm_timeout=10.0)), daemon=True)
-    found: list[Receipt] = []
+    running = threading.Thread(target=lambda: receipts.extend(begun.finish(room_deadline=None, confirm_timeout=10.0)), daemon=True)
+    receipts: list[Receipt] = []
     running.start()
     running.join(0.2)
     assert running.is_alive(), "it was written long ago, and waited for since now only"
-    deciding.on_outcome(peer.last)
+    confirmer.confirm_all(peer.last)
     running.join(TIMEOUT)
-    assert [one.message_id for one in found] == ["ID:1"]
+    assert [receipt.message_id for receipt in receipts] == ["ID:1"]
 
 
 def test_send_many_awaits_confirmations_when_iterable_raises(peer: Peer, connection: jmsclient.Connection) -> None:
-    def some() -> Iterator[bytes]:
-        yield from bodies(2 * PART + 8)
+    def generate() -> Iterator[bytes]:
+        yield from bodies(2 * BATCH_SIZE + 8)
         raise LookupError("there are no more")
 
-    deciding = Deciding(peer)
-    producer = attached(connection)
-    deciding.at_least = 10_000
-    running = Sending(producer, some())
-    wait_until(lambda: len(deciding.heard) == 1 + 2 * PART, message="two parts do not come")
+    confirmer = DelayedConfirmer(peer)
+    producer = attached_producer(connection)
+    confirmer.confirm_threshold = 10_000
+    running = SendThread(producer, generate())
+    wait_until(lambda: len(confirmer.received) == 1 + 2 * BATCH_SIZE, message="two parts do not come")
     assert running.is_alive(), "it waits for their confirmations"
-    deciding.on_outcome(peer.last)
-    assert isinstance(running.over().error, LookupError)
-    assert len(deciding.accepted) == 1 + 2 * PART
+    confirmer.confirm_all(peer.last)
+    assert isinstance(running.wait().error, LookupError)
+    assert len(confirmer.accepted) == 1 + 2 * BATCH_SIZE
 
 
 def test_transacted_sender_does_not_pipeline(peer: Peer, connection: jmsclient.Connection) -> None:

@@ -24,7 +24,7 @@ MESSAGE = b"\x00\x53\x77\xa1\x01x"
 # -- frames on the wire ------------------------------------------------------------------------------------------------
 
 RELEASED, MODIFIED = 0x26, 0x27
-SAID: list[tuple[str, int, list[Any]]] = [
+WIRE_STATES: list[tuple[str, int, list[Any]]] = [
     ("released", RELEASED, []),
     ("rejected", RELEASED, []),
     ("amqp:rejected:list", RELEASED, []),
@@ -34,17 +34,17 @@ SAID: list[tuple[str, int, list[Any]]] = [
 ]
 
 
-def given_back(peer: Peer) -> list[tuple[int, int, list[Any]]]:
+def settlements(peer: Peer) -> list[tuple[int, int, list[Any]]]:
     """Return the number, state code and state fields of each delivery that the client settled."""
     return [
         (number, int(frame[4].descriptor), list(frame[4].value or []))
-        for frame in peer.last.heard(DISPOSITION)
+        for frame in peer.last.frames_of(DISPOSITION)
         for number in range(frame[1], (frame[1] if frame[2] is None else frame[2]) + 1)
     ]
 
 
 @pytest.mark.parametrize("end", ["the consumer closes", "its session closes"])
-@pytest.mark.parametrize(("outcome", "state", "fields"), SAID)
+@pytest.mark.parametrize(("outcome", "state", "fields"), WIRE_STATES)
 def test_do_1_close_settles_delivered_messages_with_default_outcome(
     peer: Peer, connect: Connect, outcome: str, state: int, fields: list[Any], end: str
 ) -> None:
@@ -62,7 +62,7 @@ def test_do_1_close_settles_delivered_messages_with_default_outcome(
     receiver.settle([failed], RETRY)  # the listener raised, but at-most-once forbids a redelivery
     receiver.settle([unread], RELEASE)
     client.session.flush(client.deadline())
-    assert given_back(peer) == [(2, RELEASED, [])]
+    assert settlements(peer) == [(2, RELEASED, [])]
     if end == "the consumer closes":
         receiver.settle(sink.arrivals[3:], ACCEPT)  # read ahead
         receiver.close(client.deadline())
@@ -70,7 +70,7 @@ def test_do_1_close_settles_delivered_messages_with_default_outcome(
     else:
         client.session.close(client.deadline())
         expected = [(0, state, fields), (1, state, fields), (3, RELEASED, [])]
-    assert sorted(given_back(peer)[1:]) == expected
+    assert sorted(settlements(peer)[1:]) == expected
 
 
 @pytest.mark.parametrize(("outcome", "error"), [("received", InvalidFieldError), ("declared", NotImplementedOutcomeError)])
@@ -79,9 +79,9 @@ def test_do_1_invalid_default_outcome_closes_consumer(peer: Peer, connect: Conne
     receiver, sink = client.receive(pre_settled=True, default_outcome=outcome)
     receiver.request(5)
     receiver.request(5)
-    peer.last.wait_for(lambda: peer.last.heard(DETACH), "the link was not closed")
+    peer.last.wait_for(lambda: peer.last.frames_of(DETACH), "the link was not closed")
     receiver.close(client.deadline())
-    assert [type(one) for one in sink.closings] == [error]
+    assert [type(closing) for closing in sink.closings] == [error]
     assert sink.arrivals == []
 
 
@@ -103,9 +103,9 @@ def queue() -> str:
 
 
 def texts(consumer: Any, count: int) -> list[str | None]:
-    found = [consumer.receive(TIMEOUT) for _ in range(count)]
-    assert None not in found
-    return [message.text for message in found]
+    received = [consumer.receive(TIMEOUT) for _ in range(count)]
+    assert None not in received
+    return [message.text for message in received]
 
 
 @pytest.mark.real
@@ -131,19 +131,19 @@ def test_do_1_failing_listener_gets_each_message_once(connection: jmsclient.Conn
     session = connection.create_session()
     sent = [str(number) for number in range(10)]
     session.create_producer(queue).send_many(sent)
-    heard: list[str | None] = []
+    received: list[str | None] = []
     last = jmsclient.clock.SYSTEM_CLOCK.wakeup()
 
     def listen(message: Message) -> None:
-        heard.append(message.text)
-        if len(heard) == len(sent):
+        received.append(message.text)
+        if len(received) == len(sent):
             last.wake()
         raise ValueError("no")
 
     consumer = session.create_consumer(queue, at_most_once=True, default_outcome="released", listener=listen)
     assert last.wait(TIMEOUT)
     consumer.close()
-    assert heard == sent
+    assert received == sent
     assert sorted(texts(session.create_consumer(queue), 10), key=str) == sent
 
 

@@ -25,12 +25,12 @@ from tests.support.waiting import TIMEOUT, wait_until
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
 
-class Leaping(SystemClock):
+class JumpingClock(SystemClock):
     """A clock whose wall time jumps an hour ahead when `jump` is called."""
 
     ahead = 0.0
 
-    def leap(self) -> None:
+    def jump(self) -> None:
         self.ahead = 3600.0
 
     def wall(self) -> float:
@@ -38,8 +38,8 @@ class Leaping(SystemClock):
 
 
 @pytest.fixture
-def clock() -> Leaping:
-    return Leaping()
+def clock() -> JumpingClock:
+    return JumpingClock()
 
 
 @pytest.fixture
@@ -48,11 +48,11 @@ def queue() -> str:
 
 
 @pytest.fixture
-def leaping(url: str, clock: Leaping) -> Iterator[Connection]:
+def skewed_connection(url: str, clock: JumpingClock) -> Iterator[Connection]:
     """A connection that uses the `clock` fixture."""
-    places = parse_failover_urls(url, clock=clock)
-    with connect_to(places, start=True, request_timeout=TIMEOUT, options=ConnectionOptions()) as one:
-        yield one
+    endpoints = parse_failover_urls(url, clock=clock)
+    with connect_to(endpoints, start=True, request_timeout=TIMEOUT, options=ConnectionOptions()) as connection:
+        yield connection
 
 
 def send(url: str, queue: str) -> None:
@@ -63,29 +63,29 @@ def send(url: str, queue: str) -> None:
 
 
 def test_if_19_receive_drops_expired_messages_once_and_honors_timeout(
-    url: str, queue: str, leaping: Connection, clock: Leaping
+    url: str, queue: str, skewed_connection: Connection, clock: JumpingClock
 ) -> None:
     """If the client released an expired message, the broker would redeliver it immediately, in an endless loop."""
     with jmsclient.connect(url) as connection:
         connection.create_session().create_producer(queue).send("first")
-    consumer = leaping.create_session().create_consumer(queue)
+    consumer = skewed_connection.create_session().create_consumer(queue)
     first = consumer.receive(TIMEOUT)
     assert first is not None
     assert first.text == "first"
     send(url, queue)
     wait_until(lambda: consumer.read_ahead.buffered_messages == 11)
-    clock.leap()
+    clock.jump()
     message = consumer.receive(TIMEOUT)
     assert message is not None
     assert message.text == "lasts"
     began = time.monotonic()
     assert consumer.receive(0.5) is None
     assert time.monotonic() - began < 5.0
-    figures = consumer.read_ahead
-    assert (figures.fetched, figures.expired, figures.released, figures.delivered) == (12, 10, 0, 2)
+    counters = consumer.read_ahead
+    assert (counters.fetched, counters.expired, counters.released, counters.delivered) == (12, 10, 0, 2)
 
 
-def test_if_19_trigger_drops_expired_messages_once(url: str, queue: str, clock: Leaping) -> None:
+def test_if_19_trigger_drops_expired_messages_once(url: str, queue: str, clock: JumpingClock) -> None:
     worker = Worker(url)
     config_of(worker).clock = clock
     seen: list[str] = []
@@ -98,7 +98,7 @@ def test_if_19_trigger_drops_expired_messages_once(url: str, queue: str, clock: 
     def handle(body: str) -> None:
         if not seen:
             wait_until(lambda: counters().fetched == 12)
-            clock.leap()
+            clock.jump()
         seen.append(body)
         if body == "lasts":
             ran.set()
@@ -111,10 +111,10 @@ def test_if_19_trigger_drops_expired_messages_once(url: str, queue: str, clock: 
         assert (seen, counters().fetched, counters().expired) == (["first", "lasts"], 12, 10)
 
 
-def test_if_19_browser_skips_expired_messages(url: str, queue: str, leaping: Connection, clock: Leaping) -> None:
-    if leaping.capabilities.browse:
+def test_if_19_browser_skips_expired_messages(url: str, queue: str, skewed_connection: Connection, clock: JumpingClock) -> None:
+    if skewed_connection.capabilities.browse:
         send(url, queue)
-        browser = iter(leaping.create_session().create_browser(queue))
+        browser = iter(skewed_connection.create_session().create_browser(queue))
         assert next(browser).text == "0"
-        clock.leap()
+        clock.jump()
         assert [message.text for message in browser] == ["lasts"]

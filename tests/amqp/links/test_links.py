@@ -57,19 +57,23 @@ from tests.support.amqp.peer import (
     grant,
 )
 from tests.support.amqp.transport import QUEUE, Client, wait_for
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 Connect = Callable[..., Client]
 MESSAGE = described(0x77, text("hello"))
 
 
-def error(name: str, said: str = "because") -> bytes:
-    return described(0x1D, encode_list([symbol(name), text(said)]))
+def error(name: str, description: str = "because") -> bytes:
+    return described(0x1D, encode_list([symbol(name), text(description)]))
 
 
 def dispositions(conversation: Conversation) -> list[tuple[int, int, bool, Any]]:
     """Return first, last, settled and state of each disposition that the client's receivers sent."""
-    return [(one[1], one[2] if one[2] is not None else one[1], one[3], one[4]) for one in conversation.heard(DISPOSITION) if one[0]]
+    return [
+        (frame[1], frame[2] if frame[2] is not None else frame[1], frame[3], frame[4])
+        for frame in conversation.frames_of(DISPOSITION)
+        if frame[0]
+    ]
 
 
 def deliver(client: Client, peer: Peer, *messages: bytes, **spec: Any) -> tuple[Any, Any, Link]:
@@ -90,7 +94,7 @@ def test_if_26_attach_declares_settle_modes_outcomes_and_capabilities(peer: Peer
     client = connect(peer.url)
     client.receive()
     client.session.open_sender(Topic("t"), client.deadline())
-    receiving, sending = peer.last.heard(ATTACH)
+    receiving, sending = peer.last.frames_of(ATTACH)
     source, target = receiving[5].value, sending[6].value
     assert (receiving[3], receiving[4] or 0) == (0, 0)  # unsettled, receiver settles first
     assert source[0] == "q"
@@ -103,14 +107,14 @@ def test_if_26_attach_declares_settle_modes_outcomes_and_capabilities(peer: Peer
 def test_if_26_selector_not_echoed_by_broker_is_refused(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     client.receive(selector="a = 1")
-    filters = peer.last.heard(ATTACH)[0][5].value[7]
+    filters = peer.last.frames_of(ATTACH)[0][5].value[7]
     assert filters == {"jms-selector": Described("apache.org:selector-filter:string", "a = 1")}
     peer.on[ATTACH] = lambda conversation, frame: (
         attach(conversation, frame, source=described(0x28, encode_list([text("q")]))) and None
     )
     with pytest.raises(InvalidSelectorError, match="did not confirm"):
         client.receive(selector="a = 1")
-    peer.last.wait_for(lambda: peer.last.heard(DETACH), "no detach")
+    peer.last.wait_for(lambda: peer.last.frames_of(DETACH), "no detach")
     with pytest.raises(UnsupportedFeatureError, match="no-local"):
         client.receive(destination=Topic("t"), kind="topic", no_local=True)
 
@@ -185,9 +189,9 @@ def test_if_23_outcome_maps_to_amqp_delivery_state(peer: Peer, connect: Connect,
     conversation = peer.last
     conversation.wait_for(lambda: dispositions(conversation), "no disposition")
     client.session.flush(client.deadline())
-    found = dispositions(conversation)
-    assert [(settled, said) for _, _, settled, said in found] == [(True, state)] * len(found)
-    assert sorted(number for first, last, _, _ in found for number in range(first, last + 1)) == [0, 1]
+    sent = dispositions(conversation)
+    assert [(settled, sent_state) for _, _, settled, sent_state in sent] == [(True, state)] * len(sent)
+    assert sorted(number for first, last, _, _ in sent for number in range(first, last + 1)) == [0, 1]
 
 
 def test_consecutive_deliveries_are_settled_in_one_frame(peer: Peer, connect: Connect) -> None:
@@ -201,21 +205,21 @@ def test_consecutive_deliveries_are_settled_in_one_frame(peer: Peer, connect: Co
 def test_presettled_deliveries_get_no_disposition(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, *[MESSAGE] * 5, pre_settled=True)
-    assert peer.last.heard(ATTACH)[0][3] == 1
+    assert peer.last.frames_of(ATTACH)[0][3] == 1
     assert all(arrival.settled for arrival in sink.arrivals)
     receiver.settle(sink.arrivals, RELEASE)
     receiver.close(client.deadline())
     client.session.close(client.deadline())
-    assert peer.last.heard(DISPOSITION) == []
+    assert peer.last.frames_of(DISPOSITION) == []
 
 
 def test_if_25_taking_consumer_requests_presettled_transfers(peer: Peer, connect: Connect) -> None:
     """Read ahead from a destination that is declared non-persistent needs no dispositions."""
     client = connect(peer.url)
-    told: list[str] = []
-    unsubscribe = subscribe(lambda event: told.append(event.name))
+    event_names: list[str] = []
+    unsubscribe = subscribe(lambda event: event_names.append(event.name))
     receiver, sink, link = deliver(client, peer, *[MESSAGE] * 5, takes_all=True)
-    assert peer.last.heard(ATTACH)[-1][3] == 1, "the attach asks for settled transfers"
+    assert peer.last.frames_of(ATTACH)[-1][3] == 1, "the attach asks for settled transfers"
     assert all(arrival.settled for arrival in sink.arrivals)
     receiver.settle(sink.arrivals, ACCEPT)
     receiver.request(2)
@@ -227,7 +231,7 @@ def test_if_25_taking_consumer_requests_presettled_transfers(peer: Peer, connect
     receiver.close(client.deadline())
     unsubscribe()
     assert dispositions(peer.last) == []
-    assert told.count("persistent_taken") == 1, "the declaration is wrong, and that is told once"
+    assert event_names.count("persistent_taken") == 1, "the declaration is wrong, and that is told once"
 
 
 @pytest.mark.parametrize("provider", ["rabbitmq", "activemq", "generic"])
@@ -235,7 +239,7 @@ def test_if_25_presettling_is_not_requested_if_close_would_lose_messages(peer: P
     """Some brokers cannot drain, and others settle messages before sending them. A clean close would lose those messages."""
     client = connect(f"{peer.url}?provider={provider}")
     client.receive(takes_all=True)
-    assert not peer.last.heard(ATTACH)[-1][3]
+    assert not peer.last.frames_of(ATTACH)[-1][3]
 
 
 def test_if_22_every_settlement_has_an_outcome() -> None:
@@ -254,19 +258,16 @@ def test_if_22_every_settlement_has_an_outcome() -> None:
 def test_stale_settlement_emits_one_event(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, MESSAGE, MESSAGE)
-    heard: list[str] = []
-    stop = subscribe(lambda event: heard.append(event.name))
+    emitted: list[str] = []
+    stop = subscribe(lambda event: emitted.append(event.name))
     try:
         cut(client.transport)
-        end = time.monotonic() + TIMEOUT
-        while not client.listener.losses:
-            assert time.monotonic() < end
-            time.sleep(0.002)
+        wait_until(lambda: client.listener.losses)
         receiver.settle(sink.arrivals[:1], ACCEPT)
         receiver.accept(sink.arrivals[1])
     finally:
         stop()
-    assert heard.count("stale_settlement") == 1
+    assert emitted.count("stale_settlement") == 1
     assert all(arrival.settled for arrival in sink.arrivals)
 
 
@@ -326,9 +327,9 @@ def test_if_19_undecodable_messages_do_not_stall_consumer(peer: Peer, connect: C
     assert not dispositions(peer.last)
     receiver.accept(sink.arrivals[0])
     receiver.close(client.deadline())
-    said = dispositions(peer.last)[1:]
-    assert all(state == Described(0x26, []) for _, _, _, state in said)
-    assert sum(last - first + 1 for first, last, _, _ in said) == 1000
+    released = dispositions(peer.last)[1:]
+    assert all(state == Described(0x26, []) for _, _, _, state in released)
+    assert sum(last - first + 1 for first, last, _, _ in released) == 1000
 
 
 # -- drain and close ----------------------------------------------------------------------------------------------------
@@ -338,13 +339,13 @@ def test_if_17_excess_transfers_do_not_reduce_later_credit(peer: Peer, connect: 
     """Otherwise the credit counts of the two sides would drift apart until no message arrives."""
     client = connect(peer.url)
     receiver, sink, link = deliver(client, peer, *[MESSAGE] * 2)
-    for asked in (1, 3):
+    for requested in (1, 3):
         for _ in range(3):  # these transfers exceed the credit
             peer.last.transfer(link, MESSAGE)
         wait_for(sink, link.sent)
-        receiver.request(asked)
-        peer.last.wait_for(lambda asked=asked: link.credit == asked, f"{asked} asked for, not so on the wire")  # type: ignore[misc]
-        for _ in range(asked):
+        receiver.request(requested)
+        peer.last.wait_for(lambda requested=requested: link.credit == requested, f"{requested} asked for, not so on the wire")  # type: ignore[misc]
+        for _ in range(requested):
             peer.last.transfer(link, MESSAGE)
         wait_for(sink, link.sent)
     receiver.settle(sink.arrivals, ACCEPT)
@@ -358,18 +359,18 @@ def test_if_18_drain_adds_no_credit_and_respects_deadline(peer: Peer, connect: C
     peer.on[FLOW] = lambda conversation, frame: None
     with pytest.raises(RequestTimeoutError, match="drain"):
         receiver.drain(client.deadline(0.1))
-    asked = peer.last.heard(FLOW)[-1]
-    assert (asked[6], asked[8]) == (5, True)
+    drain_flow = peer.last.frames_of(FLOW)[-1]
+    assert (drain_flow[6], drain_flow[8]) == (5, True)
     peer.on.clear()
     peer.last.transfer(link, MESSAGE)
     receiver.drain(client.deadline())
     assert sink.bodies == ["hello"]
-    before = len(peer.last.heard(FLOW))
+    before = len(peer.last.frames_of(FLOW))
     receiver.drain(client.deadline())
-    assert len(peer.last.heard(FLOW)) == before, "without demand there is nothing to drain"
+    assert len(peer.last.frames_of(FLOW)) == before, "without demand there is nothing to drain"
     receiver.request(2)
     peer.last.wait_for(lambda: link.credit == 2, "no credit after a drain")
-    assert not peer.last.heard(FLOW)[-1][8]
+    assert not peer.last.frames_of(FLOW)[-1][8]
 
 
 @pytest.mark.parametrize("how", ["drain", "close"])
@@ -400,13 +401,13 @@ def test_if_27_close_drains_settles_detaches_and_ends_in_order(peer: Peer, conne
     sink.arrivals[0].handed_over = True
     receiver.settle(sink.arrivals[1:], RELEASE)
     receiver.close(client.deadline())
-    assert peer.last.heard(DETACH) == [], "the link stays for what its session has to settle"
+    assert peer.last.frames_of(DETACH) == [], "the link stays for what its session has to settle"
     receiver.request(1)
     client.session.close(client.deadline())
     codes = [frame.code for frame in peer.last.frames if frame.code in (FLOW, DISPOSITION, DETACH, END)]
     assert codes[-3:] == [DISPOSITION, DETACH, END]
     assert sorted(codes[-5:-3]) == [FLOW, DISPOSITION], "the session's own settlement comes after the drain"
-    assert any(frame[8] for frame in peer.last.heard(FLOW)), "what is out is drained"
+    assert any(frame[8] for frame in peer.last.frames_of(FLOW)), "what is out is drained"
     assert dispositions(peer.last) == [(1, 1, True, Described(0x26, [])), (0, 0, True, FAILED)]
 
 
@@ -414,9 +415,9 @@ def test_if_27_closed_receiver_detaches_after_last_settlement(peer: Peer, connec
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, MESSAGE)
     receiver.close(client.deadline())
-    assert peer.last.heard(DETACH) == []
+    assert peer.last.frames_of(DETACH) == []
     receiver.settle(sink.arrivals, ACCEPT)
-    closed = peer.last.wait_for(lambda: peer.last.heard(DETACH), "the last settlement closes it")
+    closed = peer.last.wait_for(lambda: peer.last.frames_of(DETACH), "the last settlement closes it")
     assert closed[0][1] is True
 
 
@@ -428,7 +429,7 @@ def test_close_detaches_when_drain_times_out(peer: Peer, connect: Connect) -> No
     peer.on[FLOW] = lambda conversation, frame: None
     with pytest.raises(RequestTimeoutError, match="close"):
         receiver.close(client.deadline(0.1))
-    peer.last.wait_for(lambda: peer.last.heard(DETACH), "no detach")
+    peer.last.wait_for(lambda: peer.last.frames_of(DETACH), "no detach")
 
 
 def test_unread_messages_are_returned_by_detach_if_release_is_counted(peer: Peer, connect: Connect) -> None:
@@ -440,17 +441,17 @@ def test_unread_messages_are_returned_by_detach_if_release_is_counted(peer: Peer
     receiver.settle(sink.arrivals[2:], RELEASE)
     receiver.close(client.deadline())
     client.session.flush(client.deadline())
-    assert [(one[0], one[1]) for one in dispositions(peer.last)] == [(0, 0), (1, 1)]
-    peer.last.wait_for(lambda: peer.last.heard(DETACH), "the link was not closed")
+    assert [(disposition[0], disposition[1]) for disposition in dispositions(peer.last)] == [(0, 0), (1, 1)]
+    peer.last.wait_for(lambda: peer.last.frames_of(DETACH), "the link was not closed")
 
 
 def test_durable_subscription_is_detached_without_closing(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, client_id="me")
     receiver, _ = client.receive(destination=Topic("t"), kind="durable", name="sub")
     receiver.close(client.deadline())
-    asked = peer.last.heard(ATTACH)[0]
-    assert (asked[0], asked[5].value[1], asked[5].value[2]) == ("sub", 2, "never")
-    assert not peer.last.heard(DETACH)[0][1]
+    attach_frame = peer.last.frames_of(ATTACH)[0]
+    assert (attach_frame[0], attach_frame[5].value[1], attach_frame[5].value[2]) == ("sub", 2, "never")
+    assert not peer.last.frames_of(DETACH)[0][1]
     client.receive(destination=Topic("t"), kind="durable", name="sub")
 
 
@@ -464,22 +465,22 @@ def look_up(conversation: Conversation, frame: Frame, source: bytes) -> None:
 def test_unsubscribe_without_client_id_looks_up_global_shared_subscription(peer: Peer, connect: Connect) -> None:
     """Only the lookup link has the desired capabilities `shared` and `global`."""
     client = connect(peer.url)
-    there = [described(0x28, encode_list([text("t")])), NULL]
-    peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, there.pop(0))
+    sources = [described(0x28, encode_list([text("t")])), NULL]
+    peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, sources.pop(0))
     client.session.unsubscribe("s", client.deadline())
     del peer.on[ATTACH]
-    first, second = peer.last.heard(ATTACH)
-    for found in (first, second):  # a second lookup detects a broker that silently keeps the subscription
-        assert (found[0], found[2], found[5]) == ("s|global", True, None)
-        assert found[12] == ["shared", "global"]
-    assert peer.last.heard(DETACH)[0][1], "closed, not only detached"
-    there = [described(0x28, encode_list([text("t")]))] * 2
-    peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, there.pop(0))
+    first, second = peer.last.frames_of(ATTACH)
+    for lookup in (first, second):  # a second lookup detects a broker that silently keeps the subscription
+        assert (lookup[0], lookup[2], lookup[5]) == ("s|global", True, None)
+        assert lookup[12] == ["shared", "global"]
+    assert peer.last.frames_of(DETACH)[0][1], "closed, not only detached"
+    sources = [described(0x28, encode_list([text("t")]))] * 2
+    peer.on[ATTACH] = lambda conversation, frame: look_up(conversation, frame, sources.pop(0))
     with pytest.raises(IllegalStateError, match="a consumer is open"):
         client.session.unsubscribe("s", client.deadline())
     del peer.on[ATTACH]
     receiver, sink, _ = deliver(client, peer, MESSAGE)
-    assert len(peer.last.heard(ATTACH)[-1].fields) <= 12 or peer.last.heard(ATTACH)[-1][12] is None
+    assert len(peer.last.frames_of(ATTACH)[-1].fields) <= 12 or peer.last.frames_of(ATTACH)[-1][12] is None
     receiver.settle(sink.arrivals, ACCEPT)
 
 
@@ -570,8 +571,8 @@ NOT_ACCEPTED = {
 }
 
 
-@pytest.mark.parametrize(("state", "says"), NOT_ACCEPTED.values(), ids=NOT_ACCEPTED.keys())
-def test_if_30_outcome_other_than_accepted_raises_send_error(peer: Peer, connect: Connect, state: bytes, says: str) -> None:
+@pytest.mark.parametrize(("state", "reason"), NOT_ACCEPTED.values(), ids=NOT_ACCEPTED.keys())
+def test_if_30_outcome_other_than_accepted_raises_send_error(peer: Peer, connect: Connect, state: bytes, reason: str) -> None:
     client = connect(peer.url)
 
     def decide(conversation: Conversation, frame: Frame) -> None:
@@ -579,7 +580,7 @@ def test_if_30_outcome_other_than_accepted_raises_send_error(peer: Peer, connect
         conversation.send(frame.channel, DISPOSITION, TRUE, uint(frame[1]), uint(frame[1]), TRUE, outcome)
 
     peer.on[TRANSFER] = decide
-    with pytest.raises(SendError, match=says) as caught:
+    with pytest.raises(SendError, match=reason) as caught:
         client.send("a", "b", "c")
     assert (caught.value.confirmed, caught.value.in_doubt, caught.value.unsent) == (("ID:a", "ID:c"), (), ("ID:b",))
 
@@ -616,7 +617,7 @@ def test_credit_timeout_sends_nothing(peer: Peer, connect: Connect) -> None:
     (link,) = peer.last.links.values()
     grant(peer.last, link, 5)
     client.session.flush(client.deadline())
-    assert peer.last.heard(TRANSFER) == [], "what timed out is never sent later"
+    assert peer.last.frames_of(TRANSFER) == [], "what timed out is never sent later"
 
 
 def test_partial_credit_reports_confirmed_and_unsent_messages(peer: Peer, connect: Connect) -> None:
@@ -649,7 +650,7 @@ def test_close_from_another_thread_interrupts_waiting_send(peer: Peer, connect: 
 
     thread = threading.Thread(target=send)
     thread.start()
-    peer.last.wait_for(lambda: peer.last.heard(ATTACH), "no sender")
+    peer.last.wait_for(lambda: peer.last.frames_of(ATTACH), "no sender")
     client.transport.close(client.deadline(2.0))
     thread.join(TIMEOUT)
     assert len(caught) == 1
@@ -682,9 +683,9 @@ def test_sender_reattaches_after_peer_detach(peer: Peer, connect: Connect) -> No
     sender.send([content], room_deadline=client.deadline(), confirm_timeout=TIMEOUT)
     (link,) = peer.last.links.values()
     peer.last.detach(link, error("amqp:resource-deleted"))
-    peer.last.wait_for(lambda: peer.last.heard(DETACH), "no answer to the detach")
+    peer.last.wait_for(lambda: peer.last.frames_of(DETACH), "no answer to the detach")
     sender.send([content], room_deadline=client.deadline(), confirm_timeout=TIMEOUT)
-    assert len(peer.last.heard(ATTACH)) == 2
+    assert len(peer.last.frames_of(ATTACH)) == 2
 
 
 def test_delayed_delivery_requires_offered_capability(peer: Peer, connect: Connect) -> None:
@@ -708,17 +709,17 @@ def test_if_28_accepts_and_sends_carry_transaction_id(peer: Peer, connect: Conne
     client.send("a")
     client.session.commit(client.deadline())
     coordinator = next(
-        frame for frame in peer.last.heard(ATTACH) if isinstance(frame[6], Described) and frame[6].descriptor == 0x30
+        frame for frame in peer.last.frames_of(ATTACH) if isinstance(frame[6], Described) and frame[6].descriptor == 0x30
     )
     assert coordinator[6].value == [["amqp:local-transactions"]] or coordinator[6].value == ["amqp:local-transactions"]
     states = {first: state for first, _, _, state in dispositions(peer.last)}
     identity = states[0].value[0]
     assert states[0] == Described(0x34, [identity, Described(0x24, [])])
     assert states[1] == Described(0x26, [])
-    sent = [frame for frame in peer.last.heard(TRANSFER) if isinstance(frame[7], Described)]
+    sent = [frame for frame in peer.last.frames_of(TRANSFER) if isinstance(frame[7], Described)]
     assert [frame[7] for frame in sent] == [Described(0x34, [identity])]
     discharge = described(0x77, described(0x32, encode_list([binary(identity), b"\x42"])))
-    assert discharge in [frame.payload for frame in peer.last.heard(TRANSFER)]
+    assert discharge in [frame.payload for frame in peer.last.frames_of(TRANSFER)]
 
 
 def swallow_discharges(conversation: Conversation, frame: Frame) -> None:
@@ -737,7 +738,7 @@ def test_unanswered_commit_is_in_doubt(peer: Peer, connect: Connect) -> None:
     peer.on.clear()
     client.send("b")
     client.session.commit(client.deadline())
-    discharged = [frame.payload for frame in peer.last.heard(TRANSFER) if frame.payload.startswith(b"\x00\x53\x77\x00\x53\x32")]
+    discharged = [frame.payload for frame in peer.last.frames_of(TRANSFER) if frame.payload.startswith(b"\x00\x53\x77\x00\x53\x32")]
     assert len(discharged) == len(set(discharged)) == 2, "the commit in doubt is never sent again"
 
 
@@ -768,7 +769,7 @@ def test_if_28_coordinator_loss_before_commit_rolls_back(peer: Peer, connect: Co
     client.send("a")
     coordinator = next(link for link in peer.last.links.values() if "coordinator" in link.name)
     peer.last.detach(coordinator, error("amqp:transaction:rollback"))
-    peer.last.wait_for(lambda: peer.last.heard(DETACH), "no answer to the detach")
+    peer.last.wait_for(lambda: peer.last.frames_of(DETACH), "no answer to the detach")
     with pytest.raises(TransactionRolledBackError, match="amqp:transaction:rollback"):
         client.session.commit(client.deadline())
     client.send("b")
@@ -800,7 +801,7 @@ def test_if_28_in_doubt_send_forces_rollback(peer: Peer, connect: Connect) -> No
     with pytest.raises(TransactionRolledBackError, match="not confirmed"):
         client.session.commit(client.deadline())
     peer.last.wait_for(
-        lambda: any(frame.payload.endswith(b"\x41") for frame in peer.last.heard(TRANSFER)), "it was not rolled back"
+        lambda: any(frame.payload.endswith(b"\x41") for frame in peer.last.frames_of(TRANSFER)), "it was not rolled back"
     )
 
 
@@ -808,7 +809,7 @@ def test_if_28_session_close_rolls_back_open_transaction(peer: Peer, connect: Co
     client = connect(peer.url, transacted=True)
     client.send("a")
     client.session.close(client.deadline())
-    discharged = [frame.payload for frame in peer.last.heard(TRANSFER) if frame.payload.startswith(b"\x00\x53\x77\x00\x53\x32")]
+    discharged = [frame.payload for frame in peer.last.frames_of(TRANSFER) if frame.payload.startswith(b"\x00\x53\x77\x00\x53\x32")]
     assert [payload[-1:] for payload in discharged] == [b"\x41"]
 
 
@@ -834,9 +835,9 @@ def test_heartbeats_are_sent_for_peer_idle_timeout(connect: Connect) -> None:
 
         def frame(connection: Any) -> Any:
             nonlocal heartbeats
-            found = original(connection)
-            heartbeats += found is None
-            return found
+            result = original(connection)
+            heartbeats += result is None
+            return result
 
         peer._frame = frame  # type: ignore[method-assign]
         conversation.wait_for(lambda: heartbeats >= 3, "no heartbeats")
@@ -854,21 +855,21 @@ def test_close_leaves_no_socket_or_thread(peer: Peer) -> None:
 def test_non_ascii_destination_name_is_sent_unchanged(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     client.session.open_sender(Queue("größe/ä b"), client.deadline())
-    assert peer.last.heard(ATTACH)[0][6].value[0] == "größe/ä b"
+    assert peer.last.frames_of(ATTACH)[0][6].value[0] == "größe/ä b"
 
 
 @pytest.mark.parametrize("seed", range(25))
 def test_garbage_after_handshake_ends_connection(peer: Peer, connect: Connect, seed: int) -> None:
     """After a frame with random bytes or a wrong size, the loss is reported once and no call blocks."""
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     client = connect(peer.url)
     _, sink = client.receive()
-    body = chance.randbytes(chance.randrange(1, 400))
-    size = chance.choice([len(body) + 8, len(body) + 8, 4, 0xFFFFFFFF, 70000])
-    header = struct.pack(">IBBH", size, chance.choice([2, 2, 2, 255]), 0, chance.choice([0, 0, 9]))
+    body = rng.randbytes(rng.randrange(1, 400))
+    size = rng.choice([len(body) + 8, len(body) + 8, 4, 0xFFFFFFFF, 70000])
+    header = struct.pack(">IBBH", size, rng.choice([2, 2, 2, 255]), 0, rng.choice([0, 0, 9]))
     with contextlib.suppress(OSError):  # the client may close the socket first
         peer.last.socket.sendall(header + body)
-        if chance.random() < 0.5:
+        if rng.random() < 0.5:
             peer.last.socket.sendall(described(TRANSFER, encode_list([uint(0), NULL])) + body)
         peer.last.socket.shutdown(socket.SHUT_WR)
     peer.last.wait_for(lambda: client.listener.losses, "nobody was told")
@@ -891,18 +892,20 @@ def test_disposition_is_sent_before_new_credit(peer: Peer, connect: Callable[...
     conversation.transfer(conversation.receiving_link(), described(0x77, text("a")))
     arrivals = wait_for(sink, 1)
 
-    def give_back_and_ask(answer: Any, _: Any) -> None:
+    def retry_and_request(future: Any, _: Any) -> None:
         receiver.settle(arrivals, RETRY)
         receiver.request(1)
-        answer.set_result(None)
+        future.set_result(None)
 
-    client.transport.context.loop.call(give_back_and_ask, None, "both in one turn")
+    client.transport.context.loop.call(retry_and_request, None, "both in one turn")
 
     def granted() -> list[Frame]:
-        return [frame for frame in conversation.heard(FLOW) if frame[5] == 1 and frame[6]]  # credit granted after the first message
+        return [
+            frame for frame in conversation.frames_of(FLOW) if frame[5] == 1 and frame[6]
+        ]  # credit granted after the first message
 
-    conversation.wait_for(lambda: granted() and conversation.heard(DISPOSITION), "no credit, or nothing was given back")
-    assert conversation.frames.index(conversation.heard(DISPOSITION)[0]) < conversation.frames.index(granted()[0])
+    conversation.wait_for(lambda: granted() and conversation.frames_of(DISPOSITION), "no credit, or nothing was given back")
+    assert conversation.frames.index(conversation.frames_of(DISPOSITION)[0]) < conversation.frames.index(granted()[0])
 
 
 @pytest.mark.rule("IF-9")
@@ -919,11 +922,11 @@ def test_non_durable_subscriber_redelivers_locally_without_detaching(peer: Peer,
     receiver.settle([b, c], RELEASE)
     receiver.settle([a], RETRY)
     receiver.request(2)
-    assert [one.content.body() for one in wait_for(sink, 5)[3:]] == ["a", "b"]
+    assert [arrival.content.body() for arrival in wait_for(sink, 5)[3:]] == ["a", "b"]
     receiver.request(1)
     receiver.settle(wait_for(sink, 6)[3:], ACCEPT)
     receiver.close(None)
-    assert [str(one.content.body()) for one in sink.arrivals] == list("abcabc")
-    settled = [frame[4].descriptor for frame in conversation.heard(DISPOSITION)]
+    assert [str(arrival.content.body()) for arrival in sink.arrivals] == list("abcabc")
+    settled = [frame[4].descriptor for frame in conversation.frames_of(DISPOSITION)]
     assert settled == [0x24]
-    assert len(conversation.heard(DETACH)) == 1
+    assert len(conversation.frames_of(DETACH)) == 1

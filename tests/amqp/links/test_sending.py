@@ -31,18 +31,18 @@ def send(client: Client, sender: Sender, *names: str, confirm: float = TIMEOUT) 
 
 
 def decide(peer: Peer, number: int, outcome: bytes) -> None:
-    channel = peer.last.heard(TRANSFER)[number].channel
+    channel = peer.last.frames_of(TRANSFER)[number].channel
     peer.last.send(channel, DISPOSITION, TRUE, uint(number), uint(number), TRUE, outcome)
 
 
-def silent(conversation: Conversation, frame: Frame) -> None:
+def ignore_transfer(conversation: Conversation, frame: Frame) -> None:
     """Ignore a transfer, so that it is never confirmed."""
 
 
 def test_if_30_outcomes_match_messages_after_timed_out_send(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
-    peer.on[TRANSFER] = silent
+    peer.on[TRANSFER] = ignore_transfer
     first = sender.begin(contents("a", "b"))
     with pytest.raises(SendError, match="no confirmation") as caught:
         send(client, sender, "c", "d", confirm=0.1)
@@ -51,7 +51,7 @@ def test_if_30_outcomes_match_messages_after_timed_out_send(peer: Peer, connect:
     client.session.flush(client.deadline())
     for number, outcome in enumerate((ACCEPTED, ACCEPTED, REJECTED, ACCEPTED, REJECTED, ACCEPTED)):
         decide(peer, number, outcome)
-    assert [one.message_id for one in first.finish(room_deadline=None, confirm_timeout=TIMEOUT)] == ["ID:a", "ID:b"]
+    assert [receipt.message_id for receipt in first.finish(room_deadline=None, confirm_timeout=TIMEOUT)] == ["ID:a", "ID:b"]
     with pytest.raises(SendError) as caught:
         last.finish(room_deadline=None, confirm_timeout=TIMEOUT)
     assert (caught.value.confirmed, caught.value.in_doubt, caught.value.unsent) == (("ID:f",), (), ("ID:e",))
@@ -62,7 +62,7 @@ def test_if_30_outcomes_match_messages_after_timed_out_send(peer: Peer, connect:
 def test_if_30_late_outcome_does_not_affect_next_send(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
-    peer.on[TRANSFER] = silent
+    peer.on[TRANSFER] = ignore_transfer
     with pytest.raises(SendError, match="no confirmation"):
         send(client, sender, "a", "b", confirm=0.1)
     decide(peer, 0, ACCEPTED)
@@ -93,7 +93,7 @@ def test_incremental_credit_keeps_order_and_identifies_rejected_message(peer: Pe
     names = [f"ID:{name}" for name in "abcde"]
     assert caught.value.unsent == (names.pop(refused),)
     assert caught.value.confirmed == tuple(names)
-    bodies = [frame.payload[-1:] for frame in peer.last.heard(TRANSFER)]
+    bodies = [frame.payload[-1:] for frame in peer.last.frames_of(TRANSFER)]
     assert bodies == [b"a", b"b", b"c", b"d", b"e"]
 
 
@@ -101,13 +101,13 @@ def test_incremental_credit_keeps_order_and_identifies_rejected_message(peer: Pe
 def test_large_messages_arrive_intact_and_in_order(peer: Peer, connect: Connect, size: int, count: int) -> None:
     """The messages exceed one socket write, and the largest also exceed one frame."""
     peer.credit = 1000
-    got: list[bytes] = []
+    received: list[bytes] = []
     parts: list[bytes] = []
 
     def take(conversation: Conversation, frame: Frame) -> None:
         parts.append(frame.payload)
         if not frame[5]:
-            got.append(b"".join(parts))
+            received.append(b"".join(parts))
             parts.clear()
             accept(conversation, frame)
 
@@ -115,13 +115,13 @@ def test_large_messages_arrive_intact_and_in_order(peer: Peer, connect: Connect,
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
     bodies = [bytes(range(number, number + 50)) * (size // 50) for number in range(count)]
-    made = [
+    messages = [
         PlainContent(kind=MessageKind.BYTES, body=body, message_id=f"ID:{number}", persistent=False)
         for number, body in enumerate(bodies)
     ]
-    sender.send(made, room_deadline=client.deadline(), confirm_timeout=TIMEOUT)
-    assert len(got) == count
-    for whole, body in zip(got, bodies, strict=True):
+    sender.send(messages, room_deadline=client.deadline(), confirm_timeout=TIMEOUT)
+    assert len(received) == count
+    for whole, body in zip(received, bodies, strict=True):
         assert whole.endswith(b"\x53\x75\xb0" + len(body).to_bytes(4, "big") + body)
 
 
@@ -138,11 +138,11 @@ def test_messages_reported_unsent_never_reach_stalled_peer(peer: Peer, connect: 
         assert reading.wait(TIMEOUT)
 
     peer.on[TRANSFER] = wait
-    made = [
+    messages = [
         PlainContent(kind=MessageKind.BYTES, body=b"%03d" % number + b"x" * 250_000, message_id=f"ID:{number}", persistent=False)
         for number in range(200)
     ]
-    begun = sender.begin(made)
+    begun = sender.begin(messages)
     with pytest.raises(ResourceAllocationError, match="did not read enough data"):
         sender.send(contents("behind"), room_deadline=client.deadline(0.5), confirm_timeout=0.5)
     with pytest.raises(SendError, match="no confirmation") as caught:
@@ -154,10 +154,10 @@ def test_messages_reported_unsent_never_reach_stalled_peer(peer: Peer, connect: 
     assert error.unsent == tuple(f"ID:{number}" for number in range(len(error.in_doubt), 200))
     assert error.in_doubt
     assert error.unsent
-    peer.on[TRANSFER] = silent
+    peer.on[TRANSFER] = ignore_transfer
     reading.set()
     client.session.flush(client.deadline())
-    assert len([frame for frame in peer.last.heard(TRANSFER) if not frame[5]]) == len(error.in_doubt)
+    assert len([frame for frame in peer.last.frames_of(TRANSFER) if not frame[5]]) == len(error.in_doubt)
     peer.on.clear()
     assert send(client, sender, "after") == ["ID:after"]
 
@@ -169,15 +169,15 @@ def test_if_30_large_batch_is_written_in_chunks(peer: Peer, connect: Connect, mo
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
     undecided: list[int] = []
-    at_once = sending.SendingLink.send
+    original_send = sending.SendingLink.send
 
     def counted(link: Any, messages: Sequence[Any], transaction: bytes | None = None) -> int:
         undecided.append(len(messages))
-        return at_once(link, messages, transaction)
+        return original_send(link, messages, transaction)
 
     monkeypatch.setattr(sending.SendingLink, "send", counted)
     names = [f"{number:04}" for number in range(300)]
     assert send(client, sender, *names) == [f"ID:{name}" for name in names]
     assert max(undecided) < 60
     assert sum(undecided) == 300
-    assert [frame.payload[-4:].decode() for frame in peer.last.heard(TRANSFER)] == names
+    assert [frame.payload[-4:].decode() for frame in peer.last.frames_of(TRANSFER)] == names

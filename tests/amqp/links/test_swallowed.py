@@ -21,9 +21,9 @@ from tests.support.brokers.proxy import Proxy
 from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
-TIME_OUT = 2.0
+REQUEST_TIMEOUT = 2.0
 
-Behind = Callable[[str], Proxy]
+StartProxy = Callable[[str], Proxy]
 
 
 @pytest.fixture
@@ -34,24 +34,24 @@ def queue() -> str:
 @pytest.fixture
 def link_back() -> Iterator[threading.Event]:
     """An event that is set when the client has reconnected."""
-    found = threading.Event()
-    end = events.subscribe(lambda event: found.set() if event.name == "link_back" else None)
-    yield found
-    end()
+    reconnected = threading.Event()
+    unsubscribe = events.subscribe(lambda event: reconnected.set() if event.name == "link_back" else None)
+    yield reconnected
+    unsubscribe()
 
 
-def left(url: str, *queues: str) -> list[str | None]:
+def remaining_bodies(url: str, *queues: str) -> list[str | None]:
     """Return the bodies that remain on the queues, by sending an end marker and receiving up to it."""
-    found: list[str | None] = []
+    bodies: list[str | None] = []
     with jmsclient.connect(url) as connection:
-        for one in queues:
+        for queue_name in queues:
             with connection.create_session() as session:
-                session.create_producer(one).send("end")
-                consumer = session.create_consumer(one)
+                session.create_producer(queue_name).send("end")
+                consumer = session.create_consumer(queue_name)
                 while (message := consumer.receive(TIMEOUT)) is not None and message.text != "end":
-                    found.append(message.text)
+                    bodies.append(message.text)
                 assert message is not None
-    return found
+    return bodies
 
 
 def sent_in_doubt(producer: Any, *bodies: str) -> SendError:
@@ -61,58 +61,55 @@ def sent_in_doubt(producer: Any, *bodies: str) -> SendError:
 
 
 def test_send_with_lost_confirmation_is_in_doubt_and_not_repeated(
-    url: str, queue: str, behind: Behind, link_back: threading.Event
+    url: str, queue: str, start_proxy: StartProxy, link_back: threading.Event
 ) -> None:
     """The broker has the messages, but the client cannot tell, so it must not resend them after the reconnect."""
-    proxy = behind(url)
+    proxy = start_proxy(url)
     with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         producer = connection.create_session().create_producer(queue)
         producer.send("known")
         proxy.swallow("from the broker")
-        cutting = threading.Thread(target=lambda: (swallowed(proxy), proxy.heal()))
+        cutting = threading.Thread(target=lambda: (wait_for_dropped_data(proxy), proxy.heal()))
         cutting.start()
         error = sent_in_doubt(producer, "a", "b")
         cutting.join(TIMEOUT)
         assert (len(error.in_doubt), error.confirmed, error.unsent) == (2, (), ())
         assert link_back.wait(TIMEOUT)
         producer.send("later")
-    assert left(url, queue) == ["known", "a", "b", "later"], "never repeated"
+    assert remaining_bodies(url, queue) == ["known", "a", "b", "later"], "never repeated"
 
 
-def test_send_lost_in_transit_is_in_doubt(url: str, queue: str, behind: Behind, link_back: threading.Event) -> None:
-    proxy = behind(url)
+def test_send_lost_in_transit_is_in_doubt(url: str, queue: str, start_proxy: StartProxy, link_back: threading.Event) -> None:
+    proxy = start_proxy(url)
     with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         producer = connection.create_session().create_producer(queue)
         producer.send("known")
         proxy.swallow("from the client")
-        cutting = threading.Thread(target=lambda: (swallowed(proxy, "from the client"), proxy.heal()))
+        cutting = threading.Thread(target=lambda: (wait_for_dropped_data(proxy, "from the client"), proxy.heal()))
         cutting.start()
         assert len(sent_in_doubt(producer, "a").in_doubt) == 1
         cutting.join(TIMEOUT)
         assert link_back.wait(TIMEOUT)
-    assert left(url, queue) == ["known"]
+    assert remaining_bodies(url, queue) == ["known"]
 
 
-def test_send_confirmation_timeout_is_in_doubt(url: str, queue: str, behind: Behind) -> None:
-    proxy = behind(url)
-    with jmsclient.connect(proxy.url, request_timeout=TIME_OUT) as connection:
+def test_send_confirmation_timeout_is_in_doubt(url: str, queue: str, start_proxy: StartProxy) -> None:
+    proxy = start_proxy(url)
+    with jmsclient.connect(proxy.url, request_timeout=REQUEST_TIMEOUT) as connection:
         producer = connection.create_session().create_producer(queue)
         producer.send("known")
         proxy.swallow("from the broker")
         start = time.monotonic()
         error = sent_in_doubt(producer, "a")
-        assert TIME_OUT - 0.1 < time.monotonic() - start < TIME_OUT + 10
+        assert REQUEST_TIMEOUT - 0.1 < time.monotonic() - start < REQUEST_TIMEOUT + 10
         assert (len(error.in_doubt), error.confirmed) == (1, ())
         proxy.heal()
-    assert left(url, queue) == ["known", "a"]
+    assert remaining_bodies(url, queue) == ["known", "a"]
 
 
-def swallowed(proxy: Proxy, direction: Any = "from the broker") -> None:
+def wait_for_dropped_data(proxy: Proxy, direction: Any = "from the broker") -> None:
     """Wait until the proxy has dropped data in this direction."""
-    end = time.monotonic() + TIMEOUT
-    while not proxy.swallowed[direction]:
-        assert time.monotonic() < end, f"nothing came {direction}"
-        time.sleep(0.005)
+    wait_until(lambda: proxy.swallowed[direction], message=f"no data was dropped {direction}")
 
 
 def in_transaction(connection: Connection, queue: str) -> tuple[Any, Any]:
@@ -132,11 +129,11 @@ def transactional(connection: Connection) -> bool:
 
 @pytest.mark.parametrize("direction", ["from the broker", "from the client"])
 def test_commit_without_response_is_in_doubt(
-    url: str, queue: str, behind: Behind, link_back: threading.Event, direction: Any
+    url: str, queue: str, start_proxy: StartProxy, link_back: threading.Event, direction: Any
 ) -> None:
     """The commit fails at the timeout. r1 is sent if and only if m1 is consumed, and a second commit repeats nothing."""
-    proxy = behind(url)
-    with jmsclient.connect(proxy.url, request_timeout=TIME_OUT) as connection:
+    proxy = start_proxy(url)
+    with jmsclient.connect(proxy.url, request_timeout=REQUEST_TIMEOUT) as connection:
         if not transactional(connection):
             return
         connection.create_session().create_producer(f"{queue}.m").send("m1")
@@ -146,7 +143,7 @@ def test_commit_without_response_is_in_doubt(
         with pytest.raises(TransactionInDoubtError) as caught:
             session.commit()
         assert not isinstance(caught.value, TransactionRolledBackError)
-        assert TIME_OUT - 0.1 < time.monotonic() - start < TIME_OUT + 10
+        assert REQUEST_TIMEOUT - 0.1 < time.monotonic() - start < REQUEST_TIMEOUT + 10
         proxy.heal()
         assert link_back.wait(TIMEOUT)
         session.commit()  # commits an empty transaction
@@ -157,11 +154,11 @@ def test_commit_without_response_is_in_doubt(
             session.create_producer(f"{queue}.r").send("r2")
         session.commit()
     committed = direction == "from the broker"
-    assert left(url, f"{queue}.m", f"{queue}.r") == (["r1"] if committed else ["r2"])
+    assert remaining_bodies(url, f"{queue}.m", f"{queue}.r") == (["r1"] if committed else ["r2"])
 
 
-def test_connection_loss_during_commit_is_in_doubt(url: str, queue: str, behind: Behind) -> None:
-    proxy = behind(url)
+def test_connection_loss_during_commit_is_in_doubt(url: str, queue: str, start_proxy: StartProxy) -> None:
+    proxy = start_proxy(url)
     with jmsclient.connect(proxy.url, request_timeout=TIMEOUT) as connection:
         if not transactional(connection):
             return
@@ -169,18 +166,18 @@ def test_connection_loss_during_commit_is_in_doubt(url: str, queue: str, behind:
             first.create_producer(f"{queue}.m").send("m1")
         session, _ = in_transaction(connection, queue)
         proxy.swallow("from the broker")
-        cutting = threading.Thread(target=lambda: (swallowed(proxy), proxy.heal()))
+        cutting = threading.Thread(target=lambda: (wait_for_dropped_data(proxy), proxy.heal()))
         cutting.start()
         with pytest.raises(TransactionInDoubtError):
             session.commit()
         cutting.join(TIMEOUT)
         session.rollback()
-    assert left(url, f"{queue}.m", f"{queue}.r") == ["r1"]
+    assert remaining_bodies(url, f"{queue}.m", f"{queue}.r") == ["r1"]
 
 
-def test_receive_resumes_after_silent_connection_loss(url: str, queue: str, behind: Behind) -> None:
+def test_receive_resumes_after_silent_connection_loss(url: str, queue: str, start_proxy: StartProxy) -> None:
     """The idle timeout detects the loss. The waiting receive continues after the reconnect and gets the unacknowledged message."""
-    proxy = behind(url)
+    proxy = start_proxy(url)
     through = f"{proxy.url}{'&' if '?' in proxy.url else '?'}idle_timeout=2"
     with jmsclient.connect(url) as direct, jmsclient.connect(through, request_timeout=TIMEOUT) as connection:
         session = connection.create_session(AcknowledgeMode.CLIENT)
@@ -191,23 +188,23 @@ def test_receive_resumes_after_silent_connection_loss(url: str, queue: str, behi
         assert message is not None
         proxy.swallow("from the broker", "from the client")
         lost, start = threading.Event(), time.monotonic()
-        end = events.subscribe(lambda event: lost.set() if event.name == "link_lost" else None)
+        unsubscribe = events.subscribe(lambda event: lost.set() if event.name == "link_lost" else None)
         healing = threading.Thread(target=lambda: (lost.wait(TIMEOUT), proxy.heal()))
         healing.start()
         again = consumer.receive(TIMEOUT)
-        end()
+        unsubscribe()
         assert lost.is_set()
         assert again is not None, f"nothing came within {time.monotonic() - start:.1f} s"
         assert again.text == "a"
         again.acknowledge()
         healing.join(TIMEOUT)
-    assert left(url, queue) == []
+    assert remaining_bodies(url, queue) == []
 
 
 def test_slow_listener_does_not_cause_idle_timeout(url: str, queue: str) -> None:
     """Heartbeats continue while the listener runs, and the message is acknowledged on the same connection."""
     lost: list[str] = []
-    end = events.subscribe(lambda event: lost.append(event.name) if event.name == "link_lost" else None)
+    unsubscribe = events.subscribe(lambda event: lost.append(event.name) if event.name == "link_lost" else None)
     done = threading.Event()
 
     def listener(message: Message) -> None:
@@ -219,14 +216,14 @@ def test_slow_listener_does_not_cause_idle_timeout(url: str, queue: str) -> None
         consumer = connection.create_session().create_consumer(queue, listener=listener)
         assert done.wait(TIMEOUT)
         consumer.close()
-    end()
+    unsubscribe()
     assert lost == []
-    assert left(url, queue) == []
+    assert remaining_bodies(url, queue) == []
 
 
-def test_large_message_survives_receive_timeout_on_slow_network(url: str, queue: str, behind: Behind) -> None:
+def test_large_message_survives_receive_timeout_on_slow_network(url: str, queue: str, start_proxy: StartProxy) -> None:
     """A receive that times out during the transfer returns None, and the next receive returns the whole message."""
-    proxy = behind(url)
+    proxy = start_proxy(url)
     large = secrets.token_bytes(2 << 20)
     with jmsclient.connect(url, request_timeout=60.0) as direct:
         producer = direct.create_session().create_producer(queue)
@@ -239,10 +236,10 @@ def test_large_message_survives_receive_timeout_on_slow_network(url: str, queue:
         first = consumer.receive(0.2)
         assert first is None
         assert time.monotonic() - start < 1.5
-        found = [consumer.receive(30) for _ in range(3)]
+        received = [consumer.receive(30) for _ in range(3)]
         assert time.monotonic() - start > 1.5, "the link was not slow"
-    assert [None if one is None else one.delivery_count for one in found] in ([1, 1, 1], [-1, -1, -1])
-    digests = [hashlib.sha256(one.body).hexdigest() if one is not None else None for one in found]  # type: ignore[arg-type]
+    assert [None if message is None else message.delivery_count for message in received] in ([1, 1, 1], [-1, -1, -1])
+    digests = [hashlib.sha256(message.body).hexdigest() if message is not None else None for message in received]  # type: ignore[arg-type]
     assert digests == [hashlib.sha256(body).hexdigest() for body in (large, b"small", b"small")]
 
 
@@ -259,17 +256,17 @@ def test_if_18_lost_drain_redelivers_buffer_in_order_uncounted(url: str, queue: 
         with monkeypatch.context() as patched:
             patched.setattr("jmsclient_amqp.engine.receiving.ReceivingLink.drain", lambda link: None)
             consumer._core.intake.drain(None)  # as `receive` does when the buffer is empty
-        found = [consumer.receive(TIMEOUT) for _ in texts]
-        assert [one.text for one in found if one is not None] == texts
-        assert {one.delivery_count for one in found if one is not None} in ({1}, {-1})
-        figures = consumer.read_ahead
-        assert (figures.fetched, figures.delivered, figures.released) == (10, 5, 5)
-    assert left(url, queue) == []
+        received = [consumer.receive(TIMEOUT) for _ in texts]
+        assert [message.text for message in received if message is not None] == texts
+        assert {message.delivery_count for message in received if message is not None} in ({1}, {-1})
+        counters = consumer.read_ahead
+        assert (counters.fetched, counters.delivered, counters.released) == (10, 5, 5)
+    assert remaining_bodies(url, queue) == []
 
 
 @pytest.mark.parametrize("reconnect", ["yes", "no"])
-def test_ra_7_browser_raises_on_connection_loss(url: str, queue: str, behind: Behind, reconnect: str) -> None:
-    proxy = behind(url)
+def test_ra_7_browser_raises_on_connection_loss(url: str, queue: str, start_proxy: StartProxy, reconnect: str) -> None:
+    proxy = start_proxy(url)
     count = 250
     through = f"{proxy.url}{'&' if '?' in proxy.url else '?'}reconnect={reconnect}"
     with jmsclient.connect(url) as direct, jmsclient.connect(through, request_timeout=TIMEOUT) as connection:

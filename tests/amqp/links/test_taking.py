@@ -19,7 +19,7 @@ COUNT = 300
 OPTIONS = jmsclient.ConsumerOptions(read_ahead_messages=100)
 
 
-def declared(policy: str) -> Queue:
+def non_persistent_queue(policy: str) -> Queue:
     return Queue(f"live.taking.{secrets.token_hex(6)}", persistence="non", read_ahead_allowed="yes", read_ahead_close_policy=policy)
 
 
@@ -29,18 +29,18 @@ def fill(connection: Connection, queue: Queue) -> None:
         session.create_producer(queue, persistent=True).send_many(str(number) for number in range(COUNT))
 
 
-def left(connection: Connection, queue: Queue) -> list[int]:
+def remaining_numbers(connection: Connection, queue: Queue) -> list[int]:
     """Return the numbers that remain on the queue, by sending an end marker and receiving up to it."""
     plain = Queue(queue.name)
     with connection.create_session() as session:
         session.create_producer(plain, persistent=False).send("end")
-        found = []
+        numbers = []
         with session.create_consumer(plain) as consumer:
             while (message := consumer.receive(TIMEOUT)) is not None and message.text != "end":
                 assert not message.persistent
-                found.append(int(str(message.text)))
-            assert message is not None, f"the mark did not come after {len(found)}"
-        return found
+                numbers.append(int(str(message.text)))
+            assert message is not None, f"the mark did not come after {len(numbers)}"
+        return numbers
 
 
 def consumer_of(connection: Connection, queue: Queue, **options: Any) -> MessageConsumer:
@@ -51,96 +51,96 @@ def consumer_of(connection: Connection, queue: Queue, **options: Any) -> Message
 
 @pytest.mark.parametrize("policy", ["deliver_all", "deliver_current"])
 def test_ra_16_synchronous_close_reports_discarded_taken_messages(connection: Connection, policy: str) -> None:
-    queue = declared(policy)
+    queue = non_persistent_queue(policy)
     fill(connection, queue)
     consumer = consumer_of(connection, queue)
     received = [consumer.receive(TIMEOUT) for _ in range(50)]
-    assert [int(str(one.text)) for one in received if one is not None] == list(range(50))
+    assert [int(str(message.text)) for message in received if message is not None] == list(range(50))
     assert consumer.read_ahead.buffered_taken == consumer.read_ahead.buffered_messages
     report = consumer.close()
-    assert 50 + report.discarded + len(left(connection, queue)) == COUNT
+    assert 50 + report.discarded + len(remaining_numbers(connection, queue)) == COUNT
     assert report.discarded <= OPTIONS.read_ahead_messages, "at most a window (IF-25)"
 
 
 def test_ra_17_quiesced_and_emptied_consumer_loses_nothing(connection: Connection) -> None:
-    queue = declared("deliver_all")
+    queue = non_persistent_queue("deliver_all")
     fill(connection, queue)
     consumer = consumer_of(connection, queue)
     assert consumer.receive(TIMEOUT) is not None
     waiting = consumer.quiesce()
     received = [consumer.receive(TIMEOUT) for _ in range(waiting)]
     assert consumer.receive(TIMEOUT) is None
-    assert [int(str(one.text)) for one in received if one is not None] == list(range(1, waiting + 1))
+    assert [int(str(message.text)) for message in received if message is not None] == list(range(1, waiting + 1))
     assert consumer.close().discarded == 0
-    assert sorted([*range(waiting + 1), *left(connection, queue)]) == list(range(COUNT))
+    assert sorted([*range(waiting + 1), *remaining_numbers(connection, queue)]) == list(range(COUNT))
 
 
 def test_ra_18_deliver_all_delivers_every_taken_message_to_listener(connection: Connection) -> None:
-    queue = declared("deliver_all")
+    queue = non_persistent_queue("deliver_all")
     fill(connection, queue)
-    heard, some, go_on = [], threading.Event(), threading.Event()
+    received, reached, resume = [], threading.Event(), threading.Event()
 
     def listener(message: Message) -> None:
-        heard.append(int(str(message.text)))
-        if len(heard) == 20:
-            some.set()
-            go_on.wait(TIMEOUT)
+        received.append(int(str(message.text)))
+        if len(received) == 20:
+            reached.set()
+            resume.wait(TIMEOUT)
 
     consumer = consumer_of(connection, queue, listener=listener)
-    assert some.wait(TIMEOUT)
+    assert reached.wait(TIMEOUT)
     closing = threading.Thread(target=consumer.close)
     closing.start()
-    go_on.set()
+    resume.set()
     closing.join(30.0)
     assert not closing.is_alive()
-    assert heard == sorted(heard), "in order (RA-6)"
-    assert Counter([*heard, *left(connection, queue)]) == Counter(range(COUNT)), "nothing lost, nothing twice"
+    assert received == sorted(received), "in order (RA-6)"
+    assert Counter([*received, *remaining_numbers(connection, queue)]) == Counter(range(COUNT)), "nothing lost, nothing twice"
 
 
 def test_ra_18_deliver_current_reports_remaining_messages_as_discarded(connection: Connection) -> None:
-    queue = declared("deliver_current")
+    queue = non_persistent_queue("deliver_current")
     fill(connection, queue)
-    heard, some, go_on = [], threading.Event(), threading.Event()
+    received, reached, resume = [], threading.Event(), threading.Event()
 
     def listener(message: Message) -> None:
-        heard.append(int(str(message.text)))
-        if len(heard) == 20:
-            some.set()
-            go_on.wait(TIMEOUT)
+        received.append(int(str(message.text)))
+        if len(received) == 20:
+            reached.set()
+            resume.wait(TIMEOUT)
 
     consumer = consumer_of(connection, queue, listener=listener)
-    assert some.wait(TIMEOUT)
+    assert reached.wait(TIMEOUT)
     reports: list[Any] = []
     closing = threading.Thread(target=lambda: reports.append(consumer.close()))
     closing.start()
-    go_on.set()
+    resume.set()
     closing.join(30.0)
     assert not closing.is_alive()
-    assert len(heard) + reports[0].discarded + len(left(connection, queue)) == COUNT
+    assert len(received) + reports[0].discarded + len(remaining_numbers(connection, queue)) == COUNT
 
 
 def test_ra_20_close_on_stopped_connection_discards_without_delivering(connection: Connection) -> None:
-    queue = declared("deliver_all")
+    queue = non_persistent_queue("deliver_all")
     fill(connection, queue)
-    heard: list[int] = []
-    some = threading.Event()
+    received: list[int] = []
+    reached = threading.Event()
 
     def listener(message: Message) -> None:
-        heard.append(int(str(message.text)))
-        some.set()
+        received.append(int(str(message.text)))
+        reached.set()
 
     consumer = consumer_of(connection, queue, listener=listener)
-    assert some.wait(TIMEOUT)
+    assert reached.wait(TIMEOUT)
     connection.stop()
-    before = len(heard)
+    before = len(received)
     report = consumer.close()
-    assert len(heard) == before
+    assert len(received) == before
     connection.start()
-    assert before + report.discarded + len(left(connection, queue)) == COUNT
+    assert before + report.discarded + len(remaining_numbers(connection, queue)) == COUNT
 
 
 def test_if_9_session_close_accounts_for_every_message(connection: Connection) -> None:
-    queue = declared("deliver_all")
+    queue = non_persistent_queue("deliver_all")
     fill(connection, queue)
     session = connection.create_session(AcknowledgeMode.DUPS_OK)
     consumer = session.create_consumer(queue, options=OPTIONS)
@@ -148,7 +148,7 @@ def test_if_9_session_close_accounts_for_every_message(connection: Connection) -
     session.close()
     counted = consumer.read_ahead
     assert counted.fetched == counted.delivered + counted.discarded_on_close + counted.released
-    assert counted.delivered + counted.discarded_on_close + len(left(connection, queue)) == COUNT
+    assert counted.delivered + counted.discarded_on_close + len(remaining_numbers(connection, queue)) == COUNT
 
 
 def test_at_most_once_close_loses_bounded_number_of_messages(connection: Connection) -> None:
@@ -158,11 +158,11 @@ def test_at_most_once_close_loses_bounded_number_of_messages(connection: Connect
         session.create_producer(queue, persistent=False).send_many(str(number) for number in range(50))
     consumer = connection.create_session().create_consumer(queue, prefetch=5, at_most_once=True)
     received = [consumer.receive(TIMEOUT) for _ in range(20)]
-    assert [int(str(one.text)) for one in received if one is not None] == list(range(20))
+    assert [int(str(message.text)) for message in received if message is not None] == list(range(20))
     report = consumer.close()
     assert (report.delivered, report.released) == (0, 0)
     assert report.discarded <= 5
-    lost = 50 - 20 - len(left(connection, queue))
+    lost = 50 - 20 - len(remaining_numbers(connection, queue))
     if connection._core.transport.present.context.product.drain_flushes_presettled:  # type: ignore[attr-defined]
         assert lost == report.discarded == 5
     else:

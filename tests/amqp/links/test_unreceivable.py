@@ -18,12 +18,12 @@ from tests.support.waiting import TIMEOUT, wait_until
 LARGE = b"x" * 200_000
 
 
-def limited(url):
+def with_size_limit(url):
     return f"{url}{'&' if '?' in url else '?'}max_message_bytes=65536"
 
 
-def decision(heard):
-    return wait_until(lambda: next((one for one in heard if one.name in ("set_aside", "left_on_queue")), None))
+def wait_for_decision(emitted):
+    return wait_until(lambda: next((event for event in emitted if event.name in ("set_aside", "left_on_queue")), None))
 
 
 @pytest.mark.parametrize("kind", ["durable", "shared_durable"])
@@ -40,16 +40,16 @@ def test_link_error_does_not_close_durable_subscription(peer, connect, kind, fai
         with pytest.raises(RequestTimeoutError):
             client.receive(**spec)
     else:
-        peer.on[ATTACH] = lambda *asked: attach(*asked, source=described(0x28, encode_list([text("t")])))
+        peer.on[ATTACH] = lambda *arguments: attach(*arguments, source=described(0x28, encode_list([text("t")])))
         with pytest.raises(InvalidSelectorError):
             client.receive(**spec, selector="a = 1")
-    closed = wait_until(lambda: peer.last.heard(DETACH))[0][1]
+    closed = wait_until(lambda: peer.last.frames_of(DETACH))[0][1]
     assert not closed
 
 
-def test_oversized_message_is_not_buffered_and_is_released_on_close(peer, connect, heard):
+def test_oversized_message_is_not_buffered_and_is_released_on_close(peer, connect, emitted):
     peer.product = "without a dead letter queue"
-    client = connect(limited(peer.url))
+    client = connect(with_size_limit(peer.url))
     receiver, sink = client.receive()
     receiver.request(1)
     link = peer.last.receiving_link()
@@ -61,11 +61,11 @@ def test_oversized_message_is_not_buffered_and_is_released_on_close(peer, connec
     peer.last.transfer(link, b"", first=False)
     peer.last.transfer(peer.last.receiving_link(), described(0x77, text("next")))
     (following,) = wait_for(sink, 1)
-    assert decision(heard).name == "left_on_queue"
+    assert wait_for_decision(emitted).name == "left_on_queue"
     assert "ID:large" in client.transport.unreceivable_messages()[0]
     receiver.accept(following)
     receiver.close(client.deadline())
-    assert [(frame[1], frame[4].descriptor) for frame in peer.last.heard(DISPOSITION)] == [(1, 0x24), (0, 0x26)]
+    assert [(frame[1], frame[4].descriptor) for frame in peer.last.frames_of(DISPOSITION)] == [(1, 0x24), (0, 0x26)]
     assert client.transport.unreceivable_messages() == []
 
 
@@ -101,7 +101,7 @@ def test_trailing_empty_properties_section_does_not_crash_decoder():
         ("broker_j", "default", None),
     ],
 )
-def test_worker_continues_past_oversized_message(request, heard, broker, setup, dead_letters):
+def test_worker_continues_past_oversized_message(request, emitted, broker, setup, dead_letters):
     url, queue = request.getfixturevalue(f"{broker}_url"), f"q.{uuid.uuid4().hex}"
     large, handled = LARGE + queue.encode(), []
     with jmsclient.connect(url) as connection:
@@ -114,7 +114,7 @@ def test_worker_continues_past_oversized_message(request, heard, broker, setup, 
             connection.administration.create_queue(queue)
         session = connection.create_session()
         session.create_producer(queue, persistent=setup != "non-persistent").send_many([large, *[b"small"] * 30])
-        worker = jmsclient.Worker(limited(url))
+        worker = jmsclient.Worker(with_size_limit(url))
 
         @worker.trigger(queue)
         def handle(body: bytes) -> None:
@@ -122,7 +122,7 @@ def test_worker_continues_past_oversized_message(request, heard, broker, setup, 
 
         with worker:
             wait_until(lambda: len(handled) == 30)
-            assert decision(heard).name == ("set_aside" if dead_letters else "left_on_queue")
+            assert wait_for_decision(emitted).name == ("set_aside" if dead_letters else "left_on_queue")
             readiness = asyncio.run(WorkerHealthSource(worker).readiness())
         for word in ["ready"] if dead_letters else ["unreceivable: message ID:", queue, "max_message_bytes"]:
             assert word in readiness
@@ -132,10 +132,10 @@ def test_worker_continues_past_oversized_message(request, heard, broker, setup, 
 
 @pytest.mark.real
 @pytest.mark.parametrize("broker", ["artemis", "classic", "rabbitmq4", "broker_j"])
-def test_durable_subscription_survives_oversized_message(request, heard, broker):
+def test_durable_subscription_survives_oversized_message(request, emitted, broker):
     url, name = request.getfixturevalue(f"{broker}_url"), f"t{uuid.uuid4().hex}"
     topic = Topic("amq.fanout" if broker == "broker_j" else name)
-    with jmsclient.connect(limited(url), client_id=name) as connection:
+    with jmsclient.connect(with_size_limit(url), client_id=name) as connection:
         with connection.create_session() as session:
             session.create_durable_consumer(topic, name).close()
             session.create_producer(topic).send_many([LARGE, b"first", b"second"])
@@ -143,5 +143,5 @@ def test_durable_subscription_survives_oversized_message(request, heard, broker)
             with connection.create_session() as session:
                 consumer = session.create_durable_consumer(topic, name)
                 assert consumer.receive(timeout=TIMEOUT).body == expected
-                decision(heard)
+                wait_for_decision(emitted)
         connection.create_session().unsubscribe(name)

@@ -32,8 +32,8 @@ def fill(connection: Connection, queue: str, count: int) -> None:
 
 
 def numbers(consumer: MessageConsumer, count: int) -> list[int]:
-    found = [consumer.receive(TIMEOUT) for _ in range(count)]
-    return [int(str(one.text)) for one in found if one is not None]
+    received = [consumer.receive(TIMEOUT) for _ in range(count)]
+    return [int(str(message.text)) for message in received if message is not None]
 
 
 # -- prefetch windows on real brokers ----------------------------------------------------------------------------------
@@ -44,35 +44,35 @@ def numbers(consumer: MessageConsumer, count: int) -> list[int]:
 def test_if_17_credit_plus_buffer_stays_within_prefetch(connection: Connection, queue: str, window: int) -> None:
     fill(connection, queue, 300)
     consumer = connection.create_session().create_consumer(queue, prefetch=window)
-    most, over = [0], threading.Event()
+    peak, stop = [0], threading.Event()
 
     def watch() -> None:
-        while not over.wait(0.0005):  # a busy loop would hold the GIL for 5 ms at a time
+        while not stop.wait(0.0005):  # a busy loop would hold the GIL for 5 ms at a time
             counters = consumer._core.intake.counters
-            most[0] = max(most[0], counters.granted + counters.buffered)
+            peak[0] = max(peak[0], counters.granted + counters.buffered)
 
     watching = threading.Thread(target=watch)
     watching.start()
     assert numbers(consumer, 300) == list(range(300))
-    over.set()
+    stop.set()
     watching.join(TIMEOUT)
     beyond = window if "rabbitmq" in connection.metadata.provider_name.lower() else 0  # RabbitMQ exceeds its credit slightly
-    assert 0 < most[0] <= window + beyond
+    assert 0 < peak[0] <= window + beyond
 
 
 @pytest.mark.real
 def test_if_17_zero_prefetch_grants_credit_only_during_receive(connection: Connection, queue: str) -> None:
     """The credit is withdrawn when the receive ends, so neither consumer holds a message that the other could receive."""
     session = connection.create_session()
-    one, other = (session.create_consumer(queue, prefetch=0) for _ in range(2))
-    assert one.receive(0.0) is None
+    first, other = (session.create_consumer(queue, prefetch=0) for _ in range(2))
+    assert first.receive(0.0) is None
     if connection.capabilities.drain != "no":
-        assert one._core.intake.counters.granted == 0
+        assert first._core.intake.counters.granted == 0
     fill(connection, queue, 2)
-    assert one.read_ahead.buffered_messages <= (connection.capabilities.drain == "no")
-    found = sorted(numbers(other, 1) + numbers(one, 1))
-    assert found == [0, 1]
-    assert (one._core.intake.counters.granted, other._core.intake.counters.granted) == (0, 0)
+    assert first.read_ahead.buffered_messages <= (connection.capabilities.drain == "no")
+    received = sorted(numbers(other, 1) + numbers(first, 1))
+    assert received == [0, 1]
+    assert (first._core.intake.counters.granted, other._core.intake.counters.granted) == (0, 0)
 
 
 @pytest.mark.real
@@ -80,22 +80,22 @@ def test_if_20_unread_prefetch_is_requeued_in_order(connection: Connection, queu
     """ActiveMQ Classic sometimes delivers later messages first, so its order is not checked."""
     fill(connection, queue, 30)
     session = connection.create_session()
-    found: list[int] = []
+    received: list[int] = []
     for _ in range(4):
         consumer = session.create_consumer(queue, prefetch=10)
-        found += numbers(consumer, 3)
+        received += numbers(consumer, 3)
         report = consumer.close()
         assert (report.delivered, report.discarded) == (0, 0)
     with session.create_consumer(queue) as last:
         rest = [last.receive(TIMEOUT) for _ in range(18)]
-        found += [int(str(one.text)) for one in rest if one is not None]
-        assert sorted(found) == list(range(30)), "each once"
+        received += [int(str(message.text)) for message in rest if message is not None]
+        assert sorted(received) == list(range(30)), "each once"
         if connection.metadata.provider_name.lower() != "activemq":
-            assert found == list(range(30)), "in the original order"
+            assert received == list(range(30)), "in the original order"
         if connection.capabilities.release_without_count:
-            assert {one.delivery_count for one in rest if one is not None} == {1}
-        said = {one.content._header.delivery_count or 0 for one in rest if one is not None}  # type: ignore[attr-defined]
-        assert said == {0}, "Classic, which is not believed, does not count it either when a link is closed"
+            assert {message.delivery_count for message in rest if message is not None} == {1}
+        header_counts = {message.content._header.delivery_count or 0 for message in rest if message is not None}  # type: ignore[attr-defined]
+        assert header_counts == {0}, "Classic, which is not believed, does not count it either when a link is closed"
 
 
 @pytest.mark.real
@@ -115,34 +115,34 @@ def test_if_20_stopped_connection_keeps_buffered_messages(connection: Connection
 def test_if_21_idle_consumer_releases_buffered_messages(connection: Connection, queue: str) -> None:
     """Other consumers get the messages even if the release raises the delivery count. An event names the queue (RA-13)."""
     fill(connection, queue, 5)
-    heard: list[events.Event] = []
-    end = events.subscribe(heard.append)
+    emitted: list[events.Event] = []
+    unsubscribe = events.subscribe(emitted.append)
     session = connection.create_session()
     idle = session.create_consumer(queue, options=ConsumerOptions(idle_timeout=0.3))
     idle._core.intake.request_window()  # as `receive` would
     wait_until(lambda: idle.read_ahead.buffered_messages == 5)
     with connection.create_session() as another, another.create_consumer(queue) as other:
         taken = [other.receive(TIMEOUT) for _ in range(5)]
-        assert sorted(int(str(one.text)) for one in taken if one is not None) == list(range(5))
+        assert sorted(int(str(message.text)) for message in taken if message is not None) == list(range(5))
         if connection.capabilities.release_without_count:
-            assert {one.delivery_count for one in taken if one is not None} == {1}
-        wait_until(lambda: any("idle" in event.name and queue in event.text for event in heard))
+            assert {message.delivery_count for message in taken if message is not None} == {1}
+        wait_until(lambda: any("idle" in event.name and queue in event.text for event in emitted))
         assert idle.read_ahead.released == 5
-    end()
+    unsubscribe()
 
 
 # -- acknowledgement on real brokers -----------------------------------------------------------------------------------
 
 
-def left(url: str, queue: str) -> list[int]:
+def remaining_numbers(url: str, queue: str) -> list[int]:
     with jmsclient.connect(url) as connection, connection.create_session() as session:
         session.create_producer(queue).send("-1")
         consumer = session.create_consumer(queue)
-        found: list[int] = []
+        received: list[int] = []
         while (message := consumer.receive(TIMEOUT)) is not None and message.text != "-1":
-            found.append(int(str(message.text)))
+            received.append(int(str(message.text)))
         assert message is not None
-        return found
+        return received
 
 
 @pytest.mark.real
@@ -152,7 +152,7 @@ def test_if_39_received_messages_are_acknowledged_automatically(url: str, queue:
         fill(connection, queue, 6)
         consumer = connection.create_session(mode).create_consumer(queue)
         assert numbers(consumer, 4) == [0, 1, 2, 3]
-    assert left(url, queue) == [4, 5]
+    assert remaining_numbers(url, queue) == [4, 5]
 
 
 @pytest.mark.real
@@ -169,11 +169,13 @@ def test_if_39_exception_in_consumer_loop_redelivers_current_message(url: str, q
         with pytest.raises(ValueError):
             work()
         with connection.create_session() as session, session.create_consumer(queue) as again:
-            found = {message.text: message for message in (again.receive(TIMEOUT), again.receive(TIMEOUT)) if message is not None}
-            assert set(found) == {"2", "3"}
+            received = {
+                message.text: message for message in (again.receive(TIMEOUT), again.receive(TIMEOUT)) if message is not None
+            }
+            assert set(received) == {"2", "3"}
             if connection.capabilities.delivery_count == "exact":
-                assert [(found[text].delivery_count, found[text].redelivered) for text in "23"] == [(2, True), (1, False)]
-    assert left(url, queue) == []
+                assert [(received[text].delivery_count, received[text].redelivered) for text in "23"] == [(2, True), (1, False)]
+    assert remaining_numbers(url, queue) == []
 
 
 @pytest.mark.real
@@ -182,24 +184,24 @@ def test_if_39_individual_acknowledge_covers_only_one_message(url: str, queue: s
         fill(connection, queue, 4)
         session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
         consumer = session.create_consumer(queue)
-        found = [consumer.receive(TIMEOUT) for _ in range(3)]
-        assert found[1] is not None
-        acknowledging = threading.Thread(target=found[1].acknowledge)
+        received = [consumer.receive(TIMEOUT) for _ in range(3)]
+        assert received[1] is not None
+        acknowledging = threading.Thread(target=received[1].acknowledge)
         acknowledging.start()
         acknowledging.join(TIMEOUT)
         session.close()
         with connection.create_session() as session, session.create_consumer(queue) as again:
             rest = [again.receive(TIMEOUT) for _ in range(3)]
-            assert sorted(int(str(one.text)) for one in rest if one is not None) == [0, 2, 3]
+            assert sorted(int(str(message.text)) for message in rest if message is not None) == [0, 2, 3]
             if connection.capabilities.delivery_count == "exact":
-                assert {one.text: one.delivery_count for one in rest if one is not None} == {"0": 2, "2": 2, "3": 1}
-    assert left(url, queue) == []
+                assert {message.text: message.delivery_count for message in rest if message is not None} == {"0": 2, "2": 2, "3": 1}
+    assert remaining_numbers(url, queue) == []
 
 
 # -- acknowledgement against a scripted peer ---------------------------------------------------------------------------
 
 
-def served(peer: Peer, consumer: MessageConsumer, count: int) -> Conversation:
+def deliver(peer: Peer, consumer: MessageConsumer, count: int) -> Conversation:
     conversation = peer.last
     consumer._core.intake.request_window()  # as `receive` would
     link = conversation.receiving_link()
@@ -209,63 +211,65 @@ def served(peer: Peer, consumer: MessageConsumer, count: int) -> Conversation:
     return conversation
 
 
-def settled(conversation: Conversation) -> int:
+def settled_count(conversation: Conversation) -> int:
     """Return the number of deliveries that the client has settled."""
-    return sum((one[2] if one[2] is not None else one[1]) - one[1] + 1 for one in conversation.heard(DISPOSITION) if one[0])
+    return sum(
+        (frame[2] if frame[2] is not None else frame[1]) - frame[1] + 1 for frame in conversation.frames_of(DISPOSITION) if frame[0]
+    )
 
 
 def test_if_39_auto_mode_accepts_before_receive_returns(peer: Peer) -> None:
     with jmsclient.connect(peer.url) as connection:
         consumer = connection.create_session().create_consumer("q")
-        conversation = served(peer, consumer, 3)
+        conversation = deliver(peer, consumer, 3)
         for count in (1, 2, 3):
             assert consumer.receive(TIMEOUT) is not None
-            wait_until(lambda count=count: settled(conversation) == count)  # type: ignore[misc]  # without a further call
+            wait_until(lambda count=count: settled_count(conversation) == count)  # type: ignore[misc]  # without a further call
 
 
 def test_if_39_consumer_loop_accepts_on_next_iteration(peer: Peer) -> None:
     with jmsclient.connect(peer.url) as connection:
         session = connection.create_session()
         consumer = session.create_consumer("q")
-        conversation = served(peer, consumer, 3)
+        conversation = deliver(peer, consumer, 3)
         for count, _ in enumerate(consumer):
             session._core.transport_session.flush(None)
-            assert settled(conversation) == count, "what is in hand is not settled"
+            assert settled_count(conversation) == count, "what is in hand is not settled"
             if count == 2:
                 break
         consumer.close()
         session._core.transport_session.flush(None)
-        assert settled(conversation) == 3, "at close it is"
+        assert settled_count(conversation) == 3, "at close it is"
 
 
 def test_if_39_message_is_accepted_when_listener_returns(peer: Peer) -> None:
-    inside, go_on = threading.Event(), threading.Event()
+    entered, resume = threading.Event(), threading.Event()
 
     def listener(message: Message) -> None:
-        inside.set()
-        go_on.wait(TIMEOUT)
+        entered.set()
+        resume.wait(TIMEOUT)
 
     with jmsclient.connect(peer.url) as connection:
         session = connection.create_session()
         consumer = session.create_consumer("q", listener=listener)
-        conversation = served(peer, consumer, 1)
-        assert inside.wait(TIMEOUT)
+        conversation = deliver(peer, consumer, 1)
+        assert entered.wait(TIMEOUT)
         with connection.create_session() as other:
             other._core.transport_session.flush(None)
-        assert settled(conversation) == 0
-        go_on.set()
-        wait_until(lambda: settled(conversation) == 1)
+        assert settled_count(conversation) == 0
+        resume.set()
+        wait_until(lambda: settled_count(conversation) == 1)
 
 
 def test_if_39_dups_ok_batches_accepts_and_flushes_before_waiting(peer: Peer) -> None:
     with jmsclient.connect(peer.url) as connection:
         consumer = connection.create_session(AcknowledgeMode.DUPS_OK).create_consumer("q", prefetch=100)
-        conversation = served(peer, consumer, 10)
+        conversation = deliver(peer, consumer, 10)
         for _ in range(10):
             assert consumer.receive(TIMEOUT) is not None
         assert consumer.receive(0.0) is None
-        wait_until(lambda: settled(conversation) == 10)
-        assert len(conversation.heard(DISPOSITION)) <= 2, "neighbours by one frame"
+        wait_until(lambda: settled_count(conversation) == 10)
+        assert len(conversation.frames_of(DISPOSITION)) <= 2, "neighbours by one frame"
 
 
 def test_if_17_rabbitmq_gets_new_credit_only_after_outstanding_credit_is_used(peer: Peer, connect: Callable[..., Client]) -> None:

@@ -23,9 +23,9 @@ def probe(url: str, **request: Any) -> ProbeReport:
     return find_backend(endpoint.scheme).probe(endpoint, ProbeRequest(**request))
 
 
-def marked(connection: jmsclient.Connection) -> int:
+def count_probe_messages(connection: jmsclient.Connection) -> int:
     """Return the number of probe messages on the shared dead letter queue."""
-    return sum("jmsclient_probe" in one.properties for one in connection.create_session().create_browser("DLQ"))
+    return sum("jmsclient_probe" in message.properties for message in connection.create_session().create_browser("DLQ"))
 
 
 @pytest.mark.slow
@@ -44,12 +44,18 @@ def test_probe_results_match_documented_measurements(
 ) -> None:
     report = probe(request.getfixturevalue(f"{broker}_url"), **request_)
     expected = json.loads((MEASURED / f"{file}.json").read_text(encoding="utf-8"))["found"]
-    assert [one.name for one in report.findings] == [*expected]
-    for one in report.findings:
-        again = Finding(name=one.name, question="", measured=one.measured, assumed=expected[one.name], observation=one.observation)
-        careful = one.is_conservative or again.is_conservative  # an intermittent quirk may show in only one measurement
-        assert one.measured == expected[one.name] or careful, one
-        assert not one.differs, one
+    assert [finding.name for finding in report.findings] == [*expected]
+    for finding in report.findings:
+        again = Finding(
+            name=finding.name,
+            question="",
+            measured=finding.measured,
+            assumed=expected[finding.name],
+            observation=finding.observation,
+        )
+        careful = finding.is_conservative or again.is_conservative  # an intermittent quirk may show in only one measurement
+        assert finding.measured == expected[finding.name] or careful, finding
+        assert not finding.differs, finding
     assert len(report.leftovers) == {"classic": 1, "rabbitmq": 2}.get(broker, 0), report.leftovers
 
 
@@ -60,16 +66,21 @@ def test_probe_enables_features_of_unknown_broker(artemis_url: str, tmp_path: Pa
     with jmsclient.connect(unknown) as connection, pytest.raises(UnsupportedFeatureError):
         connection.create_session().create_consumer("live.unknown", "n = 1")
     with jmsclient.connect(artemis_url) as connection:  # the error queue also holds another application's message
-        stranger = connection.create_session().create_producer("DLQ").send("somebody's")
-        before = marked(connection)
+        foreign_id = connection.create_session().create_producer("DLQ").send("somebody's")
+        before = count_probe_messages(connection)
     report = probe(unknown, error_queue="DLQ")
-    (reject,) = [one for one in report.findings if one.name == "reject"]
+    (reject,) = [finding for finding in report.findings if finding.name == "reject"]
     assert reject.measured == "dead_letter", reject
     with jmsclient.connect(artemis_url) as connection:
-        (left,) = connection.create_session().create_browser("DLQ", f"JMSMessageID = '{stranger}'")
-        assert left.delivery_count == 1
-        assert marked(connection) == before
-    assert {one.name for one in report.findings if one.differs} >= {"selectors", "browse", "transactions", "delayed_delivery"}
+        (foreign,) = connection.create_session().create_browser("DLQ", f"JMSMessageID = '{foreign_id}'")
+        assert foreign.delivery_count == 1
+        assert count_probe_messages(connection) == before
+    assert {finding.name for finding in report.findings if finding.differs} >= {
+        "selectors",
+        "browse",
+        "transactions",
+        "delayed_delivery",
+    }
     path = tmp_path / "ours.json"
     path.write_text(json.dumps(report.document), encoding="utf-8")
     with jmsclient.connect(f"{unknown}&capabilities={path}") as connection:

@@ -42,4 +42,4 @@ def test_queue_address_and_delivery_count_follow_product_profile(peer: Peer, pro
     assert message is not None
     assert (message.text, message.delivery_count) == ("a", count)
     assert sources[0][0] == address
-    assert [str(one) for one in sources[0][10]] == ["queue"]
+    assert [str(capability) for capability in sources[0][10]] == ["queue"]

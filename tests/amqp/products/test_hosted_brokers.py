@@ -24,7 +24,7 @@ def deliver(peer, lock=60):
 
 
 def first_outcome(peer):
-    return peer.last.wait_for(lambda: peer.last.heard(DISPOSITION), "no outcome")[0][4]
+    return peer.last.wait_for(lambda: peer.last.frames_of(DISPOSITION), "no outcome")[0][4]
 
 
 def test_service_bus_receives_dead_letter_reason(peer):
@@ -56,7 +56,7 @@ def test_service_bus_message_is_persistent_and_reports_lock_expiry(peer, lock, e
 
 
 @pytest.mark.slow
-def test_trigger_releases_buffered_message_before_lock_expires(peer, heard):
+def test_trigger_releases_buffered_message_before_lock_expires(peer, emitted):
     worker, done = Worker(peer.url + SERVICE_BUS), threading.Event()
 
     @worker.trigger("q", prefetch=10)
@@ -69,7 +69,7 @@ def test_trigger_releases_buffered_message_before_lock_expires(peer, heard):
         outcome = first_outcome(peer)
         done.set()
     assert outcome.descriptor == RELEASED
-    assert " 3 s, half of" in next(one.text for one in heard if one.name == "hold_limit")
+    assert " 3 s, half of" in next(event.text for event in emitted if event.name == "hold_limit")
 
 
 @pytest.mark.parametrize("scope", ["connection", "link"])
@@ -77,11 +77,14 @@ def test_redirect_error_names_target(peer, scope):
     info = encode_map([symbol("network-host"), text("other.invalid"), symbol("port"), uint(5673)])
     error = described(0x1D, encode_list([symbol(f"amqp:{scope}:redirect"), NULL, info]))
     if scope == "connection":
-        peer.on[OPEN] = lambda talk, frame: (answer(talk, frame), talk.send(0, CLOSE, error))
+        peer.on[OPEN] = lambda conversation, frame: (answer(conversation, frame), conversation.send(0, CLOSE, error))
     else:
-        peer.on[ATTACH] = lambda talk, frame: talk.detach(attach(talk, frame, source=NULL), error)
-    with pytest.raises(JmsClientError, match=r"redirects to other\.invalid:5673"), connect(peer.url + "?reconnect=no") as one:
-        one.create_session().create_consumer("q")
+        peer.on[ATTACH] = lambda conversation, frame: conversation.detach(attach(conversation, frame, source=NULL), error)
+    with (
+        pytest.raises(JmsClientError, match=r"redirects to other\.invalid:5673"),
+        connect(peer.url + "?reconnect=no") as connection,
+    ):
+        connection.create_session().create_consumer("q")
 
 
 @pytest.mark.parametrize(("version", "limit"), [("4.2.5", None), ("4.3.0", 1800), ("4.10.1", 1800), ("", None)])
@@ -89,7 +92,7 @@ def test_rabbitmq_has_hold_limit_since_4_3(version, limit):
     assert select_profile(Peer(product="RabbitMQ", version=version), "rabbitmq-4").capabilities.hold_limit == limit
 
 
-def test_delivery_released_by_broker_is_settled_and_reported(peer, heard):
+def test_delivery_released_by_broker_is_settled_and_reported(peer, emitted):
     peer.product = "RabbitMQ"
     with connect(peer.url) as connection:
         consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer("q")
@@ -98,7 +101,7 @@ def test_delivery_released_by_broker_is_settled_and_reported(peer, heard):
         consumer.receive(20)
         peer.last.send(link.channel, DISPOSITION, FALSE, uint(0), NULL, TRUE, RELEASE.encoded)
         assert first_outcome(peer).descriptor == RELEASED
-    assert sum(one.name == "consumer_timeout" for one in heard) == 1
+    assert sum(event.name == "consumer_timeout" for event in emitted) == 1
 
 
 @pytest.mark.parametrize("source", ["q?bind=shop/key", "q?offset=0"])

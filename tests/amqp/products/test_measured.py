@@ -16,23 +16,23 @@ from jmsclient_amqp.products.measurements import build_document, read_measuremen
 from jmsclient_amqp.products.profiles import GENERIC
 from tests.support.amqp.peer import Peer as ScriptedPeer
 
-OURS = Peer(product="ours", version="1")
+MEASURED_BROKER = Peer(product="ours", version="1")
 
 
-def written(folder: Path, **parts: Any) -> str:
+def write_file(folder: Path, **parts: Any) -> str:
     path = folder / "ours.json"
     path.write_text(json.dumps({"format": 1, **parts}), encoding="utf-8")
     return str(path)
 
 
 def test_measurements_override_product_profile(tmp_path: Path) -> None:
-    found = {"selectors": True, "drain": "no", "modified": False, "order": True, "reject": None}
-    relied_on = {name: value for name, value in found.items() if value is not None}
-    measured = read_measurements(written(tmp_path, **build_document(OURS, found, relied_on)))
+    findings = {"selectors": True, "drain": "no", "modified": False, "order": True, "reject": None}
+    relied_on = {name: value for name, value in findings.items() if value is not None}
+    measured = read_measurements(write_file(tmp_path, **build_document(MEASURED_BROKER, findings, relied_on)))
     capabilities, product = measured.apply_to_capabilities(GENERIC.capabilities), measured.apply_to_product(GENERIC)
     assert (capabilities.selectors, capabilities.drain, capabilities.reject) == (True, "no", GENERIC.capabilities.reject)
     assert (product.modified, product.counts) == (False, GENERIC.counts)
-    assert measured.mismatch_warning(OURS) is None
+    assert measured.mismatch_warning(MEASURED_BROKER) is None
     assert "ours 1" in str(measured.mismatch_warning(Peer(product="ours", version="2")))
 
 
@@ -43,7 +43,7 @@ def test_profile_is_unchanged_without_capabilities_file() -> None:
 
 
 @pytest.mark.parametrize(
-    ("parts", "said"),
+    ("parts", "reason"),
     [
         ({"format": 7}, "format 1"),
         ({"capabilities": {"selector": True}}, "'selector' is unknown; valid names: .*selectors"),
@@ -54,9 +54,9 @@ def test_profile_is_unchanged_without_capabilities_file() -> None:
         ({"habits": {"naming": True}}, "'naming' is unknown"),
     ],
 )
-def test_invalid_capabilities_file_raises_with_reason(tmp_path: Path, parts: dict[str, Any], said: str) -> None:
-    with pytest.raises(ConfigurationError, match=said):
-        read_measurements(written(tmp_path, **parts))
+def test_invalid_capabilities_file_raises_with_reason(tmp_path: Path, parts: dict[str, Any], reason: str) -> None:
+    with pytest.raises(ConfigurationError, match=reason):
+        read_measurements(write_file(tmp_path, **parts))
 
 
 def test_unreadable_capabilities_file_is_refused_before_connecting(tmp_path: Path) -> None:
@@ -67,10 +67,10 @@ def test_unreadable_capabilities_file_is_refused_before_connecting(tmp_path: Pat
 
 
 def test_connection_applies_capabilities_file_and_warns_of_other_product(
-    peer: ScriptedPeer, tmp_path: Path, heard: list[Event]
+    peer: ScriptedPeer, tmp_path: Path, emitted: list[Event]
 ) -> None:
     peer.product, peer.offers = "somebody's", ()
-    path = written(tmp_path, broker={"product": "ours", "version": "1"}, capabilities={"selectors": True, "topics": True})
+    path = write_file(tmp_path, broker={"product": "ours", "version": "1"}, capabilities={"selectors": True, "topics": True})
     with jmsclient.connect(f"{peer.url}?capabilities={path}") as connection:
         assert (connection.capabilities.selectors, connection.capabilities.browse) == (True, False)
-    assert [event.name for event in heard if event.name == "measured_elsewhere"] == ["measured_elsewhere"]
+    assert [event.name for event in emitted if event.name == "measured_elsewhere"] == ["measured_elsewhere"]

@@ -52,7 +52,7 @@ def test_offered_capabilities_restrict_profile() -> None:
 
 def test_generic_profile_assumes_no_optional_features() -> None:
     capabilities = effective_capabilities(profiles.GENERIC, frozenset({"SHARED-SUBS", "DELAYED_DELIVERY"}))
-    refused_there = (
+    optional_features = (
         "transactions",
         "browse",
         "selectors",
@@ -61,7 +61,7 @@ def test_generic_profile_assumes_no_optional_features() -> None:
         "durable_subscriptions",
         "shared_subscriptions",
     )
-    assert not any(getattr(capabilities, name) for name in refused_there)
+    assert not any(getattr(capabilities, name) for name in optional_features)
     assert len({row.provider for row in PROFILES}) == len(PROFILES)
 
 
@@ -101,28 +101,28 @@ def spec(kind: str, name: str = "news") -> ReceiverSpec:
 
 
 def test_shared_subscription_link_names_follow_jms_mapping() -> None:
-    ours = LinkNames(has_client_id=True)
-    assert [ours.acquire(spec("shared_durable")) for _ in range(3)] == ["news", "news|2", "news|3"]
-    assert [ours.acquire(spec("shared", "live")) for _ in range(2)] == ["live|volatile1", "live|volatile2"]
-    nobodys = LinkNames(has_client_id=False)
-    assert [nobodys.acquire(spec("shared_durable")) for _ in range(2)] == ["news|global", "news|global2"]
-    assert nobodys.acquire(spec("shared")) == "news|global-volatile1"
-    ours.release("news|2")
-    assert ours.acquire(spec("shared_durable")) == "news|2"
+    with_id = LinkNames(has_client_id=True)
+    assert [with_id.acquire(spec("shared_durable")) for _ in range(3)] == ["news", "news|2", "news|3"]
+    assert [with_id.acquire(spec("shared", "live")) for _ in range(2)] == ["live|volatile1", "live|volatile2"]
+    without_id = LinkNames(has_client_id=False)
+    assert [without_id.acquire(spec("shared_durable")) for _ in range(2)] == ["news|global", "news|global2"]
+    assert without_id.acquire(spec("shared")) == "news|global-volatile1"
+    with_id.release("news|2")
+    assert with_id.acquire(spec("shared_durable")) == "news|2"
 
 
 def test_queue_and_topic_addresses_use_product_prefixes() -> None:
-    naming = profiles.RABBITMQ_3.address_format
-    assert (naming.address(Queue("a")), naming.address(Topic("a"))) == ("/queue/a", "/topic/a")
-    assert (naming.uri("/queue/a", 1), naming.uri("/topic/a", 0)) == ("queue:///a", "topic:///a")
+    address_format = profiles.RABBITMQ_3.address_format
+    assert (address_format.address(Queue("a")), address_format.address(Topic("a"))) == ("/queue/a", "/topic/a")
+    assert (address_format.uri("/queue/a", 1), address_format.uri("/topic/a", 0)) == ("queue:///a", "topic:///a")
 
 
 def test_existing_queue_address_is_product_specific() -> None:
-    naming = select_profile(Peer(product="RabbitMQ", version="3.10.8"), None).address_format
-    assert naming.existing_queue_address(Queue("q")) == "/amq/queue/q"
-    assert naming.existing_queue_address(Queue("/queue/q")) == "/amq/queue/q"
-    assert naming.existing_queue_address(Topic("q")) is None
-    assert naming.uri("/amq/queue/q", 0) == "queue:///q"
+    address_format = select_profile(Peer(product="RabbitMQ", version="3.10.8"), None).address_format
+    assert address_format.existing_queue_address(Queue("q")) == "/amq/queue/q"
+    assert address_format.existing_queue_address(Queue("/queue/q")) == "/amq/queue/q"
+    assert address_format.existing_queue_address(Topic("q")) is None
+    assert address_format.uri("/amq/queue/q", 0) == "queue:///q"
     assert (
         select_profile(Peer(product="apache-activemq-artemis", version="2.40.0"), None).address_format.existing_queue_address(
             Queue("q")

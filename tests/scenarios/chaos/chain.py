@@ -18,7 +18,7 @@ from pathlib import Path
 import jmsclient
 from jmsclient.errors import JmsClientError
 from jmsclient.history import open_history
-from tests.support.brokers.launching import mortal
+from tests.support.brokers.launching import die_with_parent
 
 TRIGGERS = ("orders", "invoices")
 QUEUES = (*TRIGGERS, "receipts")
@@ -71,7 +71,9 @@ class Chain:
             for log in self._logs:
                 log.touch()
                 with log.with_suffix(".log").open("wb") as output:
-                    self._workers.append(stack.enter_context(subprocess.Popen([*mortal(), *self._command(log)], stderr=output)))
+                    self._workers.append(
+                        stack.enter_context(subprocess.Popen([*die_with_parent(), *self._command(log)], stderr=output))
+                    )
                 stack.callback(self._workers[-1].kill)
             self._sender.start()
             stack.callback(self._stop_sending)

@@ -37,8 +37,8 @@ def refused(url: str, timeout: float = TIMEOUT) -> JmsClientError:
         connect(url, timeout)
     assert time.monotonic() - start < timeout + 5.0
     end = time.monotonic() + 20
-    while left := {thread for thread in set(threading.enumerate()) - before if thread.name.startswith("jmsclient")}:
-        assert time.monotonic() < end, left
+    while leftover := {thread for thread in set(threading.enumerate()) - before if thread.name.startswith("jmsclient")}:
+        assert time.monotonic() < end, leftover
         time.sleep(0.01)
     error: BaseException | None = caught.value
     while error is not None:
@@ -65,12 +65,12 @@ def server(serve: Callable[[socket.socket], None]) -> Iterator[int]:
     thread.join(5)
 
 
-def says(data: bytes, *, then_stays: bool = False) -> Callable[[socket.socket], None]:
+def responds_with(data: bytes, *, keep_open: bool = False) -> Callable[[socket.socket], None]:
     def serve(connection: socket.socket) -> None:
         connection.sendall(data)
         connection.settimeout(5)
         with contextlib.suppress(OSError):
-            while connection.recv(4096) and then_stays:  # closing with unread data would reset the connection
+            while connection.recv(4096) and keep_open:  # closing with unread data would reset the connection
                 pass
 
     return serve

@@ -7,7 +7,7 @@ def receive_all(url, queue):
     with connect(url) as connection:
         consumer = connection.create_session().create_consumer(queue)
         first = consumer.receive(10)
-        return [one.body for one in (first, *iter(lambda: consumer.receive(0.2), None)) if one is not None]
+        return [message.body for message in (first, *iter(lambda: consumer.receive(0.2), None)) if message is not None]
 
 
 def failing_worker(url, source, history=None, **settings):

@@ -18,7 +18,7 @@ from jmsclient_amqp.engine.session import Session
 _head = Struct(">IBBH")
 
 
-def said(engine: Engine) -> bytes:
+def take_output(engine: Engine) -> bytes:
     """Return and consume all the bytes that the engine has to send."""
     data = b""
     while (pending := engine.pending()) is not None:
@@ -56,55 +56,55 @@ class Pair:
     def run(self) -> list[EngineEvent]:
         """Exchange bytes until both engines are idle, and return the client's events. The server's events stay queued."""
         while True:
-            there, back = said(self.client), said(self.server)
-            if not there and not back:
+            outgoing, incoming = take_output(self.client), take_output(self.server)
+            if not outgoing and not incoming:
                 return self.client.events()
-            self.to_server += frames(there)
-            self.to_client += frames(back)
-            self.server.receive(there)
-            self.client.receive(back)
+            self.to_server += frames(outgoing)
+            self.to_client += frames(incoming)
+            self.server.receive(outgoing)
+            self.client.receive(incoming)
 
-    def served(self, what: EventType) -> Any:
+    def server_endpoint(self, event_type: EventType) -> Any:
         """Return the only server endpoint that has an event of this type."""
-        (found,) = [event.endpoint for event in self.server.events() if event.type is what]
-        return found
+        (endpoint,) = [event.endpoint for event in self.server.events() if event.type is event_type]
+        return endpoint
 
     def session(self) -> tuple[Session, Session]:
         """Begin a session from the client, and return its client and server ends."""
         self.server.events()
-        ours = self.client.session()
+        client_session = self.client.session()
         self.run()
-        theirs: Session = self.served(EventType.OPENED)
-        theirs.begin()
+        server_session: Session = self.server_endpoint(EventType.OPENED)
+        server_session.begin()
         self.run()
-        return ours, theirs
+        return client_session, server_session
 
     def receiver(self, session: Session | None = None, name: str = "in", *, credit: int = 0) -> tuple[ReceivingLink, SendingLink]:
         """Attach a link on which the client receives, and return its client and server ends."""
         link = (session or self.session()[0]).receiver(name, Source("queue"), Target(name))
-        return link, self._answered(link, credit)
+        return link, self._complete_attach(link, credit)
 
     def sender(self, session: Session | None = None, name: str = "out", *, credit: int = 0) -> tuple[SendingLink, ReceivingLink]:
         """Attach a link on which the client sends, and return its client and server ends."""
         link = (session or self.session()[0]).sender(name, Source(name), Target("queue"))
-        return link, self._answered(link, credit)
+        return link, self._complete_attach(link, credit)
 
-    def _answered(self, link: Any, credit: int) -> Any:
+    def _complete_attach(self, link: Any, credit: int) -> Any:
         self.server.events()
         self.run()
-        theirs = self.served(EventType.OPENED)
-        theirs.attach(theirs.remote.source, theirs.remote.target)
+        server_link = self.server_endpoint(EventType.OPENED)
+        server_link.attach(server_link.remote.source, server_link.remote.target)
         self.run()
         if credit:
-            (link if link.is_receiver else theirs).grant(credit)
+            (link if link.is_receiver else server_link).grant(credit)
             self.run()
             self.server.events()
-        return theirs
+        return server_link
 
     def last(self, kind: type[Any], *, to_client: bool = False) -> Any:
         """Return the last performative of this type."""
-        heard = self.to_client if to_client else self.to_server
-        return next(one for _, one, _ in reversed(heard) if isinstance(one, kind))
+        recorded = self.to_client if to_client else self.to_server
+        return next(performative for _, performative, _ in reversed(recorded) if isinstance(performative, kind))
 
 
 def bodies(link: ReceivingLink) -> list[bytes]:
@@ -114,11 +114,11 @@ def bodies(link: ReceivingLink) -> list[bytes]:
 
 def settle_all(link: ReceivingLink, state: DeliveryState = ACCEPT) -> list[bytes]:
     """Take and settle all received messages, and return their bodies."""
-    found: list[bytes] = []
+    taken: list[bytes] = []
     for first, messages, _ in link.take().runs:
-        found += messages
+        taken += messages
         link.settle(list(range(first, first + len(messages))), state)
-    return found
+    return taken
 
 
 def raw(performative: Performative, payload: bytes = b"", channel: int = 0) -> bytes:

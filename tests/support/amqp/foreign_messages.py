@@ -14,8 +14,8 @@ from jmsclient_amqp.products.profiles import GENERIC
 
 
 def receive(raw):
-    found = LayoutCache().find(raw)
-    return Message.received(AmqpContent(raw, found.sections, found.header, GENERIC, False, found.expires_at(0)), 1)
+    layout = LayoutCache().find(raw)
+    return Message.received(AmqpContent(raw, layout.sections, layout.header, GENERIC, False, layout.expires_at(0)), 1)
 
 
 def section(code, entries):
@@ -24,7 +24,7 @@ def section(code, entries):
 
 
 def fields(content_type=None, encoding=None, user=NULL):
-    labels = [symbol(one) if one else NULL for one in (content_type, encoding)]
+    labels = [symbol(label) if label else NULL for label in (content_type, encoding)]
     return described(0x73, encode_list([text("ID:1"), user, *[NULL] * 4, *labels]))
 
 
@@ -39,8 +39,8 @@ def send(message, rabbitmq=False):
 
 
 def copy(content, rabbitmq=False):
-    made = faithful_copy(content, "queue:///failed", lambda: "ID:new", {"JMS_jmsclient_reason": "test"})
-    return encode(made, "failed", GENERIC.address_format, rabbitmq=rabbitmq)
+    copied = faithful_copy(content, "queue:///failed", lambda: "ID:new", {"JMS_jmsclient_reason": "test"})
+    return encode(copied, "failed", GENERIC.address_format, rabbitmq=rabbitmq)
 
 
 def park(content):

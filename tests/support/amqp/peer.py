@@ -59,7 +59,7 @@ def encoded(value: Any) -> bytes:
     if isinstance(value, list):
         return (
             symbols(value)
-            if value and all(type(one).__name__ == "Symbol" for one in value)
+            if value and all(type(item).__name__ == "Symbol" for item in value)
             else encode_list(list(map(encoded, value)))
         )
     return encode_map([encoded(part) for pair in value.items() for part in pair])
@@ -103,7 +103,7 @@ class Conversation:
     links: dict[tuple[int, int], Link] = field(default_factory=dict)
     delivered: int = 0
     ended: bool = False
-    over: set[int] = field(default_factory=set)
+    ended_channels: set[int] = field(default_factory=set)
     """The channels whose session the peer has ended."""
 
     def send(self, channel: int, code: int, *fields: bytes, payload: bytes = b"") -> None:
@@ -131,26 +131,26 @@ class Conversation:
 
     def end(self, channel: int, error: bytes) -> None:
         """End a session, with all its links."""
-        self.over.add(channel)
+        self.ended_channels.add(channel)
         self.links = {key: link for key, link in self.links.items() if link.channel != channel}
         self.send(channel, END, error)
 
-    def heard(self, code: int) -> list[Frame]:
+    def frames_of(self, code: int) -> list[Frame]:
         return [frame for frame in self.frames if frame.code == code]
 
-    def wait_for(self, condition: Callable[[], Any], what: str) -> Any:
+    def wait_for(self, condition: Callable[[], Any], description: str) -> Any:
         end = time.monotonic() + 30
-        while not (found := condition()):
-            assert time.monotonic() < end, f"{what}; heard {[hex(frame.code) for frame in self.frames]}"
+        while not (result := condition()):
+            assert time.monotonic() < end, f"{description}; received {[hex(frame.code) for frame in self.frames]}"
             time.sleep(0.002)
-        return found
+        return result
 
     def receiving_link(self) -> Link:
         """Wait until the client has a receiving link with credit, and return that link."""
-        found: Link = self.wait_for(
+        credited_link: Link = self.wait_for(
             lambda: next((link for link in self.links.values() if link.is_receiver and link.credit > 0), None), "no credit came"
         )
-        return found
+        return credited_link
 
 
 class Peer:
@@ -197,10 +197,10 @@ class Peer:
         self._server.close()
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=1):
             pass  # wakes a blocked accept
-        for one in self.conversations:
+        for conversation in self.conversations:
             with contextlib.suppress(OSError):
-                one.socket.shutdown(socket.SHUT_RDWR)
-            one.socket.close()
+                conversation.socket.shutdown(socket.SHUT_RDWR)
+            conversation.socket.close()
         for thread in (self._accepting, *self._threads):
             thread.join(5)
 
@@ -278,7 +278,7 @@ def answer(conversation: Conversation, frame: Frame) -> None:
             limits = (uint(peer.max_frame), ushort(peer.channel_max), idle)
             conversation.send(0, OPEN, text("peer"), NULL, *limits, NULL, NULL, offers, NULL, properties)
         case 0x11:
-            conversation.over.discard(channel)
+            conversation.ended_channels.discard(channel)
             conversation.send(channel, BEGIN, ushort(channel), uint(0), uint(2048), uint(2048), uint(peer.handle_max))
         case 0x12:
             attach(conversation, frame)
@@ -290,7 +290,7 @@ def answer(conversation: Conversation, frame: Frame) -> None:
             if conversation.links.pop((channel, frame[0]), None) is not None:  # otherwise the frame answers the peer's own detach
                 conversation.send(channel, DETACH, uint(frame[0]), TRUE if frame[1] else FALSE)
         case 0x17:
-            if channel not in conversation.over:
+            if channel not in conversation.ended_channels:
                 conversation.send(channel, END)
         case 0x18:
             conversation.send(0, CLOSE)
@@ -317,7 +317,7 @@ def grant(conversation: Conversation, link: Link, credit: int) -> None:
     )
 
 
-def credited(conversation: Conversation, frame: Frame) -> Link | None:
+def record_credit(conversation: Conversation, frame: Frame) -> Link | None:
     """Record the credit of a flow frame without responding, and return its link. The frame may also request a drain."""
     link = conversation.links.get((frame.channel, frame[4])) if frame[4] is not None else None
     if link is None or not link.is_receiver:
@@ -328,7 +328,7 @@ def credited(conversation: Conversation, frame: Frame) -> Link | None:
 
 def flow(conversation: Conversation, frame: Frame) -> None:
     """Record the credit of a flow frame, and complete a drain immediately, as for an empty queue."""
-    link = credited(conversation, frame)
+    link = record_credit(conversation, frame)
     if link is not None and frame[8]:
         link.sent = link.limit
         conversation.send(

@@ -27,8 +27,8 @@ def depth(channel, queue):
     return channel.queue_declare(queue, passive=True).method.message_count
 
 
-def texts(heard, event):
-    return [one.text for one in heard if one.name == event]
+def texts(emitted, event):
+    return [entry.text for entry in emitted if entry.name == event]
 
 
 def reconnect(transport):

@@ -15,9 +15,9 @@ ARRIVED = 1000.0
 
 
 def content(raw: bytes, *, topic: bool = False, naming: AddressFormat = PLAIN, counts_down: bool = False) -> AmqpContent:
-    found = LayoutCache().find(raw)
+    layout = LayoutCache().find(raw)
     product = replace(GENERIC, address_format=naming, counts_down=counts_down)
-    return AmqpContent(raw, found.sections, found.header, product, topic, found.expires_at(ARRIVED))
+    return AmqpContent(raw, layout.sections, layout.header, product, topic, layout.expires_at(ARRIVED))
 
 
 def properties(*fields: bytes) -> bytes:

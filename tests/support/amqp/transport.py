@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +12,7 @@ from jmsclient.testing.conformance import RecordingListener, RecordingSink
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Transport, TransportSession
 from jmsclient.transport.registry import find_backend, parse_url
 from tests.support.brokers.launching import compiled
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 QUEUE = Queue("q")
 
@@ -47,10 +46,7 @@ class Client:
 
 def wait_for(sink: RecordingSink, count: int) -> list[Arrival]:
     """Wait until the sink has `count` arrivals, and return them."""
-    end = time.monotonic() + TIMEOUT
-    while len(sink.arrivals) < count:
-        assert time.monotonic() < end, f"expected {count}, got {sink.bodies}"
-        time.sleep(0.002)
+    wait_until(lambda: len(sink.arrivals) >= count, message=lambda: f"expected {count}, got {sink.bodies}")
     return sink.arrivals[:count]
 
 

@@ -116,8 +116,10 @@ class Artemis(Broker):
         self.tls_port = free_port()
         self.certificates = make_certificates(self.folder / "tls", self.user)
         tls = _TLS.format(folder=self.certificates, password=STORE_PASSWORD)
-        managers = "".join(f'<permission type="{one}" roles="amq{f",{CLERK}" if one == "send" else ""}"/>' for one in _PERMISSIONS)
-        permissions = "".join(f'<permission type="{one}" roles="amq,{CLERK},{VISITOR}"/>' for one in _PERMISSIONS)
+        managers = "".join(
+            f'<permission type="{name}" roles="amq{f",{CLERK}" if name == "send" else ""}"/>' for name in _PERMISSIONS
+        )
+        permissions = "".join(f'<permission type="{name}" roles="amq,{CLERK},{VISITOR}"/>' for name in _PERMISSIONS)
         senders = permissions.replace('"send" roles="', f'"send" roles="{SENDER},')
         settings = _BROKER.format(
             port=self.port,
@@ -135,8 +137,8 @@ class Artemis(Broker):
         self._write(etc / "login.config", _LOGIN)
         self._write(etc / "log4j2.properties", _LOGGING)
         users = (self.user, CLERK, VISITOR, SENDER)
-        self._write(etc / "artemis-users.properties", "".join(f"{one} = {_escaped(self.password)}\n" for one in users))
-        self._write(etc / "artemis-roles.properties", f"amq = {self.user}\n" + "".join(f"{one} = {one}\n" for one in users[1:]))
+        self._write(etc / "artemis-users.properties", "".join(f"{name} = {_escaped(self.password)}\n" for name in users))
+        self._write(etc / "artemis-roles.properties", f"amq = {self.user}\n" + "".join(f"{name} = {name}\n" for name in users[1:]))
 
     @staticmethod
     def _write(path: Path, text: str) -> None:

@@ -13,7 +13,7 @@ from typing import Any
 from tests.support.brokers.launching import Broker, archive, free_port, listening, need, unpacked
 
 VERSION = "9.2.1"
-POOR, CLERK = "poor", "clerk"
+RESTRICTED_USER, CLERK = "poor", "clerk"
 """Restricted users. The first may use only the `live.` queues. The second may use all queues but not administer them."""
 
 
@@ -35,11 +35,13 @@ class BrokerJ(Broker):
             "authenticationproviders": [
                 {
                     "name": "scram", "type": "SCRAM-SHA-256",
-                    "users": [{"name": self.user, "type": "managed", "password": _stored(self.password)}],
+                    "users": [{"name": self.user, "type": "managed", "password": _scram_credentials(self.password)}],
                 },
                 {
                     "name": "plain", "type": "Plain", "secureOnlyMechanisms": [],
-                    "users": [{"name": one, "type": "managed", "password": self.password} for one in (self.user, POOR, CLERK)],
+                    "users": [
+                        {"name": user, "type": "managed", "password": self.password} for user in (self.user, RESTRICTED_USER, CLERK)
+                    ],
                 },
             ],
             "ports": [
@@ -89,7 +91,7 @@ class BrokerJ(Broker):
         return self.logged("BRK-1004") and listening(self.port)
 
 
-def _stored(password: str) -> str:
+def _scram_credentials(password: str) -> str:
     """Return the password in the broker's SCRAM format: salt, stored key, server key and iteration count (RFC 5802)."""
     salt, rounds = b"0123456789abcdef", 4096
     salted = hashlib.pbkdf2_hmac("sha256", password.encode(), salt, rounds)
@@ -104,7 +106,7 @@ def _policy(pattern: str, **attributes: str) -> dict[str, Any]:
 
 
 _RIGHTS = [
-    {"identity": POOR, "objectType": kind, "operation": operation, "attributes": attributes, "outcome": outcome}
+    {"identity": RESTRICTED_USER, "objectType": kind, "operation": operation, "attributes": attributes, "outcome": outcome}
     for kind, operation, attributes, outcome in (
         ("QUEUE", "CONSUME", {"NAME": "live.*"}, "ALLOW"),
         ("QUEUE", "CONSUME", {}, "DENY"),

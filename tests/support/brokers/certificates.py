@@ -18,12 +18,12 @@ def make_certificates(folder: Path, user: str) -> Path:
     openssl, keytool = need("openssl"), need("keytool")
     folder.mkdir(parents=True, exist_ok=True)
 
-    def run(*words: str) -> None:
-        subprocess.run(words, cwd=folder, check=True, capture_output=True, timeout=100)
+    def run(*command: str) -> None:
+        subprocess.run(command, cwd=folder, check=True, capture_output=True, timeout=100)
 
     key = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:prime256v1", "-nodes"]
-    signs = ["-addext", "keyUsage=critical,keyCertSign,cRLSign"]  # Python 3.13 requires this extension in a CA certificate
-    run(openssl, "req", "-x509", *key, *signs, "-days", "30", "-subj", "/CN=tests", "-keyout", "ca.key", "-out", "ca.pem")
+    key_usage = ["-addext", "keyUsage=critical,keyCertSign,cRLSign"]  # Python 3.13 requires this extension in a CA certificate
+    run(openssl, "req", "-x509", *key, *key_usage, "-days", "30", "-subj", "/CN=tests", "-keyout", "ca.key", "-out", "ca.pem")
     names = "subjectAltName=DNS:localhost,IP:127.0.0.1\nauthorityKeyIdentifier=keyid\n"
     (folder / "names.ext").write_text(names, encoding="ascii")
     for name, subject in (("server", "localhost"), ("client", user)):

@@ -80,9 +80,9 @@ def rabbitmq42(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Broker]:
 
 def url_of(name: str, request: pytest.FixtureRequest) -> str:
     """Return the URL in JMSCLIENT_TEST_<NAME>_URL if it is set, and otherwise the URL of a broker started for this run."""
-    given = os.environ.get(f"JMSCLIENT_TEST_{name.upper()}_URL")
-    if given:
-        return given
+    configured = os.environ.get(f"JMSCLIENT_TEST_{name.upper()}_URL")
+    if configured:
+        return configured
     broker: Broker = request.getfixturevalue(name)
     return broker.url
 

@@ -14,14 +14,14 @@ from urllib.parse import quote, urlencode
 from tests.support.brokers.artemis import VERSION as ARTEMIS_VERSION
 from tests.support.brokers.artemis import Artemis
 from tests.support.brokers.classic import Classic
-from tests.support.brokers.launching import Broker, NotAvailable, _alone, cache, listening, need
+from tests.support.brokers.launching import Broker, NotAvailable, _cache_lock, cache, listening, need
 
 _PLUGIN = "org.apache.maven.plugins:maven-dependency-plugin:3.6.1"
 SMALL_JVM = ("-Xmx256m", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC")
 ARTEMIS_CLIENT = f"org.apache.activemq:artemis-jakarta-client:{ARTEMIS_VERSION}"
 
 
-@_alone()
+@_cache_lock()
 def fetch(coordinates: str, packaging: str = "jar") -> Path:
     """Return a folder with a Maven artifact: a jar with its dependencies, or an unpacked zip."""
     group, artifact, version = coordinates.split(":")
@@ -47,7 +47,7 @@ def fetch(coordinates: str, packaging: str = "jar") -> Path:
     return folder
 
 
-@_alone()
+@_cache_lock()
 def build(sources: Path, libraries: Sequence[str]) -> Path:
     """Return a folder with the classes of the Java files below `sources`. Each version of them is compiled once."""
     files = sorted(sources.rglob("*.java"))

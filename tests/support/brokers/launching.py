@@ -38,14 +38,14 @@ def cache() -> Path:
 
 
 def need(program: str) -> str:
-    found = shutil.which(program)
-    if found is None:
+    path = shutil.which(program)
+    if path is None:
         raise NotAvailable(f"{program} is not installed")
-    return found
+    return path
 
 
 @contextmanager
-def _alone() -> Iterator[None]:
+def _cache_lock() -> Iterator[None]:
     """Lock the cache, so that no other test process uses a partly downloaded or compiled file."""
     import fcntl  # unavailable on Windows, where tests get their brokers by URL
 
@@ -54,7 +54,7 @@ def _alone() -> Iterator[None]:
         yield
 
 
-@_alone()
+@_cache_lock()
 def archive(group: str, artifact: str, version: str, classifier: str, extension: str) -> Path:
     """Return the path of a Maven artifact. Download it if it is not in the local repository."""
     local = Path.home() / ".m2" / "repository" / group.replace(".", "/") / artifact / version
@@ -86,7 +86,7 @@ def unpacked(file: Path, name: str, strip: int = 1) -> Path:
     return target
 
 
-@_alone()
+@_cache_lock()
 def compiled(pom: Path, source: Path, name: str) -> str:
     """Compile a single-file Java program if it has changed, and return its class path with the dependencies from `pom`."""
     target = cache() / name
@@ -96,14 +96,14 @@ def compiled(pom: Path, source: Path, name: str) -> str:
         listing = target / "classpath.txt"
         maven = [need("mvn"), "-q", "-B", "-f", str(pom), _CLASSPATH, f"-Dmdep.outputFile={listing}"]
         for command in (maven, None):
-            words = command or [need("javac"), "-cp", listing.read_text(), "-d", str(target), str(source)]
-            done = subprocess.run(words, cwd=target, capture_output=True, text=True, timeout=600, check=False)
+            arguments = command or [need("javac"), "-cp", listing.read_text(), "-d", str(target), str(source)]
+            done = subprocess.run(arguments, cwd=target, capture_output=True, text=True, timeout=600, check=False)
             if done.returncode:
                 raise NotAvailable(f"{source.name} cannot be made: {done.stdout[-500:]}{done.stderr[-500:]}")
     return f"{target}:{(target / 'classpath.txt').read_text().strip()}"
 
 
-@_alone()
+@_cache_lock()
 def conda_prefix(package: str, version: str) -> Path:
     """Install a conda-forge package into the cache, once, and return its prefix."""
     prefix = cache() / f"{package}-{version}"
@@ -159,7 +159,7 @@ class Broker(ABC):
         """Start the process without waiting for it."""
         with self.log.open("wb") as log:
             self._process = subprocess.Popen(
-                [*mortal(), *self.command()], stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder,
+                [*die_with_parent(), *self.command()], stdin=subprocess.DEVNULL, stdout=log, stderr=log, cwd=self.folder,
                 env=self.environment(), start_new_session=True,
             )  # fmt: skip
 
@@ -195,19 +195,19 @@ class Broker(ABC):
     def logged(self, text: str) -> bool:
         return text in self.log.read_text(errors="replace")
 
-    def _wait(self, condition: Callable[[], bool], patience: float) -> None:
-        end = time.monotonic() + patience
+    def _wait(self, condition: Callable[[], bool], timeout: float) -> None:
+        end = time.monotonic() + timeout
         while not condition():
             assert self._process is not None
-            gone = self._process.poll() is not None
-            if gone or time.monotonic() > end:
+            exited = self._process.poll() is not None
+            if exited or time.monotonic() > end:
                 self.kill()
-                said = self.log.read_text(errors="replace")
-                raise AssertionError(f"{self.name} {'died' if gone else 'is not ready'}:\n{said[:2000]}\n…\n{said[-2000:]}")
+                output = self.log.read_text(errors="replace")
+                raise AssertionError(f"{self.name} {'died' if exited else 'is not ready'}:\n{output[:2000]}\n…\n{output[-2000:]}")
             time.sleep(0.05)
 
 
-def mortal() -> list[str]:
+def die_with_parent() -> list[str]:
     """Return a command prefix that terminates the child process when this process dies, or an empty list if that is unsupported.
 
     The hang watchdog ends the whole test process, which would leave its children running. The prefix is used only on the main
@@ -221,8 +221,8 @@ def mortal() -> list[str]:
 
 def free_port() -> int:
     """Return a port that is currently free."""
-    with socket.create_server(("127.0.0.1", 0)) as one:
-        return int(one.getsockname()[1])
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        return int(listener.getsockname()[1])
 
 
 def listening(port: int) -> bool:

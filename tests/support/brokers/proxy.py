@@ -24,7 +24,7 @@ class Proxy:
         parts = urlsplit(url)
         assert parts.hostname is not None
         assert parts.port is not None
-        self._behind = (parts.hostname, parts.port)
+        self._broker_address = (parts.hostname, parts.port)
         self._server = socket.create_server(("127.0.0.1", 0))
         self.port: int = self._server.getsockname()[1]
         self.url = url.replace(f":{parts.port}", f":{self.port}", 1)
@@ -34,29 +34,29 @@ class Proxy:
         self.refusing = False
         """Whether to close new connections immediately, like a load balancer whose broker is down."""
         self._swallows: set[Direction] = set()
-        self._bytes_a_second: float | None = None
+        self._bytes_per_second: float | None = None
         self._pairs: list[tuple[socket.socket, socket.socket]] = []
         self._threads: list[threading.Thread] = []
         self._lock = threading.Lock()
-        self._over = threading.Event()
+        self._stopped = threading.Event()
 
     def swallow(self, *directions: Direction) -> None:
         """Silently drop all further data in these directions. The TCP connections stay open."""
         with self._lock:
             self._swallows.update(directions)
 
-    def slow(self, bytes_a_second: float | None) -> None:
+    def slow(self, bytes_per_second: float | None) -> None:
         """Limit the rate of the data from the broker. None removes the limit."""
-        self._bytes_a_second = bytes_a_second
+        self._bytes_per_second = bytes_per_second
 
     def cut(self) -> None:
         """End every connection."""
         with self._lock:
             pairs, self._pairs = self._pairs, []
         for pair in pairs:
-            for one in pair:
+            for sock in pair:
                 with contextlib.suppress(OSError):
-                    one.shutdown(socket.SHUT_RDWR)
+                    sock.shutdown(socket.SHUT_RDWR)
 
     def heal(self) -> None:
         """Cut the existing connections and forward new connections normally."""
@@ -69,7 +69,7 @@ class Proxy:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None) -> None:
-        self._over.set()
+        self._stopped.set()
         self._server.close()
         with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", self.port), timeout=1):
             pass  # wakes a blocked accept
@@ -83,13 +83,13 @@ class Proxy:
         thread.start()
 
     def _accept(self) -> None:
-        while not self._over.is_set():
+        while not self._stopped.is_set():
             try:
                 client, _ = self._server.accept()
                 if self.refusing:
                     client.close()
                     continue
-                broker = socket.create_connection(self._behind, timeout=10)
+                broker = socket.create_connection(self._broker_address, timeout=10)
             except OSError:
                 continue
             broker.settimeout(None)
@@ -101,15 +101,15 @@ class Proxy:
     def _forward(self, source: socket.socket, target: socket.socket, direction: Direction) -> None:
         with contextlib.suppress(OSError):
             while data := source.recv(_BLOCK):
-                rate = self._bytes_a_second
+                rate = self._bytes_per_second
                 if rate is not None and direction == "from the broker":
-                    self._over.wait(len(data) / rate)
+                    self._stopped.wait(len(data) / rate)
                 with self._lock:
                     swallow = direction in self._swallows
                     self.swallowed[direction] += len(data) if swallow else 0
                 if not swallow:
                     target.sendall(data)
-        for one in (source, target):
+        for sock in (source, target):
             with contextlib.suppress(OSError):
-                one.shutdown(socket.SHUT_RDWR)
+                sock.shutdown(socket.SHUT_RDWR)
         source.close()

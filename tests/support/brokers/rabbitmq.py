@@ -7,7 +7,7 @@ import subprocess
 from collections.abc import Sequence
 from pathlib import Path
 
-from tests.support.brokers.launching import Broker, NotAvailable, free_port, listening, mortal, need
+from tests.support.brokers.launching import Broker, NotAvailable, die_with_parent, free_port, listening, need
 
 
 class RabbitMQ(Broker):
@@ -21,9 +21,9 @@ class RabbitMQ(Broker):
             raise NotAvailable("this rabbitmq-server is not laid out as expected")
         self.configure(self.folder, plugin="rabbitmq_amqp1_0", more="amqp1_0.default_vhost = /\n")
 
-    def configure(self, seen: Path, *, plugin: str, more: str = "") -> None:
+    def configure(self, node_folder: Path, *, plugin: str, more: str = "") -> None:
         """Write the node's configuration. `node_folder` is the path at which the node sees `self.folder`."""
-        self._seen = seen
+        self._node_folder = node_folder
         self._mapper_port = free_port()
         self._mapper: subprocess.Popen[bytes] | None = None
         (self.folder / "log").mkdir()
@@ -45,7 +45,7 @@ class RabbitMQ(Broker):
 
     def settings(self) -> dict[str, str]:
         """Return the environment variables that configure the node and `rabbitmqctl`."""
-        folder = self._seen
+        folder = self._node_folder
         return {
             "HOME": str(folder),
             "RABBITMQ_DEFAULT_USER": self.user,
@@ -77,8 +77,8 @@ class RabbitMQ(Broker):
         self._mapper = self._mapper or self.new_mapper()
 
     def new_mapper(self) -> subprocess.Popen[bytes]:
-        words = [*mortal(), *self.program("epmd"), "-address", "127.0.0.1", "-port", str(self._mapper_port)]
-        return subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+        command = [*die_with_parent(), *self.program("epmd"), "-address", "127.0.0.1", "-port", str(self._mapper_port)]
+        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
 
     def stop(self, timeout: float = 8) -> None:
         super().stop(timeout)
@@ -89,9 +89,9 @@ class RabbitMQ(Broker):
 
     def evaluate(self, expression: str) -> str:
         """Evaluate an Erlang expression on the node with `rabbitmqctl`, and return the output."""
-        words = [*self.program("rabbitmqctl"), "eval", expression]
+        command = [*self.program("rabbitmqctl"), "eval", expression]
         done = subprocess.run(
-            words, env=self.environment(), cwd=self.folder, capture_output=True, text=True, timeout=90, check=False
+            command, env=self.environment(), cwd=self.folder, capture_output=True, text=True, timeout=90, check=False
         )
         assert done.returncode == 0, f"{expression}: {done.stdout}{done.stderr}"
         return done.stdout.strip()
@@ -106,10 +106,10 @@ class RabbitMQ(Broker):
 
     def declare_quorum_queue(self, name: str, **arguments: int | str) -> None:
         """Declare a quorum queue through Erlang, because this version creates only classic queues over AMQP 1.0."""
-        given = {"x-queue-type": "quorum", **{key.replace("_", "-"): value for key, value in arguments.items()}}
+        declared = {"x-queue-type": "quorum", **{key.replace("_", "-"): value for key, value in arguments.items()}}
         table = ",".join(
             f'{{<<"{key}">>,long,{value}}}' if isinstance(value, int) else f'{{<<"{key}">>,longstr,<<"{value}">>}}'
-            for key, value in given.items()
+            for key, value in declared.items()
         )
         resource = f'rabbit_misc:r(<<"/">>,queue,<<"{name}">>)'
         self.evaluate(f'{{new,_}}=rabbit_amqqueue:declare({resource},true,false,[{table}],none,<<"{self.user}">>),ok.')

@@ -18,12 +18,13 @@ from tests.support.brokers.rabbitmq import RabbitMQ
 
 RELEASE = "trixie"
 PACKAGES = "rabbitmq-server,dash,bash,coreutils,sed,grep,mawk,util-linux,procps,libc-bin"
-INSIDE = Path("/node")
+NODE_FOLDER = Path("/node")
 """The path of the test run's folder inside the chroot."""
 
 # Runs in its own mount namespace, so that nothing stays mounted. Arguments: the run's folder, the release, and the command.
 _ENTER = (
-    f'mount --bind "$1" "$2{INSIDE}" && mount -t proc proc "$2/proc" && root=$2 && shift 2 && exec chroot "$root" /usr/bin/env "$@"'
+    f'mount --bind "$1" "$2{NODE_FOLDER}" && mount -t proc proc "$2/proc"'
+    ' && root=$2 && shift 2 && exec chroot "$root" /usr/bin/env "$@"'
 )
 _DEVICES = {"null": (1, 3), "random": (1, 8), "urandom": (1, 9)}
 
@@ -33,7 +34,7 @@ class RabbitMQ4(RabbitMQ):
 
     def prepare(self) -> None:
         self._release = _unpacked_release()
-        self.configure(INSIDE, plugin="")
+        self.configure(NODE_FOLDER, plugin="")
 
     def program(self, name: str) -> list[str]:
         return ["unshare", "--mount", "bash", "-c", _ENTER, "-", str(self.folder), str(self._release), name]
@@ -52,8 +53,8 @@ def _unpacked_release() -> Path:
     part = Path(tempfile.mkdtemp(dir=cache()))
     part.chmod(0o755)
     root = part / "root"
-    words = [need("mmdebstrap"), "--quiet", "--variant=extract", f"--include={PACKAGES}", RELEASE, str(root), _mirror()]
-    done = subprocess.run(words, capture_output=True, text=True, timeout=600, check=False)
+    command = [need("mmdebstrap"), "--quiet", "--variant=extract", f"--include={PACKAGES}", RELEASE, str(root), _mirror()]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
     if done.returncode:
         shutil.rmtree(part)
         raise NotAvailable(f"mmdebstrap: {done.stderr[-500:]}")
@@ -74,10 +75,10 @@ def _mirror() -> str:
         *Path("/etc/apt").glob("*/*.sources"),
     ]
     text = "\n".join(file.read_text(encoding="utf-8") for file in sources if file.exists())
-    found = re.search(r"^(?:URIs:|deb(?:\s+\[.*\])?)\s+(\S+/debian/?)(?:\s|$)", text, re.MULTILINE)
-    if found is None:
+    match = re.search(r"^(?:URIs:|deb(?:\s+\[.*\])?)\s+(\S+/debian/?)(?:\s|$)", text, re.MULTILINE)
+    if match is None:
         raise NotAvailable("no source of Debian packages is configured")
-    return found[1]
+    return match[1]
 
 
 def _complete(root: Path) -> None:
@@ -88,13 +89,13 @@ def _complete(root: Path) -> None:
     for name, existing in (("sh", "dash"), ("awk", "mawk")):
         if not (root / "usr/bin" / name).exists():
             (root / "usr/bin" / name).symlink_to(existing)
-    for name in ("dev", "proc", "tmp", "etc", INSIDE.name):
+    for name in ("dev", "proc", "tmp", "etc", NODE_FOLDER.name):
         (root / name).mkdir(exist_ok=True)
     for name, (major, minor) in _DEVICES.items():
         device = root / "dev" / name
         if not device.exists():
             os.mknod(device, 0o20666, os.makedev(major, minor))
             device.chmod(0o666)
-    (root / "etc/passwd").write_text(f"root:x:0:0:root:{INSIDE}:/bin/sh\n", encoding="ascii")
+    (root / "etc/passwd").write_text(f"root:x:0:0:root:{NODE_FOLDER}:/bin/sh\n", encoding="ascii")
     (root / "etc/group").write_text("root:x:0:\n", encoding="ascii")
     (root / "etc/hosts").write_text("127.0.0.1 localhost\n", encoding="ascii")

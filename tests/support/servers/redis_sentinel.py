@@ -8,7 +8,7 @@ from pathlib import Path
 
 import redis
 
-from tests.support.brokers.launching import mortal, need
+from tests.support.brokers.launching import die_with_parent, need
 from tests.support.servers.redis import RedisServer, free_port, until
 
 SERVICE = "shop"
@@ -44,7 +44,9 @@ class SentinelGroup:
                 f"sentinel monitor {SERVICE} 127.0.0.1 {master.port} {len(self._ports) // 2 + 1}\n"
                 f"sentinel down-after-milliseconds {SERVICE} 2000\nsentinel failover-timeout {SERVICE} 5000\n{self._config}\n"
             )
-            self.sentinels.append(self._running.enter_context(subprocess.Popen([*mortal(), "redis-server", file, "--sentinel"])))
+            self.sentinels.append(
+                self._running.enter_context(subprocess.Popen([*die_with_parent(), "redis-server", file, "--sentinel"]))
+            )
             self._running.callback(self.sentinels[-1].kill)
             self._running.callback(client.close)
         until(self.is_healthy)

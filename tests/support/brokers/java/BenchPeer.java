@@ -15,11 +15,11 @@ import org.apache.activemq.artemis.jms.client.ActiveMQJMSConnectionFactory;
 import org.apache.qpid.jms.JmsConnectionFactory;
 
 /**
- * What the benchmark measures this client against, in one virtual machine that stays warm. A line in is a task, a line out is the
- * seconds and the CPU seconds of it:
+ * Runs the Java clients that the benchmarks compare against, in one warm JVM. Each input line is a task. Each output line gives
+ * the elapsed seconds and the CPU seconds of that task:
  *
- *   receive qpid|core auto|dups|tx URL QUEUE COUNT  COUNT messages that are there already, from the second on; id and body are read
- *   send qpid|core URL QUEUE COUNT BYTES            COUNT non-persistent ones, until the connection is closed
+ *   receive qpid|core auto|dups|tx URL QUEUE COUNT  read id and body of COUNT queued messages, timed from the second
+ *   send qpid|core URL QUEUE COUNT BYTES            send COUNT non-persistent messages, timed until the close
  */
 public class BenchPeer {
     private static final OperatingSystemMXBean SYSTEM = (OperatingSystemMXBean) ManagementFactory.getOperatingSystemMXBean();

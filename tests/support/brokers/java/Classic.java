@@ -10,10 +10,10 @@ import org.apache.activemq.security.AuthorizationPlugin;
 import org.apache.activemq.security.DefaultAuthorizationMap;
 import org.apache.activemq.security.SimpleAuthenticationPlugin;
 
-/** Classic FOLDER PORT USER : ActiveMQ Classic in this process, durable. The password is in BROKER_PASSWORD, not in the arguments;
- * it is that of the user poor, too, who has rights to `live.` only, and of the user sender, who may only write to max3.inbox. */
+/** Classic FOLDER PORT USER : runs a durable ActiveMQ Classic in this process. BROKER_PASSWORD holds the password of all users.
+ * The user "poor" may use only the `live.` queues, and the user "sender" may only write to max3.inbox. */
 public class Classic {
-    /** The groups that may use what is named so; rights to one destination add up. */
+    /** Grants groups access to the destinations that match a name. The permissions of matching entries add up. */
     private static AuthorizationEntry allowed(boolean topic, String names, String groups) throws Exception {
         AuthorizationEntry entry = new AuthorizationEntry();
         if (topic) entry.setTopic(names); else entry.setQueue(names);

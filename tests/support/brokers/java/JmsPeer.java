@@ -19,8 +19,8 @@ import java.util.List;
 import org.apache.qpid.jms.JmsConnectionFactory;
 
 /**
- * JmsPeer send|receive URI USER QUEUE COUNT : a message of each JMS kind out, or a line about each message that comes in. The password is
- * in BROKER_PASSWORD. What is printed is read by test_java.py: a name and a value with its Java type, separated by tabs.
+ * JmsPeer send|receive URI USER QUEUE COUNT : sends one message of each JMS kind, or prints one line per received message.
+ * BROKER_PASSWORD holds the password. test_java.py parses the output: tab-separated names and values with their Java types.
  */
 public class JmsPeer {
     public static void main(String[] arguments) throws Exception {
