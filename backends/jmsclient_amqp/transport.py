@@ -74,10 +74,10 @@ class AmqpBackend(Backend):
         return transport
 
     def _start(self, settings: Settings, endpoint: Endpoint, listener: TransportListener, deadline: float | None) -> AmqpTransport:
-        measured = read_measurements(settings.capabilities)
+        measurements = read_measurements(settings.capabilities)
         connection, initial_bytes = open_socket(settings, endpoint.clock, deadline)
         try:
-            transport = AmqpTransport(settings, endpoint, listener, measured)
+            transport = AmqpTransport(settings, endpoint, listener, measurements)
             name = f"jmsclient-amqp-io-{settings.host}:{settings.port}"
             loop = IoLoop(connection, transport.context.engine, endpoint.clock, transport, name)
         except BaseException:
@@ -96,7 +96,7 @@ class AmqpBackend(Backend):
 class AmqpTransport(Transport):
     """One open AMQP connection. Thread-safe; the methods and attributes that only the I/O thread may use are marked."""
 
-    def __init__(self, settings: Settings, endpoint: Endpoint, listener: TransportListener, measured: Measurements) -> None:
+    def __init__(self, settings: Settings, endpoint: Endpoint, listener: TransportListener, measurements: Measurements) -> None:
         engine = Engine(
             container=endpoint.client_id or container_id(socket.gethostname(), os.getpid(), secrets.token_hex(6)),
             hostname=settings.vhost or settings.host,
@@ -110,7 +110,7 @@ class AmqpTransport(Transport):
         self.context.dead_letter_queue = DeadLetterRoutes(self.context).queue_for
         self._endpoint = endpoint
         self._settings = settings
-        self._measured = measured
+        self._measurements = measurements
         self._clock = endpoint.clock
         self._engine = engine
         self._listener = listener
@@ -194,12 +194,12 @@ class AmqpTransport(Transport):
             version=str(properties.get("version", "")),
             server=(self._settings.host, self._settings.port),
         )
-        known, offered = select_profile(self.peer, self._settings.provider, self._engine.offered), self._engine.offered
-        context.product = product = self._measured.apply_to_product(known)
+        profile, offered = select_profile(self.peer, self._settings.provider, self._engine.offered), self._engine.offered
+        context.product = product = self._measurements.apply_to_product(profile)
         self.error_destination = None if product.dead_letters is None else Queue(product.dead_letters)
         detected = effective_capabilities(product, offered, self._settings.declare)
-        context.capabilities = self.capabilities = self._measured.apply_to_capabilities(detected)
-        if warning := self._measured.mismatch_warning(self.peer):
+        context.capabilities = self.capabilities = self._measurements.apply_to_capabilities(detected)
+        if warning := self._measurements.mismatch_warning(self.peer):
             emit("amqp", "measured_elsewhere", warning, level=logging.WARNING)
         context.sessions.single_session = product.single_session
         if product.needs_queue_declaration:
@@ -224,9 +224,9 @@ class AmqpTransport(Transport):
                 self.context.untrack(self._close_future)
                 self._loop.stop(ConnectionLostError("this transport is closed"))
                 return
-            end = self._remote_close_error(engine.condition)
-            self.context.fail_attaches(engine.condition, end)
-            raise end
+            error = self._remote_close_error(engine.condition)
+            self.context.fail_attaches(engine.condition, error)
+            raise error
 
     def _remote_close_error(self, condition: Condition | None) -> JmsClientError:
         peer = self._settings.peer

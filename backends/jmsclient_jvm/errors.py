@@ -14,7 +14,7 @@ _SENSITIVE_NAME = r"pass|pwd|credential|secret|token|key$"
 _SECRET_IN_URL = re.compile(rf"(?i)://[^/@:]*:([^@]+)@|(?:{_SENSITIVE_NAME})\w*=([^&;]+)")
 _ADD_JAR = "add the jar with that class to the classpath"
 _CHECK_USER = "check the user name, the password and the user's permissions"
-_BY_CLASS: dict[str, tuple[type[errors.JmsClientError], str]] = {
+_ERRORS_BY_JAVA_CLASS: dict[str, tuple[type[errors.JmsClientError], str]] = {
     "InvalidDestinationException": (errors.InvalidDestinationError, "check the name, or create it on the broker"),
     "NameNotFoundException": (errors.InvalidDestinationError, "check the JNDI name"),
     "InvalidSelectorException": (errors.InvalidSelectorError, "correct the selector"),
@@ -61,7 +61,7 @@ def describe(exception: Any, secrets: Iterable[str] = ()) -> str:
 def standard_error(exception: Any, text: str) -> errors.JmsClientError | None:
     """Return the error for an exception whose class has a standard meaning."""
     for base in type(exception).__mro__:
-        if known := _BY_CLASS.get(base.__name__.rpartition(".")[2]):
+        if known := _ERRORS_BY_JAVA_CLASS.get(base.__name__.rpartition(".")[2]):
             kind, advice = known
             return kind(f"{text}; {advice}")
     return None

@@ -18,7 +18,7 @@ from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.slot import ConsumerSlot
 from jmsclient_jvm.transport import JvmTransport
 
-MARK = "jmsclient_probe"
+MARKER_PROPERTY = "jmsclient_probe"
 REQUEST_TIMEOUT = 30.0
 RECEIVE_TIMEOUT = 5.0
 QUIET_TIME = 0.5
@@ -51,7 +51,7 @@ class _Experiment:
         self.context = transport.context
         self.clock = transport.context.clock
         self.token = secrets.token_hex(8)
-        self.selector = f"{MARK} = '{self.token}'"
+        self.selector = f"{MARKER_PROPERTY} = '{self.token}'"
         self._queue = queue
         self.session = transport.open_session(transacted=False, deadline=self.deadline)
 
@@ -65,7 +65,11 @@ class _Experiment:
 
     def send(self, *bodies: str, **headers: Any) -> None:
         # Not persistent, because IBM MQ's temporary queues refuse persistent messages.
-        headers |= {"kind": MessageKind.TEXT, "persistent": False, "properties": {MARK: self.token, "JMS_jmsclient_probe": 1}}
+        headers |= {
+            "kind": MessageKind.TEXT,
+            "persistent": False,
+            "properties": {MARKER_PROPERTY: self.token, "JMS_jmsclient_probe": 1},
+        }
         contents = [PlainContent(body=body, **headers) for body in bodies]
         self.session.open_sender(self._queue, self.deadline).send(contents, room_deadline=self.deadline, confirm_timeout=0)
 
@@ -79,7 +83,7 @@ class _Experiment:
             while len(arrivals) < count:
                 arrivals.append(inbox.arrivals.get(timeout=timeout))
         receiver.drain(self.deadline)
-        if any(arrival.content.properties().get(MARK) != self.token for arrival in arrivals):
+        if any(arrival.content.properties().get(MARKER_PROPERTY) != self.token for arrival in arrivals):
             raise ConfigurationError("the provider ignored a selector; the other message was released")
         return arrivals
 
@@ -140,8 +144,8 @@ def _no_prefetch(experiment: _Experiment) -> Result:
     experiment.send("a", "b", "c")
     with experiment.busy_consumer():
         held = 2 - len(experiment.receive(2))
-    seen = f"a busy consumer held {held} of 2 further messages"
-    return not held, f"{seen}; {prefetch_advice(experiment.context.factory)}" if held else seen
+    observation = f"a busy consumer held {held} of 2 further messages"
+    return not held, f"{observation}; {prefetch_advice(experiment.context.factory)}" if held else observation
 
 
 def _delivery_count(experiment: _Experiment) -> Result:
@@ -197,16 +201,16 @@ def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
             request.on_progress(question)
             experiment = _Experiment(transport, queue)
             try:
-                measured, seen = check(experiment)
+                measured, observation = check(experiment)
             except JmsClientError as error:
-                measured, seen = False, str(error)
+                measured, observation = False, str(error)
             try:
                 experiment.consume_rest()
             except JmsClientError:
                 leftovers.append(f"any messages on {queue.address} with {experiment.selector}")
             experiment.session.close(experiment.deadline)
             assumed = _assumption(transport, name)
-            findings.append(Finding(name=name, question=question, measured=measured, assumed=assumed, observation=seen))
+            findings.append(Finding(name=name, question=question, measured=measured, assumed=assumed, observation=observation))
     finally:
         transport.close(endpoint.clock.deadline(REQUEST_TIMEOUT))
     return ProbeReport(peer=transport.peer, findings=tuple(findings), leftovers=tuple(leftovers))
@@ -220,7 +224,7 @@ def _choose_queue(transport: Transport, name: str | None, deadline: float | None
     session = transport.open_session(transacted=False, deadline=deadline)
     try:
         queue = parse_destination(name) if name else session.create_temporary("queue", deadline)
-        session.open_receiver(ReceiverSpec(destination=queue, selector=f"{MARK} = 'none'"), _Inbox(), deadline)
+        session.open_receiver(ReceiverSpec(destination=queue, selector=f"{MARKER_PROPERTY} = 'none'"), _Inbox(), deadline)
     except JmsClientError as error:
         raise ConfigurationError(f"the probe needs a queue that supports selectors; name one with --queue: {error}") from error
     finally:

@@ -23,7 +23,7 @@ OPTIONS_VARIABLE = "JMSCLIENT_JVM_OPTIONS"
 READER_JAR = str(Path(__file__).with_name("java") / "reader.jar")
 
 _lock = threading.Lock()
-_owner: int | None = None  # the id of the process that started Java
+_owner_pid: int | None = None  # the id of the process that started Java
 _classpath: frozenset[str] = frozenset()
 
 
@@ -33,16 +33,16 @@ def start_jvm(classpath: Sequence[str]) -> None:
     Raises:
         ConfigurationError: Java is missing, runs with other jars, or was started before this process was forked.
     """
-    global _owner, _classpath
-    if _owner not in (None, os.getpid()):
+    global _owner_pid, _classpath
+    if _owner_pid not in (None, os.getpid()):
         raise ConfigurationError("Java cannot run in a fork of the process that started it; connect after forking, or use spawn")
     with _lock:
-        if _owner is None:
+        if _owner_pid is None:
             if jpype.isJVMStarted():  # the application started Java itself
                 _extend_classpath(classpath)
             else:
                 _launch(classpath)
-            _owner, _classpath = os.getpid(), frozenset(classpath)
+            _owner_pid, _classpath = os.getpid(), frozenset(classpath)
             after_fork(_remove_gc_hook)
     if missing := [path for path in classpath if path not in _classpath and not os.path.isdir(path)]:
         raise ConfigurationError(f"Java is already running without {missing[0]}; give all URLs of a process the same classpath")
@@ -103,7 +103,7 @@ def _find_library() -> str:
 
 def _stop_callbacks() -> None:
     """Stop JPype's thread that frees Python objects. It would abort the process by taking the GIL during finalization."""
-    if _owner == os.getpid():
+    if _owner_pid == os.getpid():
         _remove_gc_hook()
         with suppress(TypeError, AttributeError):  # not a public class; JPype stops it only when it destroys the JVM
             jpype.JClass("org.jpype.ref.JPypeReferenceQueue").getInstance().stop()

@@ -33,22 +33,22 @@ class _SendProgress:
     def __init__(self, messages: Sequence[PlainContent]) -> None:
         self.messages = messages
         self.receipts: list[Receipt] = []
-        self._exposed = 0
+        self._attempted = 0
         self._cancelled = False
         self._lock = threading.Lock()
 
-    def expose(self, count: int) -> None:
+    def mark_attempted(self, count: int) -> None:
         """Record that the first `count` messages may take effect from now on. Raises if the caller has given up."""
         with self._lock:
             if self._cancelled:
                 raise RequestTimeoutError("the send was cancelled")
-            self._exposed = count
+            self._attempted = count
 
     def cancel(self) -> int:
         """Stop sending, and return how many messages may have taken effect."""
         with self._lock:
             self._cancelled = True
-            return self._exposed
+            return self._attempted
 
 
 class JvmSender(Sender):
@@ -58,7 +58,7 @@ class JvmSender(Sender):
         self._slot = slot
         self._context = slot.context
         self._address = destination.address
-        self._commits = slot.is_transacted and not transacted
+        self._commits_each_call = slot.is_transacted and not transacted
         self._target = to_java(slot.context, slot.session, destination)
         self._session: Any = None
         self._may_override = destination.jndi or bool(destination.properties)
@@ -75,47 +75,49 @@ class JvmSender(Sender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        clock, attempt = self._context.clock, _SendProgress(messages)
+        clock, progress = self._context.clock, _SendProgress(messages)
         # JMS does not show whether a send waits for free capacity or for its confirmation, so the later deadline applies.
         deadline = clock.deadline(confirm_timeout)
         deadline = None if deadline is None or room_deadline is None else max(deadline, room_deadline)
-        future = self._slot.executor.submit(partial(self._send_and_commit if self._commits else self._send_each, attempt))
+        future = self._slot.executor.submit(
+            partial(self._send_and_commit if self._commits_each_call else self._send_each, progress)
+        )
         try:
             yield from future.wait_in_steps(deadline, f"sending to {self._address}")
         except JmsClientError as error:
-            exposed, confirmed = attempt.cancel(), [receipt.message_id for receipt in attempt.receipts]
+            attempted, confirmed = progress.cancel(), [receipt.message_id for receipt in progress.receipts]
             is_unknown = isinstance(error, ConnectionLostError | RequestTimeoutError) or type(error) is JmsClientError
-            if not exposed and isinstance(error, RequestTimeoutError):
+            if not attempted and isinstance(error, RequestTimeoutError):
                 raise ResourceAllocationError(
                     f"{self._address} is full or the broker is not responding; nothing was sent"
                 ) from error
-            if not confirmed and not (exposed and is_unknown):
+            if not confirmed and not (attempted and is_unknown):
                 raise
             ids = [content.message_id or "" for content in messages]
-            end = exposed if is_unknown else len(confirmed)
+            end = attempted if is_unknown else len(confirmed)
             raise SendError(f"{self._address}: {error}", confirmed, ids[len(confirmed) : end], ids[end:]) from error
         finally:
-            attempt.cancel()
-        return attempt.receipts
+            progress.cancel()
+        return progress.receipts
 
-    def _send_and_commit(self, attempt: _SendProgress) -> None:
+    def _send_and_commit(self, progress: _SendProgress) -> None:
         try:
             self._ensure_producer()
-            receipts = [self._send(content, self._encode(content)) for content in attempt.messages]
-            attempt.expose(len(receipts))
+            receipts = [self._send(content, self._encode(content)) for content in progress.messages]
+            progress.mark_attempted(len(receipts))
             self._slot.commit()
         except Exception:
             self._slot.abort()
             raise
-        attempt.receipts = receipts
+        progress.receipts = receipts
 
-    def _send_each(self, attempt: _SendProgress) -> None:
+    def _send_each(self, progress: _SendProgress) -> None:
         self._ensure_producer()
-        for count, content in enumerate(attempt.messages, 1):
+        for count, content in enumerate(progress.messages, 1):
             message = self._encode(content)
-            attempt.expose(count)
+            progress.mark_attempted(count)
             self._slot.work.has_sends = True
-            attempt.receipts.append(self._send(content, message))
+            progress.receipts.append(self._send(content, message))
 
     def _encode(self, content: PlainContent) -> Any:
         return encode_message(self._context, self._slot.session, content)

@@ -60,7 +60,7 @@ class SessionSupply:
         self._retry_at = 0.0
         self._has_capacity = False
         """Whether an extra session was closed since the last refusal."""
-        self._wanted_until = 0.0
+        self._contended_until = 0.0
         self._has_warned = False
         self.senders: set[Callable[[], bool]] = set()
         """One callback per sender, which starts closing its session if that is unused, and returns at once whether
@@ -68,14 +68,14 @@ class SessionSupply:
         """
 
     @property
-    def is_short(self) -> bool:
+    def has_shortage(self) -> bool:
         """Whether an extra session should be closed instead of reused. Does not call Java."""
         return bool(self._waiting or (self._extras and self._reserve is None))
 
     @property
     def is_contended(self) -> bool:
         """Whether a consumer is waiting for an extra session. Does not call Java."""
-        return time.monotonic() < self._wanted_until
+        return time.monotonic() < self._contended_until
 
     def open(self, mode: int, *, is_for_receiving: bool = False) -> Any:
         """Open a required session, closing an extra session if necessary.
@@ -117,7 +117,7 @@ class SessionSupply:
     def open_extra(self, holder: Shrink) -> Any:
         """Open an extra session for receiving, or return None at the limit. Pair it with `extra_closed`."""
         if (session := self._open_extra(holder)) is None:
-            self._wanted_until = time.monotonic() + 2 * SHARE_INTERVAL
+            self._contended_until = time.monotonic() + 2 * SHARE_INTERVAL
             self._request_shrink()
         return session
 
@@ -137,7 +137,7 @@ class SessionSupply:
                 self._fill_reserve()
                 session = self._context.create_session(self._context.receive_mode)
             except jpype.JException as error:
-                self._refused(error)
+                self._on_refusal(error)
                 return None
             else:
                 self._extras[holder] += 1
@@ -150,7 +150,7 @@ class SessionSupply:
         """Record that extra sessions were closed."""
         with self._lock:
             self._extras -= Counter({holder: count})
-            self._has_capacity |= count > 0 and not self.is_short
+            self._has_capacity |= count > 0 and not self.has_shortage
             if not self._extras:
                 self._close_reserve()
             elif not self._waiting:
@@ -186,7 +186,7 @@ class SessionSupply:
                 self._retry_at = time.monotonic() + RETRY_INTERVAL
         return self._request_shrink() or any(close() for close in self.senders.copy())
 
-    def _refused(self, error: Any) -> None:
+    def _on_refusal(self, error: Any) -> None:
         reason = self._context.translate(error, ResourceAllocationError)
         if isinstance(reason, ConnectionLostError):
             raise reason from None

@@ -71,13 +71,13 @@ class Browser:
 
 def info_of(arrival: Arrival, destination: Destination, wall: float) -> MessageInfo:
     """Describe an available message. Its age is calculated from the wall clock time `wall`."""
-    sent = arrival.content.header("timestamp")
+    sent_at = arrival.content.header("timestamp")
     return MessageInfo(
         message_id=arrival.content.message_id,
         destination=destination.address,
         state="visible",
         owner=None,
-        age=None if sent is None else max(0.0, wall - sent),
+        age=None if sent_at is None else max(0.0, wall - sent_at),
         delivery_count=None if arrival.delivery_count < 0 else arrival.delivery_count - 1,
         priority=arrival.content.header("priority"),
         persistent=arrival.persistent,

@@ -27,10 +27,10 @@ class DeadLetterRoutes:
         """
         product, queues = self._context.product, self._context.queues
         if isinstance(queues, DeclaredQueues):
-            return self._on_rabbitmq(queues, unquote(address.removeprefix(product.address_format.queue_prefix)))
+            return self._rabbitmq_queue_for(queues, unquote(address.removeprefix(product.address_format.queue_prefix)))
         match product.provider:
             case "artemis":
-                return self._on_artemis(spec)
+                return self._artemis_queue_for(spec)
             case "activemq" if spec.kind in ("queue", "durable") and "DLQ" not in address.split("."):
                 return product.dead_letters  # ActiveMQ Classic's default policy, which cannot be queried over AMQP
             case "service-bus" if not address.lower().endswith("$deadletterqueue"):
@@ -41,7 +41,7 @@ class DeadLetterRoutes:
     def _artemis(self) -> ArtemisControl:
         return ArtemisControl(self._context)
 
-    def _on_artemis(self, spec: ReceiverSpec) -> str | None:
+    def _artemis_queue_for(self, spec: ReceiverSpec) -> str | None:
         address, qualified, _ = spec.destination.name.partition("::")
         if not qualified and not isinstance(spec.destination, Topic):  # a queue's address may have another name
             address = next((queue["address"] for queue in self._artemis.list_all("listQueues", "name", address)), address)
@@ -51,13 +51,13 @@ class DeadLetterRoutes:
             return None
         if self._artemis.call_json(BROKER, "getAddressSettingsAsJSON", target).get("addressFullMessagePolicy") in ("DROP", "FAIL"):
             return None
-        takes_all = any(
+        has_accepting_queue = any(
             not queue.get("filter") and queue.get("purgeOnNoConsumers") != "true" and queue.get("enabled") != "false"
             for queue in self._artemis.list_all("listQueues", "address", target)
         )
-        return str(target) if takes_all or settings.get("autoCreateDeadLetterResources") else None
+        return str(target) if has_accepting_queue or settings.get("autoCreateDeadLetterResources") else None
 
-    def _on_rabbitmq(self, queues: DeclaredQueues, name: str) -> str | None:
+    def _rabbitmq_queue_for(self, queues: DeclaredQueues, name: str) -> str | None:
         deadline = self._context.clock.deadline(REQUEST_TIMEOUT)
         arguments = (queues.get_queue(name, deadline) or {}).get("arguments", {})
         target = arguments.get("x-dead-letter-routing-key")

@@ -52,14 +52,14 @@ class Forwarder:
     def move(self, source: Queue, target: Queue, count: int) -> ManagementResult:
         """Move up to `count` messages. Messages that the target does not accept stay on the source queue."""
         sink = _ForwarderSink()
-        done: list[str | None] = []
+        moved_ids: list[str | None] = []
         refused: list[tuple[str | None, str]] = []
         session = self._open_session(transacted=False, deadline=self._deadline())
         try:
             sender = session.open_sender(target, self._deadline())
             receiver = session.open_receiver(ReceiverSpec(destination=source), sink, self._deadline())
-            while len(done) < count and not refused:
-                receiver.request(min(PAGE_SIZE, count - len(done)))
+            while len(moved_ids) < count and not refused:
+                receiver.request(min(PAGE_SIZE, count - len(moved_ids)))
                 receiver.drain(self._deadline())
                 page, sink.arrivals = sink.arrivals, []
                 if sink.error is not None:
@@ -69,15 +69,15 @@ class Forwarder:
                 confirmed, reason = self._send(sender, page)
                 receiver.settle([arrival for index, arrival in enumerate(page) if index in confirmed], ACCEPT)
                 receiver.settle([arrival for index, arrival in enumerate(page) if index not in confirmed], RELEASE)
-                done += [arrival.content.message_id for index, arrival in enumerate(page) if index in confirmed]
+                moved_ids += [arrival.content.message_id for index, arrival in enumerate(page) if index in confirmed]
                 refused += [(arrival.content.message_id, reason) for index, arrival in enumerate(page) if index not in confirmed]
-            remaining = count - len(done) - len(refused)
+            remaining = count - len(moved_ids) - len(refused)
             if refused and remaining:
                 refused.append((None, f"stayed, and {remaining - 1} more behind it" if remaining > 1 else "stayed"))
             session.flush(self._deadline())
         finally:
             session.close(self._deadline())
-        return ManagementResult(done=tuple(done), refused=tuple(refused))
+        return ManagementResult(done=tuple(moved_ids), refused=tuple(refused))
 
     def _send(self, sender: Any, page: list[Arrival]) -> tuple[set[int], str]:
         """Send a page. Return the indices of the confirmed messages, and the reason why the rest failed.

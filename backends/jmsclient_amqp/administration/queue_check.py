@@ -39,14 +39,14 @@ class QueueCheck:
     def __init__(self, context: AmqpContext, open_session: Callable[..., AmqpSession]) -> None:
         self._context = context
         self._open_session = open_session
-        self._may_list = True
+        self._can_list_queues = True
 
     def __call__(self, destination: Destination, messages: Sequence[Content], deadline: float | None) -> Destination:
         product = self._context.product
         _check_name(product, destination)
         if isinstance(queues := self._context.queues, DeclaredQueues):
             return exchange_route(queues, product.address_format, destination, messages, deadline)
-        if product.provider == "artemis" and self._may_list and (route := self._listed_route(destination, messages)):
+        if product.provider == "artemis" and self._can_list_queues and (route := self._find_artemis_route(destination, messages)):
             return route
         if product.queue_check is not None:
             self._attach(destination, deadline)
@@ -58,7 +58,7 @@ class QueueCheck:
 
         return ArtemisControl(self._context)
 
-    def _listed_route(self, destination: Destination, messages: Sequence[Content]) -> Destination | None:
+    def _find_artemis_route(self, destination: Destination, messages: Sequence[Content]) -> Destination | None:
         from jmsclient_amqp.administration.artemis.routing import find_route
 
         try:
@@ -66,7 +66,7 @@ class QueueCheck:
         except (NotAQueueError, ConnectionLostError):
             raise
         except JmsClientError as error:
-            self._may_list = not isinstance(error, ConfigurationError | RequestTimeoutError)
+            self._can_list_queues = not isinstance(error, ConfigurationError | RequestTimeoutError)
             return None
 
     def _attach(self, destination: Destination, deadline: float | None) -> None:

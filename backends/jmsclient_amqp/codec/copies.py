@@ -90,7 +90,7 @@ class MessageCopy:
             old = self._properties.get(name, entry)
             if old != entry and encode_simple(as_property(read_each([old[1]])[0])) == entry[1]:
                 properties[name] = old
-        kept = {
+        merged_annotations = {
             name: entry
             for name, entry in self._annotations.items()
             if name in annotations
@@ -98,14 +98,14 @@ class MessageCopy:
             and name not in properties
             and entry[1] != NULL
         }
-        kept |= split_map(raw, sections.annotations)
+        merged_annotations |= split_map(raw, sections.annotations)
         if same_body:
             fields[_CONTENT_TYPE:_EXPIRY] = self._fields[_CONTENT_TYPE:_EXPIRY]
-            kept = {name: entry for name, entry in kept.items() if name not in _BODY_ANNOTATIONS}
-            kept |= {name: entry for name, entry in self._annotations.items() if name in _BODY_ANNOTATIONS}
+            merged_annotations = {name: entry for name, entry in merged_annotations.items() if name not in _BODY_ANNOTATIONS}
+            merged_annotations |= {name: entry for name, entry in self._annotations.items() if name in _BODY_ANNOTATIONS}
         else:
             self.body = raw[body_start(raw) :]
-        self._annotations, self._fields, self._properties = kept, fields, properties
+        self._annotations, self._fields, self._properties = merged_annotations, fields, properties
 
     def adapt_to_rabbitmq(self) -> None:
         """Move the exchange, routing key and user id into application properties.
@@ -116,11 +116,11 @@ class MessageCopy:
         self._annotations = {name: entry for name, entry in self._annotations.items() if entry[1] != NULL}
         exchange, key = (self._original_annotations.get(name, (NULL, NULL))[1] for name in ("x-exchange", "x-routing-key"))
         exchange_name, routing_key, user = read_each([exchange, key, self._fields[_USER]])
-        recorded = {ORIGINAL_EXCHANGE: exchange_name, ORIGINAL_ROUTING_KEY: routing_key} if exchange_name else {}
+        new_properties = {ORIGINAL_EXCHANGE: exchange_name, ORIGINAL_ROUTING_KEY: routing_key} if exchange_name else {}
         if isinstance(user, bytes):
-            recorded[ORIGINAL_USER] = user.decode("utf-8", "replace")
+            new_properties[ORIGINAL_USER] = user.decode("utf-8", "replace")
         self._fields[_USER] = NULL
-        for name, value in recorded.items():
+        for name, value in new_properties.items():
             self._properties[name] = text(name), encode_simple(as_property(value))
 
     def encode(self) -> bytes:

@@ -118,11 +118,11 @@ def encode_all(
             kind, timestamp, expiration = content.kind, content.timestamp, content.expiration
             content_type = content.content_type
             persistent, priority, destination = content.persistent, content.priority, content.destination
-            _, *following = _fields(content, None, address, address_format, properties, rabbitmq)
+            _, *other_fields = _fields(content, None, address, address_format, properties, rabbitmq)
             leading_sections, fields_after_id, field_count = (
                 _header(content) + _annotations(content, kind) + _PROPERTIES,
-                b"".join(following),
-                len(following) + 1,
+                b"".join(other_fields),
+                len(other_fields) + 1,
             )
             prefixes.clear()
         encoded_id = message_id(content.message_id)

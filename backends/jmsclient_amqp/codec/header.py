@@ -110,8 +110,8 @@ def absolute_expiry(raw: bytes, sections: Sections) -> float | None:
     if raw[properties] == 0xC0 and raw[properties + 1]:
         end = properties + 2 + raw[properties + 1]
         count = raw[properties + 2]
-        first_timestamp = raw.find(b"\x83", properties + 3, end) if count >= 9 else -1
-        if first_timestamp < 0 or (count == 10 and first_timestamp == end - 9):
+        timestamp_offset = raw.find(b"\x83", properties + 3, end) if count >= 9 else -1
+        if timestamp_offset < 0 or (count == 10 and timestamp_offset == end - 9):
             return None
     fields, _ = read(raw, properties)
     if isinstance(fields, list) and len(fields) > 8 and isinstance(fields[8], int) and fields[8] > 0:

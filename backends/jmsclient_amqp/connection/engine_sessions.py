@@ -30,7 +30,7 @@ class EngineSessions:
         self._engine = engine
         self._loop = loop
         self._shared_session: Session | None = None
-        self._users: dict[Any, None] = {}  # the owners of the shared session
+        self._owners: dict[Any, None] = {}  # the owners of the shared session
         self._awaiting_echo: deque[Callback] = deque()  # callbacks that wait for the broker to respond on the shared session
         self._awaiting_channel: list[Callback] = []  # callbacks whose round trip needs a free channel
 
@@ -42,7 +42,7 @@ class EngineSessions:
     def begin(self, owner: Any) -> Session:
         """Return a session whose events go to `owner`. Raises EngineError if the broker's session limit is reached."""
         if self.shared:
-            self._users[owner] = None
+            self._owners[owner] = None
             return self._ensure_shared_session()
         limit = self._engine.max_sessions - 1  # one channel is reserved for `after_round_trip`
         if self._engine.session_count >= limit:
@@ -53,7 +53,7 @@ class EngineSessions:
 
     def leave(self, owner: Any) -> None:
         """Stop forwarding the shared session's events to `owner`."""
-        self._users.pop(owner, None)
+        self._owners.pop(owner, None)
 
     def _ensure_shared_session(self) -> Session:
         if self._shared_session is None or self._shared_session.remote_closed:
@@ -65,8 +65,8 @@ class EngineSessions:
         """Handle the broker's begin, flow or end on the shared session, and forward the event to all its owners."""
         if self._awaiting_echo:
             self._awaiting_echo.popleft()()
-        for user in tuple(self._users):
-            user.on_event()
+        for owner in tuple(self._owners):
+            owner.on_event()
 
     def after_round_trip(self, callback: Callback) -> None:
         """Call `callback` once the broker has processed all frames sent so far. It is never called if the connection ends first."""

@@ -52,10 +52,10 @@ class Dispositions:
     def __init__(self, write: Callable[[bytes], None], fast_paths: dict[bytes, FastPath], first_id: int) -> None:
         self._write_bytes = write
         self._fast_paths = fast_paths
-        self._key = b""  # the key of `_read_run` in `_fast_paths`
-        self._prefix = b""
-        self._suffix = b""
-        self._layout = Struct("")
+        self._fast_path_key = b""  # the key of `_read_run` in `_fast_paths`
+        self._frame_prefix = b""
+        self._frame_suffix = b""
+        self._frame_layout = Struct("")
         self.unsettled: UnsettledDeliveries[OutcomeListener] = UnsettledDeliveries()
         """The outgoing deliveries for which the peer has not reported an outcome."""
         self.next_number = first_id
@@ -119,22 +119,22 @@ class Dispositions:
             return
         self.remove_fast_path()
         size = len(data) + 8
-        self._prefix = FRAME_HEADER.pack(size, 2, 0, channel) + data[:_FIRST_ID_OFFSET]
+        self._frame_prefix = FRAME_HEADER.pack(size, 2, 0, channel) + data[:_FIRST_ID_OFFSET]
         has_last = data[_FIRST_ID_OFFSET + 4] == 0x70
-        self._suffix = data[_FIRST_ID_OFFSET + (9 if has_last else 4) :]
-        self._layout = Struct(f">{len(self._prefix)}sI{'BI' if has_last else '0s0s'}{len(self._suffix)}s")
-        self._key = self._prefix[4:]
-        self._fast_paths[self._key] = self._read_run
+        self._frame_suffix = data[_FIRST_ID_OFFSET + (9 if has_last else 4) :]
+        self._frame_layout = Struct(f">{len(self._frame_prefix)}sI{'BI' if has_last else '0s0s'}{len(self._frame_suffix)}s")
+        self._fast_path_key = self._frame_prefix[4:]
+        self._fast_paths[self._fast_path_key] = self._read_run
 
     def _read_run(self, view: memoryview, offset: int, end: int) -> int:
         """Process the frames from `offset` that match the template and accept consecutive deliveries.
 
         Return the offset after them.
         """
-        size = self._layout.size
+        size = self._frame_layout.size
         first = expected = unwrap_serial(int.from_bytes(view[offset + 16 : offset + 20], "big"), self.next_number)
-        prefix, suffix = self._prefix, self._suffix
-        for frame_prefix, first_id, last_type, last_id, frame_suffix in self._layout.iter_unpack(
+        prefix, suffix = self._frame_prefix, self._frame_suffix
+        for frame_prefix, first_id, last_type, last_id, frame_suffix in self._frame_layout.iter_unpack(
             view[offset : end - (end - offset) % size]
         ):
             if (
@@ -151,4 +151,4 @@ class Dispositions:
 
     def remove_fast_path(self) -> None:
         """Unregister the fast path, because another session may reuse the channel."""
-        self._fast_paths.pop(self._key, None)
+        self._fast_paths.pop(self._fast_path_key, None)

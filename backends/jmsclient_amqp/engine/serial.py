@@ -10,12 +10,12 @@ from collections.abc import Container
 from typing import Final
 
 MASK: Final = 0xFFFFFFFF
-HALF: Final = 1 << 31
+HALF_RANGE: Final = 1 << 31
 
 
 def unwrap_serial(serial: int, reference: int) -> int:
     """Return the integer nearest to `reference` whose low 32 bits equal `serial`."""
-    return reference + ((serial - reference + HALF) & MASK) - HALF
+    return reference + ((serial - reference + HALF_RANGE) & MASK) - HALF_RANGE
 
 
 def remaining_credit(limit: int, count: int) -> int:

@@ -157,8 +157,8 @@ class Session(AmqpEndpoint):
             self.next_outgoing += count
             self.engine.output += frames
             return
-        pieces = len(frames) // count
-        self._blocked += ((b"".join(frames[index : index + pieces]), 1) for index in range(0, len(frames), pieces))
+        per_frame = len(frames) // count
+        self._blocked += ((b"".join(frames[index : index + per_frame]), 1) for index in range(0, len(frames), per_frame))
         self._unblock()
 
     def write_after_transfers(self, performative: Performative) -> None:
@@ -169,10 +169,10 @@ class Session(AmqpEndpoint):
             self.write(performative)
 
     def _unblock(self) -> None:
-        blocked, out = self._blocked, self.engine.output
+        blocked, output = self._blocked, self.engine.output
         while blocked and blocked[0][1] <= self._peer_window:
             piece, count = blocked.popleft()
-            out.append(piece)
+            output.append(piece)
             self._peer_window -= count
             self.next_outgoing += count
 

@@ -123,8 +123,8 @@ def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, ex
     ids = batch.ids
     confirmed = [ids[index] for index in batch.indices(confirmed=True)]
     in_doubt = [ids[index] for index in batch.indices(confirmed=False)]
-    known = {*confirmed, *in_doubt}
-    unsent = [message_id for message_id in ids if message_id not in known]
+    confirmed_or_in_doubt = {*confirmed, *in_doubt}
+    unsent = [message_id for message_id in ids if message_id not in confirmed_or_in_doubt]
     shortage = "did not read enough data" if batch.backpressured else "gave no credit"
     refused = next((outcome for outcome in batch.outcomes if outcome is not None and outcome.code != ACCEPTED), None)
     cause = None if refused is None else permanent_rejection(name, refused.condition)

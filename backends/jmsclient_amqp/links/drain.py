@@ -25,19 +25,19 @@ class DrainTimeout:
 
     def __init__(self, limit: float) -> None:
         self.limit = limit
-        self._since = 0.0
+        self._restarted_at = 0.0
         self._progress: object = None
 
     def restart(self, now: float, progress: object) -> None:
         """Restart the timeout, because a drain was requested or data has arrived."""
-        self._since, self._progress = now, progress
+        self._restarted_at, self._progress = now, progress
 
     def has_expired(self, now: float, progress: object) -> bool:
         """Return whether the broker has sent nothing for `limit` seconds."""
         if progress != self._progress:
             self.restart(now, progress)
             return False
-        return 0 < self.limit <= now - self._since
+        return 0 < self.limit <= now - self._restarted_at
 
     def error(self, description: str) -> ConnectionLostError:
         """Return the error for an expired drain. Waiting callers get it, and it is reported when the link is reopened."""
@@ -136,8 +136,8 @@ class LinkDrain:
         if not is_awaited or endpoint.drained:
             return
         # An open transaction needs the link, because a detach might undo the accepts that were sent over it.
-        is_needed = phase is Phase.OPEN and self._transaction is not None and self._transaction.open
-        if self.timeout.has_expired(self._context.clock.monotonic(), endpoint.progress) and not is_needed:
+        transaction_needs_link = phase is Phase.OPEN and self._transaction is not None and self._transaction.open
+        if self.timeout.has_expired(self._context.clock.monotonic(), endpoint.progress) and not transaction_needs_link:
             self._on_timeout()
         else:
             self.send()

@@ -86,7 +86,7 @@ class AmqpReceiver(Receiver):
         self._accept_generation = 1  # one more than the number of times that the I/O thread has collected `_accepted`
         self._posted_generation = 0  # the last generation for which `_flush_accepts` was posted
         self._stale_count = 0
-        self._warned = False
+        self._has_warned_of_persistent = False
 
         # Only the I/O thread uses the following attributes.
         self.link = ReceiverLink(
@@ -227,14 +227,14 @@ class AmqpReceiver(Receiver):
             self._on_detached()
             return
         endpoint = link.endpoint
-        taken = endpoint.take()
-        if taken.runs:
-            self._push(taken.runs)
+        deliveries = endpoint.take()
+        if deliveries.runs:
+            self._push(deliveries.runs)
         for oversized in endpoint.take_oversized():
             link.unreceivable().add_oversized(oversized)
             self._replace_credit()
-        if taken.aborted and not self._closed:
-            self._credit.grant(taken.aborted)  # other messages may use the credit of aborted ones
+        if deliveries.aborted and not self._closed:
+            self._credit.grant(deliveries.aborted)  # other messages may use the credit of aborted ones
         if not endpoint.credit and not self._credit.awaits_barrier:
             self._credit.flush()
         if self._drain.waiters and endpoint.drained:
@@ -249,7 +249,7 @@ class AmqpReceiver(Receiver):
         add, held, find, now = batch.append, self._held, self._context.layout_cache.find, self._context.clock.wall()
         product, topic, is_derived, new = self._product, self._is_topic, self._derives_count, Arrival.__new__
         count_of = derived_count if is_derived else exact_count if self._has_delivery_count else no_count
-        last: MessageLayout | None = None
+        last_layout: MessageLayout | None = None
         for first, messages, settled in runs:
             self._drain.received += len(messages)
             for number, raw in enumerate(messages, first):
@@ -259,8 +259,8 @@ class AmqpReceiver(Receiver):
                     self.link.unreceivable().add_undecodable(number, raw, error, settled=settled)
                     self._replace_credit()
                     continue
-                if layout is not last:  # consecutive messages usually share the same layout and header
-                    sections, header, _ = last = layout
+                if layout is not last_layout:  # consecutive messages usually share the same layout and header
+                    sections, header, _ = last_layout = layout
                     if product.peek_lock:
                         header = header._replace(durable=True)
                     count, persistent, expires_at = count_of(header), header.durable, layout.expires_at(now)
@@ -284,7 +284,7 @@ class AmqpReceiver(Receiver):
         if self._closed:
             self._settle([arrival for arrival in batch if not arrival.settled], RELEASE)
         elif batch:
-            if self._takes_all and not self._warned:
+            if self._takes_all and not self._has_warned_of_persistent:
                 self._warn_if_persistent(batch)
             self._deliver(batch)
 
@@ -294,7 +294,7 @@ class AmqpReceiver(Receiver):
     def _warn_if_persistent(self, batch: list[Arrival]) -> None:
         """Log a warning, once, if a persistent message arrives from a destination that is declared non-persistent."""
         if any(arrival.persistent for arrival in batch):
-            self._warned = True
+            self._has_warned_of_persistent = True
             address = self.spec.destination.address
             text = (
                 f"{address} is declared persistence=NON, but a persistent message arrived; "
@@ -397,8 +397,8 @@ class AmqpReceiver(Receiver):
 
     def _count_stale(self, count: int) -> None:
         """Count late settlements, and warn the first time. The broker had requeued the messages, or they were settled twice."""
-        first, self._stale_count = self._stale_count == 0, self._stale_count + count
-        if first:
+        is_first, self._stale_count = self._stale_count == 0, self._stale_count + count
+        if is_first:
             text = f"{count} settlements of {self._description} came too late: the broker has already requeued those messages"
             emit("amqp", "stale_settlement", text, level=logging.WARNING, count=count)
 

@@ -114,7 +114,7 @@ class ReceiverLink:
             missing = requested_filters(spec) - _applied_filters(endpoint)
             if missing:
                 endpoint.close_or_detach()
-                return _not_applied(missing, self.description)
+                return _missing_filter_error(missing, self.description)
             self.attaching = None
             self.phase = Phase.OPEN
             self._context.untrack(future)
@@ -228,7 +228,7 @@ def _applied_filters(link: ReceivingLink) -> frozenset[str]:
     return frozenset(str(key) for key in filters) if isinstance(filters, dict) else frozenset()
 
 
-def _not_applied(missing: frozenset[str], description: str) -> JmsClientError:
+def _missing_filter_error(missing: frozenset[str], description: str) -> JmsClientError:
     if SELECTOR in missing:
         return InvalidSelectorError(
             f"the broker did not confirm that it applies the selector of {description}; filter in the application"

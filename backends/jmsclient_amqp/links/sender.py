@@ -85,17 +85,17 @@ class AmqpSender(Sender):
 
     def open(self, deadline: float | None) -> None:
         """Attach the link and wait for the broker. Raises the errors of `TransportSession.open_sender`."""
-        blocked = None
+        blocked_error = None
         if self._context.queues is not None:
             try:
                 self._context.queues.declare_for_sender(self._destination, deadline)
             except BlockedError as error:
-                blocked = error  # an existing queue can still be attached to
+                blocked_error = error  # an existing queue can still be attached to
         try:
             self._loop.call(self._attach, deadline, f"the attach of {self._description}")
         except InvalidDestinationError:
-            if blocked is not None:
-                raise blocked from None
+            if blocked_error is not None:
+                raise blocked_error from None
             raise
         except RequestTimeoutError:
             self._loop.post(self._cancel_attach)

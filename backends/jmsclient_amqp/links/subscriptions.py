@@ -26,7 +26,7 @@ class SubscriptionRemoval:
         self._name = name
         self._future = future
         self._is_global = not context.has_client_id
-        self._found = False
+        self._subscription_exists = False
         self._is_verifying = False
         self._link: ReceivingLink | None = None
 
@@ -45,24 +45,24 @@ class SubscriptionRemoval:
         if link.remote_closed:
             self._link = None
             self._on_detached(link.condition)
-        elif not self._found and link.remote_open and not link.refused:
-            self._found = True
+        elif not self._subscription_exists and link.remote_open and not link.refused:
+            self._subscription_exists = True
             link.close()
 
     def _on_detached(self, condition: Condition | None) -> None:
         """Handle the end of the link, which either the broker refused or this object closed."""
         if self._is_verifying:
             in_use = f"subscription {self._name!r}: a consumer is open on it"
-            self._end(IllegalStateError(in_use) if self._found else None)
-        elif not self._found:
-            self._end(self._not_found(condition))
+            self._end(IllegalStateError(in_use) if self._subscription_exists else None)
+        elif not self._subscription_exists:
+            self._end(self._refusal_error(condition))
         elif self._is_global:
-            self._found, self._is_verifying = False, True
+            self._subscription_exists, self._is_verifying = False, True
             self.begin()
         else:
             self._end(None)
 
-    def _not_found(self, condition: Condition | None) -> JmsClientError:
+    def _refusal_error(self, condition: Condition | None) -> JmsClientError:
         if condition is None or condition.name == "amqp:not-found":
             return InvalidDestinationError(f"there is no durable subscription {self._name!r}")
         if condition.name in ("amqp:resource-locked", "amqp:illegal-state"):

@@ -131,8 +131,8 @@ class AmqpTransaction:
         self._declaring = None
         if outcome.code == DECLARED and isinstance(outcome.value, bytes):
             self._id = outcome.value
-            waiting, self._declared_callbacks = self._declared_callbacks, []
-            for callback in waiting:
+            callbacks, self._declared_callbacks = self._declared_callbacks, []
+            for callback in callbacks:
                 callback()
             self._complete_begin(None)
             return
@@ -140,20 +140,20 @@ class AmqpTransaction:
         self._on_coordinator_lost(error)
 
     def _complete_begin(self, error: JmsClientError | None) -> None:
-        ready, self._begin_future = self._begin_future, None
-        if ready is not None:
-            self._context.untrack(ready)
+        future, self._begin_future = self._begin_future, None
+        if future is not None:
+            self._context.untrack(future)
             if error is None:
-                ready.set_result(None)
+                future.set_result(None)
             else:
-                ready.fail(error)
+                future.fail(error)
 
     # -- discharging ------------------------------------------------------------------------------------------------
 
     def discharge(self, future: SignalSafeFuture[None] | None, *, fail: bool) -> None:
         """Commit or roll back the transaction, and declare the next. The future completes when the broker reports the outcome."""
-        failed, self.abort_error = self.abort_error, None
-        if failed is not None:
+        abort_error, self.abort_error = self.abort_error, None
+        if abort_error is not None:
             self._run_end_callbacks(rolled_back=True)
             self._attach()  # the transaction is already rolled back, so only start the next
             if future is not None:
@@ -161,7 +161,7 @@ class AmqpTransaction:
                 if fail:
                     future.set_result(None)
                 else:
-                    future.fail(failed)
+                    future.fail(abort_error)
             return
         self.when_declared(lambda: self._discharge(future, fail))
 

@@ -21,36 +21,36 @@ def _receive_and_settle(harness: ProbeHarness, outcome: Outcome) -> tuple[Header
     """Receive the message and settle it with `outcome`. Return its header, and the broker's refusal if there was any."""
     with harness.open_receiver() as receiver:
         (message,) = receiver.take(1)
-        refused: _OutcomeRefusal | None = None
+        refusal: _OutcomeRefusal | None = None
         try:
             receiver.settle([message], outcome)
             # A broker that does not support the outcome closes the link shortly afterwards.
             receiver.take(1, SHORT_WAIT / 2, credit=0)
         except ConnectionLostError as error:
-            refused = _OutcomeRefusal(summarize_error(error))
-    return header_of(message), refused
+            refusal = _OutcomeRefusal(summarize_error(error))
+    return header_of(message), refusal
 
 
 def probe_delivery_counts(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """Measure how the header changes after failed deliveries and after the release of an unseen message (IF-11, RA-14)."""
     harness.send()
-    first, refused = _receive_and_settle(harness, RETRY)
-    failing = RETRY if refused is None else RELEASE
-    headers = [first, _receive_and_settle(harness, failing)[0], _receive_and_settle(harness, RELEASE)[0]]
+    first, refusal = _receive_and_settle(harness, RETRY)
+    failure_outcome = RETRY if refusal is None else RELEASE
+    headers = [first, _receive_and_settle(harness, failure_outcome)[0], _receive_and_settle(harness, RELEASE)[0]]
     with harness.open_receiver() as receiver:
         (message,) = receiver.take(1)
         headers.append(header_of(message))
         receiver.settle([message], ACCEPT)
-    numbers = [header.delivery_count or 0 for header in headers]
+    counts = [header.delivery_count or 0 for header in headers]
     flags = [header.first_acquirer for header in headers]
-    failures, released = numbers[:3], numbers[3]
+    failures, after_release = counts[:3], counts[3]
     uses_flag = failures == [0, 0, 0] and flags == [True, False, False, False]
-    exact = failures == [0, 1, 2] and released == 2
+    exact = failures == [0, 1, 2] and after_release == 2
     kind = "exact" if exact else "derived" if uses_flag else "none"
-    text = f"count {', '.join(map(str, failures))} after 0, 1 and 2 failures, then {released} after an unprocessed release"
+    text = f"count {', '.join(map(str, failures))} after 0, 1 and 2 failures, then {after_release} after an unprocessed release"
     flag = f"first acquirer {', '.join(map(str, flags))}"
     return {
-        "modified": Observation(refused is None, "taken" if refused is None else f"refused: {refused.reason}"),
+        "modified": Observation(refusal is None, "taken" if refusal is None else f"refused: {refusal.reason}"),
         "delivery_count": Observation(kind, text),
         "counts": Observation(exact or uses_flag, text),
         "first_acquirer": Observation(uses_flag, flag),

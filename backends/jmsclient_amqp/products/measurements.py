@@ -50,8 +50,8 @@ class Measurements:
         """Return a warning if the file was measured on a different broker product or version, and None otherwise."""
         if self.broker is None or self.broker == peer:
             return None
-        was, now = (f"{broker.product} {broker.version}".strip() for broker in (self.broker, peer))
-        return f"{self.path} was measured on {was}, but the broker is {now}: run `jmsclient probe` again"
+        measured_broker, current_broker = (f"{broker.product} {broker.version}".strip() for broker in (self.broker, peer))
+        return f"{self.path} was measured on {measured_broker}, but the broker is {current_broker}: run `jmsclient probe` again"
 
 
 def build_document(peer: Peer, findings: Mapping[str, Any], overrides: Mapping[str, Any]) -> dict[str, Any]:

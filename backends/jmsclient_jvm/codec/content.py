@@ -12,7 +12,7 @@ from jmsclient.message import Body, PlainContent
 CONTENT_TYPE = "JMS_jmsclient_content_type"
 CONTENT_ENCODING = "JMS_jmsclient_content_encoding"
 SERIALIZED_OBJECT = "application/x-java-serialized-object"
-ESCAPED = "jmsclient_escaped_"
+ESCAPE_PREFIX = "jmsclient_escaped_"
 PACKED = "jmsclient_properties"
 
 
@@ -39,14 +39,14 @@ def unpack_properties(properties: dict[str, Any]) -> dict[str, Any]:
 
 def escape_name(name: str) -> str:
     """Return a Java identifier for a property name that the provider refuses."""
-    return ESCAPED + re.sub(r"[^A-Za-z0-9]", lambda match: f"_{ord(match[0]):x}_", name)
+    return ESCAPE_PREFIX + re.sub(r"[^A-Za-z0-9]", lambda match: f"_{ord(match[0]):x}_", name)
 
 
 def unescape_name(name: str) -> str:
     """Reverse `escape_name`. Other names are returned unchanged."""
-    if not name.startswith(ESCAPED):
+    if not name.startswith(ESCAPE_PREFIX):
         return name
-    return re.sub(r"_((?:10|[0-9a-f])?[0-9a-f]{1,4})_", lambda match: chr(int(match[1], 16)), name.removeprefix(ESCAPED))
+    return re.sub(r"_((?:10|[0-9a-f])?[0-9a-f]{1,4})_", lambda match: chr(int(match[1], 16)), name.removeprefix(ESCAPE_PREFIX))
 
 
 class OpaqueBody(bytes):

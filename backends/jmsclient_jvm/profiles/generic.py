@@ -11,7 +11,11 @@ import jpype
 from jmsclient_jvm.beans import set_property
 from jmsclient_jvm.profiles.base import Profile
 
-SWITCHES = {"prefetchPolicy.queuePrefetch": 1000, "prefetchPolicy.durableTopicPrefetch": 1000, "consumerWindowSize": 1 << 20}
+KNOWN_PREFETCH_SETTINGS = {
+    "prefetchPolicy.queuePrefetch": 1000,
+    "prefetchPolicy.durableTopicPrefetch": 1000,
+    "consumerWindowSize": 1 << 20,
+}
 """Settings for which 0 is known to mean no prefetch, with their usual values. Qpid JMS, HornetQ and their forks have them."""
 _PREFETCH_GETTER = re.compile(r"get\w*(?:prefetch|consumerWindow|readAhead)\w*", re.IGNORECASE)
 
@@ -20,22 +24,22 @@ class GenericProfile(Profile):
     """The profile for any factory that no vendor profile matches."""
 
     def configure(self, factory: Any) -> None:
-        for name in SWITCHES.keys() & prefetch_settings(factory):
+        for name in KNOWN_PREFETCH_SETTINGS.keys() & prefetch_settings(factory):
             set_property(factory, name, "0")
 
     def enable_prefetch(self, factory: Any) -> None:
-        for name in SWITCHES.keys() & prefetch_settings(factory):
-            set_property(factory, name, str(SWITCHES[name]))
+        for name in KNOWN_PREFETCH_SETTINGS.keys() & prefetch_settings(factory):
+            set_property(factory, name, str(KNOWN_PREFETCH_SETTINGS[name]))
 
     def prefetches(self, factory: Any) -> bool:
-        values = [value for name, value in prefetch_settings(factory).items() if name in SWITCHES]
+        values = [value for name, value in prefetch_settings(factory).items() if name in KNOWN_PREFETCH_SETTINGS]
         return not values or any(values)
 
 
 def prefetch_advice(factory: Any) -> str:
     """Return advice on how to turn a client's prefetch off."""
     active = [name for name, value in prefetch_settings(factory).items() if value]
-    if known := [name for name in SWITCHES if name in active]:
+    if known := [name for name in KNOWN_PREFETCH_SETTINGS if name in active]:
         return f"add {'&'.join(f'set.{name}=0' for name in known)} to the URL"
     if active:
         return f"turn it off in the URL with {' or '.join(f'set.{name}' for name in active)}"

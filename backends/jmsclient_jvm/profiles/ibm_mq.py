@@ -77,11 +77,11 @@ class IbmMqProfile(Profile):
             if "factory" not in options:
                 raise ConfigurationError("bindings= needs the name of a connection factory in that file; add factory=NAME")
             derived[CONTEXT_FACTORY] = "com.sun.jndi.fscontext.RefFSContextFactory"
-            folder = _existing(Path(bindings.removesuffix(".bindings"), ".bindings")).parent
+            folder = _existing_file(Path(bindings.removesuffix(".bindings"), ".bindings")).parent
             derived[PROVIDER_URL] = f"file:{folder.as_posix()}"  # fscontext cannot decode percent escapes on Java 17
             return derived | options
         if ccdt:
-            derived["set.CCDTURL"] = ccdt if "://" in ccdt else _existing(Path(ccdt)).as_uri()
+            derived["set.CCDTURL"] = ccdt if "://" in ccdt else _existing_file(Path(ccdt)).as_uri()
         else:
             names = (f"{host.strip('[]')}({port})" for host, port in servers("ibmmq", hosts, DEFAULT_PORT))
             derived["set.connectionNameList"] = ",".join(names)
@@ -182,7 +182,7 @@ def _full_name(destination: Destination) -> str:
     return destination.name
 
 
-def _existing(path: Path) -> Path:
+def _existing_file(path: Path) -> Path:
     path = path.expanduser().absolute()
     if not path.is_file():
         raise ConfigurationError(f"the file {str(path)!r} does not exist; correct ccdt= or bindings= in the URL")

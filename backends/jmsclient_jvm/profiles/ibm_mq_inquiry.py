@@ -26,8 +26,8 @@ def backout_threshold(factory: Any, queue: str, endpoint: Endpoint) -> int | Non
                 continue
             try:
                 values = jpype.JInt[1]
-                opened = manager.accessQueue(queue, constants.MQOO_INQUIRE | constants.MQOO_FAIL_IF_QUIESCING)
-                opened.inquire(jpype.JInt[:]([constants.MQIA_BACKOUT_THRESHOLD]), values, jpype.JByte[0])
+                java_queue = manager.accessQueue(queue, constants.MQOO_INQUIRE | constants.MQOO_FAIL_IF_QUIESCING)
+                java_queue.inquire(jpype.JInt[:]([constants.MQIA_BACKOUT_THRESHOLD]), values, jpype.JByte[0])
                 return int(values[0])
             finally:
                 manager.disconnect()

@@ -69,14 +69,14 @@ class WebLogicProfile(Profile):
 
     def open_consumer(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
         api = jpype.JPackage(type(session).__name__.removesuffix(".Session"))
-        open_one = partial(super().open_consumer, session, destination=destination, selector=selector)
+        open_member = partial(super().open_consumer, session, destination=destination, selector=selector)
         if isinstance(source, api.TemporaryQueue) or (members := self._members_of(destination)).is_physical:
-            return open_one(source)
-        return api.MessageConsumer @ jpype.JProxy(api.MessageConsumer, inst=MemberConsumers(members, source, open_one))
+            return open_member(source)
+        return api.MessageConsumer @ jpype.JProxy(api.MessageConsumer, inst=MemberConsumers(members, source, open_member))
 
     def open_browser(self, session: Any, source: Any, destination: Destination, selector: str | None) -> Any:
-        open_one = partial(super().open_browser, session, destination=destination, selector=selector)
-        return MemberBrowsers([open_one(member) for member in self._members_of(destination).available.values() or [source]])
+        open_member = partial(super().open_browser, session, destination=destination, selector=selector)
+        return MemberBrowsers([open_member(member) for member in self._members_of(destination).available.values() or [source]])
 
     def _members_of(self, destination: Destination) -> QueueMembers:
         if not (self._environment and _is_jndi_name(destination)):

@@ -18,7 +18,7 @@ DISCOVERY_TIMEOUT = 5.0
 REBALANCE_INTERVAL = 1.0
 """While the members are unknown, a consumer is reopened after this many seconds, so that WebLogic binds it to another member."""
 _EXTENSIONS = "weblogic.jms.extensions"
-_UNKNOWN = ""
+_UNKNOWN_MEMBER = ""
 
 
 class QueueMembers:
@@ -132,11 +132,11 @@ class MemberConsumers:
 
     def _sources(self) -> list[tuple[str, Any]]:
         """Return the members in polling order, after closing the consumers that are no longer wanted."""
-        sources = self._members.available or {_UNKNOWN: self._queue}
+        sources = self._members.available or {_UNKNOWN_MEMBER: self._queue}
         unwanted = self._consumers.keys() - sources.keys()
         if (now := time.monotonic()) >= self._rebalance_at:
             self._rebalance_at = now + REBALANCE_INTERVAL
-            unwanted |= self._consumers.keys() & {_UNKNOWN}
+            unwanted |= self._consumers.keys() & {_UNKNOWN_MEMBER}
         for name in unwanted:
             self._close(name)
         last = self._members.last_served

@@ -22,7 +22,7 @@ class SettledReceiver(PollingReceiver):
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         self._slot = ConsumerSlot(context, AUTO)
         super().__init__(context, self._slot.executor, spec, sink)
-        self._takes = True
+        self._acknowledges_on_arrival = True
 
     @property
     def read_ahead_note(self) -> str:  # type: ignore[override]
@@ -56,7 +56,7 @@ class SettledReceiver(PollingReceiver):
         self._deliver_settled(batch)
 
     def _recover(self, error: JmsClientError) -> None:
-        if self._outlives_consumers or self._backoff:  # the subscription may end with its consumer
+        if self._source_outlives_consumers or self._backoff:  # the subscription may end with its consumer
             self._slot.close_consumer()
 
     def _detach(self) -> None:
@@ -70,7 +70,7 @@ class TopicReceiver(SettledReceiver):
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
-        self._takes = False
+        self._acknowledges_on_arrival = False
         self._redeliveries: deque[Received] = deque()
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
@@ -136,7 +136,7 @@ class BrowsingReceiver(SettledReceiver):
 
     def open(self) -> None:
         session = self._slot.session
-        self._takes = False
+        self._acknowledges_on_arrival = False
         self._resolve(session)
         self._browser = self._context.profile.open_browser(session, self._source, self.spec.destination, self._selector)
         self._messages = self._browser.getEnumeration()

@@ -30,12 +30,12 @@ from jmsclient_jvm.executor import SerialExecutor
 from jmsclient_jvm.profiles.generic import prefetch_advice
 from jmsclient_jvm.slot import PrefetchingSlot
 
-CONSUMING = (Verb.ACCEPT, Verb.EXPIRE)
+CONSUMING_VERBS = (Verb.ACCEPT, Verb.EXPIRE)
 """The outcomes that remove a message. JMS can express all other outcomes only as a redelivery."""
 MAX_BATCH = 500
 FIRST_BACKOFF = 0.1
 MAX_BACKOFF = 5.0
-CHURN_BACKLOG = 50
+PREFETCH_WARNING_THRESHOLD = 50
 """The number of messages without an empty poll after which a warning about the client's prefetch is logged."""
 
 
@@ -56,11 +56,11 @@ class PollingReceiver(Receiver):
         self._is_polling = False
         self._is_backing_off = False
         self._backoff = 0.0
-        self._backlog = 0
+        self._messages_since_empty_poll = 0
         self._problem: str | None = None
-        self._takes = False
+        self._acknowledges_on_arrival = False
         """Whether every message is acknowledged on arrival, which makes the vendor's own read ahead safe."""
-        self._outlives_consumers = spec.kind in ("queue", "shared_durable")
+        self._source_outlives_consumers = spec.kind in ("queue", "shared_durable")
         """Whether the source allows several consumers, and keeps its messages while it has no consumer."""
 
     @property
@@ -70,7 +70,7 @@ class PollingReceiver(Receiver):
 
     @property
     def read_ahead_note(self) -> str:  # type: ignore[override]
-        return self._context.profile.read_ahead_note(self.spec.destination, takes=self._takes)
+        return self._context.profile.read_ahead_note(self.spec.destination, takes=self._acknowledges_on_arrival)
 
     @abstractmethod
     def open(self) -> None:
@@ -195,15 +195,15 @@ class PollingReceiver(Receiver):
         self._is_backing_off = False
         self.resume()
 
-    def _holds_further_messages(self) -> bool:
+    def _must_close_consumer(self) -> bool:
         """Return whether the consumer that just received a message must be closed, so that other sessions get the next ones."""
         context, decoder = self._context, self._decoder
         timed_out, decoder.may_have_timed_out = decoder.may_have_timed_out, False
-        if not self._outlives_consumers:
+        if not self._source_outlives_consumers:
             return False
         if context.prefetches:
-            self._backlog += 1
-            if self._backlog == CHURN_BACKLOG:
+            self._messages_since_empty_poll += 1
+            if self._messages_since_empty_poll == PREFETCH_WARNING_THRESHOLD:
                 self._warn_of_prefetch()
         return context.prefetches or (timed_out and context.profile.overfetches_after_timeout)
 
@@ -219,7 +219,7 @@ class PollingReceiver(Receiver):
 
     def _resolve(self, session: Any) -> None:
         self._decoder = MessageDecoder(self._context, self._context.profile.address(self.spec.destination))
-        self._source = to_java(self._context, session, self.spec.destination, takes=self._takes)
+        self._source = to_java(self._context, session, self.spec.destination, takes=self._acknowledges_on_arrival)
         self._selector = encode_selector(session, self.spec.selector)
 
     def _can_use_second_connection(self) -> bool:

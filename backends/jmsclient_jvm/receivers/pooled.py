@@ -20,7 +20,7 @@ from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.context import JvmContext
 from jmsclient_jvm.executor import SerialExecutor
-from jmsclient_jvm.receivers.base import CONSUMING, PollingReceiver
+from jmsclient_jvm.receivers.base import CONSUMING_VERBS, PollingReceiver
 from jmsclient_jvm.session_supply import SHARE_INTERVAL
 from jmsclient_jvm.slot import ConsumerSlot
 
@@ -35,13 +35,13 @@ class PooledReceiver(PollingReceiver):
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, SerialExecutor(context, "receiver"), spec, sink)
-        self._shares_session = spec.settled_together or not self._outlives_consumers
+        self._shares_session = spec.settled_together or not self._source_outlives_consumers
         self._slots = [ConsumerSlot(context, context.receive_mode)]
         self._current: ConsumerSlot | None = self._slots[0]
         """The session being polled. It stays current until it has a message, because the broker may send one after a timeout."""
         self._free: list[ConsumerSlot] = []
         self._finishing: dict[ConsumerSlot, SerialExecutor] = {}
-        self._max_sessions = context.max_sessions if self._outlives_consumers else 1
+        self._max_sessions = context.max_sessions if self._source_outlives_consumers else 1
         self._is_at_limit = False
         self._lost_acknowledgement: str | None = None
         """The reason why accepted messages will be redelivered. The next flush reports and clears it."""
@@ -63,7 +63,7 @@ class PooledReceiver(PollingReceiver):
             if arrival.settled:
                 continue
             slot, work = arrival.tag, arrival.tag.work
-            if outcome.verb in CONSUMING:
+            if outcome.verb in CONSUMING_VERBS:
                 work.has_accepts = True
             else:
                 work.has_releases = True
@@ -120,7 +120,7 @@ class PooledReceiver(PollingReceiver):
 
     def _close_other_consumers(self, polled: ConsumerSlot | None) -> None:
         """Free the messages that the broker may reserve for other consumers, such as the rest of a group."""
-        self._backlog = 0
+        self._messages_since_empty_poll = 0
         for slot in tuple(self._slots):
             if slot is not polled:
                 slot.close_consumer()
@@ -135,7 +135,7 @@ class PooledReceiver(PollingReceiver):
                     slot.rollback()
                 except jpype.JException:
                     slot.reset()
-                if self._outlives_consumers or self._backoff:  # the subscription may end with its consumer
+                if self._source_outlives_consumers or self._backoff:  # the subscription may end with its consumer
                     slot.close_consumer()
             elif not isinstance(error, DestinationPausedError):  # a commit could consume the message that was not returned
                 slot.work.has_releases = True
@@ -177,7 +177,7 @@ class PooledReceiver(PollingReceiver):
         self.executor.post(self._shrink)
 
     def _shrink(self) -> None:
-        if self._context.sessions.is_short and (slot := self._remove_free(time.monotonic())):
+        if self._context.sessions.has_shortage and (slot := self._remove_free(time.monotonic())):
             self._close_extra([slot])
         elif self._context.sessions.is_contended:
             self._close_unused(SHARE_INTERVAL)
@@ -206,7 +206,7 @@ class PooledReceiver(PollingReceiver):
                 return
             if slot is self._current:
                 self._current = None
-        if self._holds_further_messages():
+        if self._must_close_consumer():
             slot.close_consumer()
 
     def _finish(self, slot: ConsumerSlot) -> None:
@@ -220,7 +220,7 @@ class PooledReceiver(PollingReceiver):
                 self._report_failed_settlement(self._diagnose(error))
                 slot.reset()
             self._reuse(slot)
-        if self._context.sessions.is_short:
+        if self._context.sessions.has_shortage:
             self._shrink()
         if not self.is_closed:
             self.resume()
@@ -233,7 +233,7 @@ class PooledReceiver(PollingReceiver):
         else:
             slot.commit()
         # Some clients keep a rolled back message for the same consumer until that is closed.
-        if self._outlives_consumers and (released or (self._context.prefetches and not self._shares_session)):
+        if self._source_outlives_consumers and (released or (self._context.prefetches and not self._shares_session)):
             slot.close_consumer()
 
     def _report_failed_settlement(self, error: JmsClientError) -> None:
@@ -250,7 +250,7 @@ class PooledReceiver(PollingReceiver):
 
     def _free_buffered_messages(self) -> None:
         slot = self._current
-        if self._outlives_consumers and slot is not None and slot.work.is_empty:
+        if self._source_outlives_consumers and slot is not None and slot.work.is_empty:
             slot.close_consumer()
 
     def _detach(self) -> None:

@@ -22,13 +22,13 @@ from jmsclient.message import Content
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
 from jmsclient_jvm.codec.decoding import Received
 from jmsclient_jvm.context import JvmContext
-from jmsclient_jvm.receivers.base import CONSUMING, MAX_BATCH
+from jmsclient_jvm.receivers.base import CONSUMING_VERBS, MAX_BATCH
 from jmsclient_jvm.receivers.pooled import IDLE_TIMEOUT, PooledReceiver
 from jmsclient_jvm.slot import ConsumerSlot
 
-FIRST_RUN = 16
+INITIAL_SINGLE_RECEIVES = 16
 """The number of non-persistent messages that are received one by one at the start, and after an idle period."""
-RUN_AFTER_PERSISTENT = 100
+SINGLE_RECEIVES_AFTER_PERSISTENT = 100
 
 
 class StreamingReceiver(PooledReceiver):
@@ -41,15 +41,15 @@ class StreamingReceiver(PooledReceiver):
         super().__init__(context, spec, sink)
         self._shares_session = False  # a taken message must not wait for the commit of a persistent one
         self._may_prefetch = False
-        self._prefetching: ConsumerSlot | None = None
-        self._is_flowing = False
+        self._prefetching_slot: ConsumerSlot | None = None
+        self._has_recent_delivery = False
         """Whether the second connection has delivered a message since the last check for idleness."""
-        self._singles_remaining = FIRST_RUN
+        self._singles_remaining = INITIAL_SINGLE_RECEIVES
         """The number of further non-persistent messages that must arrive before batches begin."""
-        self._mixed: dict[ConsumerSlot, list[Content]] = {}
+        self._mixed_batches: dict[ConsumerSlot, list[Content]] = {}
         """The unsettled batches that end in a persistent message."""
         self._accepted: LRUCache[object, bool] = LRUCache(maxsize=10 * MAX_BATCH)
-        """The accepted messages of the batches in `_mixed`, until they are committed. Guarded by the lock."""
+        """The accepted messages of the batches in `_mixed_batches`, until they are committed. Guarded by the lock."""
 
     @property
     def read_ahead_note(self) -> str:  # type: ignore[override]
@@ -67,7 +67,7 @@ class StreamingReceiver(PooledReceiver):
             self._singles_remaining = 0
 
     def dispose(self) -> None:
-        for slot in tuple(self._mixed):
+        for slot in tuple(self._mixed_batches):
             with self._lock:
                 slot.work.has_releases |= bool(slot.work.unsettled)
                 self._finishing[slot] = self.executor
@@ -76,22 +76,22 @@ class StreamingReceiver(PooledReceiver):
         super().dispose()
 
     def _record_outcome(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        if self._mixed and outcome.verb in CONSUMING:
+        if self._mixed_batches and outcome.verb in CONSUMING_VERBS:
             for arrival in arrivals:
-                if arrival.tag in self._mixed and not arrival.settled and arrival.content.header("message_id"):
+                if arrival.tag in self._mixed_batches and not arrival.settled and arrival.content.header("message_id"):
                     self._accepted[_identity(arrival.content)] = True
         super()._record_outcome(arrivals, outcome)
 
     def _can_fetch(self) -> bool:
         # Some clients keep prefetched messages until the commit, so later messages would overtake them.
-        if self._prefetching is not None:
-            return self._prefetching not in self._mixed
+        if self._prefetching_slot is not None:
+            return self._prefetching_slot not in self._mixed_batches
         return super()._can_fetch()
 
     def _fetch(self) -> None:
-        if not self._singles_remaining and self._may_prefetch and self._prefetching is None:
+        if not self._singles_remaining and self._may_prefetch and self._prefetching_slot is None:
             self._start_prefetching()
-        slot = self._prefetching or self._current or self._next_slot()
+        slot = self._prefetching_slot or self._current or self._next_slot()
         if slot is None:
             return
         with slot.lock:
@@ -103,10 +103,10 @@ class StreamingReceiver(PooledReceiver):
                 slot.commit()
                 self._close_other_consumers(slot)
             elif batch[-1][0].persistent and not self._was_accepted(batch[-1]):
-                self._end_batches(slot, batch)
+                self._suspend_batching(slot, batch)
             else:
                 self._singles_remaining = max(0, self._singles_remaining - len(batch))
-                self._is_flowing = True
+                self._has_recent_delivery = True
                 self._take(slot, batch)
 
     def _receive_batch(self, slot: ConsumerSlot, limit: int) -> list[Received]:
@@ -121,16 +121,16 @@ class StreamingReceiver(PooledReceiver):
         slot.commit()
         self._deliver_settled(self._without_accepted(batch))
 
-    def _end_batches(self, slot: ConsumerSlot, batch: list[Received]) -> None:
+    def _suspend_batching(self, slot: ConsumerSlot, batch: list[Received]) -> None:
         """Suspend batching, and deliver a batch whose last message is persistent."""
-        self._singles_remaining = RUN_AFTER_PERSISTENT
+        self._singles_remaining = SINGLE_RECEIVES_AFTER_PERSISTENT
         if slot.acknowledges_individually:
             self._take(slot, batch[:-1])
             self._stop_prefetching()
             return
         batch = self._without_accepted(batch)
-        if len(batch) > 1 or slot is self._prefetching:
-            self._mixed[slot] = [content for content, _ in batch]
+        if len(batch) > 1 or slot is self._prefetching_slot:
+            self._mixed_batches[slot] = [content for content, _ in batch]
         self._occupy(slot, len(batch))
         arrivals = [self._arrival(received, slot) for received in batch]
         for arrival in arrivals:
@@ -148,73 +148,73 @@ class StreamingReceiver(PooledReceiver):
     def _end_work(self, slot: ConsumerSlot) -> None:
         is_released = slot.work.has_releases
         super()._end_work(slot)
-        if is_released and slot in self._mixed:
+        if is_released and slot in self._mixed_batches:
             self._drop_accepted(slot)
 
     def _drop_accepted(self, slot: ConsumerSlot) -> None:
         """Consume the accepted messages at the start of a rolled back batch now, before another consumer gets them."""
         with self._lock:
-            remaining = len(list(takewhile(lambda content: _identity(content) in self._accepted, self._mixed[slot])))
+            remaining = len(list(takewhile(lambda content: _identity(content) in self._accepted, self._mixed_batches[slot])))
         while remaining and (batch := self._receive_batch(slot, remaining)):
             if self._decoder.failure is not None or not all(map(self._was_accepted, batch)):
                 slot.rollback()
                 break
             slot.commit()
             remaining -= len(batch)
-        if self._outlives_consumers:
+        if self._source_outlives_consumers:
             slot.close_consumer()
 
     def _reuse(self, slot: ConsumerSlot) -> None:
-        if slot is not self._prefetching:
-            self._mixed.pop(slot, None)
+        if slot is not self._prefetching_slot:
+            self._mixed_batches.pop(slot, None)
             super()._reuse(slot)
             return
         self._stop_prefetching()
         with self._lock:
-            del self._finishing[slot], self._mixed[slot]
+            del self._finishing[slot], self._mixed_batches[slot]
 
     def _recover(self, error: JmsClientError) -> None:
-        self._singles_remaining = max(self._singles_remaining, FIRST_RUN)
-        if self._prefetching is not None:
+        self._singles_remaining = max(self._singles_remaining, INITIAL_SINGLE_RECEIVES)
+        if self._prefetching_slot is not None:
             self._stop_prefetching()
         else:
             super()._recover(error)
 
     def _free_buffered_messages(self) -> None:
-        if self._prefetching is not None and self._prefetching not in self._mixed:
-            self._prefetching.close_consumer()
+        if self._prefetching_slot is not None and self._prefetching_slot not in self._mixed_batches:
+            self._prefetching_slot.close_consumer()
         super()._free_buffered_messages()
 
     def _detach(self) -> None:
-        if self._prefetching not in self._mixed:
+        if self._prefetching_slot not in self._mixed_batches:
             self._stop_prefetching()
             super()._detach()
 
     def _start_prefetching(self) -> None:
         self._close_other_consumers(None)
         individual = self._context.profile.individual_acknowledge
-        self._prefetching = slot = self._open_prefetching_slot(individual[0] if individual else self._context.receive_mode)
+        self._prefetching_slot = slot = self._open_prefetching_slot(individual[0] if individual else self._context.receive_mode)
         if slot is None:
-            self._may_prefetch, self._singles_remaining = False, FIRST_RUN
+            self._may_prefetch, self._singles_remaining = False, INITIAL_SINGLE_RECEIVES
         else:
-            self.executor.post_later(IDLE_TIMEOUT, self._check_flow)
+            self.executor.post_later(IDLE_TIMEOUT, self._close_prefetching_if_idle)
 
-    def _check_flow(self) -> None:
+    def _close_prefetching_if_idle(self) -> None:
         """Close an idle second connection, which also frees the messages that the client holds for a stalled application."""
-        slot = self._prefetching
+        slot = self._prefetching_slot
         if slot is None:
             return
-        if self._is_flowing or slot in self._mixed:
-            self._is_flowing = False
-            self.executor.post_later(IDLE_TIMEOUT, self._check_flow)
+        if self._has_recent_delivery or slot in self._mixed_batches:
+            self._has_recent_delivery = False
+            self.executor.post_later(IDLE_TIMEOUT, self._close_prefetching_if_idle)
         else:
-            self._singles_remaining = FIRST_RUN
+            self._singles_remaining = INITIAL_SINGLE_RECEIVES
             self._stop_prefetching()
 
     def _stop_prefetching(self) -> None:
-        if (slot := self._prefetching) is not None:
+        if (slot := self._prefetching_slot) is not None:
             slot.close()
-            self._prefetching = None  # reset last, so that no poll overtakes the messages that the client held
+            self._prefetching_slot = None  # reset last, so that no poll overtakes the messages that the client held
 
 
 def _identity(content: Content) -> object:

@@ -13,7 +13,7 @@ import jpype
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import DestinationPausedError, JmsClientError, TransactionRolledBackError
 from jmsclient.transport.contract import Arrival, Outcome, ReceiverSpec, Sink
-from jmsclient_jvm.receivers.base import CONSUMING, PollingReceiver
+from jmsclient_jvm.receivers.base import CONSUMING_VERBS, PollingReceiver
 from jmsclient_jvm.session_supply import RETRY_INTERVAL, SHARE_INTERVAL
 from jmsclient_jvm.slot import Slot
 
@@ -35,11 +35,11 @@ class Transaction:
         """Record an outcome. Callable from any thread."""
         with self.lock:
             self._record_outcome(arrivals, outcome)
-        if outcome.verb not in CONSUMING:
+        if outcome.verb not in CONSUMING_VERBS:
             self.slot.executor.post(self._release)
 
     def _record_outcome(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        accepts = outcome.verb in CONSUMING
+        accepts = outcome.verb in CONSUMING_VERBS
         work = self.slot.work
         for arrival in arrivals:
             if arrival.settled:
@@ -122,7 +122,7 @@ class TransactedReceiver(PollingReceiver):
 
     def close_idle_consumer(self) -> None:
         """Close the Java consumer if the transaction is empty. The next poll creates another."""
-        if self._outlives_consumers and self._slot.work.is_empty:
+        if self._source_outlives_consumers and self._slot.work.is_empty:
             self._close_consumer()
 
     _free_buffered_messages = close_idle_consumer
@@ -142,11 +142,11 @@ class TransactedReceiver(PollingReceiver):
             with transaction.lock:
                 slot.work.unsettled += 1
             transaction.active = self
-            if self.spec.pool_role is not None and self._holds_further_messages():
+            if self.spec.pool_role is not None and self._must_close_consumer():
                 self._close_consumer()
             self._deliver(received, slot.work)
         elif slot.work.is_empty:
-            self._backlog = 0
+            self._messages_since_empty_poll = 0
             slot.session.commit()  # IBM MQ moves poison messages to the backout queue within this transaction
 
     def _recover(self, error: JmsClientError) -> None:
@@ -203,9 +203,9 @@ class SpareReceiver(TransactedReceiver):
     def _shrink(self) -> None:
         sessions, slot = self._context.sessions, self._slot
         is_idle = self._empty_since is not None and time.monotonic() - self._empty_since > SHARE_INTERVAL
-        is_wanted = sessions.is_short or (sessions.is_contended and is_idle)
+        is_wanted = sessions.has_shortage or (sessions.is_contended and is_idle)
         if is_wanted and slot.has_session and slot.work.is_empty and self._transaction.receivers == [self]:
-            self._pause(SHARE_INTERVAL if sessions.is_short else RETRY_INTERVAL)
+            self._pause(SHARE_INTERVAL if sessions.has_shortage else RETRY_INTERVAL)
             self._empty_since = None
             self._close_consumer()
             with suppress(jpype.JException):

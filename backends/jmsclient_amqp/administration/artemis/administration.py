@@ -71,7 +71,7 @@ class ArtemisAdministration(PartialAdministration):
             return sum(queue.counter(name) for queue in queues)
 
         sizes = [self._control.read(queue.resource, "persistentSize", "deliveringSize", "scheduledSize") for queue in queues]
-        stored, delivering, scheduled = (sum(size[part] for size in sizes) for part in range(3))
+        stored, delivering, scheduled = (sum(size[index] for size in sizes) for index in range(3))
         pending = total("deliveringCount") + total("scheduledCount")
         return replace(
             UNKNOWN_STATISTICS,
@@ -185,11 +185,11 @@ class ArtemisAdministration(PartialAdministration):
             raise IllegalStateError(f"{action}: consumption of {source.address} is not paused; call pause_consumption first")
         collector = ResultCollector(message_ids, has_selector=selection is not None)
         for queue in queues:
-            before = self._removable_ids(queue, selection, collector)
+            ids_before = self._removable_ids(queue, selection, collector)
             count, reason = self._run_operation(queue, selection, collector, operation, arguments)
             refreshed = queue._replace(attributes=self._control.list_all("listQueues", "name", queue.name)[0])
-            stayed = Counter(before) & Counter(self._removable_ids(refreshed, selection, collector))
-            removed = Counter(before) - stayed
+            stayed = Counter(ids_before) & Counter(self._removable_ids(refreshed, selection, collector))
+            removed = Counter(ids_before) - stayed
             collector.done += removed.elements()
             collector.unnamed += max(0, count - removed.total())
             collector.refuse(stayed.elements(), reason)
@@ -206,7 +206,9 @@ class ArtemisAdministration(PartialAdministration):
         if collector.selects_all:
             visible = self._queues.first_visible(queue)
         else:
-            visible = [message for part in _selector_chunks(selection, collector) for message in self._queues.visible(queue, part)]
+            visible = [
+                message for chunk in _selector_chunks(selection, collector) for message in self._queues.visible(queue, chunk)
+            ]
         delayed = [message for message in self._queues.delayed(queue, selection) if collector.includes(message.message_id)]
         return [message.message_id for message in (*visible, *delayed)]
 
@@ -216,8 +218,8 @@ class ArtemisAdministration(PartialAdministration):
         """Run the operation. Return the count that Artemis reports, and the reason to give for any messages that remain."""
         count = 0
         try:
-            for part in _selector_chunks(selection, collector):
-                count += self._control.call(queue.resource, operation, management_filter(part), *arguments)
+            for chunk in _selector_chunks(selection, collector):
+                count += self._control.call(queue.resource, operation, management_filter(chunk), *arguments)
         except IllegalStateError as error:  # for example, the target is full; the messages that were already moved stay moved
             return count, str(error)
         return count, "stayed; Artemis gave no reason"

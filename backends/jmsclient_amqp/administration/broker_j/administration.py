@@ -215,9 +215,9 @@ class BrokerJAdministration(PartialAdministration):
             message["id"]: listed_id(message.get("messageId"))
             for message in candidates.messages[: _MAX_REPORTED_IDS if collector.selects_all else None]
         }
-        arrived = [number for number in removed if number not in consumed]
-        collector.done = [ids[number] for number in arrived if number in ids]
-        collector.unnamed = len(arrived) - len(collector.done)
+        in_target = [number for number in removed if number not in consumed]
+        collector.done = [ids[number] for number in in_target if number in ids]
+        collector.unnamed = len(in_target) - len(collector.done)
         for message in stayed:
             collector.refuse([listed_id(message.get("messageId"))], _SKIP_REASONS[message["state"]])
         collector.refuse([ids.get(number) for number in sorted(consumed)], "a consumer received it, before or after the move")

@@ -80,14 +80,14 @@ class BrokerJQueues:
         return [self._info(name, entry, consumers) for state in STATES for entry in entries if entry["state"] == state]
 
     def _info(self, name: str, entry: Mapping[str, Any], consumers: Mapping[str, QueueConsumer]) -> MessageInfo:
-        arrived = parse_timestamp(entry["arrivalTime"])
+        arrived_at = parse_timestamp(entry["arrivalTime"])
         consumer = consumers.get(entry.get("deliveredToConsumerId", ""))
         return MessageInfo(
             message_id=listed_id(entry.get("messageId")),
             destination=Queue(name).address,
             state=STATES[entry["state"]],
             owner=None if consumer is None else consumer.owner,
-            age=None if arrived is None else max(0.0, self._browser.clock.wall() - arrived),
+            age=None if arrived_at is None else max(0.0, self._browser.clock.wall() - arrived_at),
             delivery_count=int(entry["deliveryCount"]),
             priority=int(entry["priority"]),
             persistent=bool(entry["persistent"]),
@@ -124,13 +124,13 @@ class BrokerJQueues:
         consumers, connections = self._consumers(), self.connections()
         holders: list[MessageHolder] = []
         for queue in queues_with_unacked:
-            holding = [
+            holding_consumers = [
                 consumers.get(entry.get("deliveredToConsumerId", ""))
                 for entry in self.list_entries(queue)
                 if entry["state"] == "Acquired"
             ]
-            counts = Counter(consumer.owner for consumer in holding if consumer is not None)
-            link_names = {consumer.owner: consumer.name for consumer in holding if consumer is not None}
+            counts = Counter(consumer.owner for consumer in holding_consumers if consumer is not None)
+            link_names = {consumer.owner: consumer.name for consumer in holding_consumers if consumer is not None}
             holders += [
                 self._holder(queue, owner, count, link_names[owner], connections[owner])
                 for owner, count in counts.items()

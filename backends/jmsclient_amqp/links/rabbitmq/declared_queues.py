@@ -52,10 +52,10 @@ class DeclaredQueues:
         self._context = context
         self._declare = context.settings.declare
         self._pair = LinkPair(context)
-        self._warned: set[str] = set()
+        self._warned_queues: set[str] = set()
         self._bindings = Bindings(self.request)
         self._names = SubscriptionNames(context.container if context.has_client_id else "", self.get_queue, self._bindings)
-        self._postponed: set[tuple[str, Destination]] = set()
+        self._postponed_declarations: set[tuple[str, Destination]] = set()
 
     # -- for links --------------------------------------------------------------------------------------------------
 
@@ -108,8 +108,8 @@ class DeclaredQueues:
                 f"the default error destination is {DEAD_LETTER_QUEUE}, and a stream without an offset skips its earlier messages"
             )
             emit("amqp", "blocked", text, level=logging.WARNING, destination=destination.address)
-        if (name, destination) not in self._postponed:
-            self._postponed.add((name, destination))
+        if (name, destination) not in self._postponed_declarations:
+            self._postponed_declarations.add((name, destination))
             arguments = (name, destination, source)
             threading.Thread(target=self._retry_after_alarm, args=arguments, name="jmsclient-declare", daemon=True).start()
         return source
@@ -126,7 +126,7 @@ class DeclaredQueues:
                     text = f"a consumer that started during a resource alarm must be restarted: {error}"
                     emit("amqp", "declaration_failed", text, level=logging.ERROR, destination=destination.address)
             break
-        self._postponed.discard((name, destination))
+        self._postponed_declarations.discard((name, destination))
 
     def _verify_and_bind(self, name: str, destination: Destination, assumed: SourceQueue) -> None:
         queue = self.get_queue(name, None)
@@ -214,9 +214,9 @@ class DeclaredQueues:
         return f"create it with: rabbitmqadmin declare queue name={name} durable=true arguments='{arguments}'"
 
     def _warn_of_drops(self, name: str, queue: Mapping[str, Any]) -> None:
-        if not _may_drop(queue) or name in self._warned:
+        if not _may_drop(queue) or name in self._warned_queues:
             return
-        self._warned.add(name)
+        self._warned_queues.add(name)
         text = (
             f"queue {name!r} was created without a dead letter exchange: "
             "unless a policy sets one, RabbitMQ drops messages that are rejected or exceed the delivery limit (20 by default)"
@@ -246,10 +246,10 @@ class DeclaredQueues:
         durable = spec.kind != "shared"
         queue = self.get_queue(name, deadline)
         if queue is not None:
-            same = bool(self._bindings.find(Binding(TOPIC_EXCHANGE, spec.destination.name, name), deadline))
-            if spec.kind == "durable" or not same:
+            has_same_topic = bool(self._bindings.find(Binding(TOPIC_EXCHANGE, spec.destination.name, name), deadline))
+            if spec.kind == "durable" or not has_same_topic:
                 self._check_unused(str(spec.name), name, deadline)
-            if same:
+            if has_same_topic:
                 return queue
             self.delete(name, deadline)
         if durable:
