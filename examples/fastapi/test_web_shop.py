@@ -54,8 +54,8 @@ async def place_all(client: AsyncClient) -> set[int]:
         async with limit:
             return await post(client, order, cancel=order % 3 == 0)
 
-    answered = await asyncio.gather(*map(customer, ORDERS))
-    return {order for order in ORDERS if not answered[order]}
+    responded = await asyncio.gather(*map(customer, ORDERS))
+    return {order for order in ORDERS if not responded[order]}
 
 
 async def run_load_test(jms: Jms) -> None:
@@ -70,7 +70,7 @@ async def run_load_test(jms: Jms) -> None:
         for order in ORDERS:
             allowed = TIMES_BOOKED[fates.get(order, "unsent")]
             assert times[order] in (allowed if order in cancelled else {1})
-        print("cancelled:", Counter(str(fates.get(one)) for one in cancelled))
+        print("cancelled:", Counter(str(fates.get(order)) for order in cancelled))
         assert len({fates.get(order) for order in cancelled}) > 1
 
         # The customers whose requests were cancelled order again.

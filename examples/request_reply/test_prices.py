@@ -18,7 +18,7 @@ def client(jms: Jms) -> Iterator[PriceClient]:
 
 def test_each_request_gets_its_reply(jms: Jms, client: PriceClient) -> None:
     jms.run(worker)
-    assert [client.cents(one) for one in ("tea", "coffee", "gold")] == [450, 520, None]
+    assert [client.cents(article) for article in ("tea", "coffee", "gold")] == [450, 520, None]
 
 
 def test_late_reply_is_not_matched_to_the_next_request(jms: Jms, client: PriceClient) -> None:

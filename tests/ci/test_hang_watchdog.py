@@ -79,7 +79,7 @@ def test_alone(): pass
 """
 
 
-def run(folder: Path, *words: str) -> tuple[int, str]:
+def run(folder: Path, *arguments: str) -> tuple[int, str]:
     command = [
         sys.executable,
         "-m",
@@ -92,24 +92,24 @@ def run(folder: Path, *words: str) -> tuple[int, str]:
         "pytest_timeout",
         "--timeout",
         "60",
-        *words,
+        *arguments,
     ]
     environment = {**os.environ, "PYTHONPATH": os.pathsep.join((str(ROOT), os.environ.get("PYTHONPATH", "")))}
     environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"  # loading the other plugins takes longer than these runs
     for name in ("PYTEST_ADDOPTS", "PYTEST_XDIST_WORKER", "PYTEST_XDIST_WORKER_COUNT"):
         environment.pop(name, None)
-    done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=100, check=False)
-    return done.returncode, done.stdout + done.stderr
+    result = subprocess.run(command, cwd=folder, env=environment, capture_output=True, text=True, timeout=100, check=False)
+    return result.returncode, result.stdout + result.stderr
 
 
 def outcomes(report: Path) -> list[tuple[str, bool]]:
     """Return the name of each test and whether it passed. A failure and a teardown error of the same test count once."""
     cases = ElementTree.parse(report).findall(".//testcase")
-    fine: dict[str, list[bool]] = {}
+    passed: dict[str, list[bool]] = {}
     for case in cases:
         name = str(case.get("name")).rsplit("::", 1)[-1]
-        fine.setdefault(name, []).append(case.find("failure") is None and case.find("error") is None)
-    return sorted((name, all(each)) for name, each in fine.items())
+        passed.setdefault(name, []).append(case.find("failure") is None and case.find("error") is None)
+    return sorted((name, all(results)) for name, results in passed.items())
 
 
 @pytest.fixture
@@ -127,10 +127,10 @@ def write(folder: Path, **files: str) -> None:
 def test_crashed_process_fails_only_its_current_test(folder: Path) -> None:
     write(folder, dies=DIES, alone=SINGLE_TEST, other="def test_other(): pass\ndef test_another(): pass\n")
 
-    code, said = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2", "--junitxml=report.xml")
+    code, output = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2", "--junitxml=report.xml")
 
-    assert code == 1, said
-    assert "1 failed, 5 passed" in said, said
+    assert code == 1, output
+    assert "1 failed, 5 passed" in output, output
     expected = [
         ("test_alone", True),
         ("test_another", True),
@@ -139,7 +139,7 @@ def test_crashed_process_fails_only_its_current_test(folder: Path) -> None:
         ("test_dies", False),
         ("test_other", True),
     ]
-    assert outcomes(folder / "report.xml") == expected, said
+    assert outcomes(folder / "report.xml") == expected, output
 
 
 def test_last_failed_reruns_the_crashed_test(folder: Path) -> None:
@@ -147,10 +147,10 @@ def test_last_failed_reruns_the_crashed_test(folder: Path) -> None:
     run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2")
     write(folder, dies=DIES.replace("os._exit(7)", "pass"))
 
-    code, said = run(folder, "--last-failed", "--last-failed-no-failures=none", "--junitxml=report.xml")
+    code, output = run(folder, "--last-failed", "--last-failed-no-failures=none", "--junitxml=report.xml")
 
-    assert code == 0, said
-    assert outcomes(folder / "report.xml") == [("test_dies", True)], said
+    assert code == 0, output
+    assert outcomes(folder / "report.xml") == [("test_dies", True)], output
 
 
 def test_tests_continue_after_the_only_process_crashes(folder: Path) -> None:
@@ -163,50 +163,50 @@ def test_tests_continue_after_the_only_process_crashes(folder: Path) -> None:
         last="def test_last(): pass\n",
     )
 
-    code, said = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "1", "--junitxml=report.xml")
+    code, output = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "1", "--junitxml=report.xml")
 
-    assert code == 1, said
+    assert code == 1, output
     assert outcomes(folder / "report.xml") == [
         ("test_alone", True),
         ("test_dies", False),
         ("test_last", True),
         ("test_other", True),
-    ], said
+    ], output
 
 
 @pytest.mark.parametrize(
-    ("program", "what"),
+    ("program", "test_name"),
     [(HANGS_IN_C_CODE, "test_hangs"), (LOSES_THE_SIGNAL, "test_hangs"), (TIMES_OUT_BY_THREAD, "test_hangs")],
     ids=["a call of C", "a lost signal", "a limit by a thread"],
 )
-def test_hanging_test_is_killed_with_a_stack_trace(folder: Path, program: str, what: str) -> None:
+def test_hanging_test_is_killed_with_a_stack_trace(folder: Path, program: str, test_name: str) -> None:
     write(folder, hangs=program, alone=SINGLE_TEST)
 
-    code, said = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2", "--junitxml=report.xml")
+    code, output = run(folder, "-p", "tests.support.xdist_scheduler", "-n", "2", "--junitxml=report.xml")
 
-    assert code == 1, said
-    assert "Timeout (0:00:0" in said, said
-    assert f"in {what}" in said, "no stack"
-    found = outcomes(folder / "report.xml")
-    assert [name for name, fine in found if not fine] == [what], said
-    assert len(found) == 1 + program.count("def test_"), said
+    assert code == 1, output
+    assert "Timeout (0:00:0" in output, output
+    assert f"in {test_name}" in output, "no stack"
+    results = outcomes(folder / "report.xml")
+    assert [name for name, passed in results if not passed] == [test_name], output
+    assert len(results) == 1 + program.count("def test_"), output
 
 
 def test_teardown_that_hangs_after_a_failure_times_out(folder: Path) -> None:
     write(folder, fails=HANGS_IN_TEARDOWN)
 
-    code, said = run(folder, "--junitxml=report.xml")
+    code, output = run(folder, "--junitxml=report.xml")
 
-    assert code == 1, said
-    assert "Timeout (>5.0s)" in said, said
-    assert outcomes(folder / "report.xml") == [("test_behind", True), ("test_fails_and_its_fixture_hangs", False)], said
+    assert code == 1, output
+    assert "Timeout (>5.0s)" in output, output
+    assert outcomes(folder / "report.xml") == [("test_behind", True), ("test_fails_and_its_fixture_hangs", False)], output
 
 
 def test_process_that_hangs_at_exit_is_killed(folder: Path) -> None:
     write(folder, leaves=LEAVES_A_THREAD)
 
-    code, said = run(folder)
+    code, output = run(folder)
 
-    assert "1 passed" in said
-    assert code == 1, said
-    assert "in _shutdown" in said, "no stack"
+    assert "1 passed" in output
+    assert code == 1, output
+    assert "in _shutdown" in output, "no stack"

@@ -21,18 +21,18 @@ def book(body: str) -> None:
 """
 
 
-def assert_usage_error(done: object, *said: str) -> None:
-    code, out, err = done.returncode, done.stdout, done.stderr  # type: ignore[attr-defined]
+def assert_usage_error(result: object, *expected: str) -> None:
+    code, out, err = result.returncode, result.stdout, result.stderr  # type: ignore[attr-defined]
     assert code == 2, out + err
     assert out == ""
     assert err.startswith("jmsclient: ")
     assert err.count("\n") == 1, err
-    for text in said:
+    for text in expected:
         assert text in err
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "expected"),
     [
         pytest.param(["nothing"], ["'nothing'", "--help"], id="no such command"),
         pytest.param(["send", "orders", "x", "--cuont", "3"], ["--cuont", "--count"], id="unknown flag"),
@@ -90,7 +90,7 @@ def assert_usage_error(done: object, *said: str) -> None:
         pytest.param(["run", "empty:worker"], ["trigger"], id="worker without a trigger"),
     ],
 )
-def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
+def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], expected: list[str]) -> None:
     jmsclient.write("app.py", WORKER.format(url="embedded:", history=None, destination="orders"))
     jmsclient.write("malformed.py", WORKER.format(url="embedded:", history=None, destination="queue:orders"))
     jmsclient.write("unknown_history.py", WORKER.format(url=STORE, history="mongo://x", destination="orders"))
@@ -100,9 +100,9 @@ def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, argu
     jmsclient.write("nested.py", "import no_such_dependency\n")
     before = jmsclient.files()
     app = (jmsclient.folder / "app.py").read_bytes()
-    done = jmsclient(*arguments)
-    assert_usage_error(done, *said)
-    assert "secret" not in done.stderr
+    result = jmsclient(*arguments)
+    assert_usage_error(result, *expected)
+    assert "secret" not in result.stderr
     assert jmsclient.files() == before
     assert (jmsclient.folder / "app.py").read_bytes() == app
 
@@ -116,12 +116,12 @@ def test_second_worker_on_the_same_store_is_refused(jmsclient: CommandLine) -> N
 
 
 def test_missing_command_prints_the_command_list(jmsclient: CommandLine) -> None:
-    done = jmsclient()
-    assert done.returncode == 2
-    assert "in-doubt" in done.stderr
+    result = jmsclient()
+    assert result.returncode == 2
+    assert "in-doubt" in result.stderr
 
 
 def test_version_option_prints_the_version(jmsclient: CommandLine) -> None:
-    done = jmsclient("--version")
-    assert done.returncode == 0
-    assert done.stdout.startswith("jmsclient, version ")
+    result = jmsclient("--version")
+    assert result.returncode == 0
+    assert result.stdout.startswith("jmsclient, version ")

@@ -6,7 +6,6 @@ import os
 import secrets
 import signal
 import socket
-import time
 from collections.abc import Iterator
 from typing import TYPE_CHECKING, Any
 
@@ -15,7 +14,7 @@ import pytest
 import jmsclient as library
 from jmsclient import AcknowledgeMode
 from tests.support.cli import json_lines
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 if TYPE_CHECKING:
     from subprocess import CompletedProcess
@@ -36,9 +35,9 @@ class DestinationsCommand:
         return self._command("destinations", *arguments, JMSCLIENT_URL=self.url)
 
     def output(self, *arguments: str) -> str:
-        done = self(*arguments)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        result = self(*arguments)
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
     def json(self, *arguments: str) -> Any:
         return json_lines(self.output(*arguments, "--format", "json"))
@@ -103,8 +102,8 @@ def test_artemis_supports_list_stats_pause_move_and_release(
     assert f"queue:///{name}" in terminal.output("list").splitlines()
     assert jmsclient("browse", f"none.{name}", "--url", terminal.url).returncode == 0
     assert f"queue:///none.{name}" not in terminal.output("list").splitlines(), "looking made it"
-    (numbers,) = terminal.json("stats", name)
-    assert (numbers["messages_current"], numbers["messages_pending"], numbers["messages_high"]) == (2, 1, None)
+    (stats,) = terminal.json("stats", name)
+    assert (stats["messages_current"], stats["messages_pending"], stats["messages_high"]) == (2, 1, None)
     row = terminal.output("stats", name).splitlines()[1].split()
     assert row[:5] == [f"queue:///{name}", "2", "1", "?", "3"]
     assert any(row.startswith(f"queue:///{name} ") for row in terminal.output("stats").splitlines())
@@ -115,21 +114,24 @@ def test_artemis_supports_list_stats_pause_move_and_release(
     assert "its consumption is paused" in jmsclient("receive", name, "--url", terminal.url).stderr
     moved = terminal("move", name, f"live.{name}")
     assert moved.returncode == 1
-    assert moved.stdout.splitlines() == [*(f"moved {one}" for one in sent if one != hung), f"not moved {hung}: receive"]
+    assert moved.stdout.splitlines() == [
+        *(f"moved {message_id}" for message_id in sent if message_id != hung),
+        f"not moved {hung}: receive",
+    ]
     (holder,) = terminal.json("stuck", name)
     assert (holder["messages"], holder["host"], holder["process"]) == (1, socket.gethostname(), os.getpid())
-    done = terminal("release", holder["owner"], "--yes")
-    assert done.stdout == f"{holder['owner']} no longer holds 1 message\n"
-    assert "uncounted, and that consumer is closed" in done.stderr
+    result = terminal("release", holder["owner"], "--yes")
+    assert result.stdout == f"{holder['owner']} no longer holds 1 message\n"
+    assert "uncounted, and that consumer is closed" in result.stderr
     assert terminal.output("move", name, f"live.{name}") == f"moved {hung}\n"
     assert "is not paused\n" in terminal.output("resume", "consumption", name)
 
 
 @ON_ARTEMIS
 def test_artemis_refuses_to_pause_production(terminal: DestinationsCommand, name: str, sent: list[str]) -> None:
-    done = terminal("pause", "production", name)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "use pause_consumption" in done.stderr
+    result = terminal("pause", "production", name)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert "use pause_consumption" in result.stderr
 
 
 @ON_BROKER_J
@@ -137,19 +139,22 @@ def test_broker_j_moves_and_releases_without_pausing(terminal: DestinationsComma
     """The move runs while a consumer is active, and the consumer keeps its unacknowledged message."""
     assert f"queue:///{name}" in terminal.output("list").splitlines()
     assert terminal.output("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "1", "3", "3"]
-    everything = terminal.output("stats").splitlines()
-    assert [row.split()[:4] for row in everything if row.startswith("topic:///topic.1 ")] == [["topic:///topic.1", "?", "?", "?"]]
+    rows = terminal.output("stats").splitlines()
+    assert [row.split()[:4] for row in rows if row.startswith("topic:///topic.1 ")] == [["topic:///topic.1", "?", "?", "?"]]
     refused = terminal("pause", "consumption", name)
     assert (refused.returncode, refused.stdout) == (2, "")
     assert "with active consumers" in refused.stderr
     moved = terminal("move", name, f"live.{name}")
     assert moved.returncode == 1
-    assert moved.stdout.splitlines() == [*(f"moved {one}" for one in sent if one != hung), f"not moved {hung}: receive"]
+    assert moved.stdout.splitlines() == [
+        *(f"moved {message_id}" for message_id in sent if message_id != hung),
+        f"not moved {hung}: receive",
+    ]
     (holder,) = terminal.json("stuck", name)
     assert (holder["messages"], holder["host"], holder["process"]) == (1, socket.gethostname(), os.getpid())
-    done = terminal("release", holder["owner"], "--yes")
-    assert done.stdout == f"{holder['owner']} no longer holds 1 message\n"
-    assert "counted as failed, and its whole connection is closed" in done.stderr
+    result = terminal("release", holder["owner"], "--yes")
+    assert result.stdout == f"{holder['owner']} no longer holds 1 message\n"
+    assert "counted as failed, and its whole connection is closed" in result.stderr
 
 
 @ON_RABBITMQ_4
@@ -157,11 +162,13 @@ def test_rabbitmq4_supports_stats_and_move_but_not_list(
     terminal: DestinationsCommand, name: str, sent: list[str], hung: str
 ) -> None:
     assert terminal.output("stats", name).splitlines()[1].split()[:5] == [f"queue:///{name}", "2", "?", "?", "?"]
-    assert terminal.output("move", name, f"live.{name}").splitlines() == [f"moved {one}" for one in sent if one != hung]
-    for command, said in (("list", "rabbitmqctl list_queues"), ("stuck", "management plugin")):
+    assert terminal.output("move", name, f"live.{name}").splitlines() == [
+        f"moved {message_id}" for message_id in sent if message_id != hung
+    ]
+    for command, expected in (("list", "rabbitmqctl list_queues"), ("stuck", "management plugin")):
         refused = terminal(command)
         assert (refused.returncode, refused.stdout) == (2, "")
-        assert said in refused.stderr
+        assert expected in refused.stderr
 
 
 @pytest.mark.parametrize("url", ["artemis", "broker_j", "rabbitmq4"], indirect=True)
@@ -175,9 +182,10 @@ def test_worker_receives_messages_moved_to_its_queue(
             producer.send(f"order {n}")
     jmsclient.write("app.py", WORKER.format(url=url, name=name))
     worker = jmsclient.start("run", "app:worker", "--log-level", "warning")
-    end = time.monotonic() + TIMEOUT * 2
-    while terminal("stats", name).returncode or terminal.json("stats", name)[0]["consumers_current"] == 0:
-        assert time.monotonic() < end, worker.text()
+    wait_until(
+        lambda: terminal("stats", name).returncode == 0 and terminal.json("stats", name)[0]["consumers_current"] != 0,
+        message=worker.text,
+    )
     terminal("pause", "consumption", f"live.{name}")
     assert terminal.output("move", f"live.{name}", name).count("moved ID:") == 3
     for n in range(3):
@@ -188,7 +196,7 @@ def test_worker_receives_messages_moved_to_its_queue(
 
 
 @pytest.mark.parametrize(
-    ("broker", "user", "command", "said"),
+    ("broker", "user", "command", "expected"),
     [
         ("artemis", "clerk", ("list",), "`manage` and `send` on activemq.management"),
         ("artemis", "visitor", ("stuck",), "`manage` and `send` on activemq.management"),
@@ -196,15 +204,15 @@ def test_worker_receives_messages_moved_to_its_queue(
     ],
 )
 def test_missing_permission_is_reported_in_one_line(
-    jmsclient: CommandLine, broker: str, user: str, command: tuple[str, ...], said: str, request: pytest.FixtureRequest
+    jmsclient: CommandLine, broker: str, user: str, command: tuple[str, ...], expected: str, request: pytest.FixtureRequest
 ) -> None:
     """The error names the missing permission and omits the password."""
     running = request.getfixturevalue(broker)
     with library.connect(running.url) as connection:
         connection.create_session().create_producer("live.none").send("x")
     url = running.url.replace(f"{running.user}:", f"{user}:", 1)
-    done = jmsclient("destinations", *command, "--url", url)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert said in done.stderr
-    assert done.stderr.count("\n") == 1
-    assert "s3cret" not in done.stderr
+    result = jmsclient("destinations", *command, "--url", url)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert expected in result.stderr
+    assert result.stderr.count("\n") == 1
+    assert "s3cret" not in result.stderr

@@ -28,17 +28,17 @@ def store(request: pytest.FixtureRequest, jmsclient: CommandLine) -> CommandLine
 
 
 def browse(jmsclient: CommandLine, *arguments: str, queue: str = "orders") -> list[str]:
-    done = jmsclient("browse", queue, "--url", STORE, *arguments)
-    assert done.returncode == 0, done.stderr
-    return done.stdout.splitlines()
+    result = jmsclient("browse", queue, "--url", STORE, *arguments)
+    assert result.returncode == 0, result.stderr
+    return result.stdout.splitlines()
 
 
 def test_browse_keeps_order_and_delivery_count(store: CommandLine) -> None:
     """Browsing does not consume or count a delivery (RA-7, IF-11)."""
     for _ in range(3):
         assert browse(store) == ["jam", "milk", "tea"]
-    done = store("receive", "orders", "--all", "--format", "json", "--url", STORE)
-    messages = [json.loads(line) for line in done.stdout.splitlines()]
+    result = store("receive", "orders", "--all", "--format", "json", "--url", STORE)
+    messages = [json.loads(line) for line in result.stdout.splitlines()]
     assert [(message["body"], message["delivery_count"]) for message in messages] == [("jam", 1), ("milk", 1), ("tea", 1)]
     assert browse(store) == []
 
@@ -92,7 +92,7 @@ def rows(jmsclient: CommandLine) -> list[object]:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "expected"),
     [
         pytest.param(["orders"], ["browse", "--url"], id="no url"),
         pytest.param(["orders", "--url", "embedded:shop"], ["'embedded:shop'", "store"], id="embedded without a store"),
@@ -101,16 +101,16 @@ def rows(jmsclient: CommandLine) -> list[object]:
         pytest.param(["orders", "--count", "0", "--url", STORE], ["0", "x>=1"], id="no count"),
     ],
 )
-def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
-    done = jmsclient("browse", *arguments)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert done.stderr.count("\n") == 1
-    for text in said:
-        assert text in done.stderr
+def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], expected: list[str]) -> None:
+    result = jmsclient("browse", *arguments)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert result.stderr.count("\n") == 1
+    for text in expected:
+        assert text in result.stderr
     assert jmsclient.files() == []
 
 
 def test_browsing_a_topic_is_refused(store: CommandLine) -> None:
-    done = store("browse", "topic:///prices", "--url", STORE)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "topic:///prices" in done.stderr
+    result = store("browse", "topic:///prices", "--url", STORE)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert "topic:///prices" in result.stderr

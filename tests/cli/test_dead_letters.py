@@ -51,27 +51,27 @@ def failed(jmsclient: CommandLine) -> CommandLine:
 
 
 def list_dead_letters(jmsclient: CommandLine, *arguments: str) -> list[dict[str, str]]:
-    done = jmsclient("dead-letters", "list", "--url", STORE, "--format", "json", *arguments)
-    assert done.returncode == 0, done.stderr
-    return json_lines(done.stdout)
+    result = jmsclient("dead-letters", "list", "--url", STORE, "--format", "json", *arguments)
+    assert result.returncode == 0, result.stderr
+    return json_lines(result.stdout)
 
 
 def test_from_option_excludes_dead_letters_of_other_queues(failed: CommandLine) -> None:
-    theirs = ["--property", "uuid=theirs", "--property", "JMS_jmsclient_original_destination=queue:///mails"]
-    assert failed("send", "DLQ", "hello", *theirs, "--url", STORE).returncode == 0
+    foreign = ["--property", "uuid=theirs", "--property", "JMS_jmsclient_original_destination=queue:///mails"]
+    assert failed("send", "DLQ", "hello", *foreign, "--url", STORE).returncode == 0
     assert len(list_dead_letters(failed, "--from", "orders")) == 3
     assert failed("dead-letters", "drop", "--from", "orders", "--yes", "--url", STORE).returncode == 0
-    assert [one["uuid"] for one in list_dead_letters(failed)] == ["theirs"]
+    assert [letter["uuid"] for letter in list_dead_letters(failed)] == ["theirs"]
 
 
-@pytest.mark.parametrize(("failed_at", "said"), [(86400.0, "1970-01-"), (1e300, "1e+300"), (float("nan"), "NaN")])
-def test_unusual_properties_do_not_break_list_or_show(jmsclient: CommandLine, failed_at: float, said: str) -> None:
+@pytest.mark.parametrize(("failed_at", "expected"), [(86400.0, "1970-01-"), (1e300, "1e+300"), (float("nan"), "NaN")])
+def test_unusual_properties_do_not_break_list_or_show(jmsclient: CommandLine, failed_at: float, expected: str) -> None:
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}") as connection:
         properties = {"JMS_jmsclient_failed_at": failed_at, "body": "coffee"}
         sent = connection.create_session().create_producer("DLQ").send("tea", properties=properties)
-    assert [one["id"] for one in list_dead_letters(jmsclient)] == [sent]
+    assert [letter["id"] for letter in list_dead_letters(jmsclient)] == [sent]
     shown = jmsclient("dead-letters", "show", sent, "--url", STORE).stdout
-    for line in ("body +tea", "  body +coffee", r"timestamp +\d{4}-", f"  failed_at .*{re.escape(said)}"):
+    for line in ("body +tea", "  body +coffee", r"timestamp +\d{4}-", f"  failed_at .*{re.escape(expected)}"):
         assert re.search(f"(?m)^{line}", shown), shown
     json.loads(jmsclient("browse", "DLQ", "--url", STORE, "--format", "json").stdout, parse_constant=pytest.fail)
 
@@ -79,7 +79,7 @@ def test_unusual_properties_do_not_break_list_or_show(jmsclient: CommandLine, fa
 def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     """The dead letters are listed, shown, and then requeued while the fixed worker runs."""
     letters = list_dead_letters(failed)
-    assert [(one["from"], one["reason"], one["error"], one["says"]) for one in letters] == [
+    assert [(letter["from"], letter["reason"], letter["error"], letter["says"]) for letter in letters] == [
         ("queue:///orders", "handler_failed", "KeyError", "'no price'")
     ] * 3
     table = failed("dead-letters", "list", "--url", STORE).stdout
@@ -88,12 +88,15 @@ def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     assert shown.returncode == 0, shown.stderr
     for text in ("bad 1", "KeyError", "queue:///orders", "failed_run"):
         assert text in shown.stdout
-    whole = json.loads(failed("dead-letters", "show", letters[0]["id"], "--url", STORE, "--format", "json").stdout)
-    assert (whole["message_id"], whole["properties"]["JMS_jmsclient_error_type"]) == (letters[0]["id"], "KeyError")
+    message = json.loads(failed("dead-letters", "show", letters[0]["id"], "--url", STORE, "--format", "json").stdout)
+    assert (message["message_id"], message["properties"]["JMS_jmsclient_error_type"]) == (letters[0]["id"], "KeyError")
     failed.write("app.py", APP.format(url=STORE, bug=False))
     worker = failed.start("run", "app:worker", "--log-level", "error")
-    done = failed("dead-letters", "retry", "--all", "--url", STORE)
-    assert (done.returncode, done.stdout.splitlines()) == (0, [f"{one['id']} was requeued on queue:///orders" for one in letters])
+    result = failed("dead-letters", "retry", "--all", "--url", STORE)
+    assert (result.returncode, result.stdout.splitlines()) == (
+        0,
+        [f"{letter['id']} was requeued on queue:///orders" for letter in letters],
+    )
     worker.wait_for("booked", 3)
     worker.signal(signal.SIGTERM)
     assert worker.wait_for_exit() == 0
@@ -102,53 +105,53 @@ def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
 
 
 def test_filters_and_ids_select_the_dead_letters(failed: CommandLine) -> None:
-    one, two, three = list_dead_letters(failed)
-    assert list_dead_letters(failed, "--limit", "1", "--reason", "KeyError") == [one]
+    first, second, third = list_dead_letters(failed)
+    assert list_dead_letters(failed, "--limit", "1", "--reason", "KeyError") == [first]
     assert list_dead_letters(failed, "--reason", "ValueError") == list_dead_letters(failed, "--before", "1h") == []
-    assert list_dead_letters(failed, "--since", "1h", "--reason", "handler_failed") == [one, two, three]
-    assert failed("dead-letters", "retry", two["id"], "--to", "aside", "--url", STORE).returncode == 0
+    assert list_dead_letters(failed, "--since", "1h", "--reason", "handler_failed") == [first, second, third]
+    assert failed("dead-letters", "retry", second["id"], "--to", "aside", "--url", STORE).returncode == 0
     assert failed("browse", "aside", "--url", STORE).stdout == "bad 2\n"
     assert failed("dead-letters", "drop", "--since", "1h", "--limit", "1", "--yes", "--url", STORE).returncode == 0
-    assert list_dead_letters(failed) == [three]
-    missing = failed("dead-letters", "retry", three["id"], two["id"], "--url", STORE)
+    assert list_dead_letters(failed) == [third]
+    missing = failed("dead-letters", "retry", third["id"], second["id"], "--url", STORE)
     assert (missing.returncode, missing.stdout) == (1, "")
-    assert f"so nothing was done: {two['id']}" in missing.stderr
-    assert list_dead_letters(failed) == [three]
+    assert f"so nothing was done: {second['id']}" in missing.stderr
+    assert list_dead_letters(failed) == [third]
 
 
 def test_retry_with_edit_changes_the_body(failed: CommandLine) -> None:
-    one, two, three = list_dead_letters(failed)
+    first, second, third = list_dead_letters(failed)
     editor = failed.write("editor.sh", '#!/bin/sh\nsed -i "s/bad/mended/" "$1"\n')
     editor.chmod(0o755)
-    done = failed("dead-letters", "retry", one["id"], "--edit", "--url", STORE, EDITOR=str(editor), VISUAL="")
-    assert done.returncode == 0, done.stderr
+    result = failed("dead-letters", "retry", first["id"], "--edit", "--url", STORE, EDITOR=str(editor), VISUAL="")
+    assert result.returncode == 0, result.stderr
     assert "booked mended 1" in run_worker(failed, bug=True, until="booked")
-    idle = failed("dead-letters", "retry", two["id"], "--edit", "--url", STORE, EDITOR="true", VISUAL="")
-    assert (idle.returncode, idle.stdout) == (1, "")
-    assert "nothing was saved" in idle.stderr
-    assert list_dead_letters(failed) == [two, three]
+    unchanged = failed("dead-letters", "retry", second["id"], "--edit", "--url", STORE, EDITOR="true", VISUAL="")
+    assert (unchanged.returncode, unchanged.stdout) == (1, "")
+    assert "nothing was saved" in unchanged.stderr
+    assert list_dead_letters(failed) == [second, third]
 
 
 def test_drop_needs_confirmation_and_retry_accepts_a_delay(failed: CommandLine) -> None:
-    asked = failed("dead-letters", "drop", "--all", "--url", STORE, stdin=b"n\n")
-    assert asked.returncode == 130
-    assert "Delete 3 messages permanently?" in asked.stderr
+    declined = failed("dead-letters", "drop", "--all", "--url", STORE, stdin=b"n\n")
+    assert declined.returncode == 130
+    assert "Delete 3 messages permanently?" in declined.stderr
     assert failed("dead-letters", "retry", "--all", "--delay", "3600", "--url", STORE).returncode == 0
     assert failed("browse", "orders", "--url", STORE).stdout == ""
-    (numbers,) = json_lines(failed("destinations", "stats", "orders", "--format", "json", "--url", STORE).stdout)
-    assert numbers["pending_by_kind"]["unborn"] == 3
+    (stats,) = json_lines(failed("destinations", "stats", "orders", "--format", "json", "--url", STORE).stdout)
+    assert stats["pending_by_kind"]["unborn"] == 3
 
 
 def test_dead_letter_without_origin_is_not_retried(jmsclient: CommandLine) -> None:
     assert jmsclient("send", "DLQ", "by hand", "--url", STORE).returncode == 0
-    done = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
-    assert (done.returncode, done.stdout) == (1, "")
-    assert "give --to" in done.stderr
-    assert [one["from"] for one in list_dead_letters(jmsclient)] == [None]
+    result = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "give --to" in result.stderr
+    assert [letter["from"] for letter in list_dead_letters(jmsclient)] == [None]
 
 
 @pytest.mark.parametrize(
-    ("arguments", "code", "said"),
+    ("arguments", "code", "expected"),
     [
         (["retry"], 2, "select messages by"),
         (["drop", "--all", "--reason", "KeyError"], 2, "select messages by"),
@@ -157,11 +160,11 @@ def test_dead_letter_without_origin_is_not_retried(jmsclient: CommandLine) -> No
         (["retry", "ID:none"], 1, "there is no queue:///DLQ"),
     ],
 )
-def test_bad_input_fails_without_creating_the_queue(jmsclient: CommandLine, arguments: list[str], code: int, said: str) -> None:
+def test_bad_input_fails_without_creating_the_queue(jmsclient: CommandLine, arguments: list[str], code: int, expected: str) -> None:
     assert jmsclient("send", "orders", "a", "--url", STORE).returncode == 0
-    done = jmsclient("dead-letters", *arguments, "--url", STORE)
-    assert (done.returncode, done.stdout) == (code, "")
-    assert said in done.stderr
+    result = jmsclient("dead-letters", *arguments, "--url", STORE)
+    assert (result.returncode, result.stdout) == (code, "")
+    assert expected in result.stderr
     assert "DLQ" not in jmsclient("destinations", "list", "--url", STORE).stdout
 
 
@@ -201,14 +204,14 @@ def test_topic_dead_letter_is_retried_only_by_its_trigger(jmsclient: CommandLine
     worker.signal(signal.SIGTERM)
     assert worker.wait_for_exit() == 0, worker.text()
     (letter,) = list_dead_letters(jmsclient)
-    stays = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
-    assert (stays.returncode, stays.stdout) == (1, "")
-    assert "give --history" in stays.stderr
-    wrong = jmsclient("dead-letters", "retry", "--all", "--url", STORE, "--history", "sqlite:history.db")
-    assert (wrong.returncode, wrong.stdout) == (1, "")
-    assert "--namespace" in wrong.stderr
-    done = jmsclient("dead-letters", "retry", "--all", "--url", STORE, "--history", "sqlite:history.db", "--namespace", "shop")
-    assert (done.returncode, done.stdout) == (0, f"{letter['id']} was requeued for its trigger\n"), done.stderr
+    without_history = jmsclient("dead-letters", "retry", "--all", "--url", STORE)
+    assert (without_history.returncode, without_history.stdout) == (1, "")
+    assert "give --history" in without_history.stderr
+    without_namespace = jmsclient("dead-letters", "retry", "--all", "--url", STORE, "--history", "sqlite:history.db")
+    assert (without_namespace.returncode, without_namespace.stdout) == (1, "")
+    assert "--namespace" in without_namespace.stderr
+    result = jmsclient("dead-letters", "retry", "--all", "--url", STORE, "--history", "sqlite:history.db", "--namespace", "shop")
+    assert (result.returncode, result.stdout) == (0, f"{letter['id']} was requeued for its trigger\n"), result.stderr
     jmsclient.write("app.py", TOPIC_APP.format(bug=False))
     worker = jmsclient.start("run", "app:worker")
     worker.wait_for("drew 7")

@@ -14,19 +14,19 @@ COMMAND = [sys.executable, "-m", "jmsclient", "demo"]
 DEMO = ["--seed", "7", "--keep"]
 
 
-def assert_balanced(done: subprocess.CompletedProcess[str]) -> None:
+def assert_balanced(result: subprocess.CompletedProcess[str]) -> None:
     """Assert that the demo's summary reports every departure as either announced once or parked."""
-    assert done.returncode == 0, done.stdout + done.stderr
-    numbers = dict(re.findall(r"│ (.+?) +│ +(\d+) │", done.stdout))
-    assert numbers["departures"] == "2699"
-    assert numbers["announced twice"] == "0"
-    assert numbers["lost (neither announced nor parked)"] == "0"
-    assert numbers["left on the queue"] == "0"
-    assert numbers["worker killed"] == "3"
-    assert numbers["findings in the worker's journal"] == "0"
-    assert "the books balance" in done.stdout
-    once, parked = (int(numbers[name]) for name in ("announced exactly once", "parked as In Doubt: a person decides"))
-    assert f"{once:,} announced once, {parked:,} parked for review" in done.stdout
+    assert result.returncode == 0, result.stdout + result.stderr
+    totals = dict(re.findall(r"│ (.+?) +│ +(\d+) │", result.stdout))
+    assert totals["departures"] == "2699"
+    assert totals["announced twice"] == "0"
+    assert totals["lost (neither announced nor parked)"] == "0"
+    assert totals["left on the queue"] == "0"
+    assert totals["worker killed"] == "3"
+    assert totals["findings in the worker's journal"] == "0"
+    assert "the books balance" in result.stdout
+    once, parked = (int(totals[name]) for name in ("announced exactly once", "parked as In Doubt: a person decides"))
+    assert f"{once:,} announced once, {parked:,} parked for review" in result.stdout
 
 
 @pytest.mark.rule("TR-37")
@@ -47,17 +47,17 @@ def test_every_departure_is_announced_exactly_once(history: str, request: pytest
 @pytest.mark.timeout(240)
 def test_every_departure_is_announced_exactly_once_on_artemis(artemis_url: str, redis_url: str, tmp_path: Path) -> None:
     command = [*COMMAND, *DEMO, str(tmp_path / "demo"), "--broker", artemis_url, "--history", redis_url]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
-    assert_balanced(done)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=200, check=False)
+    assert_balanced(result)
     assert not (tmp_path / "demo" / "shop.db").exists(), "the messages are on the broker only"
     password = urlsplit(artemis_url).password or "a password that it has not"
-    assert password not in done.stdout + done.stderr + (tmp_path / "demo" / "worker.log").read_text(encoding="utf-8")
+    assert password not in result.stdout + result.stderr + (tmp_path / "demo" / "worker.log").read_text(encoding="utf-8")
 
 
 def test_unreachable_broker_is_reported_without_the_password(tmp_path: Path) -> None:
     command = [*COMMAND, *DEMO, str(tmp_path / "demo"), "--broker", "amqp://user:secret@127.0.0.1:1"]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 1
-    assert "127.0.0.1:1" in done.stderr
-    assert "secret" not in done.stdout + done.stderr
+    result = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 1
+    assert "127.0.0.1:1" in result.stderr
+    assert "secret" not in result.stdout + result.stderr
     assert not (tmp_path / "demo" / "worker.log").exists(), "no worker is started for nothing"

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import json
 import signal
-import time
 from typing import TYPE_CHECKING, Any
 
 import pytest
 
 from tests.support.cli import STORE, json_lines
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from tests.support.cli import CommandLine, RunningCommand
@@ -41,21 +41,21 @@ def store(request: pytest.FixtureRequest, jmsclient: CommandLine) -> CommandLine
 
 
 def run_destinations(jmsclient: CommandLine, *arguments: str) -> str:
-    done = jmsclient("destinations", *arguments, "--url", STORE)
-    assert done.returncode == 0, done.stderr
-    return done.stdout
+    result = jmsclient("destinations", *arguments, "--url", STORE)
+    assert result.returncode == 0, result.stderr
+    return result.stdout
 
 
 def send(jmsclient: CommandLine, body: str = "tea", count: int = 1, queue: str = "orders", *arguments: str) -> list[str]:
-    done = jmsclient("send", queue, body, "--count", str(count), "--url", STORE, *arguments)
-    assert done.returncode == 0, done.stderr
-    return done.stdout.split()
+    result = jmsclient("send", queue, body, "--count", str(count), "--url", STORE, *arguments)
+    assert result.returncode == 0, result.stderr
+    return result.stdout.split()
 
 
 def stats(jmsclient: CommandLine, queue: str = "orders") -> dict[str, Any]:
-    (found,) = json_lines(run_destinations(jmsclient, "stats", queue, "--format", "json"))
-    assert found["destination"] == f"queue:///{queue}"
-    return found  # type: ignore[no-any-return]
+    (row,) = json_lines(run_destinations(jmsclient, "stats", queue, "--format", "json"))
+    assert row["destination"] == f"queue:///{queue}"
+    return row  # type: ignore[no-any-return]
 
 
 # -- list and stats ------------------------------------------------------------------------------------------------------
@@ -74,13 +74,13 @@ def test_stats_count_current_and_pending_messages(store: CommandLine) -> None:
     """A delayed message counts as pending, not as current (IF-15)."""
     send(store, "tea!", 3)
     send(store, "later", 1, "orders", "--delivery-delay", "3600")
-    found = stats(store)
-    assert (found["messages_current"], found["messages_pending"], found["messages_received"]) == (3, 1, 4)
-    assert (found["bytes_current"], found["bytes_pending"]) == (12, 5)
-    assert found["messages_high"] >= 3
-    assert found["pending_by_kind"]["unborn"] == 1
-    assert sum(found["pending_by_kind"].values()) == 1
-    assert (found["blocked_senders"], found["consumption_paused"]) == (0, False)
+    row = stats(store)
+    assert (row["messages_current"], row["messages_pending"], row["messages_received"]) == (3, 1, 4)
+    assert (row["bytes_current"], row["bytes_pending"]) == (12, 5)
+    assert row["messages_high"] >= 3
+    assert row["pending_by_kind"]["unborn"] == 1
+    assert sum(row["pending_by_kind"].values()) == 1
+    assert (row["blocked_senders"], row["consumption_paused"]) == (0, False)
 
 
 def test_stats_of_all_destinations_are_printed_as_a_table(store: CommandLine) -> None:
@@ -98,16 +98,16 @@ def test_stats_count_the_consumer_of_another_process(held: CommandLine) -> None:
 def test_stats_of_an_emptied_queue_are_zero(jmsclient: CommandLine) -> None:
     send(jmsclient)
     assert jmsclient("receive", "orders", "--all", "--url", STORE).stdout == "tea\n"
-    done = jmsclient("destinations", "stats", "orders", "--format", "json", "--url", STORE)
-    assert (done.returncode, [one["messages_current"] for one in json_lines(done.stdout)]) == (0, [0])
-    assert "emptied, or never used" in done.stderr
+    result = jmsclient("destinations", "stats", "orders", "--format", "json", "--url", STORE)
+    assert (result.returncode, [row["messages_current"] for row in json_lines(result.stdout)]) == (0, [0])
+    assert "emptied, or never used" in result.stderr
     assert "orders" not in run_destinations(jmsclient, "list")
 
 
 def test_stats_of_an_unknown_destination_fail(held: CommandLine) -> None:
-    done = held("destinations", "stats", "nowhere", "--url", STORE)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "queue:///nowhere" in done.stderr
+    result = held("destinations", "stats", "nowhere", "--url", STORE)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert "queue:///nowhere" in result.stderr
 
 
 # -- pausing -------------------------------------------------------------------------------------------------------------
@@ -122,8 +122,8 @@ def test_paused_consumption_delivers_nothing_until_resumed(held: CommandLine) ->
     assert stats(held, "work")["consumption_paused"]
     assert stats(held, "work")["messages_current"] == 1
     assert "worked" not in worker.text()
-    done = held("receive", "work", "--url", STORE)
-    assert done.stderr == "jmsclient: no message came from queue:///work within 0 s; its consumption is paused\n"
+    result = held("receive", "work", "--url", STORE)
+    assert result.stderr == "jmsclient: no message came from queue:///work within 0 s; its consumption is paused\n"
     assert run_destinations(held, "resume", "consumption", "work") == "consumption of queue:///work is not paused\n"
     worker.wait_for("worked order 1\n")
     assert run_destinations(held, "resume", "consumption", "work") == "consumption of queue:///work is not paused (unchanged)\n"
@@ -133,9 +133,9 @@ def test_paused_consumption_delivers_nothing_until_resumed(held: CommandLine) ->
 def test_paused_destination_refuses_sends(held: CommandLine, kind: str) -> None:
     send(held)
     run_destinations(held, "pause", kind, "orders")
-    done = held("send", "orders", "tea", "--url", STORE)
-    assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr.startswith("jmsclient: DestinationPausedError: ")
+    result = held("send", "orders", "tea", "--url", STORE)
+    assert (result.returncode, result.stdout) == (1, "")
+    assert result.stderr.startswith("jmsclient: DestinationPausedError: ")
     send(held, queue="others")
     run_destinations(held, "resume", kind, "orders")
     send(held)
@@ -151,17 +151,17 @@ def test_pause_all_applies_to_new_destinations(held: CommandLine) -> None:
 @pytest.mark.parametrize("verb", ["pause", "resume"])
 def test_pause_and_resume_require_a_running_store_owner(jmsclient: CommandLine, verb: str) -> None:
     send(jmsclient)
-    done = jmsclient("destinations", verb, "consumption", "orders", "--url", STORE)
-    assert (done.returncode, done.stdout) == (1, "")
-    assert done.stderr.count("\n") == 1
-    assert "no process holds this store" in done.stderr
-    assert "consumption_paused=true" in done.stderr
+    result = jmsclient("destinations", verb, "consumption", "orders", "--url", STORE)
+    assert (result.returncode, result.stdout) == (1, "")
+    assert result.stderr.count("\n") == 1
+    assert "no process holds this store" in result.stderr
+    assert "consumption_paused=true" in result.stderr
 
 
 def test_pause_of_an_unknown_destination_fails(held: CommandLine) -> None:
-    done = held("destinations", "pause", "consumption", "nowhere", "--url", STORE)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "queue:///nowhere" in done.stderr
+    result = held("destinations", "pause", "consumption", "nowhere", "--url", STORE)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert "queue:///nowhere" in result.stderr
 
 
 # -- moving --------------------------------------------------------------------------------------------------------------
@@ -173,39 +173,41 @@ def test_move_by_selector_or_id_keeps_message_ids(held: CommandLine) -> None:
     second = send(held, "milk", 2, "orders", "--property", "n:int=2")
     send(held, queue="rest")
     run_destinations(held, "pause", "consumption", "orders")
-    assert run_destinations(held, "move", "orders", "rest", "--selector", "n = 1").splitlines() == [f"moved {one}" for one in first]
+    assert run_destinations(held, "move", "orders", "rest", "--selector", "n = 1").splitlines() == [
+        f"moved {message_id}" for message_id in first
+    ]
     moved = run_destinations(held, "move", "orders", "rest", "--id", second[1], "--format", "json")
     assert json.loads(moved) == {"moved": [second[1]], "moved_unnamed": 0, "not_moved": []}
     run_destinations(held, "resume", "consumption", "orders")
-    left = held("receive", "orders", "--all", "--format", "json", "--url", STORE).stdout.splitlines()
-    assert [json.loads(line)["message_id"] for line in left] == [second[0]]
-    there = held("browse", "rest", "--format", "json", "--url", STORE).stdout.splitlines()
-    assert [json.loads(line)["message_id"] for line in there][1:] == [*first, second[1]]
+    remaining = held("receive", "orders", "--all", "--format", "json", "--url", STORE).stdout.splitlines()
+    assert [json.loads(line)["message_id"] for line in remaining] == [second[0]]
+    in_target = held("browse", "rest", "--format", "json", "--url", STORE).stdout.splitlines()
+    assert [json.loads(line)["message_id"] for line in in_target][1:] == [*first, second[1]]
 
 
 def test_move_reports_skipped_messages_with_the_reason(held: CommandLine) -> None:
     (known,) = send(held)
     send(held, queue="rest")
     run_destinations(held, "pause", "consumption", "orders")
-    done = held("destinations", "move", "orders", "rest", "--id", known, "--id", "ID:unknown", "--url", STORE)
-    assert done.returncode == 1
-    assert done.stdout.splitlines() == [f"moved {known}", "not moved ID:unknown: not there"]
-    assert done.stderr == "1 moved, 1 not moved\n"
+    result = held("destinations", "move", "orders", "rest", "--id", known, "--id", "ID:unknown", "--url", STORE)
+    assert result.returncode == 1
+    assert result.stdout.splitlines() == [f"moved {known}", "not moved ID:unknown: not there"]
+    assert result.stderr == "1 moved, 1 not moved\n"
 
 
 def test_move_without_pause_fails_with_instructions(held: CommandLine) -> None:
     send(held)
     send(held, queue="rest")
-    done = held("destinations", "move", "orders", "rest", "--url", STORE)
-    assert (done.returncode, done.stdout) == (1, "")
-    assert "jmsclient destinations pause consumption queue:///orders" in done.stderr
+    result = held("destinations", "move", "orders", "rest", "--url", STORE)
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "jmsclient destinations pause consumption queue:///orders" in result.stderr
     assert stats(held)["messages_current"] == 1
 
 
 def test_move_in_an_unused_store_needs_no_pause(jmsclient: CommandLine) -> None:
     ids = send(jmsclient, "tea", 3)
     send(jmsclient, queue="rest")
-    assert run_destinations(jmsclient, "move", "orders", "rest").splitlines() == [f"moved {one}" for one in ids]
+    assert run_destinations(jmsclient, "move", "orders", "rest").splitlines() == [f"moved {message_id}" for message_id in ids]
     assert stats(jmsclient, "rest")["messages_current"] == 4
     assert not stats(jmsclient, "rest")["consumption_paused"], "the pause ended with the command"
 
@@ -238,31 +240,25 @@ def test_running_workers_can_be_inspected_paused_and_resumed(jmsclient: CommandL
 
 def send_when_ready(jmsclient: CommandLine) -> None:
     """Send the first message as soon as the worker has created its store."""
-    deadline = time.monotonic() + 60
-    while not (jmsclient.folder / "shop.db.sock").exists():
-        assert time.monotonic() < deadline, [one.text() for one in jmsclient.started]
-        time.sleep(0.02)
+    wait_until((jmsclient.folder / "shop.db.sock").exists, message=lambda: [command.text() for command in jmsclient.started])
     send(jmsclient, "first")
 
 
 def wait_for_two_consumers(jmsclient: CommandLine) -> None:
-    end = time.monotonic() + 60
-    while stats(jmsclient)["consumers_current"] < 2:
-        assert time.monotonic() < end, [one.text() for one in jmsclient.started]
+    wait_until(
+        lambda: stats(jmsclient)["consumers_current"] >= 2, message=lambda: [command.text() for command in jmsclient.started]
+    )
 
 
-def wait_for_either(one: RunningCommand, other: RunningCommand, text: str) -> None:
-    end = time.monotonic() + 60
-    while text not in one.text() + other.text():
-        assert time.monotonic() < end, one.text() + other.text()
-        time.sleep(0.02)
+def wait_for_either(first: RunningCommand, second: RunningCommand, text: str) -> None:
+    wait_until(lambda: text in first.text() + second.text(), message=lambda: first.text() + second.text())
 
 
 # -- bad input -----------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "expected"),
     [
         pytest.param(["list"], ["destinations list", "--url"], id="no url"),
         pytest.param(["list", "--url", "embedded:"], ["'embedded:'", "store"], id="embedded without a store"),
@@ -274,11 +270,11 @@ def wait_for_either(one: RunningCommand, other: RunningCommand, text: str) -> No
         pytest.param(["move", "queue:orders", "rest", "--url", STORE], ["'queue:orders'"], id="malformed source"),
     ],
 )
-def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
-    done = jmsclient("destinations", *arguments)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert done.stderr.startswith("jmsclient: ")
-    assert done.stderr.count("\n") == 1
-    for text in said:
-        assert text in done.stderr
+def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], expected: list[str]) -> None:
+    result = jmsclient("destinations", *arguments)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert result.stderr.startswith("jmsclient: ")
+    assert result.stderr.count("\n") == 1
+    for text in expected:
+        assert text in result.stderr
     assert jmsclient.files() == []

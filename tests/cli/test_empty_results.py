@@ -103,8 +103,8 @@ def test_worker_uses_the_namespace_setting_and_short_trigger_names(cli, monkeypa
 
 
 @pytest.mark.parametrize(
-    ("given", "expected"),
+    ("name", "expected"),
     [("a", "a"), ("b", "queue:///b"), ("and:a,b", "and:queue:///a,queue:///b"), ("c", "c"), ("no://such", "no://such"), ("", "")],
 )
-def test_exact_trigger_name_takes_precedence(given, expected):
-    assert match_trigger(given, {"a", "queue:///a", "queue:///b", "and:queue:///a,queue:///b"}) == expected
+def test_exact_trigger_name_takes_precedence(name, expected):
+    assert match_trigger(name, {"a", "queue:///a", "queue:///b", "and:queue:///a,queue:///b"}) == expected

@@ -33,8 +33,8 @@ def history(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> str:
 
 def test_show_prints_the_entry_of_an_id(history: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["history", "show", "17", "--trigger", "orders", "--history", history, "--namespace", "shop"]) == 0
-    said = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
-    assert (said["state"], said["outcome"], said["id_source"], said["attempt"]) == ("completed", "done", "uuid", "1")
+    fields = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
+    assert (fields["state"], fields["outcome"], fields["id_source"], fields["attempt"]) == ("completed", "done", "uuid", "1")
     assert (
         main(["history", "show", "18", "--trigger", "orders", "--history", history, "--namespace", "shop", "--format", "json"]) == 0
     )
@@ -85,8 +85,8 @@ def test_forgotten_message_runs_again_when_resent(tmp_path: Path, capsys: pytest
     assert main(["history", "check", str(journal)]) == 0  # the check accepts the intended second run
     capsys.readouterr()
     assert main(["history", "show", *common[2:]]) == 0
-    said = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
-    assert (said["state"], said["decided_by"]) == ("completed", "ada")
+    fields = dict(line.split(maxsplit=1) for line in capsys.readouterr().out.splitlines())
+    assert (fields["state"], fields["decided_by"]) == ("completed", "ada")
 
 
 def _complete_as_joined(store: DocumentHistory) -> None:
@@ -110,7 +110,7 @@ def _release_to(to: State) -> Callable[[DocumentHistory], None]:
 
 @pytest.mark.rule("TR-68")
 @pytest.mark.parametrize(
-    ("make", "says"),
+    ("prepare", "expected"),
     [
         (lambda store: None, "it already counts as New"),
         (lambda store: store.claim("orders", "1"), "its handler is running"),
@@ -124,37 +124,37 @@ def _release_to(to: State) -> Callable[[DocumentHistory], None]:
     ids=["unknown", "running", "abandoned", "parked", "joined", "retrying", "failed", "twice"],
 )
 def test_forget_refuses_entries_that_are_not_completed(
-    make: Callable[[DocumentHistory], object], says: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    prepare: Callable[[DocumentHistory], object], expected: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     url = f"sqlite:{tmp_path / 'history.db'}"
     with open_history(url) as store:
-        make(store)
+        prepare(store)
         before = store.statistics()
         assert main(["history", "forget", "1", "--trigger", "orders", "--history", url]) != 0
-        assert says in capsys.readouterr().err
+        assert expected in capsys.readouterr().err
         assert store.statistics() == before
 
 
 @pytest.mark.rule("TR-53")
 def test_trust_allows_claims_on_a_replaced_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "history.db"
-    again = Claim(trigger="orders", id="1", token="a", delivery_count=2)
+    redelivery = Claim(trigger="orders", id="1", token="a", delivery_count=2)
     with open_history(f"sqlite:{file}") as store:
         file.unlink()
         with open_history(f"sqlite:{file}"):
             for _ in range(2):  # the first call detects that the file was replaced
                 with suppress(HistoryUnavailableError):
-                    reply = store.exchange([again])[0]
+                    reply = store.exchange([redelivery])[0]
             assert (reply.done, reply.cautious) == (False, True)
             assert main(["history", "trust", f"sqlite:{file}"]) == 0
             assert "is now trusted" in capsys.readouterr().out
-            assert store.exchange([again])[0].done
+            assert store.exchange([redelivery])[0].done
     assert main(["history", "trust", f"sqlite:{file}"]) == 0
     assert "was already trusted" in capsys.readouterr().out
 
 
 @pytest.mark.parametrize(
-    ("arguments", "says"),
+    ("arguments", "expected"),
     [
         (["stats"], "give --history"),
         (["purge", "--history", "memory:"], "exists only in the worker's own process"),
@@ -165,15 +165,15 @@ def test_trust_allows_claims_on_a_replaced_history(tmp_path: Path, capsys: pytes
     ],
 )
 def test_bad_input_prints_one_line_and_exits_with_2(
-    arguments: list[str], says: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+    arguments: list[str], expected: str, capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("JMSCLIENT_HISTORY", raising=False)
     assert main(["history", *arguments]) == 2
-    said = capsys.readouterr().err
-    assert said.count("\n") == 1
-    assert says in said
-    assert "s3cret" not in said
+    error = capsys.readouterr().err
+    assert error.count("\n") == 1
+    assert expected in error
+    assert "s3cret" not in error
     assert list(tmp_path.iterdir()) == []
 
 

@@ -35,10 +35,10 @@ def hung(jmsclient: CommandLine) -> CommandLine:
 
 
 def list_holders(jmsclient: CommandLine) -> list[dict[str, object]]:
-    done = jmsclient("destinations", "stuck", "--format", "json", "--url", STORE)
-    assert done.returncode == 0, done.stderr
-    found: list[dict[str, object]] = json_lines(done.stdout)
-    return found
+    result = jmsclient("destinations", "stuck", "--format", "json", "--url", STORE)
+    assert result.returncode == 0, result.stderr
+    holders: list[dict[str, object]] = json_lines(result.stdout)
+    return holders
 
 
 def test_release_requeues_the_message_of_a_hung_consumer(hung: CommandLine) -> None:
@@ -57,14 +57,14 @@ def test_release_requeues_the_message_of_a_hung_consumer(hung: CommandLine) -> N
     assert refused.returncode == 130
     assert "holds 1 message of queue:///orders: all of them are requeued, counted as failed" in refused.stderr
     assert len(list_holders(hung)) == 1
-    done = hung("destinations", "release", owner, "--yes", "--url", STORE)
-    assert (done.returncode, done.stdout) == (0, f"{owner} no longer holds 1 message\n")
+    result = hung("destinations", "release", owner, "--yes", "--url", STORE)
+    assert (result.returncode, result.stdout) == (0, f"{owner} no longer holds 1 message\n")
     (line,) = hung("receive", "orders", "--format", "json", "--url", STORE).stdout.splitlines()
     assert (json.loads(line)["body"], json.loads(line)["delivery_count"]) == ("tea", 2)
 
 
 def test_release_of_an_unknown_consumer_fails(hung: CommandLine) -> None:
-    done = hung("destinations", "release", "consumer-999", "--yes", "--url", STORE)
-    assert (done.returncode, done.stdout) == (1, "")
-    assert "'consumer-999'" in done.stderr
-    assert "jmsclient destinations stuck" in done.stderr
+    result = hung("destinations", "release", "consumer-999", "--yes", "--url", STORE)
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "'consumer-999'" in result.stderr
+    assert "jmsclient destinations stuck" in result.stderr

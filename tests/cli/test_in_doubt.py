@@ -49,9 +49,9 @@ def test_show_parses_json_body_or_falls_back_to_text(jmsclient: CommandLine, bod
 
 
 def test_list_prints_one_table_row_per_message(parked: CommandLine) -> None:
-    done = parked("in-doubt", "list", *HISTORY)
-    assert done.returncode == 0, done.stderr
-    head, *rows = done.stdout.splitlines()
+    result = parked("in-doubt", "list", *HISTORY)
+    assert result.returncode == 0, result.stderr
+    head, *rows = result.stdout.splitlines()
     assert head.split() == ["trigger", "id", "reason", "count", "age", "copies"]
     assert [row.split()[:4] for row in rows] == [
         ["queue:///orders", "order-17", "abandoned", "2"],
@@ -61,10 +61,10 @@ def test_list_prints_one_table_row_per_message(parked: CommandLine) -> None:
 
 
 def test_list_as_json_filters_by_trigger(parked: CommandLine) -> None:
-    done = parked("in-doubt", "list", "--trigger", "billing", "--format", "json", JMSCLIENT_HISTORY=HISTORY[1])
-    assert done.returncode == 0, done.stderr
-    (one,) = json_lines(done.stdout)
-    assert (one["trigger"], one["id"], one["id_source"], one["delivery_count"], one["copies"]) == (
+    result = parked("in-doubt", "list", "--trigger", "billing", "--format", "json", JMSCLIENT_HISTORY=HISTORY[1])
+    assert result.returncode == 0, result.stderr
+    (row,) = json_lines(result.stdout)
+    assert (row["trigger"], row["id"], row["id_source"], row["delivery_count"], row["copies"]) == (
         "billing",
         "order-17",
         "uuid",
@@ -74,8 +74,8 @@ def test_list_as_json_filters_by_trigger(parked: CommandLine) -> None:
 
 
 def test_list_filters_by_namespace(parked: CommandLine) -> None:
-    done = parked("in-doubt", "list", "--namespace", "shop", "--format", "json", *HISTORY)
-    assert [one["id"] for one in json_lines(done.stdout)] == ["elsewhere"]
+    result = parked("in-doubt", "list", "--namespace", "shop", "--format", "json", *HISTORY)
+    assert [row["id"] for row in json_lines(result.stdout)] == ["elsewhere"]
 
 
 @pytest.mark.parametrize("key", ["a\nb", "\x1b[31mred", "a\\nb", "tab\t", "ünïcödé"])
@@ -83,65 +83,65 @@ def test_unprintable_id_is_accepted_in_its_escaped_form(jmsclient: CommandLine, 
     park(jmsclient, "queue:///orders", key)
     shown = jmsclient("in-doubt", "list", *HISTORY).stdout.splitlines()[1].split()[1]
     assert jmsclient("in-doubt", "show", shown, *HISTORY).returncode == 0
-    done = jmsclient("in-doubt", "decide", shown, "--duplicate", *HISTORY)
-    assert done.returncode == 0, done.stderr
+    result = jmsclient("in-doubt", "decide", shown, "--duplicate", *HISTORY)
+    assert result.returncode == 0, result.stderr
     with open_history(f"sqlite:{jmsclient.folder / 'history.db'}") as history:
-        assert [one.id for one in history.decided()] == [key]
+        assert [entry.id for entry in history.decided()] == [key]
 
 
 def test_empty_list_prints_a_notice(parked: CommandLine) -> None:
-    done = parked("in-doubt", "list", "--trigger", "other", *HISTORY)
-    assert (done.returncode, done.stdout) == (0, "no In Doubt messages of trigger other\n")
+    result = parked("in-doubt", "list", "--trigger", "other", *HISTORY)
+    assert (result.returncode, result.stdout) == (0, "no In Doubt messages of trigger other\n")
 
 
 def test_show_prints_body_headers_and_properties(parked: CommandLine) -> None:
-    done = parked("in-doubt", "show", "order-17", "--trigger", "billing", "--format", "json", *HISTORY)
-    assert done.returncode == 0, done.stderr
-    shown = json.loads(done.stdout)
+    result = parked("in-doubt", "show", "order-17", "--trigger", "billing", "--format", "json", *HISTORY)
+    assert result.returncode == 0, result.stderr
+    shown = json.loads(result.stdout)
     assert shown["body"] == "tea"
     assert shown["properties"] == {"uuid": "order-17", "n": 5, "JMSXDeliveryCount": shown["delivery_count"]}
     assert (shown["message_id"], shown["destination"], shown["kind"]) == ("ID:1", "queue:///orders", "TEXT")
 
 
 def test_show_escapes_terminal_control_characters(parked: CommandLine) -> None:
-    done = parked("in-doubt", "show", "order-[18]", *HISTORY)
-    assert done.returncode == 0, done.stderr
-    assert "\x1b" not in done.stdout
-    assert "\\x1b[31mred\\x07" in done.stdout
+    result = parked("in-doubt", "show", "order-[18]", *HISTORY)
+    assert result.returncode == 0, result.stderr
+    assert "\x1b" not in result.stdout
+    assert "\\x1b[31mred\\x07" in result.stdout
 
 
 def test_show_of_an_ambiguous_id_requires_the_trigger(parked: CommandLine) -> None:
-    done = parked("in-doubt", "show", "order-17", *HISTORY)
-    assert done.returncode == 2
-    assert "--trigger" in done.stderr
-    assert "billing" in done.stderr
+    result = parked("in-doubt", "show", "order-17", *HISTORY)
+    assert result.returncode == 2
+    assert "--trigger" in result.stderr
+    assert "billing" in result.stderr
 
 
 def test_show_of_an_unknown_id_fails(parked: CommandLine) -> None:
-    done = parked("in-doubt", "show", "order-99", *HISTORY)
-    assert done.returncode == 1
-    assert done.stderr.startswith("jmsclient: no message 'order-99' is In Doubt; only namespace 'default' was searched")
+    result = parked("in-doubt", "show", "order-99", *HISTORY)
+    assert result.returncode == 1
+    assert result.stderr.startswith("jmsclient: no message 'order-99' is In Doubt; only namespace 'default' was searched")
 
 
 def test_invalid_history_file_is_not_modified(jmsclient: CommandLine) -> None:
     path = jmsclient.write("history.db", "not a database, but long enough to look at " * 40)
     before = path.read_bytes()
-    done = jmsclient("in-doubt", "list", *HISTORY)
-    assert done.returncode == 2
-    assert done.stderr.count("\n") == 1
-    assert "history.db" in done.stderr
+    result = jmsclient("in-doubt", "list", *HISTORY)
+    assert result.returncode == 2
+    assert result.stderr.count("\n") == 1
+    assert "history.db" in result.stderr
     assert path.read_bytes() == before
 
 
 def test_decide_records_the_user_and_the_time(parked: CommandLine) -> None:
-    done = parked("in-doubt", "decide", "order-17", "--new", "--by", "ada", "--trigger", "billing", *HISTORY)
-    assert (done.returncode, done.stdout) == (0, "billing order-17: new, decided by ada\n"), done.stderr
-    again = parked("in-doubt", "decide", "order-[18]", "--duplicate", *HISTORY)
-    assert again.returncode == 0, again.stderr
+    result = parked("in-doubt", "decide", "order-17", "--new", "--by", "ada", "--trigger", "billing", *HISTORY)
+    assert (result.returncode, result.stdout) == (0, "billing order-17: new, decided by ada\n"), result.stderr
+    duplicate = parked("in-doubt", "decide", "order-[18]", "--duplicate", *HISTORY)
+    assert duplicate.returncode == 0, duplicate.stderr
     listed = parked("in-doubt", "list", "--format", "json", *HISTORY)
-    assert [(one["trigger"], one["id"]) for one in json_lines(listed.stdout)] == [("queue:///orders", "order-17")]
+    assert [(letter["trigger"], letter["id"]) for letter in json_lines(listed.stdout)] == [("queue:///orders", "order-17")]
     decided = parked("in-doubt", "list", "--decided", "--format", "json", *HISTORY)
-    by_id = {one["id"]: one for one in json_lines(decided.stdout)}
+    by_id = {row["id"]: row for row in json_lines(decided.stdout)}
     assert (by_id["order-17"]["decision"], by_id["order-17"]["decided_by"]) == ("new", "ada")
     assert by_id["order-17"]["decided"] >= 0
     assert by_id["order-[18]"]["decision"] == "duplicate"
@@ -153,19 +153,19 @@ def test_decide_records_the_user_and_the_time(parked: CommandLine) -> None:
     assert json.loads(shown.stdout)["decided_by"] == "ada"
 
 
-@pytest.mark.parametrize("said", [(), ("--new", "--duplicate"), ("--duplicate", "--new")], ids=str)
-def test_decide_requires_exactly_one_decision(parked: CommandLine, said: tuple[str, ...]) -> None:
-    done = parked("in-doubt", "decide", "order-[18]", *said, *HISTORY)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "--new" in done.stderr
-    assert "--duplicate" in done.stderr
+@pytest.mark.parametrize("flags", [(), ("--new", "--duplicate"), ("--duplicate", "--new")], ids=str)
+def test_decide_requires_exactly_one_decision(parked: CommandLine, flags: tuple[str, ...]) -> None:
+    result = parked("in-doubt", "decide", "order-[18]", *flags, *HISTORY)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert "--new" in result.stderr
+    assert "--duplicate" in result.stderr
     assert parked("in-doubt", "list", "--decided", *HISTORY).stdout == "no decided messages are waiting\n"
 
 
 def test_decide_changes_nothing_if_any_id_is_unknown(parked: CommandLine) -> None:
-    done = parked("in-doubt", "decide", "order-[18]", "order-99", "--new", *HISTORY)
-    assert (done.returncode, done.stdout) == (1, "")
-    assert "order-99" in done.stderr
+    result = parked("in-doubt", "decide", "order-[18]", "order-99", "--new", *HISTORY)
+    assert (result.returncode, result.stdout) == (1, "")
+    assert "order-99" in result.stderr
     assert parked("in-doubt", "list", "--decided", *HISTORY).stdout == "no decided messages are waiting\n"
 
 
@@ -215,9 +215,9 @@ def test_show_of_a_join_set_lists_its_members(jmsclient: CommandLine) -> None:
                     )
                 ]
             )
-    done = jmsclient("in-doubt", "show", "x", "--format", "json", *HISTORY)
-    assert done.returncode == 0, done.stderr
-    assert json.loads(done.stdout)["body"] == ["from a", "from b"]
+    result = jmsclient("in-doubt", "show", "x", "--format", "json", *HISTORY)
+    assert result.returncode == 0, result.stderr
+    assert json.loads(result.stdout)["body"] == ["from a", "from b"]
 
 
 def test_id_with_two_sources_requires_the_source_option(parked: CommandLine) -> None:
@@ -229,7 +229,7 @@ def test_id_with_two_sources_requires_the_source_option(parked: CommandLine) -> 
     assert "--source" in refused.stderr
     shown = parked("in-doubt", "show", "order-17", "--trigger", "billing", "--source", "JMSMessageID", "--format", "json", *HISTORY)
     assert json.loads(shown.stdout)["body"] == "other"
-    done = parked("in-doubt", "decide", "order-17", "--new", "--trigger", "billing", "--source", "uuid", *HISTORY)
-    assert done.returncode == 0, done.stderr
-    left = json_lines(parked("in-doubt", "list", "--trigger", "billing", "--format", "json", *HISTORY).stdout)
-    assert [one["id_source"] for one in left] == ["JMSMessageID"]
+    result = parked("in-doubt", "decide", "order-17", "--new", "--trigger", "billing", "--source", "uuid", *HISTORY)
+    assert result.returncode == 0, result.stderr
+    remaining = json_lines(parked("in-doubt", "list", "--trigger", "billing", "--format", "json", *HISTORY).stdout)
+    assert [row["id_source"] for row in remaining] == ["JMSMessageID"]

@@ -28,16 +28,16 @@ with jmsclient.connect(sys.argv[1]) as connection:
 @pytest.mark.timeout(600)
 def test_amqp_works_after_a_plain_install_without_a_compiler(artemis_url: str, tmp_path: Path) -> None:
     """A dependency without wheels, such as python-qpid-proton, would fail this installation with build errors."""
-    place = tmp_path / "venv"
-    venv.create(place, with_pip=True)
-    programs = place / "bin"
+    venv_path = tmp_path / "venv"
+    venv.create(venv_path, with_pip=True)
+    programs = venv_path / "bin"
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("PYTHON", "CC", "CXX"))}
     environment["PATH"] = str(programs)
     assert shutil.which("cc", path=environment["PATH"]) is None
 
-    def run(*words: str) -> str:
-        done = subprocess.run(
-            [str(programs / "python"), *words],
+    def run(*arguments: str) -> str:
+        result = subprocess.run(
+            [str(programs / "python"), *arguments],
             env=environment,
             cwd=tmp_path,
             capture_output=True,
@@ -45,8 +45,8 @@ def test_amqp_works_after_a_plain_install_without_a_compiler(artemis_url: str, t
             timeout=500,
             check=False,
         )
-        assert done.returncode == 0, done.stdout + done.stderr
-        return done.stdout
+        assert result.returncode == 0, result.stdout + result.stderr
+        return result.stdout
 
     run("-m", "pip", "install", "--quiet", "--disable-pip-version-check", str(ROOT))
     assert run("-W", "error", "-c", PROGRAM, artemis_url).strip() == "it works"

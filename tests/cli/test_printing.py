@@ -20,10 +20,10 @@ def test_lines_tables_and_errors_escape_control_characters(capsys: pytest.Captur
     echo(HOSTILE, "next")
     print_table(["name"], [[HOSTILE]])
     print_error(HOSTILE)
-    said = capsys.readouterr()
-    assert said.out.splitlines()[:2] == [SHOWN, "next"]
-    assert said.out.splitlines()[3].strip() == SHOWN
-    assert said.err == "jmsclient: " + SHOWN.replace(r"\n", " ") + "\n"
+    captured = capsys.readouterr()
+    assert captured.out.splitlines()[:2] == [SHOWN, "next"]
+    assert captured.out.splitlines()[3].strip() == SHOWN
+    assert captured.err == "jmsclient: " + SHOWN.replace(r"\n", " ") + "\n"
 
 
 @pytest.mark.parametrize(

@@ -22,14 +22,14 @@ if TYPE_CHECKING:
 
 def send(jmsclient: CommandLine, *bodies: str, queue: str = "orders") -> None:
     for body in bodies:
-        done = jmsclient("send", queue, body, "--url", STORE)
-        assert done.returncode == 0, done.stderr
+        result = jmsclient("send", queue, body, "--url", STORE)
+        assert result.returncode == 0, result.stderr
 
 
 def bodies(jmsclient: CommandLine, *arguments: str) -> list[str]:
-    done = jmsclient("receive", "orders", "--url", STORE, *arguments)
-    assert done.returncode == 0, done.stderr
-    return done.stdout.splitlines()
+    result = jmsclient("receive", "orders", "--url", STORE, *arguments)
+    assert result.returncode == 0, result.stderr
+    return result.stdout.splitlines()
 
 
 @pytest.fixture(params=["held", "free"])
@@ -54,9 +54,9 @@ def test_all_option_empties_the_queue(store: CommandLine) -> None:
 
 def test_too_few_messages_are_reported_as_a_failure(store: CommandLine) -> None:
     send(store, "tea")
-    done = store("receive", "orders", "--url", STORE, "--count", "2", "--timeout", "0.1")
-    assert (done.returncode, done.stdout) == (1, "tea\n")
-    assert done.stderr == "jmsclient: 1 of 2 messages came from queue:///orders within 0.1 s\n"
+    result = store("receive", "orders", "--url", STORE, "--count", "2", "--timeout", "0.1")
+    assert (result.returncode, result.stdout) == (1, "tea\n")
+    assert result.stderr == "jmsclient: 1 of 2 messages came from queue:///orders within 0.1 s\n"
     assert store("receive", "orders", "--url", STORE).stderr == "jmsclient: no message came from queue:///orders within 0 s\n"
 
 
@@ -70,8 +70,8 @@ def test_selector_leaves_other_messages_on_the_queue(store: CommandLine) -> None
 def test_json_output_includes_headers_and_properties(store: CommandLine) -> None:
     arguments = ("--property", "n:int=5", "--priority", "7", "--correlation-id", "c1", "--type", "order", "--reply-to", "answers")
     sent = store("send", "orders", '{"a": 1, "b": null}', "--kind", "map", "--url", STORE, *arguments)
-    done = store("receive", "orders", "--url", STORE, "--format", "json")
-    message = json.loads(done.stdout)
+    result = store("receive", "orders", "--url", STORE, "--format", "json")
+    message = json.loads(result.stdout)
     assert message["message_id"] + "\n" == sent.stdout
     assert message["timestamp"] == pytest.approx(time.time(), abs=60)
     assert {name: value for name, value in message.items() if name not in ("message_id", "timestamp")} == {
@@ -102,14 +102,14 @@ def test_bytes_and_control_characters_are_escaped(store: CommandLine) -> None:
 def test_follow_stops_on_ctrl_c_without_losing_messages(store: CommandLine) -> None:
     """Received messages are printed, and later messages stay on the queue (IF-7)."""
     send(store, "tea")
-    following = store.start("receive", "orders", "--follow", "--url", STORE)
-    following.wait_for("tea\n")
+    follower = store.start("receive", "orders", "--follow", "--url", STORE)
+    follower.wait_for("tea\n")
     if (store.folder / "output-holder.txt").exists():
         send(store, "milk")
-        following.wait_for("milk\n")
-    following.signal(signal.SIGINT)
-    assert following.wait_for_exit() == 130
-    assert following.text().endswith("jmsclient: interrupted\n")
+        follower.wait_for("milk\n")
+    follower.signal(signal.SIGINT)
+    assert follower.wait_for_exit() == 130
+    assert follower.text().endswith("jmsclient: interrupted\n")
     assert bodies(store, "--all") == []
     send(store, "jam")
     assert bodies(store) == ["jam"]
@@ -117,10 +117,10 @@ def test_follow_stops_on_ctrl_c_without_losing_messages(store: CommandLine) -> N
 
 def test_follow_stops_on_sigterm(store: CommandLine) -> None:
     send(store, "tea")
-    following = store.start("receive", "orders", "--follow", "--url", STORE)
-    following.wait_for("tea\n")
-    following.signal(signal.SIGTERM)
-    assert following.wait_for_exit() == 130
+    follower = store.start("receive", "orders", "--follow", "--url", STORE)
+    follower.wait_for("tea\n")
+    follower.signal(signal.SIGTERM)
+    assert follower.wait_for_exit() == 130
     assert bodies(store, "--all") == []
 
 
@@ -138,7 +138,7 @@ def test_closed_output_pipe_loses_no_messages(store: CommandLine) -> None:
     assert not {message["message_id"] for message in rest} & set(first)
     written = 2000 - len(rest)  # acknowledged, because their lines were written to the pipe
     assert written >= len(first)
-    assert rest[0]["delivery_count"] == 2, "the one in hand was seen"
+    assert rest[0]["delivery_count"] == 2, "the current message was delivered"
     assert {message["delivery_count"] for message in rest[1:]} == {1}
 
 
@@ -146,18 +146,18 @@ def test_killed_receiver_loses_no_messages(jmsclient: CommandLine) -> None:
     """The broker requeues the unacknowledged messages and counts the deliveries of printed messages (IF-10, IF-11)."""
     jmsclient.start_store_owner()
     assert jmsclient("send", "orders", "tea", "--count", "300", "--url", STORE).returncode == 0
-    following = jmsclient.start("receive", "orders", "--follow", "--format", "json", "--url", STORE)
-    following.wait_for("\n", times=20)
-    following.process.kill()
-    following.wait_for_exit()
-    seen = {json.loads(line)["message_id"] for line in following.text().splitlines() if line.endswith("}")}
+    follower = jmsclient.start("receive", "orders", "--follow", "--format", "json", "--url", STORE)
+    follower.wait_for("\n", times=20)
+    follower.process.kill()
+    follower.wait_for_exit()
+    seen = {json.loads(line)["message_id"] for line in follower.text().splitlines() if line.endswith("}")}
     rest = [json.loads(line) for line in bodies(jmsclient, "--all", "--format", "json", "--timeout", "1")]
     ids = [message["message_id"] for message in rest]
     assert len(set(ids)) == len(ids)
     assert len(seen | set(ids)) == 300
-    again = [message for message in rest if message["message_id"] in seen]
-    assert all(message["delivery_count"] == 2 for message in again)
-    assert len(again) <= 101  # one acknowledgement batch and the current message
+    redelivered = [message for message in rest if message["message_id"] in seen]
+    assert all(message["delivery_count"] == 2 for message in redelivered)
+    assert len(redelivered) <= 101  # one acknowledgement batch and the current message
     unseen = [message["delivery_count"] for message in rest if message["message_id"] not in seen]
     assert set(unseen[2:]) <= {1}
 
@@ -178,15 +178,15 @@ def test_send_and_receive_do_not_disturb_the_worker(jmsclient: CommandLine) -> N
 
 def test_follow_reports_connection_loss_when_the_worker_stops(jmsclient: CommandLine) -> None:
     worker = jmsclient.start_store_owner()
-    following = jmsclient.start("receive", "orders", "--follow", "--url", STORE)
+    follower = jmsclient.start("receive", "orders", "--follow", "--url", STORE)
     send(jmsclient, "tea")
-    following.wait_for("tea")
+    follower.wait_for("tea")
     # The command acknowledges a message after printing it, so wait for the acknowledgement.
     with connect(f"embedded:?store={jmsclient.folder / 'shop.db'}&attach=yes") as connection:
         wait_until(lambda: not connection._core.transport.administration().messages("orders"))
     worker.signal(signal.SIGINT)
-    assert following.wait_for_exit() == 1
-    assert "jmsclient: ConnectionLostError: the connection to the process that holds store" in following.text()
+    assert follower.wait_for_exit() == 1
+    assert "jmsclient: ConnectionLostError: the connection to the process that holds store" in follower.text()
     assert bodies(jmsclient, "--all") == []
 
 
@@ -201,7 +201,7 @@ def test_store_opens_despite_stale_socket_of_killed_worker(jmsclient: CommandLin
 
 
 @pytest.mark.parametrize(
-    ("arguments", "said"),
+    ("arguments", "expected"),
     [
         pytest.param(["orders"], ["receive", "--url", "JMSCLIENT_URL"], id="no url"),
         pytest.param(["orders", "--url", "embedded:"], ["'embedded:'", "store"], id="embedded without a store"),
@@ -212,18 +212,18 @@ def test_store_opens_despite_stale_socket_of_killed_worker(jmsclient: CommandLin
         pytest.param(["queue:orders", "--url", STORE], ["'queue:orders'", "queue:///NAME"], id="malformed destination"),
     ],
 )
-def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], said: list[str]) -> None:
-    done = jmsclient("receive", *arguments)
-    assert (done.returncode, done.stdout) == (2, "")
-    assert done.stderr.startswith("jmsclient: ")
-    assert done.stderr.count("\n") == 1
-    for text in said:
-        assert text in done.stderr
+def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, arguments: list[str], expected: list[str]) -> None:
+    result = jmsclient("receive", *arguments)
+    assert (result.returncode, result.stdout) == (2, "")
+    assert result.stderr.startswith("jmsclient: ")
+    assert result.stderr.count("\n") == 1
+    for text in expected:
+        assert text in result.stderr
     assert jmsclient.files() == []
 
 
 def test_invalid_selector_is_refused_and_consumes_nothing(store: CommandLine) -> None:
     send(store, "tea")
-    done = store("receive", "orders", "--selector", "n >", "--url", STORE)
-    assert (done.returncode, done.stdout) == (2, "")
+    result = store("receive", "orders", "--selector", "n >", "--url", STORE)
+    assert (result.returncode, result.stdout) == (2, "")
     assert bodies(store) == ["tea"]

@@ -43,9 +43,9 @@ def remaining(url):
 def test_signal_between_print_and_acknowledge_loses_or_repeats_nothing(tmp_path, function, name):
     url = filled_store(tmp_path, ["tea", "jam"])
     command = [sys.executable, "-c", SIGNALLED.format(function=function, name=name), "receive", "orders", "--follow", "--url", url]
-    done = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=60, check=False)
-    assert done.returncode == 130, done.stderr
-    assert done.stdout.split() + remaining(url) == ["tea", "jam"]
+    result = subprocess.run(command, env=environment(), capture_output=True, text=True, timeout=60, check=False)
+    assert result.returncode == 130, result.stderr
+    assert result.stdout.split() + remaining(url) == ["tea", "jam"]
 
 
 @pytest.mark.parametrize("unbuffered", ["", "1"])

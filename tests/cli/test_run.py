@@ -42,9 +42,9 @@ def readme_worker() -> str:
     return text
 
 
-def send(jmsclient: CommandLine, body: str, *more: str) -> None:
-    done = jmsclient("send", "orders", body, "--url", STORE, *more)
-    assert done.returncode == 0, done.stderr
+def send(jmsclient: CommandLine, body: str, *options: str) -> None:
+    result = jmsclient("send", "orders", body, "--url", STORE, *options)
+    assert result.returncode == 0, result.stderr
 
 
 def test_readme_worker_books_each_order_once(jmsclient: CommandLine) -> None:
@@ -56,10 +56,10 @@ def test_readme_worker_books_each_order_once(jmsclient: CommandLine) -> None:
     running.wait_for("booking order", times=2)
     running.signal(signal.SIGTERM)
     assert running.wait_for_exit() == 0, running.text()
-    said = running.text()
-    assert sorted(re.findall(r"booking order (\d+)", said)) == ["17", "18"]
-    assert "jmsclient: queue:///orders: " in said
-    assert "Traceback" not in said
+    output = running.text()
+    assert sorted(re.findall(r"booking order (\d+)", output)) == ["17", "18"]
+    assert "jmsclient: queue:///orders: " in output
+    assert "Traceback" not in output
 
 
 def test_readme_worker_has_at_most_twelve_lines() -> None:
@@ -74,16 +74,16 @@ def test_first_signal_finishes_the_handler_and_releases_buffered_messages(jmscli
     running.wait_for("begun tea")
     running.signal(signal.SIGINT)
     assert running.wait_for_exit() == 0, running.text()
-    said = running.text()
-    assert said.count("begun") == said.count("ended")
-    finished, released = (int(number) for number in re.findall(r"(\d+) (?:finished|given back)", said.splitlines()[-1]))
-    assert released == 5 - said.count("ended")
-    assert finished <= said.count("ended")
-    again = jmsclient.start("run", "app:worker")
-    again.wait_for("ended tea", times=released)
-    again.signal(signal.SIGTERM)
-    assert again.wait_for_exit() == 0, again.text()
-    assert again.text().count("begun") == released
+    output = running.text()
+    assert output.count("begun") == output.count("ended")
+    finished, released = (int(number) for number in re.findall(r"(\d+) (?:finished|given back)", output.splitlines()[-1]))
+    assert released == 5 - output.count("ended")
+    assert finished <= output.count("ended")
+    second_run = jmsclient.start("run", "app:worker")
+    second_run.wait_for("ended tea", times=released)
+    second_run.signal(signal.SIGTERM)
+    assert second_run.wait_for_exit() == 0, second_run.text()
+    assert second_run.text().count("begun") == released
 
 
 def test_second_signal_aborts_the_drain_with_exit_code_130(jmsclient: CommandLine) -> None:
@@ -186,8 +186,8 @@ def test_concurrency_option_overrides_the_module(jmsclient: CommandLine) -> None
 def test_url_and_app_dir_options_are_applied(jmsclient: CommandLine) -> None:
     (jmsclient.folder / "code").mkdir()
     (jmsclient.folder / "code" / "app.py").write_text(SLOW_APP.format(seconds=0, concurrency=1), encoding="utf-8")
-    done = jmsclient("send", "orders", "tea", "--url", "embedded:?store=other.db")
-    assert done.returncode == 0, done.stderr
+    result = jmsclient("send", "orders", "tea", "--url", "embedded:?store=other.db")
+    assert result.returncode == 0, result.stderr
     running = jmsclient.start("run", "app:worker", "--app-dir", "code", "--url", "embedded:?store=other.db")
     running.wait_for("ended tea")
     running.signal(signal.SIGTERM)
@@ -248,9 +248,9 @@ def test_sigterm_finishes_running_handlers_and_requeues_the_rest(jmsclient: Comm
     running = jmsclient.start("run", "app:worker")
     running.wait_for("begun", times=3)
     running.signal(signal.SIGTERM)
-    signalled = time.monotonic()
+    signalled_at = time.monotonic()
     assert running.wait_for_exit() == 0, running.text()
-    assert time.monotonic() - signalled < 20.0
+    assert time.monotonic() - signalled_at < 20.0
     assert running.text().count("begun") == 3  # no handler starts after the signal
     written = (jmsclient.folder / "written.txt").read_text().split()
     assert len(written) == len(set(written)) == 3
@@ -273,8 +273,8 @@ def test_hung_handlers_message_is_redelivered_after_the_grace_period(jmsclient: 
     running.signal(signal.SIGTERM)
     assert running.wait_for_exit(60) == 1, running.text()
     assert "1 unfinished" in running.text()
-    again = jmsclient("browse", "orders", "--url", STORE)
-    assert again.returncode == 0, again.stderr
+    second_run = jmsclient("browse", "orders", "--url", STORE)
+    assert second_run.returncode == 0, second_run.stderr
     jmsclient.write("app.py", DRAIN_APP.format(grace=1.0, hangs=False, quick=True).replace('history="sqlite:history.db", ', ""))
     (jmsclient.folder / "app.py").write_text(
         (jmsclient.folder / "app.py")
@@ -320,11 +320,11 @@ def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: 
     running = jmsclient.start("run", "app:worker")
     running.wait_for("begun", times=2)
     running.signal(signal.SIGTERM)
-    signalled = time.monotonic()
+    signalled_at = time.monotonic()
     time.sleep(0.5)  # let the worker process the signal
     jmsclient.write("it may end", "")
     assert running.wait_for_exit(60) == 1, running.text()
-    assert 1.5 < time.monotonic() - signalled < 20.0
+    assert 1.5 < time.monotonic() - signalled_at < 20.0
     text = running.text()
     for expected in ("booked short", "cleaned up short", "cancelled long", "cleaned up long"):
         assert expected in text
@@ -334,9 +334,9 @@ def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: 
 
     second = jmsclient.start("run", "app:worker")  # The cancelled handler may have had its effect, so its message becomes In Doubt.
     second.wait_for("begun never begun")
-    end = time.monotonic() + 60.0
+    deadline = time.monotonic() + 60.0
     while "abandoned" not in (listed := jmsclient("in-doubt", "list", "--history", "sqlite:history.db", "--format", "json")).stdout:
-        assert time.monotonic() < end, listed.stdout + listed.stderr
+        assert time.monotonic() < deadline, listed.stdout + listed.stderr
         time.sleep(0.3)
     assert listed.stdout.count("abandoned") == 1
     second.signal(signal.SIGTERM)
@@ -370,14 +370,14 @@ def test_restart_after_a_kill_does_not_wait_for_the_lease(jmsclient: CommandLine
     running.wait_for("begun long")
     running.signal(signal.SIGKILL)
     running.wait_for_exit()
-    killed = time.monotonic()
-    again = jmsclient.start("run", "app:worker")
-    again.wait_for("begun short")
-    assert time.monotonic() - killed < 25.0  # the lease lasts 30 s
-    assert "is In Doubt (abandoned)" in again.text()
-    assert "begun long" not in again.text()
-    again.signal(signal.SIGTERM)
-    assert again.wait_for_exit() == 0, again.text()
+    killed_at = time.monotonic()
+    second_run = jmsclient.start("run", "app:worker")
+    second_run.wait_for("begun short")
+    assert time.monotonic() - killed_at < 25.0  # the lease lasts 30 s
+    assert "is In Doubt (abandoned)" in second_run.text()
+    assert "begun long" not in second_run.text()
+    second_run.signal(signal.SIGTERM)
+    assert second_run.wait_for_exit() == 0, second_run.text()
 
 
 def test_import_error_names_the_line_in_the_application(jmsclient: CommandLine) -> None:

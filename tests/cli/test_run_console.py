@@ -42,8 +42,8 @@ def test_console_controls_child_processes_after_a_child_dies(jmsclient: CommandL
 
     assert console.act("suspend", "queue:///orders")["text"] == "orders: suspended."
     os.kill(int(now["workers"][0]["name"].rpartition(":")[2]), signal.SIGKILL)
-    console.poll("now", lambda now: [one["state"] for one in now["workers"]] == ["alive", "alive", "dead"])
-    now = console.poll("now", lambda now: "orders is suspended" in [one["title"] for one in now["problems"]])
+    console.poll("now", lambda now: [worker["state"] for worker in now["workers"]] == ["alive", "alive", "dead"])
+    now = console.poll("now", lambda now: "orders is suspended" in [problem["title"] for problem in now["problems"]])
     assert "1 worker died" in str(now["problems"])
     assert "signal 9" in str(now["log"])
     assert console.act("resume_trigger", "queue:///orders")["whole"]
@@ -56,10 +56,10 @@ def test_console_controls_child_processes_after_a_child_dies(jmsclient: CommandL
 def test_top_updates_on_a_terminal_and_flags_stale_data(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--http=0", **TOKENS)
-    ours, theirs = pty.openpty()
+    reader, writer = pty.openpty()
     settings = environment(JMSCLIENT_HTTP=address(running).removeprefix("http://"), TERM="xterm", **TOKENS)
-    with open(ours, errors="replace") as screen, subprocess.Popen([*COMMAND, "top"], stdout=theirs, env=settings) as top:
-        os.close(theirs)
+    with open(reader, errors="replace") as screen, subprocess.Popen([*COMMAND, "top"], stdout=writer, env=settings) as top:
+        os.close(writer)
         try:
             assert any("All is well" in line for line in screen)
             running.signal(signal.SIGTERM)
@@ -78,13 +78,13 @@ def test_restarted_child_keeps_trigger_state_set_by_remote_console(jmsclient: Co
     console = ConsoleClient(address(other) + "/")
 
     def orders_after(deaths: int) -> tuple[str, int]:
-        now = console.poll("now", lambda now: [one["state"] for one in now["workers"]] == ["alive"] * 3 + ["dead"] * deaths)
+        now = console.poll("now", lambda now: [worker["state"] for worker in now["workers"]] == ["alive"] * 3 + ["dead"] * deaths)
         return now["triggers"][1]["state"], now["triggers"][1]["processes_in_state"]
 
     assert orders_after(0) == ("enabled", 2)
     children = re.findall(r"\(pid (\d+)\) starts", running.text())
-    for deaths, (act, state) in enumerate([("suspend", "suspended"), ("resume_trigger", "enabled")], 1):
-        assert console.act(act, "queue:///orders")["whole"]
+    for deaths, (action, state) in enumerate([("suspend", "suspended"), ("resume_trigger", "enabled")], 1):
+        assert console.act(action, "queue:///orders")["whole"]
         console.poll(
             "now", lambda now, state=state: {"state": state, "processes_in_state": 2}.items() <= now["triggers"][1].items()
         )
@@ -99,5 +99,5 @@ def test_metrics_token_does_not_authorize_the_console(jmsclient: CommandLine) ->
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--http=0", JMSCLIENT_METRICS_TOKENS=f"prometheus:{'p' * 16}", **TOKENS)
     console, scraper = ConsoleClient(address(running) + "/"), {"Authorization": f"Bearer {'p' * 16}"}
-    asked = {"metrics": None, "api/now": None, "api/session": "", "api/act": '{"act": "drop"}'}
-    assert [console.http(path, scraper, body).status for path, body in asked.items()] == [200, 401, 401, 401]
+    requests = {"metrics": None, "api/now": None, "api/session": "", "api/act": '{"act": "drop"}'}
+    assert [console.http(path, scraper, body).status for path, body in requests.items()] == [200, 401, 401, 401]

@@ -99,28 +99,28 @@ def test_web_packages_are_not_imported_without_http_option(jmsclient: CommandLin
 @pytest.mark.slow
 def test_readiness_follows_broker_and_history_outages(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
-    with Peer() as broker, Proxy(broker.url) as between:
-        between.swallow("from the broker")
-        where = f"failover:({between.url})?max_reconnect_delay=0.05"
-        running = jmsclient.start("run", "app:worker", "--http", "127.0.0.1:0", "--url", where, **TOKENS)
+    with Peer() as broker, Proxy(broker.url) as proxy:
+        proxy.swallow("from the broker")
+        failover_url = f"failover:({proxy.url})?max_reconnect_delay=0.05"
+        running = jmsclient.start("run", "app:worker", "--http", "127.0.0.1:0", "--url", failover_url, **TOKENS)
         url = address(running)
         wait_for_status(f"{url}/readyz", 503, "disconnected")
-        between.heal()
+        proxy.heal()
         wait_for_status(f"{url}/readyz", 200, "ready")
 
-        silent = jmsclient.write("silent", "")
+        block_file = jmsclient.write("silent", "")
         wait_for_status(f"{url}/readyz", 503, "history")
         assert get(f"{url}/livez") == (200, "alive\n")
-        silent.unlink()
+        block_file.unlink()
         wait_for_status(f"{url}/readyz", 200, "ready")
 
-        between.swallow("from the broker")
-        between.cut()
+        proxy.swallow("from the broker")
+        proxy.cut()
         wait_for_status(f"{url}/readyz", 503, "disconnected")
         assert get(f"{url}/livez") == (200, "alive\n")
         status, text = get(f"{url}/metrics", Authorization=f"Bearer {TOKEN}")
         assert (status, "jmsclient_connected 0.0" in text, "jmsclient_destination_messages_current{" in text) == (200, True, False)
-        between.heal()
+        proxy.heal()
         wait_for_status(f"{url}/readyz", 200, "ready")
         running.signal(signal.SIGTERM)
         assert running.wait_for_exit() == 0, running.text()
@@ -131,28 +131,28 @@ def test_readiness_follows_broker_and_history_outages(jmsclient: CommandLine) ->
 @pytest.mark.parametrize("terminal", [True, False])
 def test_generated_token_is_shown_only_on_a_terminal(jmsclient: CommandLine, terminal: bool) -> None:
     jmsclient.write("app.py", APP)
-    ours, theirs = pty.openpty() if terminal else os.pipe()
+    reader, writer = pty.openpty() if terminal else os.pipe()
     process = subprocess.Popen(
         [*COMMAND, "run", "app:worker", "--http", "0"],
         cwd=jmsclient.folder,
         env=environment(),
-        stderr=theirs,
+        stderr=writer,
         stdin=subprocess.DEVNULL,
     )
-    os.close(theirs)
-    said = ""
+    os.close(writer)
+    output = ""
     try:
-        while "runs queue:///orders" not in said:
-            said += os.read(ours, 65536).decode()
-        (url,) = set(re.findall(r"answers at (http://\S+)", said))
+        while "runs queue:///orders" not in output:
+            output += os.read(reader, 65536).decode()
+        (url,) = set(re.findall(r"answers at (http://\S+)", output))
         if terminal:
-            (token,) = re.findall(r"^jmsclient: the token for \S+ and /metrics is (\S+)", said, re.MULTILINE)
+            (token,) = re.findall(r"^jmsclient: the token for \S+ and /metrics is (\S+)", output, re.MULTILINE)
             assert get(f"{url}/metrics", Authorization=f"Bearer {token}")[0] == 200
         else:
-            assert "/metrics: set JMSCLIENT_HTTP_TOKENS" in said
-            assert "the token for" not in said
+            assert "/metrics: set JMSCLIENT_HTTP_TOKENS" in output
+            assert "the token for" not in output
             assert get(f"{url}/metrics", Authorization="Bearer ")[0] == 401
     finally:
         process.terminate()
         process.wait(60)
-        os.close(ours)
+        os.close(reader)

@@ -68,8 +68,8 @@ def start_two_busy_workers(jmsclient: CommandLine, *flags: str) -> RunningComman
     return running
 
 
-def pids_that_printed(running: RunningCommand, said: str) -> set[int]:
-    return set(map(int, re.findall(rf"<{said} in (\d+)>", running.text())))
+def pids_that_printed(running: RunningCommand, marker: str) -> set[int]:
+    return set(map(int, re.findall(rf"<{marker} in (\d+)>", running.text())))
 
 
 def has_exited(pid: int) -> bool:
@@ -107,7 +107,7 @@ def test_supervisor_distributes_triggers_and_aggregates_metrics_and_control(jmsc
     running.wait_for("was killed by signal 9")
     assert get(f"{url}/livez") == (200, "alive\n")
     running.wait_for(STARTED, 3)
-    wait_until(lambda: [one["state"] for one in send_request("control", "list", [], by="ada")] == ["suspended", "disabled"])
+    wait_until(lambda: [trigger["state"] for trigger in send_request("control", "list", [], by="ada")] == ["suspended", "disabled"])
     wait_for_metrics("jmsclient_process_restarts_total 1.0", 'jmsclient_trigger_completed_total{trigger="jobs"} 6.0')
     assert (running.text().count("<begun"), running.text().count("<step")) == (6, 6)
 
@@ -196,8 +196,8 @@ def test_reload_lets_the_handler_finish_and_survives_a_syntax_error(jmsclient: C
 @pytest.mark.rule("OP-6")
 @pytest.mark.parametrize("flag", ["--reload", "--workers=2"])
 def test_sigterm_stops_a_child_that_hangs_during_import(jmsclient: CommandLine, flag: str) -> None:
-    stands = f"say('imports')\nwhile os.getppid() != {os.getpid()} and not os.path.exists('go'): time.sleep(0.05)"
-    jmsclient.write("app.py", APP + stands)
+    hanging_code = f"say('imports')\nwhile os.getppid() != {os.getpid()} and not os.path.exists('go'): time.sleep(0.05)"
+    jmsclient.write("app.py", APP + hanging_code)
     running = jmsclient.start("run", "app:worker", flag)
     running.wait_for("<imports", 1 if flag == "--reload" else 3)
     running.signal(signal.SIGTERM)

@@ -31,19 +31,19 @@ with connect("embedded:?store=shop.db") as connection:
 
 def received(jmsclient: CommandLine) -> list[dict[str, Any]]:
     """Receive all messages of the store in a separate process, and return them."""
-    done = run_python("-c", RECEIVE, folder=jmsclient.folder)
-    assert done.returncode == 0, done.stderr
-    return [json.loads(line) for line in done.stdout.splitlines()]
+    result = run_python("-c", RECEIVE, folder=jmsclient.folder)
+    assert result.returncode == 0, result.stderr
+    return [json.loads(line) for line in result.stdout.splitlines()]
 
 
 def test_options_set_headers_and_properties(jmsclient: CommandLine) -> None:
-    done = jmsclient(
+    result = jmsclient(
         *("send", "orders", "tea", "--url", STORE, "--property", "uuid=17", "--property", "n:int=5", "--property", "ok:bool=true"),
         *("--priority", "7", "--correlation-id", "c1", "--type", "order", "--reply-to", "answers"),
     )
-    assert done.returncode == 0, done.stderr
+    assert result.returncode == 0, result.stderr
     (message,) = received(jmsclient)
-    assert done.stdout == message["message_id"] + "\n"
+    assert result.stdout == message["message_id"] + "\n"
     assert message == {
         "message_id": message["message_id"],
         "kind": "TEXT",
@@ -59,7 +59,7 @@ def test_options_set_headers_and_properties(jmsclient: CommandLine) -> None:
 
 
 @pytest.mark.parametrize(
-    ("kind", "given", "body"),
+    ("kind", "text", "body"),
     [
         ("map", '{"a": 1}', {"a": 1}),
         ("stream", '[1, "b"]', [1, "b"]),
@@ -68,26 +68,26 @@ def test_options_set_headers_and_properties(jmsclient: CommandLine) -> None:
         ("text", '{"a": 1}', '{"a": 1}'),
     ],
 )
-def test_kind_option_sets_the_message_kind(jmsclient: CommandLine, kind: str, given: str, body: object) -> None:
-    assert jmsclient("send", "orders", given, "--kind", kind, "--url", STORE).returncode == 0
+def test_kind_option_sets_the_message_kind(jmsclient: CommandLine, kind: str, text: str, body: object) -> None:
+    assert jmsclient("send", "orders", text, "--kind", kind, "--url", STORE).returncode == 0
     (message,) = received(jmsclient)
     assert (message["kind"], message["body"]) == (kind.upper(), body)
 
 
 @pytest.mark.parametrize(
-    ("given", "body"), [('{"a": [1.0]}', {"a": [1.0]}), ("[1]", [1]), ("{tea", "{tea"), ("7", "7"), ('{"a": NaN}', '{"a": NaN}')]
+    ("text", "body"), [('{"a": [1.0]}', {"a": [1.0]}), ("[1]", [1]), ("{tea", "{tea"), ("7", "7"), ('{"a": NaN}', '{"a": NaN}')]
 )
-def test_json_body_is_sent_verbatim_and_parsed_on_receive(jmsclient: CommandLine, given: str, body: object) -> None:
-    assert jmsclient("send", "orders", given, "--url", STORE).returncode == 0
+def test_json_body_is_sent_verbatim_and_parsed_on_receive(jmsclient: CommandLine, text: str, body: object) -> None:
+    assert jmsclient("send", "orders", text, "--url", STORE).returncode == 0
     (message,) = received(jmsclient)
     assert (message["kind"], message["body"]) == ("TEXT", body)
-    assert jmsclient("send", "orders", given, "--url", STORE).returncode == 0
-    assert jmsclient("receive", "orders", "--url", STORE).stdout == f"{given}\n"
+    assert jmsclient("send", "orders", text, "--url", STORE).returncode == 0
+    assert jmsclient("receive", "orders", "--url", STORE).stdout == f"{text}\n"
 
 
 def test_kind_json_refuses_invalid_json(jmsclient: CommandLine) -> None:
-    done = jmsclient("send", "orders", '{"a": NaN}', "--kind", "json", "--url", STORE)
-    assert (done.returncode, "NaN is not a JSON number" in done.stderr) == (2, True)
+    result = jmsclient("send", "orders", '{"a": NaN}', "--kind", "json", "--url", STORE)
+    assert (result.returncode, "NaN is not a JSON number" in result.stderr) == (2, True)
 
 
 def test_body_is_read_from_stdin(jmsclient: CommandLine) -> None:
@@ -96,9 +96,9 @@ def test_body_is_read_from_stdin(jmsclient: CommandLine) -> None:
 
 
 def test_count_sends_messages_in_order_with_distinct_ids(jmsclient: CommandLine) -> None:
-    done = jmsclient("send", "orders", "tea", "--count", "1200", JMSCLIENT_URL=STORE)
-    assert done.returncode == 0, done.stderr
-    ids = done.stdout.splitlines()
+    result = jmsclient("send", "orders", "tea", "--count", "1200", JMSCLIENT_URL=STORE)
+    assert result.returncode == 0, result.stderr
+    ids = result.stdout.splitlines()
     assert len(set(ids)) == 1200
     assert [message["message_id"] for message in received(jmsclient)] == ids
 

@@ -46,13 +46,13 @@ class OrderService:
         self.name = f"live.{secrets.token_hex(6)}"
 
     def run(self, *arguments: str) -> str:
-        done = self._command(*arguments, JMSCLIENT_URL=self._url)
-        assert done.returncode == 0, done.stderr
-        return done.stdout
+        result = self._command(*arguments, JMSCLIENT_URL=self._url)
+        assert result.returncode == 0, result.stderr
+        return result.stdout
 
     def dead_letters(self) -> list[dict[str, str]]:
         all_letters = json_lines(self.run("dead-letters", "list", "--format", "json"))  # includes the dead letters of other tests
-        return [one for one in all_letters if one["from"] == f"queue:///{self.name}"]
+        return [letter for letter in all_letters if letter["from"] == f"queue:///{self.name}"]
 
     def start_worker(self, *, bug: bool) -> RunningCommand:
         """Start a worker and wait until it consumes."""
@@ -81,12 +81,12 @@ def test_retried_dead_letters_run_once_after_the_fix(shop: OrderService) -> None
     worker.signal(signal.SIGTERM)
     assert worker.wait_for_exit() == 0, worker.text()
     letters = dead_letters()
-    assert [one["error"] for one in letters] == ["KeyError"] * 4
+    assert [letter["error"] for letter in letters] == ["KeyError"] * 4
     assert "order 2" in run("dead-letters", "show", letters[2]["id"])
     assert run("dead-letters", "drop", letters[3]["id"], "--yes") == f"{letters[3]['id']} was deleted\n"
 
     worker = shop.start_worker(bug=False)
-    run("dead-letters", "retry", *(one["id"] for one in letters[:3]))
+    run("dead-letters", "retry", *(letter["id"] for letter in letters[:3]))
     for number in range(3):
         worker.wait_for(f"booked order {number}")
     worker.signal(signal.SIGTERM)
@@ -100,12 +100,12 @@ def test_dead_letters_of_a_killed_worker_run_once(shop: OrderService) -> None:
     """The broker may redeliver the originals, which are then dead-lettered again and therefore requeued twice."""
     shop.fail(3).signal(signal.SIGKILL)
     before = shop.dead_letters()
-    shop.run("dead-letters", "retry", *(one["id"] for one in before))
+    shop.run("dead-letters", "retry", *(letter["id"] for letter in before))
     worker = shop.start_worker(bug=False)
     for order in range(3):
         worker.wait_for(f"booked order {order}")
     while letters := shop.dead_letters():
-        shop.run("dead-letters", "retry", *(one["id"] for one in letters))
+        shop.run("dead-letters", "retry", *(letter["id"] for letter in letters))
     worker.signal(signal.SIGTERM)
     assert worker.wait_for_exit() == 0, worker.text()
     assert worker.text().count("booked") == 3

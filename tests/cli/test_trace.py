@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import secrets
-import time
 from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -17,6 +16,7 @@ from jmsclient.history import open_history
 from jmsclient.history.contract import new_token
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.message.envelope import encode
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from tests.support.cli import CommandLine
@@ -40,21 +40,18 @@ def run_worker(folder: Path, *messages: tuple[str, str | None]) -> list[str]:
     with worker, library.connect(f"embedded:?store={folder / 'shop.db'}") as connection:
         producer = connection.create_session().create_producer("orders")
         ids = [producer.send(body, properties={"uuid": uuid} if uuid else None) for body, uuid in messages]
-        end = time.monotonic() + 30
-        while (folder / "journal.jsonl").read_text().count('"event": "acknowledged"') < len(messages):
-            assert time.monotonic() < end
-            time.sleep(0.005)
-    return [str(one) for one in ids]
+        wait_until(lambda: (folder / "journal.jsonl").read_text().count('"event": "acknowledged"') >= len(messages))
+    return [str(message_id) for message_id in ids]
 
 
 def trace(jmsclient: CommandLine, id_: str, *sources: str) -> list[dict[str, Any]]:
-    done = jmsclient("trace", id_, *sources, "--format", "json")
-    assert done.returncode == 0, done.stderr
-    return [json.loads(line) for line in done.stdout.splitlines()]
+    result = jmsclient("trace", id_, *sources, "--format", "json")
+    assert result.returncode == 0, result.stderr
+    return [json.loads(line) for line in result.stdout.splitlines()]
 
 
 def events_from(steps: list[dict[str, Any]], by: str) -> list[str]:
-    return [one["what"] for one in steps if one["told_by"] == by]
+    return [step["what"] for step in steps if step["told_by"] == by]
 
 
 def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLine) -> None:
@@ -65,7 +62,7 @@ def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLin
     ]  # fmt: skip
     assert events_from(steps, "history") == ["last claimed", "is completed"]
     assert events_from(steps, "broker") == ["is visible"]
-    assert [one["time"] for one in steps] == sorted(one["time"] for one in steps)
+    assert [step["time"] for step in steps] == sorted(step["time"] for step in steps)
     assert (steps[0]["what"], steps[-1]["what"]) == ("sent", "is visible")
     assert (steps[-1]["where"], steps[-1]["reason"]) == ("queue:///DLQ", "handler_failed")
     assert "no such seat" in steps[-1]["error_text"]
@@ -79,9 +76,9 @@ def test_failed_message_is_traced_to_the_dead_letter_queue(jmsclient: CommandLin
 
 def test_trace_by_message_id_finds_duplicates_with_same_uuid(jmsclient: CommandLine) -> None:
     first, second, _ = run_worker(jmsclient.folder, ("tea", "order-17"), ("tea", "order-17"), ("tea", "order-18"))
-    found = [trace(jmsclient, id_, *JOURNAL, *HISTORY) for id_ in ("order-17", first, second)]
-    for steps in found:
-        assert {one["message_id"] for one in steps if one["what"] == "acknowledged"} == {first, second}
+    traces = [trace(jmsclient, id_, *JOURNAL, *HISTORY) for id_ in ("order-17", first, second)]
+    for steps in traces:
+        assert {step["message_id"] for step in steps if step["what"] == "acknowledged"} == {first, second}
         assert events_from(steps, "journal").count("duplicate") == 1
         assert events_from(steps, "history") == ["last claimed", "is completed"]
 
@@ -94,7 +91,7 @@ def test_parked_message_and_decision_are_traced_from_the_history(jmsclient: Comm
     assert events_from(trace(jmsclient, "it's", *HISTORY), "history") == ["last claimed", "is in doubt"]
     assert jmsclient("in-doubt", "decide", "it's", "--new", "--by", "ada", *HISTORY).returncode == 0
     steps = trace(jmsclient, "it's", *HISTORY, "--trigger", "billing")
-    assert ("decided new", "ada") in [(one["what"], one["who"]) for one in steps]
+    assert ("decided new", "ada") in [(step["what"], step["who"]) for step in steps]
 
 
 def test_unreachable_broker_and_corrupt_lines_do_not_stop_trace(jmsclient: CommandLine) -> None:
@@ -102,14 +99,20 @@ def test_unreachable_broker_and_corrupt_lines_do_not_stop_trace(jmsclient: Comma
     with (jmsclient.folder / "journal.jsonl").open("a") as journal:
         for line in (f'{{"id": "{id_}", "ti', f'["{id_}"]', f'{{"id": "{id_}"}}', f'{{"message_ids": 5, "event": "{id_}"}}'):
             journal.write(f"{line}\n")
-    done = jmsclient("trace", id_, *JOURNAL, "--url", "amqp://127.0.0.1:1?reconnect=no")
-    assert done.returncode == 0
-    assert "the broker gave incomplete results: " in done.stderr
-    assert [line.split()[4] for line in done.stdout.splitlines()[2:]] == ["buffered", "claimed", "new", "completed", "acknowledged"]
+    result = jmsclient("trace", id_, *JOURNAL, "--url", "amqp://127.0.0.1:1?reconnect=no")
+    assert result.returncode == 0
+    assert "the broker gave incomplete results: " in result.stderr
+    assert [line.split()[4] for line in result.stdout.splitlines()[2:]] == [
+        "buffered",
+        "claimed",
+        "new",
+        "completed",
+        "acknowledged",
+    ]
 
 
 @pytest.mark.parametrize(
-    ("sources", "code", "said"),
+    ("sources", "code", "expected"),
     [
         ((), 2, "give --journal, --history or --url"),
         (("--journal", "none"), 2, "there is no such file"),
@@ -118,13 +121,13 @@ def test_unreachable_broker_and_corrupt_lines_do_not_stop_trace(jmsclient: Comma
     ],
 )
 def test_trace_fails_for_missing_source_or_unknown_id(
-    jmsclient: CommandLine, sources: tuple[str, ...], code: int, said: str
+    jmsclient: CommandLine, sources: tuple[str, ...], code: int, expected: str
 ) -> None:
     jmsclient.write("journal.jsonl", "")
     open_history(f"sqlite:{jmsclient.folder / 'history.db'}").close()
-    done = jmsclient("trace", "order-18", *sources)
-    assert (done.returncode, done.stdout) == (code, "")
-    assert said in done.stderr
+    result = jmsclient("trace", "order-18", *sources)
+    assert (result.returncode, result.stdout) == (code, "")
+    assert expected in result.stderr
 
 
 @pytest.fixture
@@ -142,4 +145,4 @@ def test_trace_finds_a_waiting_message_on_artemis(jmsclient: CommandLine, artemi
         id_ = connection.create_session().create_producer(queue).send("tea", properties={"uuid": queue})
     for name in (str(id_), queue):
         steps = trace(jmsclient, name, "--url", artemis_url)
-        assert [(one["what"], one["where"]) for one in steps] == [("sent", None), ("is visible", f"queue:///{queue}")]
+        assert [(step["what"], step["where"]) for step in steps] == [("sent", None), ("is visible", f"queue:///{queue}")]

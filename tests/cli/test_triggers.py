@@ -23,28 +23,28 @@ def test_triggers_can_be_suspended_disabled_and_restarted(jmsclient: CommandLine
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--control", "worker.sock")
     running.wait_for("runs queue:///orders")
-    at = ("--control", "worker.sock")
+    control = ("--control", "worker.sock")
     for verb, state in (("suspend", "suspended (application)"), ("disable", "disabled (disabled)")):
-        done = jmsclient("triggers", verb, NAME, *at)
-        assert (done.returncode, done.stdout) == (0, f"{NAME} is {state}\n"), done.stderr
+        result = jmsclient("triggers", verb, NAME, *control)
+        assert (result.returncode, result.stdout) == (0, f"{NAME} is {state}\n"), result.stderr
         assert jmsclient("send", "orders", verb, "--url", STORE).returncode == 0
-        back = jmsclient("triggers", {"suspend": "resume", "disable": "enable"}[verb], "--all", *at)
-        assert (back.returncode, back.stdout) == (0, f"{NAME} is enabled\n"), back.stderr
+        undone = jmsclient("triggers", {"suspend": "resume", "disable": "enable"}[verb], "--all", *control)
+        assert (undone.returncode, undone.stdout) == (0, f"{NAME} is enabled\n"), undone.stderr
         running.wait_for(f"booked {verb}")
 
-    table = jmsclient("triggers", "list", *at)
+    table = jmsclient("triggers", "list", *control)
     assert [line.split()[:2] for line in table.stdout.splitlines()[1:]] == [[NAME, "enabled"]]
-    (shown,) = json_lines(jmsclient("triggers", "list", "--format", "json", *at).stdout)
+    (shown,) = json_lines(jmsclient("triggers", "list", "--format", "json", *control).stdout)
     assert (shown["name"], shown["state"], shown["counters"]["new"]) == (NAME, "enabled", 2)
 
     running.signal(signal.SIGTERM)
     assert running.wait_for_exit() == 0, running.text()
-    gone = jmsclient("triggers", "list", *at)
-    assert gone.returncode == 2
-    assert "no worker responds at 'worker.sock'" in gone.stderr
+    after_stop = jmsclient("triggers", "list", *control)
+    assert after_stop.returncode == 2
+    assert "no worker responds at 'worker.sock'" in after_stop.stderr
 
 
 def test_usage_error_prints_one_line(jmsclient: CommandLine) -> None:
     for arguments in (("list",), ("suspend", "--control", "x.sock"), ("suspend", "a", "--all", "--control", "x.sock")):
-        wrong = jmsclient("triggers", *arguments)
-        assert (wrong.returncode, wrong.stdout, wrong.stderr.count("\n")) == (2, "", 1), wrong.stderr
+        result = jmsclient("triggers", *arguments)
+        assert (result.returncode, result.stdout, result.stderr.count("\n")) == (2, "", 1), result.stderr

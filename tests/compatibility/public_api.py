@@ -152,7 +152,7 @@ def parameters(key, function, skip=0):
 def commands(key="command jmsclient", command=None):
     command = command or importlib.import_module("jmsclient.cli.main").jmsclient
     yield key
-    arguments = [one for one in command.params if isinstance(one, click.Argument)]
+    arguments = [parameter for parameter in command.params if isinstance(parameter, click.Argument)]
     for parameter in command.params:
         traits = [f"choice={choice}" for choice in getattr(parameter.type, "choices", ())]
         traits += [] if parameter.required else ["optional"]
@@ -215,18 +215,18 @@ def string_names():
     paths = [path for folder in ("jmsclient", "backends") for path in (ROOT / folder).rglob("*.py")]
     source = "".join(path.read_text(encoding="utf-8") for path in paths)
     exporters = "".join(path.read_text(encoding="utf-8") for path in paths if path.parent.name == "exporters")
-    words = set(re.findall(r'"(\w+)"', source))
+    arguments = set(re.findall(r'"(\w+)"', source))
     page = (ROOT / "docs/reference/events.md").read_text(encoding="utf-8")
     events = re.findall(r"`(\w+)`", "".join(re.findall(r"(?m)^\| (`[^|]+) \|", page)))
-    found = {
-        "event": words.intersection(events),
-        "health-answer": words & HEALTH_ANSWERS,
-        "url-parameter redis": words & {"confirm", "sentinel_username", "sentinel_password"},
+    names_by_kind = {
+        "event": arguments.intersection(events),
+        "health-answer": arguments & HEALTH_ANSWERS,
+        "url-parameter redis": arguments & {"confirm", "sentinel_username", "sentinel_password"},
         "logger": [f"jmsclient.{area}" for area in re.findall(r'\b(?:emit|emit_messages|logger_of)\(\s*"([\w.]+)"', source)],
         "metric": re.findall(r'"((?:jmsclient[_.]|messaging\.)[^" ]*[^"_. ])"', exporters),
         "thread": re.findall(r'(?<! = )(?<!return f)(?<!product=)"(jmsclient-(?!crash-)(?:[\w:-]|{[^}]*})+)(?<!-)"', source),
     }
-    for kind, names in found.items():
+    for kind, names in names_by_kind.items():
         yield from (f"{kind} {re.sub(r'{.*?}', '*', name)}" for name in names)
 
 

@@ -52,16 +52,16 @@ def definition(module, name):
 @cache
 def own_members(cls):
     """Map the methods and documented attributes of a class to their node and docstring."""
-    found = {}
+    members = {}
     for node in cls.body:
         if isinstance(node, FUNCTIONS) and not decorators(node) & {"overload", f"{node.name}.setter"}:
-            found[node.name] = node, ast.get_docstring(node)
-    constructor = found["__init__"][0].body if "__init__" in found else []
+            members[node.name] = node, ast.get_docstring(node)
+    constructor = members["__init__"][0].body if "__init__" in members else []
     for node, following in [*pairwise(cls.body), *pairwise(constructor)]:
         match node, following:
             case ast.Assign(targets=[target, *_]) | ast.AnnAssign(target=target), ast.Expr(value=ast.Constant(value=str(text))):
-                found[ast.unparse(target).removeprefix("self.")] = node, text
-    return found
+                members[ast.unparse(target).removeprefix("self.")] = node, text
+    return members
 
 
 def member(module, cls, name):
@@ -72,23 +72,23 @@ def member(module, cls, name):
 
 
 def decorators(function):
-    return {ast.unparse(one) for one in function.decorator_list}
+    return {ast.unparse(decorator) for decorator in function.decorator_list}
 
 
 def problems(node, text):
     if not text:
         yield "no docstring"
         return
-    yield from (f"mentions {found}" for found in INTERNAL.findall(text))
+    yield from (f"mentions {members}" for members in INTERNAL.findall(text))
     if not isinstance(node, FUNCTIONS) or decorators(node) & {"property", "cached_property"}:
         return
-    parameters = {one.arg for one in ast.walk(node.args) if isinstance(one, ast.arg)} - {"self", "cls"}
+    parameters = {child.arg for child in ast.walk(node.args) if isinstance(child, ast.arg)} - {"self", "cls"}
     section = text.partition("\nArgs:\n")[2].partition("\n\n")[0]
     if difference := parameters ^ set(re.findall(r"^    \**(\w+):", section, re.MULTILINE)):
         yield f"Args and the signature differ in {sorted(difference)}"
     if ast.unparse(node.returns) not in ("None", "Coroutine[Any, Any, None]") and "\nReturns:\n" not in text:
         yield "no Returns"
-    if any(isinstance(one, ast.Raise) and one.exc for one in ast.walk(node)) and "\nRaises:\n" not in text:
+    if any(isinstance(child, ast.Raise) and child.exc for child in ast.walk(node)) and "\nRaises:\n" not in text:
         yield "no Raises"
 
 
@@ -103,12 +103,12 @@ def test_every_listed_name_has_a_complete_docstring():
     for kind, module, name, shows_constructor, members in directives():
         if kind == "py:data":
             continue
-        home, node = definition(module, name)
+        defining_module, node = definition(module, name)
         own = own_members(node) if isinstance(node, ast.ClassDef) else {}
         signature = own["__init__"][0] if shows_constructor and "__init__" in own else node
         listed[f"{module}.{name}"] = signature, ast.get_docstring(node)
         if members is not None:
-            names = re.findall(r"\w+", members) or [one for one in own if not one.startswith("_")]
-            listed |= {f"{module}.{name}.{one}": member(home, node, one) for one in names}
+            names = re.findall(r"\w+", members) or [member_name for member_name in own if not member_name.startswith("_")]
+            listed |= {f"{module}.{name}.{member_name}": member(defining_module, node, member_name) for member_name in names}
     assert {"jmsclient.Session.commit", "jmsclient.Retry.times", "jmsclient.transport.contract.Receiver.settle"} <= set(listed)
     assert [f"{name}: {problem}" for name, entry in listed.items() for problem in problems(*entry)] == []

@@ -24,26 +24,26 @@ def names_in_the_code() -> tuple[dict[str, set[str]], set[str]]:
     """Return the members of each class, including inherited members, and the names of all top-level classes and functions."""
     members: dict[str, set[str]] = {}
     bases: dict[str, list[str]] = {}
-    top: set[str] = set()
+    top_level: set[str] = set()
     for path in SOURCES:
         for node in ast.parse(path.read_text(encoding="utf-8")).body:
             if isinstance(node, ast.FunctionDef | ast.ClassDef):
-                top.add(node.name)
+                top_level.add(node.name)
             if isinstance(node, ast.ClassDef):
                 bases.setdefault(node.name, []).extend(base.id for base in node.bases if isinstance(base, ast.Name))
-                found = members.setdefault(node.name, set())
+                class_members = members.setdefault(node.name, set())
                 for part in ast.walk(node):
                     if isinstance(part, ast.FunctionDef):
-                        found.add(part.name)
+                        class_members.add(part.name)
                     elif isinstance(part, ast.AnnAssign) and isinstance(part.target, ast.Name):
-                        found.add(part.target.id)
+                        class_members.add(part.target.id)
                     elif isinstance(part, ast.Attribute) and isinstance(part.ctx, ast.Store):
-                        found.add(part.attr)
+                        class_members.add(part.attr)
 
     def with_inherited(name: str) -> set[str]:
         return members.get(name, set()).union(*map(with_inherited, bases.get(name, [])))
 
-    return {name: with_inherited(name) for name in members}, top
+    return {name: with_inherited(name) for name in members}, top_level
 
 
 METHODS = sorted(set(re.findall(r"\b[A-Z]\w+\.[a-z_]\w*\b", " ".join(QUOTED))))
@@ -59,8 +59,8 @@ def test_each_cited_method_exists() -> None:
 
 def test_each_cited_class_and_function_exists() -> None:
     assert TOP_LEVEL_NAMES
-    _, top = names_in_the_code()
-    assert [name for name in TOP_LEVEL_NAMES if name not in top] == []
+    _, top_level = names_in_the_code()
+    assert [name for name in TOP_LEVEL_NAMES if name not in top_level] == []
 
 
 def test_each_call_of_the_hot_path_is_explained() -> None:
@@ -75,7 +75,7 @@ def test_each_cited_file_exists() -> None:
     quoted = [name for name in QUOTED if re.fullmatch(r"[\w/]+\.py", name)]
     assert quoted
     present = [f"/{path.relative_to(ROOT)}" for path in SOURCES]
-    assert [name for name in quoted if not any(one.endswith(f"/{name}") for one in present)] == []
+    assert [name for name in quoted if not any(file.endswith(f"/{name}") for file in present)] == []
 
 
 @pytest.mark.parametrize("package", ["jmsclient", "jmsclient.trigger", "jmsclient_embedded", "jmsclient_amqp"])
@@ -91,6 +91,10 @@ def test_layer_tables_match_the_import_contracts(package) -> None:
 def test_each_class_in_the_glossary_exists() -> None:
     named = re.findall(r"`([A-Z]\w+)`", (ROOT / "docs" / "glossary.md").read_text(encoding="utf-8"))
     assert named
-    _, top = names_in_the_code()
-    aliases = {found for path in SOURCES for found in re.findall(r"^(\w+): TypeAlias = ", path.read_text("utf-8"), re.MULTILINE)}
-    assert [name for name in named if name not in top | aliases] == []
+    _, top_level = names_in_the_code()
+    aliases = {
+        class_members
+        for path in SOURCES
+        for class_members in re.findall(r"^(\w+): TypeAlias = ", path.read_text("utf-8"), re.MULTILINE)
+    }
+    assert [name for name in named if name not in top_level | aliases] == []

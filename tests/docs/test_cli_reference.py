@@ -17,15 +17,15 @@ PAGE = (ROOT / "docs" / "reference" / "cli.md").read_text(encoding="utf-8")
 
 
 def commands() -> list[tuple[str, click.Command]]:
-    found = []
-    for name, place in COMMANDS.items():
-        module, _, attribute = place.partition(":")
+    all_commands = []
+    for name, target in COMMANDS.items():
+        module, _, attribute = target.partition(":")
         command: click.Command = getattr(importlib.import_module(module), attribute)
         if isinstance(command, click.Group):
-            found += [(f"{name} {part}", one) for part, one in command.commands.items()]
+            all_commands += [(f"{name} {part}", subcommand) for part, subcommand in command.commands.items()]
         else:
-            found.append((name, command))
-    return found
+            all_commands.append((name, command))
+    return all_commands
 
 
 def options() -> list[click.Option]:
@@ -44,13 +44,15 @@ def test_documented_options_match_the_commands() -> None:
 
 def test_documented_environment_variables_match_the_commands() -> None:
     documented = set(re.findall(r"`(JMSCLIENT_[A-Z_]+)`", PAGE))
-    of_run = {VARIABLES[one.name] for one in dict(commands())["run"].params if one.name in VARIABLES}
-    assert documented == of_run | {option.envvar for option in options() if option.envvar}
+    run_variables = {VARIABLES[parameter.name] for parameter in dict(commands())["run"].params if parameter.name in VARIABLES}
+    assert documented == run_variables | {option.envvar for option in options() if option.envvar}
 
 
 @pytest.mark.rule("OP-4")
 def test_options_for_settings_also_read_the_settings_file() -> None:
-    assert [one.name for one in options() if one.envvar in VARIABLES.values() and not isinstance(one, SettingOption)] == []
+    assert [
+        option.name for option in options() if option.envvar in VARIABLES.values() and not isinstance(option, SettingOption)
+    ] == []
 
 
 @pytest.mark.rule("OP-4")

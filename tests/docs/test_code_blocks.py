@@ -34,19 +34,19 @@ def run(block: Block, folder: Path) -> str:
         text = f"import {Path(block.file).stem}"
     else:
         text = block.text
-    done = run_python("-c", text, folder=folder)
-    assert done.returncode == 0, f"{block.document.name}, line {block.line}:\n{block.text}\n{done.stdout}{done.stderr}"
-    return done.stdout
+    result = run_python("-c", text, folder=folder)
+    assert result.returncode == 0, f"{block.document.name}, line {block.line}:\n{block.text}\n{result.stdout}{result.stderr}"
+    return result.stdout
 
 
 @pytest.mark.parametrize("document", [pytest.param(path, id=str(path.relative_to(ROOT))) for path in WITH_PYTHON])
 def test_python_blocks_run(document: Path, tmp_path: Path) -> None:
-    found = blocks(document)
-    for index, block in enumerate(found):
+    page_blocks = blocks(document)
+    for index, block in enumerate(page_blocks):
         if block.language == "python":
             printed = run(block, tmp_path)
             if "prints" in block.words:
-                assert printed == next(one.text for one in found[index:] if one.language == "text")
+                assert printed == next(following.text for following in page_blocks[index:] if following.language == "text")
 
 
 def parser_error(line: str) -> str | None:
@@ -64,7 +64,7 @@ def parser_error(line: str) -> str | None:
 
 
 def test_documented_shell_commands_parse() -> None:
-    assert [(document, line, why) for document, line in SHELL_LINES if (why := parser_error(line))] == []
+    assert [(document, line, reason) for document, line in SHELL_LINES if (reason := parser_error(line))] == []
 
 
 def test_parser_rejects_unknown_commands_and_options() -> None:

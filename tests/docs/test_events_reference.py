@@ -19,7 +19,7 @@ METHODS = {"emit": 0, "_emit": 0, "_report": 0}
 @cache
 def emitted() -> dict[str, str]:
     """Map each event name to the source location that emits it. Only string literals and module constants are recognised."""
-    found: dict[str, str] = {}
+    locations: dict[str, str] = {}
     for path in [path for folder in SOURCE_FOLDERS for path in sorted((ROOT / folder).rglob("*.py"))]:
         tree = ast.parse(path.read_text(encoding="utf-8"))
         constants = {
@@ -39,8 +39,8 @@ def emitted() -> dict[str, str]:
             argument = node.args[positions[called]]
             name = argument.value if isinstance(argument, ast.Constant) else constants.get(getattr(argument, "id", ""))
             if isinstance(name, str):
-                found.setdefault(name, f"{path.relative_to(ROOT)}:{node.lineno}")
-    return found
+                locations.setdefault(name, f"{path.relative_to(ROOT)}:{node.lineno}")
+    return locations
 
 
 def test_every_emitted_event_is_documented() -> None:
@@ -48,5 +48,5 @@ def test_every_emitted_event_is_documented() -> None:
 
 
 def test_source_scan_finds_known_events() -> None:
-    some = {"new", "completed", "history_evicts", "journal_failed", "history_unavailable", "started", "purged", "messages_deleted"}
-    assert some <= emitted().keys()
+    known = {"new", "completed", "history_evicts", "journal_failed", "history_unavailable", "started", "purged", "messages_deleted"}
+    assert known <= emitted().keys()

@@ -24,15 +24,15 @@ COUNTED_ONLY = {"parked"}
 
 @pytest.mark.rule("TR-34")
 def test_every_in_doubt_reason_is_documented() -> None:
-    given: set[str] = set()
+    reasons: set[str] = set()
     for file in (ROOT / "jmsclient" / "trigger").rglob("*.py"):
-        for found in REASON_PATTERN.findall(file.read_text(encoding="utf-8")):
-            given.update(name for name in found if name)
-    given -= RESOLVER_ONLY | COUNTED_ONLY
-    assert {"abandoned", "failed", "join_taken", "history_unavailable", "resolver_timed_out"} <= given
+        for groups in REASON_PATTERN.findall(file.read_text(encoding="utf-8")):
+            reasons.update(name for name in groups if name)
+    reasons -= RESOLVER_ONLY | COUNTED_ONLY
+    assert {"abandoned", "failed", "join_taken", "history_unavailable", "resolver_timed_out"} <= reasons
     text = (ROOT / "docs" / "howto" / "in-doubt.md").read_text(encoding="utf-8")
     table = text.split("| reason | means |")[1].split("\n## ")[0]
     explained = {
         name for line in table.splitlines() if line.startswith("| `") for name in re.findall(r"`(\w+)`", line.split("|")[1])
     }
-    assert explained == given
+    assert explained == reasons

@@ -29,12 +29,12 @@ def test_class_names_are_unique() -> None:
 
     `jmsclient.aio` is exempt, because it repeats the public names for its asyncio counterparts.
     """
-    places: dict[str, list[str]] = defaultdict(list)
+    paths_by_name: dict[str, list[str]] = defaultdict(list)
     for path, tree in TREES.items():
         for node in tree.body:
             if isinstance(node, ast.ClassDef) and not (path.startswith("jmsclient/aio/") and node.name in jmsclient.__all__):
-                places[node.name].append(path)
-    assert {name: paths for name, paths in places.items() if len(paths) > (2 if name in SHARED else 1)} == {}
+                paths_by_name[node.name].append(path)
+    assert {name: paths for name, paths in paths_by_name.items() if len(paths) > (2 if name in SHARED else 1)} == {}
 
 
 def docstrings(tree: ast.Module) -> Iterator[tuple[int, str]]:
@@ -48,10 +48,10 @@ def docstrings(tree: ast.Module) -> Iterator[tuple[int, str]]:
 
 def test_docstrings_do_not_begin_with_a_pronoun() -> None:
     """If this test fails, replace the pronoun with its noun, such as the message, the thread or the receiver."""
-    found = [
+    offenders = [
         f"{path}:{line}: {text:.60}"
         for path, tree in TREES.items()
         for line, text in docstrings(tree)
         if LEADING_PRONOUN.match(text)
     ]
-    assert found == []
+    assert offenders == []

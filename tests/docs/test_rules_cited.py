@@ -26,10 +26,10 @@ SOURCES = [
 def test_rule_numbers_are_unique_and_consecutive() -> None:
     assert [number for number, times in Counter(NUMBERS).items() if times > 1] == []
     for prefix, last in (("RA", 27), ("TR", 84), ("IF", 49), ("DO", 3), ("OP", 12)):
-        ours = sorted(int(number[3:]) for number in NUMBERS if number.startswith(prefix))
-        assert ours[-1] >= last
-        expected = [number for number in range(ours[0], ours[-1] + 1) if number not in WITHDRAWN.get(prefix, ())]
-        assert ours == expected, "a number was dropped or reused"
+        numbers = sorted(int(number[3:]) for number in NUMBERS if number.startswith(prefix))
+        assert numbers[-1] >= last
+        expected = [number for number in range(numbers[0], numbers[-1] + 1) if number not in WITHDRAWN.get(prefix, ())]
+        assert numbers == expected, "a number was dropped or reused"
 
 
 def test_sub_rules_are_unique_and_under_their_rule() -> None:

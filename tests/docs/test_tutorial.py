@@ -38,8 +38,8 @@ class Reader:
             case ["jmsclient", "run", *arguments]:
                 self._commands.start("run", *arguments, **self._variables)
             case ["jmsclient", *arguments]:
-                done = self._commands(*arguments, **self._variables)
-                assert done.returncode == 0, f"{line}\n{done.stderr}"
+                result = self._commands(*arguments, **self._variables)
+                assert result.returncode == 0, f"{line}\n{result.stderr}"
 
     def expect_output(self, lines: list[str]) -> None:
         worker = self._commands.started[-1]

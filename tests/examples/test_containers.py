@@ -56,7 +56,7 @@ def test_container_command_deduplicates_messages_across_both_processes(
 ) -> None:
     broker = parse_url(artemis_url)
     text = json.dumps(container_settings())
-    for inside, here in {
+    for in_container, local in {
         "shop@artemis:5672": f"{broker.username}@{broker.address.strip('/')}",
         "redis://redis:6379/0": redis_url,
         "/run/secrets/": "",
@@ -64,8 +64,8 @@ def test_container_command_deduplicates_messages_across_both_processes(
         "0.0.0.0:8161": "0",
         "${HTTP_TOKEN:?see README.md}": TOKEN,
     }.items():
-        assert inside in text
-        text = text.replace(inside, here)
+        assert in_container in text
+        text = text.replace(in_container, local)
     settings = json.loads(text)
     jmsclient.write(*SERVICE["secrets"], broker.password)
     jmsclient.write("app.py", (FOLDER / "app.py").read_text(encoding="utf-8"))

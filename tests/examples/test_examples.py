@@ -47,5 +47,5 @@ def test_java_producer_receives_one_label_per_parcel(
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("JMSCLIENT_URL", artemis_url)
     with runpy.run_path(str(folder / "shipping.py"))["worker"]:
-        done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=150, check=False)
-    assert done.stdout.splitlines() == ["1: To Oslo", "2: To Lima"], done.stderr
+        result = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=150, check=False)
+    assert result.stdout.splitlines() == ["1: To Oslo", "2: To Lima"], result.stderr

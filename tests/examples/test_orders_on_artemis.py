@@ -2,7 +2,6 @@
 
 import runpy
 import threading
-import time
 from importlib import import_module
 from pathlib import Path
 from uuid import uuid4
@@ -12,6 +11,7 @@ import pytest
 from jmsclient import connect
 from jmsclient.history import open_history
 from tests.support.brokers.proxy import Proxy
+from tests.support.waiting import wait_until
 
 FOLDER = Path(__file__).resolve().parents[2] / "examples" / "orders"
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]
@@ -57,9 +57,7 @@ def test_orders_are_charged_once_despite_timeout_reconnect_and_restart(artemis_u
             place(0)
             expect_invoice(0)
             place(0, 1)
-            deadline = time.monotonic() + 60
-            while not history.in_doubt() and time.monotonic() < deadline:
-                time.sleep(0.05)
+            wait_until(history.in_doubt)
             assert [parked.id for parked in history.in_doubt()] == ["1"]
             release.set()
             proxy.cut()

@@ -56,20 +56,20 @@ def visit(browser: Any) -> Iterator[Callable[..., Any]]:
 
     Fail the test on a script error, an alert or a Content-Security-Policy violation.
     """
-    faults: list[object] = []
+    errors: list[object] = []
     with ExitStack() as stack:
 
         def open_page(address: str, *, signed_in: bool = True, **settings: Any) -> Any:
             context = stack.enter_context(browser.new_context(**{"viewport": {"width": 1280, "height": 800}, **settings}))
             context.set_default_timeout(60_000)
             page = context.new_page()
-            page.on("pageerror", lambda error: faults.append(error.stack))
-            page.on("dialog", lambda dialog: (faults.append(dialog.message), dialog.dismiss()))
-            page.on("console", lambda said: "Content Security Policy" in said.text and faults.append(said.text))
+            page.on("pageerror", lambda error: errors.append(error.stack))
+            page.on("dialog", lambda dialog: (errors.append(dialog.message), dialog.dismiss()))
+            page.on("console", lambda entry: "Content Security Policy" in entry.text and errors.append(entry.text))
             page.goto(address + f"#token={TOKEN}" * signed_in)
             if signed_in:
                 page.get_by_role("heading", name="Destinations").wait_for()
             return page
 
         yield open_page
-    assert faults == []
+    assert errors == []

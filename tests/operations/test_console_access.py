@@ -49,18 +49,18 @@ def test_reads_accept_cookie_but_actions_need_same_origin_token(shop: Shop, monk
     behind_a_proxy = {"Origin": "https://ops.test", "Sec-Fetch-Site": "same-origin"}
     for headers in ({"Origin": shop.server.url}, behind_a_proxy):
         assert shop.http("api/act", BEARER | headers, PAUSE).status == 200
-    given = shop.http("api/session", BEARER | behind_a_proxy, "").headers["Set-Cookie"]
-    assert given.endswith("; HttpOnly; SameSite=Strict; Secure")
-    assert TOKEN not in given
+    set_cookie = shop.http("api/session", BEARER | behind_a_proxy, "").headers["Set-Cookie"]
+    assert set_cookie.endswith("; HttpOnly; SameSite=Strict; Secure")
+    assert TOKEN not in set_cookie
     monkeypatch.setattr("jmsclient.web.access.COOKIE_TTL", -1)
     assert shop.http("api/now", cookie_of(shop)).status == 401
 
 
 @pytest.mark.rule("OP-12")
 def test_invalid_requests_are_refused_and_responses_have_csp_header(shop: Shop) -> None:
-    acts = ["", "[]", "[" * 100_000, '{"act": "drain", "on": ["orders"]}', '{"act": "drop", "on": "x"}', '{"act": {}}']
-    acts += ['{"act": "pause_consumption", "on": [null]}', '{"act": "suspend", "on": ["book"], "by": "eve"}']
-    assert [shop.http("api/act", BEARER, one).status for one in acts] == [400] * len(acts)
+    actions = ["", "[]", "[" * 100_000, '{"act": "drain", "on": ["orders"]}', '{"act": "drop", "on": "x"}', '{"act": {}}']
+    actions += ['{"act": "pause_consumption", "on": [null]}', '{"act": "suspend", "on": ["book"], "by": "eve"}']
+    assert [shop.http("api/act", BEARER, body).status for body in actions] == [400] * len(actions)
     for path, status in {
         "": 200,
         "now.js": 200,
@@ -69,9 +69,9 @@ def test_invalid_requests_are_refused_and_responses_have_csp_header(shop: Shop) 
         "api/message": 400,
         "api/find?after=x": 400,
     }.items():
-        answer = shop.http(path, BEARER)
-        assert answer.status == status, path
-        assert answer.headers["Content-Security-Policy"].startswith("default-src 'self';")
+        response = shop.http(path, BEARER)
+        assert response.status == status, path
+        assert response.headers["Content-Security-Policy"].startswith("default-src 'self';")
 
 
 @pytest.mark.rule("OP-12")
@@ -82,24 +82,24 @@ def test_hidden_bodies_are_neither_returned_nor_searchable(open_shop: Callable[.
     shop.send("order-2", fails="key", card="s3cret")
     reasons = shop.reasons(1)
     rows = shop.get("find", q="order")["items"]
-    whole = [shop.get("message", key=one["key"]) for one in rows]
-    assert [one["content"]["body"] for one in whole] == [None, None]
-    assert "s3cret" not in json.dumps([reasons, rows, whole, shop.get("now")])
+    messages = [shop.get("message", key=row["key"]) for row in rows]
+    assert [message["content"]["body"] for message in messages] == [None, None]
+    assert "s3cret" not in json.dumps([reasons, rows, messages, shop.get("now")])
     assert shop.get("find", q="card=s3cret")["total"] == 0
 
 
 @pytest.mark.rule("OP-12")
 def test_hostile_messages_are_shown_truncated_and_can_be_dropped(shop: Shop) -> None:
-    odd = [
+    hostile = [
         Message(b"\xff" * 100_000, properties={names.FAILED_AT: float("nan"), names.ERROR_TYPE: 7}),
         Message("x" * 100_000, properties={names.FAILED_AT: 1e300, names.ORIGINAL_DESTINATION: "fly://", "uuid": "i" * 50_000}),
         Message({HOSTILE: 2**62 + 1}, properties={names.TRIGGER: "a:b\x1b[2J", "uuid": "\u202e:%", "n": float("inf")}),
     ]
-    shop.session.create_producer("DLQ").send_many(odd)
-    keys = [one["key"] for group in shop.reasons(3) for one in shop.get("dead-letters", reason=group["reason"])["items"]]
+    shop.session.create_producer("DLQ").send_many(hostile)
+    keys = [letter["key"] for group in shop.reasons(3) for letter in shop.get("dead-letters", reason=group["reason"])["items"]]
     shown = [shop.get("message", key=key) for key in keys]
-    assert all(one["state"] == "dead_letter" and (one["id"] + one["trigger"]).isprintable() for one in shown)
-    assert all(len(json.dumps(one)) < 40_000 for one in shown)
+    assert all(message["state"] == "dead_letter" and (message["id"] + message["trigger"]).isprintable() for message in shown)
+    assert all(len(json.dumps(message)) < 40_000 for message in shown)
     assert shown[2]["content"]["body"] == [[HOSTILE, str(2**62 + 1)]]
     assert len(shop.act("retry", *keys)["refused"]) == 3
     assert shop.act("drop", *keys)["text"] == "3 messages: dropped."
@@ -116,6 +116,6 @@ def test_generated_token_is_shown_on_terminal_and_never_logged(
     jmsclient.console(Worker(name="untold")).close()
     unsubscribe()
     assert ("the token for the console is" in capsys.readouterr().err) == terminal
-    assert [one.name for one in events if "token" in one.text] == ([] if terminal else ["http_without_tokens"])
+    assert [event.name for event in events if "token" in event.text] == ([] if terminal else ["http_without_tokens"])
     with pytest.raises(ConfigurationError, match="16 characters"):
         jmsclient.console(Worker(), tokens={"ada": "short"})

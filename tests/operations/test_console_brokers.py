@@ -27,16 +27,16 @@ def test_console_retries_dead_letter_and_frees_hung_handler(
     shop.send("dead-1", "dead-2", fails="key")
     wait_until(lambda: shop.worker.triggers["book"].counters["completed"] == 2)
     depths = [0, 2] if shop.connection.capabilities.administration else [None, None]
-    shop.poll("now", lambda now: [one["messages_current"] for one in now["destinations"]["items"]] == depths, q=queue)
+    shop.poll("now", lambda now: [row["messages_current"] for row in now["destinations"]["items"]] == depths, q=queue)
 
     if not shop.connection.capabilities.browse:
         assert shop.http("api/reasons", BEARER).status == 501
         assert shop.act("look", "Dead letters")["whole"]
-    (row,) = shop.poll("find", lambda found: found["items"][0]["state"] == "dead_letter", q="dead-2")["items"]
+    (row,) = shop.poll("find", lambda page: page["items"][0]["state"] == "dead_letter", q="dead-2")["items"]
     assert ["fails", "key"] in shop.get("message", key=row["key"])["content"]["body"]
     shop.bug_fixed = True
     assert shop.act("retry", row["key"])["text"] == "dead-2: requeued."
-    shop.poll("message", lambda one: one["state"] == "completed", key=row["key"])
+    shop.poll("message", lambda message: message["state"] == "completed", key=row["key"])
     assert shop.session.create_consumer(f"{queue}.errors").receive(30).properties["uuid"] == "dead-1"
 
     shop.send("hanging", hangs=True)
@@ -56,7 +56,7 @@ def test_viewing_the_console_does_not_consume_dead_letters(
     shop = open_shop(request.getfixturevalue(broker), queue=queue, error_destination=errors)
     shop.connection.administration.create_queue(errors, redelivery_limit=0)  # a single requeue would remove the message
     shop.send("dead-1", fails="key")
-    shop.poll("now", lambda now: [one["messages_current"] for one in now["destinations"]["items"]] == [1], q=errors)
+    shop.poll("now", lambda now: [row["messages_current"] for row in now["destinations"]["items"]] == [1], q=errors)
     for view in ("now", "reasons", "dead-letters", "find?q=dead-1", "message?key=any:dead-1", f"holders?destination={errors}") * 2:
         assert shop.http(f"api/{view}", BEARER).status in (200, 501), view
     assert shop.session.create_consumer(errors).receive(30).delivery_count == 1
@@ -84,7 +84,7 @@ def test_broker_outage_is_reported_and_top_works_without_console(
 
         def top_shows_the_trigger() -> bool:
             assert main(["top", "--url", artemis_url, "--history", redis_url, "--namespace", shop.name, "--format=json"]) == 0
-            return [one["destinations"] for one in json.loads(capsys.readouterr().out)["triggers"]] == [[shop.queue]]
+            return [trigger["destinations"] for trigger in json.loads(capsys.readouterr().out)["triggers"]] == [[shop.queue]]
 
         wait_until(top_shows_the_trigger)
         shop.stack.close()

@@ -20,7 +20,7 @@ def events(message: Any) -> list[str]:
 def test_decision_is_applied_and_recorded_under_the_token_name(shop: Shop) -> None:
     shop.make_in_doubt("order-1", "order-2")
     assert shop.wait_for_problem("2 messages are In Doubt")["go"] == ["in-doubt"]
-    first, second = sorted(one["key"] for one in shop.get("in-doubt")["items"])
+    first, second = sorted(row["key"] for row in shop.get("in-doubt")["items"])
     assert shop.get("message", key=first)["content"]["body"] == [["item", "tea"]]
     assert shop.get("find", q="item=TEA")["total"] == 2
 
@@ -28,21 +28,21 @@ def test_decision_is_applied_and_recorded_under_the_token_name(shop: Shop) -> No
     assert shop.act("duplicate", second)["whole"]
     shop.worker.triggers["book"].pipeline.poll_decided()
     for key in (first, second):
-        done = shop.poll("message", lambda one: one["state"] == "completed", key=key)
+        completed = shop.poll("message", lambda message: message["state"] == "completed", key=key)
     assert shop.booked == ["order-1"]
-    assert "ada decided: mark as done." in [step["text"] for step in done["steps"]]
+    assert "ada decided: mark as done." in [step["text"] for step in completed["steps"]]
     assert shop.act("new", second)["text"].startswith("Nothing was done. 1 refused: it was already handled")
 
 
 def test_send_again_sends_the_stored_messages_without_running_the_handler(shop: Shop) -> None:
     onward = shop.park_unconfirmed_send("order-1")
     shop.make_in_doubt("order-2")
-    first, second = sorted(one["key"] for one in shop.get("in-doubt")["items"])
+    first, second = sorted(row["key"] for row in shop.get("in-doubt")["items"])
     assert len(shop.get("message", key=first)["outgoing"]) == 1
     assert "without outgoing messages" in shop.act("send", second)["text"]
     assert shop.act("send", first)["whole"]
     shop.worker.triggers["book"].pipeline.poll_decided()
-    shop.poll("message", lambda one: one["state"] == "completed", key=first)
+    shop.poll("message", lambda message: message["state"] == "completed", key=first)
     wait_until(lambda: shop.booked == [onward])
 
 
@@ -58,15 +58,17 @@ def test_timeline_follows_dead_letter_from_send_to_retry(open_shop: Callable[...
     (row,) = shop.get("find", q="order-1")["items"]
     shop.bug_fixed = True
     assert shop.act("retry", row["key"])["whole"]
-    story = ["sent", "buffered", "claimed", "new", "handler_failed", "dead_lettered", "put_back", "new", "completed"]
+    timeline = ["sent", "buffered", "claimed", "new", "handler_failed", "dead_lettered", "put_back", "new", "completed"]
 
     def has_full_timeline(message: Any) -> bool:
-        told = iter(events(message))
-        return message["state"] == "completed" and all(one in told for one in (story if journal else ["put_back", "is completed"]))
+        remaining = iter(events(message))
+        return message["state"] == "completed" and all(
+            event in remaining for event in (timeline if journal else ["put_back", "is completed"])
+        )
 
-    done = shop.poll("message", has_full_timeline, key=row["key"])
-    assert [step["text"] for step in done["steps"]].count("ada requeued it.") == 1
-    assert bool(done["gaps"]) != journal
+    completed = shop.poll("message", has_full_timeline, key=row["key"])
+    assert [step["text"] for step in completed["steps"]].count("ada requeued it.") == 1
+    assert bool(completed["gaps"]) != journal
     assert not shop.act("retry", row["key"])["done"]
     assert shop.booked == ["order-1"]
 
@@ -80,7 +82,7 @@ def test_drop_by_reason_spares_other_reasons_and_later_failures(shop: Shop, monk
     shop.send("later", fails="key")
     shop.reasons(4)  # another user refreshes the list
     assert shop.act("drop", reason=seen["reason"], until=seen["last"])["text"] == "2 messages: dropped."
-    assert [one.properties["uuid"] for one in shop.session.create_browser("DLQ")] == ["other", "later"]
+    assert [message.properties["uuid"] for message in shop.session.create_browser("DLQ")] == ["other", "later"]
     (row,) = shop.get("dead-letters", reason=seen["reason"])["items"]
     assert ["fails", "key"] in shop.get("message", key=row["key"])["content"]["body"]
 
@@ -103,7 +105,7 @@ def test_topic_dead_letter_is_retried_only_by_its_trigger(open_shop: Callable[..
 def test_search_finds_a_waiting_message_on_the_broker(shop: Shop) -> None:
     shop.act("pause_consumption", "queue:///orders")
     shop.send("it's")
-    (row,) = shop.poll("find", lambda found: found["total"], q="it's")["items"]
+    (row,) = shop.poll("find", lambda page: page["total"], q="it's")["items"]
     assert (row["state"], row["hint"], events(row)) == ("waiting", "item tea", ["sent", "is visible"])
     assert shop.get("find", q="nobody")["total"] == 0
     paused = shop.wait_for_problem("orders: consumption is paused")

@@ -33,13 +33,13 @@ def test_console_shows_and_controls_all_workers_of_a_history(shop: Shop) -> None
     now = shop.poll("now", lambda now: len(now["workers"]) == 2 and now["triggers"][0]["median"] and not now["problems"])
     assert (now["headline"], now["triggers"][0]["concurrency"]) == ("All is well", 4)
     assert shop.act("suspend", "book")["whole"]
-    wait_until(lambda: {one.triggers["book"].state for one in (shop.worker, other)} == {"suspended"})
+    wait_until(lambda: {worker.triggers["book"].state for worker in (shop.worker, other)} == {"suspended"})
     later = shop.start_worker()
     assert shop.wait_for_problem("book is suspended in 2 of 3 workers")["label"] == "Resume"
     assert shop.act("resume_trigger", "book")["whole"]
     wait_until(lambda: other.triggers["book"].running)
     later.stop()
-    shop.poll("now", lambda now: len(now["workers"]) == 2 and "book: resumed. (ada)" in [one["text"] for one in now["log"]])
+    shop.poll("now", lambda now: len(now["workers"]) == 2 and "book: resumed. (ada)" in [entry["text"] for entry in now["log"]])
     assert shop.act("suspend", "fly")["refused"] == [["fly", "no worker runs this trigger"]]
 
 
@@ -59,13 +59,13 @@ def test_freed_message_is_parked_and_later_messages_run(open_shop: Callable[...,
     shop = open_shop(lease=1.0)
     shop.send("hanging", hangs=True)
     shop.send("behind")
-    now = shop.poll("now", lambda now: any("is still in charge() at shop.py:" in one["text"] for one in now["problems"]))
-    assert "book: processing is stuck" in [one["title"] for one in now["problems"]]
+    now = shop.poll("now", lambda now: any("is still in charge() at shop.py:" in problem["text"] for problem in now["problems"]))
+    assert "book: processing is stuck" in [problem["title"] for problem in now["problems"]]
     assert shop.act("free", "book", tokens=[now["triggers"][0]["long_runs"][0]["token"]])["whole"]
     shop.wait_for_problem("1 message is In Doubt")
     wait_until(lambda: shop.booked == ["behind"])
     (parked,) = shop.get("in-doubt")["items"]
-    shop.poll("message", lambda one: "no outcome was recorded" in str(one["steps"]), key=parked["key"])
+    shop.poll("message", lambda message: "no outcome was recorded" in str(message["steps"]), key=parked["key"])
     shop.unblock.set()  # the handler finishes late, which resolves the In Doubt entry
     shop.poll("now", lambda now: not now["problems"])
     assert shop.booked == ["behind", "hanging"]
@@ -101,10 +101,10 @@ def test_resume_action_does_not_restart_a_stopping_worker(shop: Shop) -> None:
 @pytest.mark.usefixtures("every_run_is_long")
 @pytest.mark.parametrize("kind", ["async", "batch"])
 def test_long_run_location_is_found_for_async_and_batch_handlers(shop: Shop, kind: str) -> None:
-    waits = threading.Event()
+    started = threading.Event()
 
     async def charge() -> None:
-        asyncio.get_running_loop().call_soon(waits.set)
+        asyncio.get_running_loop().call_soon(started.set)
         while not shop.unblock.is_set():
             await asyncio.sleep(0.1)
 
@@ -112,32 +112,32 @@ def test_long_run_location_is_found_for_async_and_batch_handlers(shop: Shop, kin
         await charge()
 
     def handle_batch(bodies: list[str]) -> None:
-        waits.set()
+        started.set()
         shop.charge()
 
     worker = Worker(shop.url)
     worker.trigger("slow", batch=1 if kind == "async" else 2, concurrency=2)(handle_async if kind == "async" else handle_batch)
     with worker:
         shop.session.create_producer("slow").send("x")
-        wait_until(waits.is_set)
+        wait_until(started.is_set)
         wait_until(lambda: [run["where"][:8] for run in status_of(current_run(worker))["triggers"][0]["long_runs"]] == ["charge()"])
         shop.unblock.set()
 
 
 @pytest.mark.rule("OP-9")
 def test_unresponsive_history_is_reported_and_other_data_stays_visible(shop: Shop, monkeypatch: pytest.MonkeyPatch) -> None:
-    asked = []
+    calls = []
 
     def hang(*_: object) -> None:
-        asked.append(1)
+        calls.append(1)
         shop.unblock.wait()
         raise HistoryUnavailableError("connection refused")
 
     monkeypatch.setattr("jmsclient.operations.console.polled_query.RESPONSE_TIMEOUT", 0.1)
     monkeypatch.setattr(shop.worker.triggers["book"].declaration.history, "in_doubt", hang)
     assert shop.wait_for_problem("The history is not responding")["text"].startswith("No response for")
-    now = shop.poll("now", lambda now: asked and now["destinations"]["items"] and now["triggers"])
-    assert (now["counts"]["in_doubt"], asked) == (None, [1])
+    now = shop.poll("now", lambda now: calls and now["destinations"]["items"] and now["triggers"])
+    assert (now["counts"]["in_doubt"], calls) == (None, [1])
     shop.unblock.set()
     shop.poll("now", lambda now: "connection refused" in now["history"]["error"])
 
@@ -175,7 +175,7 @@ def test_chart_shows_gaps_and_detects_a_growing_queue(shop: Shop) -> None:
 
     def titles(point: int, waiting: int, received: int) -> list[str]:
         row.update(chart.add(DestinationStatistics(messages_current=waiting, messages_received=received), point * CHART_STEP))
-        return [one.title for one in find_problems(now, [row])]
+        return [problem.title for problem in find_problems(now, [row])]
 
     row = now["destinations"]["items"][1]
     assert [titles(point, 100 * point, 300 * point) for point in range(5)] == [[], [], [], [], ["orders is growing"]]
@@ -204,29 +204,29 @@ def test_top_prints_the_same_problems_as_the_page(
     assert main(["top", shop.address, "--format", "json"]) == 0
     assert json.loads(capsys.readouterr().out)["name"] == shop.name
     monkeypatch.setenv("JMSCLIENT_HTTP_TOKENS", f"eve:{TOKEN}x")
-    for arguments, code, said in (([shop.address], 2, "rejected this token"), (["1"], 1, "--http?"), ([], 2, "ADDRESS")):
+    for arguments, code, expected in (([shop.address], 2, "rejected this token"), (["1"], 1, "--http?"), ([], 2, "ADDRESS")):
         assert main(["top", *arguments]) == code
-        assert said in capsys.readouterr().err
+        assert expected in capsys.readouterr().err
 
 
 @pytest.mark.rule("OP-9")
 @pytest.mark.parametrize(
-    ("meanwhile", "turns"), [("nothing", [1, 2, 3]), ("an act", [3, 3, 3]), ("a long time", [3, 3, 3])], ids=str
+    ("meanwhile", "rounds"), [("nothing", [1, 2, 3]), ("an act", [3, 3, 3]), ("a long time", [3, 3, 3])], ids=str
 )
 def test_consumed_queues_are_always_sampled_and_others_in_rotation(
-    monkeypatch: pytest.MonkeyPatch, meanwhile: str, turns: list[int]
+    monkeypatch: pytest.MonkeyPatch, meanwhile: str, rounds: list[int]
 ) -> None:
     monkeypatch.setattr("jmsclient.operations.console.destinations.CACHE_TTL", 0.0 if meanwhile == "a long time" else 600.0)
     with closing(Deployment("shop", lambda: connect("embedded:turns?private=yes"), {})) as deployment:
-        figures, session = DestinationMetrics(deployment), deployment.connection().create_session()
-        figures.consumed = frozenset({"queue:///ours"})
+        metrics, session = DestinationMetrics(deployment), deployment.connection().create_session()
+        metrics.consumed = frozenset({"queue:///ours"})
         names = ["ours", *(f"other-{number}" for number in range(3 * OTHERS_PER_SAMPLE))]
         for name in names:
             deployment.connection().administration.create_queue(name)
-        assert {row["name"] for row in figures.sample().values()} >= set(names)
+        assert {row["name"] for row in metrics.sample().values()} >= set(names)
         for name in names:
             session.create_producer(name).send("x")
         if meanwhile == "an act":
-            figures.expire()
-        seen = [sum(row["messages_current"] for row in figures.sample().values()) for _ in turns]
-    assert seen == [1 + turn * OTHERS_PER_SAMPLE for turn in turns]
+            metrics.expire()
+        seen = [sum(row["messages_current"] for row in metrics.sample().values()) for _ in rounds]
+    assert seen == [1 + turn * OTHERS_PER_SAMPLE for turn in rounds]

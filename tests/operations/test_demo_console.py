@@ -28,7 +28,9 @@ IMAGES = Path(__file__).parents[2] / "docs" / "images"
 
 def make_departure_in_doubt(folder: Path, namespace: str) -> None:
     """Make one departure In Doubt. The demo's kills do so in most runs, but the test needs it in every run."""
-    row = next(one for one in read_departures(example_folder() / "departures.csv") if one["origin"] == "LGA") | {"flight": "0"}
+    row = next(departure for departure in read_departures(example_folder() / "departures.csv") if departure["origin"] == "LGA") | {
+        "flight": "0"
+    }
     with open_history(f"sqlite:{folder}/history.db", namespace=namespace) as history:
         history.claim("departures", departure_id(row), source="uuid", lease=0.0)
     with connect(f"embedded:?store={folder}/shop.db&attach=yes") as connection:
@@ -78,7 +80,7 @@ def test_demo_console_survives_worker_kills_and_renders_every_view(
     page.emulate_media(color_scheme="dark")
     page.goto(console.address)
     screenshot("telephone", "Decide")
-    assert {one.name for one in folder.glob("console-*.png")} == {one.name for one in IMAGES.glob("console-*.png")}
+    assert {path.name for path in folder.glob("console-*.png")} == {path.name for path in IMAGES.glob("console-*.png")}
     demo.signal(signal.SIGINT)
     assert demo.wait_for_exit() == 0
     assert TOKEN not in demo.text()

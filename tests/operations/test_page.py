@@ -53,8 +53,8 @@ def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: V
     confirm(page, "Run again")
     wait_for_text(row(page, "doubt-1"), "runs again")
     wait_for_text(page.locator(".state"), "Completed")
-    for one in ("doubt-2", "doubt-3"):
-        page.get_by_label(f"Select {one}").check()
+    for message_id in ("doubt-2", "doubt-3"):
+        page.get_by_label(f"Select {message_id}").check()
     press(page.get_by_role("group"), "Mark as done")
     confirm(page, "Mark as done")
     wait_for_text(row(page, "doubt-3"), "marked done")
@@ -71,11 +71,11 @@ def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: V
     press(page, "Drop 1 selected")
     confirm(page, "Drop")
     wait_for_text(page.get_by_role("status"), "Nothing was done. 1 refused: it was already handled")
-    for reason, act, word in (("KeyError", "Retry", "requeued"), ("ValueError", "Drop", "dropped")):
+    for reason, action, word in (("KeyError", "Retry", "requeued"), ("ValueError", "Drop", "dropped")):
         click_link(page, reason)
         page.get_by_role("heading", name=reason).wait_for()
-        press(page, f"{act} all")
-        confirm(page, act)
+        press(page, f"{action} all")
+        confirm(page, action)
         wait_for_text(row(page, reason), word)
     wait_until(lambda: sorted(shop.booked) == ["dead-1", "dead-3", "dead-4", "doubt-1", "unsent-1-onward"])
     press(page, "Refresh")
@@ -114,18 +114,20 @@ def test_destination_and_trigger_action_buttons_apply(open_shop: Callable[..., S
 @pytest.mark.rule("OP-12")
 def test_page_requires_token_for_actions_and_blocks_other_sites(shop: Shop, visit: Visit) -> None:
     page = visit(shop.address.rstrip("/"), signed_in=False)
-    for token, then in (("wrong", "This token is not valid for this console."), (TOKEN, "All is well")):
+    for token, expected in (("wrong", "This token is not valid for this console."), (TOKEN, "All is well")):
         page.locator("#token").fill(token)
         confirm(page, "Sign in")
-        wait_for_text(page, then)
-    assert [(one["httpOnly"], one["sameSite"], one["path"]) for one in page.context.cookies()] == [(True, "Strict", "/jms/api")]
+        wait_for_text(page, expected)
+    assert [(cookie["httpOnly"], cookie["sameSite"], cookie["path"]) for cookie in page.context.cookies()] == [
+        (True, "Strict", "/jms/api")
+    ]
 
     other = page.context.new_page()
     attack = """async ([address, token]) => {
         const act = {method: "POST", credentials: "include", body: '{"act": "pause_consumption", "on": ["orders"]}'};
         const headers = {Authorization: `Bearer ${token}`};
         const tries = [["act", {...act, mode: "no-cors"}], ["act", {...act, headers}], ["now", {credentials: "include"}]];
-        return Promise.all(tries.map(([name, how]) => fetch(`${address}api/${name}`, how).then((one) => one.status, () => 0)));
+        return Promise.all(tries.map(([name, how]) => fetch(`${address}api/${name}`, how).then((response) => response.status, () => 0)));
     }"""
     with HttpServer("0", HTMLResponse("another site")) as site:
         for origin in (site.url, site.url.replace("127.0.0.1", "evil.test")):
@@ -168,16 +170,16 @@ def test_layout_focus_and_selection_stay_stable_during_updates(shop: Shop, visit
         getSelection().selectAllChildren(document.querySelector("#destinations"));
         scrollTo(0, 60);
         window.shift = 0;
-        new PerformanceObserver((seen) => seen.getEntries().forEach((one) => (shift += one.value))).observe({type: "layout-shift"});
+        new PerformanceObserver((seen) => seen.getEntries().forEach((entry) => (shift += entry.value))).observe({type: "layout-shift"});
     }""")
-    place = button.bounding_box()
+    position = button.bounding_box()
     for number in range(30):
-        shop.send(*(f"order-{number}-{one}" for one in range(number % 3 * 6)))
+        shop.send(*(f"order-{number}-{index}" for index in range(number % 3 * 6)))
         wait_for_updates(page, 1)
     administration.resume_consumption("first")
     wait_for_text(page.locator(".problems .over"), "resolved")
-    assert button.bounding_box() == place
-    assert button.evaluate("(one) => [one === document.activeElement, `${getSelection()}`, scrollY]") == [
+    assert button.bounding_box() == position
+    assert button.evaluate("(element) => [element === document.activeElement, `${getSelection()}`, scrollY]") == [
         True,
         "Destinations",
         60,
@@ -215,7 +217,7 @@ def test_views_of_hostile_messages_are_escaped_accessible_and_responsive(open_sh
             page.emulate_media(color_scheme=scheme, reduced_motion="reduce")
             assert page.evaluate(AUDIT) == [], (text, width)
         nodes = [
-            (one["role"]["value"], one.get("name", {}).get("value")) for one in tree.send("Accessibility.getFullAXTree")["nodes"]
+            (node["role"]["value"], node.get("name", {}).get("value")) for node in tree.send("Accessibility.getFullAXTree")["nodes"]
         ]
         assert {"main", "navigation", "search", "heading"} <= {role for role, _ in nodes}
         assert [role for role, name in nodes if role in ("button", "link", "checkbox", "searchbox", "image") and not name] == []
@@ -251,10 +253,10 @@ def test_console_can_be_operated_by_keyboard_alone(shop: Shop, visit: Visit) -> 
         ("Tab Enter", ".problems :text('book is suspended')"),
     ]
     wait_for_text(page, "2 messages are In Doubt")
-    for keys, then in steps:
+    for keys, expected in steps:
         for key in keys.split():
             page.keyboard.press(key)
-        page.locator(then).first.wait_for()
+        page.locator(expected).first.wait_for()
 
 
 @pytest.mark.rule("OP-9")
@@ -265,10 +267,10 @@ def test_page_handles_many_dead_letters_and_destinations(shop: Shop, visit: Visi
     shown, add = threading.Event(), DeadLetterIndex._add
     shop.stack.callback(shown.set)
 
-    def add_slowly(index: DeadLetterIndex, *message: Any, **how: Any) -> None:
+    def add_slowly(index: DeadLetterIndex, *message: Any, **options: Any) -> None:
         if not shown.is_set() and len(index) == 500:
             shown.wait()
-        add(index, *message, **how)
+        add(index, *message, **options)
 
     monkeypatch.setattr(DeadLetterIndex, "_add", add_slowly)
     monkeypatch.setattr("jmsclient.operations.console.dead_letter_index.SCAN_TIMEOUT", 0.1)

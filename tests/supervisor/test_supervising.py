@@ -44,15 +44,15 @@ def test_only_unordered_shareable_triggers_run_in_every_process(
 
 @pytest.mark.rule("OP-5")
 @pytest.mark.parametrize(
-    ("worker", "why"),
+    ("worker", "reason"),
     [
         (Worker("embedded:"), "give it a store"),
         (Worker("failover:(amqp://h,embedded:?store=s)"), "its URL alone"),
         (Worker("amqp://h", options=WorkerOptions(client_id="shop")), "client_id='shop'"),
     ],
 )
-def test_worker_that_cannot_share_its_broker_is_refused(worker: Worker, why: str) -> None:
-    with pytest.raises(ConfigurationError, match=why):
+def test_worker_that_cannot_share_its_broker_is_refused(worker: Worker, reason: str) -> None:
+    with pytest.raises(ConfigurationError, match=reason):
         attach_urls(worker)
 
 
@@ -65,11 +65,11 @@ def slot_of(*arguments: str) -> ProcessSlot:
 def test_restart_backoff_grows_and_resets_after_a_long_run(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("random.random", lambda: 1.0)
     slot, now = slot_of("sh", "-c", "exit 2"), 0.0  # exit code 2 stops the supervisor only during startup
-    for lived, pause in [(100, 0.5), (1, 1), (1, 2), (1, 4), (1, 8), (1, 16), (1, 30), (1, 30), (60, 0.5), (1, 1)]:
+    for uptime, pause in [(100, 0.5), (1, 1), (1, 2), (1, 4), (1, 8), (1, 16), (1, 30), (1, 30), (60, 0.5), (1, 1)]:
         slot.supervise(now)
         os.waitid(os.P_PID, slot.child.pid, os.WEXITED | os.WNOWAIT)
-        slot.supervise(now + lived)
-        now += lived + pause
+        slot.supervise(now + uptime)
+        now += uptime + pause
         slot.supervise(now - 0.01)
         assert slot.child is None
 
@@ -90,10 +90,10 @@ def test_unresponsive_child_fails_control_requests_and_health_checks(monkeypatch
     slot.child.join()  # The slot has not polled since the child exited, so the child appears unresponsive.
     with pytest.raises(StoreError, match="suspend has not reached process 1"):
         forward_to_children([slot], {"do": "suspend", "triggers": [], "by": "ada"})
-    vitals = supervisor_health.SupervisorHealthSource(SimpleNamespace(slots=[slot], stopping=False))
-    assert (asyncio.run(vitals.liveness()), asyncio.run(vitals.readiness())) == ("alive", "starting")
+    health_source = supervisor_health.SupervisorHealthSource(SimpleNamespace(slots=[slot], stopping=False))
+    assert (asyncio.run(health_source.liveness()), asyncio.run(health_source.readiness())) == ("alive", "starting")
     monkeypatch.setattr(supervisor_health, "UNRESPONSIVE_TIMEOUT", 0.0)
-    assert asyncio.run(vitals.liveness()) == "stands"
+    assert asyncio.run(health_source.liveness()) == "stands"
 
 
 @pytest.mark.rule("OP-7")
@@ -109,9 +109,9 @@ def test_unresponsive_child_fails_control_requests_and_health_checks(monkeypatch
     ],
 )
 def test_metrics_are_aggregated_across_a_child_restart(kind: str, sample: str, expected: list[int]) -> None:
-    added, found = MetricsAggregator(), []
+    aggregator, values = MetricsAggregator(), []
     for scrape in ({1: (101, 3), 2: (102, 5)}, {1: (101, 4)}, {1: (101, 4), 2: (103, 2)}):
-        answers = {number: ProcessMetrics(pid, f"# TYPE {kind}\n{sample} {value}\n") for number, (pid, value) in scrape.items()}
-        lines = added.aggregate(answers, restarts=0).decode().splitlines()
-        found += [float(line.split()[-1]) for line in lines if line.startswith(sample)]
-    assert found == expected
+        responses = {number: ProcessMetrics(pid, f"# TYPE {kind}\n{sample} {value}\n") for number, (pid, value) in scrape.items()}
+        lines = aggregator.aggregate(responses, restarts=0).decode().splitlines()
+        values += [float(line.split()[-1]) for line in lines if line.startswith(sample)]
+    assert values == expected

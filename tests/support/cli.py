@@ -31,10 +31,10 @@ with connect({STORE!r}) as connection:
 COMMAND = [sys.executable, "-W", "error", "-m", "jmsclient"]
 
 
-def environment(**more: str) -> dict[str, str]:
+def environment(**variables: str) -> dict[str, str]:
     """Return the current environment without the `JMSCLIENT_` variables, plus the given variables."""
     clean = {name: value for name, value in os.environ.items() if not name.startswith("JMSCLIENT_")}
-    return {**clean, "NO_COLOR": "1", "PYTHONUNBUFFERED": "1", **more}
+    return {**clean, "NO_COLOR": "1", "PYTHONUNBUFFERED": "1", **variables}
 
 
 def json_lines(printed: str) -> list[dict[str, Any]]:
@@ -58,10 +58,10 @@ class RunningCommand:
 
     def wait_for(self, text: str, times: int = 1, timeout: float = 60.0) -> None:
         """Wait until the output contains `text` at least `times` times."""
-        end = time.monotonic() + timeout
+        deadline = time.monotonic() + timeout
         while self.text().count(text) < times:
             assert self.process.poll() is None, f"ended with {self.process.returncode} before saying {text!r}:\n{self.text()}"
-            assert time.monotonic() < end, f"did not say {text!r} {times} times:\n{self.text()}"
+            assert time.monotonic() < deadline, f"did not say {text!r} {times} times:\n{self.text()}"
             time.sleep(0.02)
 
     def signal(self, number: signal.Signals) -> None:
@@ -81,13 +81,13 @@ class CommandLine:
     folder: Path
     started: list[RunningCommand] = field(default_factory=list)
 
-    def __call__(self, *arguments: str, stdin: bytes = b"", **more: str) -> subprocess.CompletedProcess[str]:
+    def __call__(self, *arguments: str, stdin: bytes = b"", **variables: str) -> subprocess.CompletedProcess[str]:
         """Run a command and wait for it to exit."""
-        return run_python("-m", "jmsclient", *arguments, folder=self.folder, environment=environment(**more), stdin=stdin)
+        return run_python("-m", "jmsclient", *arguments, folder=self.folder, environment=environment(**variables), stdin=stdin)
 
-    def start(self, *arguments: str, **more: str) -> RunningCommand:
+    def start(self, *arguments: str, **variables: str) -> RunningCommand:
         """Start a command in the background."""
-        return self._start([*COMMAND, *arguments], f"output-{len(self.started)}.txt", environment(**more))
+        return self._start([*COMMAND, *arguments], f"output-{len(self.started)}.txt", environment(**variables))
 
     def run_script(self, name: str, text: str) -> RunningCommand:
         """Save a Python script and start it in the background."""

@@ -27,21 +27,21 @@ class Block:
 
 
 def documents() -> list[Path]:
-    found = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
-    return [path for path in found if "_build" not in path.parts]
+    matches = [ROOT / "README.md", ROOT / "CONTRIBUTING.md", *sorted((ROOT / "docs").rglob("*.md"))]
+    return [path for path in matches if "_build" not in path.parts]
 
 
 def blocks(document: Path) -> list[Block]:
     text = document.read_text(encoding="utf-8")
-    found = []
+    matches = []
     for match in _FENCE.finditer(text):
-        language, *words = match["info"].split() or [""]
+        language, *arguments = match["info"].split() or [""]
         line = text.count("\n", 0, match.start()) + 1
-        found.append(Block(document, line, language, tuple(words), match["text"]))
-    return found
+        matches.append(Block(document, line, language, tuple(arguments), match["text"]))
+    return matches
 
 
 def block_of(document: str, file: str) -> str:
     """Return the text of the document's code block that has the given file name."""
-    (found,) = [block.text for block in blocks(ROOT / document) if block.file == file]
-    return found
+    (matches,) = [block.text for block in blocks(ROOT / document) if block.file == file]
+    return matches

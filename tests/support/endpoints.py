@@ -21,15 +21,15 @@ def address(running: RunningCommand) -> str:
 def get(url: str, **headers: str) -> tuple[int, str]:
     request = urllib.request.Request(url, headers=headers)
     try:
-        with urllib.request.urlopen(request, timeout=30) as answer:
-            return answer.status, answer.read().decode()
+        with urllib.request.urlopen(request, timeout=30) as response:
+            return response.status, response.read().decode()
     except urllib.error.HTTPError as refused:
         with refused:
             return refused.code, refused.read().decode()
 
 
 def wait_for_status(url: str, status: int, word: str) -> None:
-    end = time.monotonic() + 60
-    while (found := get(url))[0] != status or not found[1].startswith((f"{word}\n", f"{word}: ")):
-        assert time.monotonic() < end, f"expected {word!r}, found {found}"
+    deadline = time.monotonic() + 60
+    while (response := get(url))[0] != status or not response[1].startswith((f"{word}\n", f"{word}: ")):
+        assert time.monotonic() < deadline, f"expected {word!r}, found {response}"
         time.sleep(0.02)

@@ -14,5 +14,5 @@ EXAMPLES = ROOT / "examples"
 def assert_tests_pass(names: list[str], *options: str) -> None:
     """Run the examples' tests from the repository root, as the documentation does, and assert that they pass."""
     command = [sys.executable, "-m", "pytest", "-p", "no:cacheprovider", *options, *(f"examples/{name}" for name in names)]
-    done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
-    assert re.search(r"= \d+ passed in ", done.stdout), done.stdout + done.stderr
+    result = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, timeout=200, check=False)
+    assert re.search(r"= \d+ passed in ", result.stdout), result.stdout + result.stderr

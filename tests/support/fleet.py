@@ -89,8 +89,8 @@ def _end(worker: subprocess.Popen[bytes]) -> None:
 
 def send(connection: Connection, queue: str, names: list[str], repeated: int) -> None:
     """Send one message per name, and `repeated` duplicates that follow their originals by at most 100 positions."""
-    order = [(float(place), name) for place, name in enumerate(names)]
-    order += [(place + random.uniform(0.5, 100.0), name) for place, name in random.sample(order, repeated)]
+    order = [(float(position), name) for position, name in enumerate(names)]
+    order += [(position + random.uniform(0.5, 100.0), name) for position, name in random.sample(order, repeated)]
     messages = [Message(name, properties={"uuid": name}) for _, name in sorted(order)]
     producer = connection.create_session().create_producer(queue)
     for start in range(0, len(messages), 1000):

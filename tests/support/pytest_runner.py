@@ -10,5 +10,5 @@ from pathlib import Path
 def run_pytest(folder: Path, *arguments: str) -> str:
     """Run pytest in `folder` without this project's configuration, and return its output."""
     command = [sys.executable, "-m", "pytest", "-p", "jmsclient_pytest", "-p", "no:cacheprovider", "-c", "/dev/null", *arguments]
-    done = subprocess.run([*command, str(folder)], cwd=folder, capture_output=True, text=True, check=False, timeout=100)
-    return done.stdout + done.stderr
+    result = subprocess.run([*command, str(folder)], cwd=folder, capture_output=True, text=True, check=False, timeout=100)
+    return result.stdout + result.stderr

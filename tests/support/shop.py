@@ -45,8 +45,8 @@ class ConsoleClient:
         _, _, host, folder = self.address.split("/", 3)
         with closing(HTTPConnection(host, timeout=90)) as connection:
             connection.request("GET" if body is None else "POST", f"/{folder}{path}", body, headers)
-            answer = connection.getresponse()
-            return ConsoleResponse(answer.status, answer.headers, answer.read().decode())
+            response = connection.getresponse()
+            return ConsoleResponse(response.status, response.headers, response.read().decode())
 
     def get(self, view: str, **query: object) -> Any:
         return _parse_json(self.http(f"api/{view}?{urlencode(query)}", BEARER))
@@ -56,31 +56,31 @@ class ConsoleClient:
 
     def poll(self, view: str, condition: Any, **query: object) -> Any:
         """Poll a view and return the first response that meets the condition. The delay between polls grows to save CPU time."""
-        for tries in range(600):
-            if condition(found := self.get(view, **query)):
-                return found
-            threading.Event().wait(min(0.2, 0.02 * tries))
-        raise AssertionError(found)
+        for attempt in range(600):
+            if condition(data := self.get(view, **query)):
+                return data
+            threading.Event().wait(min(0.2, 0.02 * attempt))
+        raise AssertionError(data)
 
     def wait_for_problem(self, title: str) -> Any:
         """Wait for a problem whose title contains `title`, and return it."""
-        now = self.poll("now", lambda now: any(title in one["title"] for one in now["problems"]))
-        return next(one for one in now["problems"] if title in one["title"])
+        now = self.poll("now", lambda now: any(title in problem["title"] for problem in now["problems"]))
+        return next(problem for problem in now["problems"] if title in problem["title"])
 
     def reasons(self, count: int) -> list[Any]:
         """Wait until the console has read `count` dead letters, and return their groups by reason."""
 
         def all_read(_: object) -> bool:
-            return bool(self.poll("reasons", lambda found: found["complete"], more="")["read"] == count)
+            return bool(self.poll("reasons", lambda data: data["complete"], more="")["read"] == count)
 
         self.poll("reasons", all_read)
-        return list(self.poll("reasons", lambda found: found["complete"], more="")["items"])
+        return list(self.poll("reasons", lambda data: data["complete"], more="")["items"])
 
 
-def _parse_json(answer: ConsoleResponse) -> Any:
+def _parse_json(response: ConsoleResponse) -> Any:
     """Assert that the status is 200 and parse the JSON body. Reject NaN, as a browser does."""
-    assert answer.status == 200, answer.text
-    return json.loads(answer.text, parse_constant=lambda name: {}[name])
+    assert response.status == 200, response.text
+    return json.loads(response.text, parse_constant=lambda name: {}[name])
 
 
 class Shop(ConsoleClient):
@@ -137,14 +137,16 @@ class Shop(ConsoleClient):
 
     def send(self, *ids: str, **body: object) -> None:
         with self.session.create_producer(self.queue) as producer:
-            producer.send_many([Message({"item": "tea", **body}, properties={"uuid": one}) for one in ids])
+            producer.send_many([Message({"item": "tea", **body}, properties={"uuid": message_id}) for message_id in ids])
 
     def park_unconfirmed_send(self, id_: str) -> str:
         """Park a message with an unconfirmed outgoing message to this worker's queue, and return the outgoing message's id."""
         queue, onward = parse_destination(self.queue), f"{id_}-onward"
         handled, sent = (
-            build_content(Message({"item": "tea"}, properties={"uuid": one}), destination=queue, message_id=f"ID:{one}", now=1.0)
-            for one in (id_, onward)
+            build_content(
+                Message({"item": "tea"}, properties={"uuid": message_id}), destination=queue, message_id=f"ID:{message_id}", now=1.0
+            )
+            for message_id in (id_, onward)
         )
         copy = with_outgoing(encode(handled), "uuid", [(queue, sent)])
         self.history.park("book", id_, source="uuid", token="t", envelope=copy, reason="send_in_doubt")
@@ -152,7 +154,7 @@ class Shop(ConsoleClient):
 
     def make_in_doubt(self, *ids: str, **body: object) -> None:
         """Make the worker park these ids, as if a previous worker had been killed while handling them."""
-        for one in ids:
-            self.history.claim("book", one, source="uuid", lease=0.0)
+        for message_id in ids:
+            self.history.claim("book", message_id, source="uuid", lease=0.0)
         self.send(*ids, **body)
-        wait_until(lambda: {one.id for one in self.history.in_doubt()} >= set(ids))
+        wait_until(lambda: {entry.id for entry in self.history.in_doubt()} >= set(ids))

@@ -49,4 +49,8 @@ class BlockedConnect:
 
 def open_resources(worker: Worker) -> list[object]:
     run = current_run(worker)
-    return [one for one in (run.transport, run._journal, run._lifespan, *run._histories, *worker.triggers) if one is not None]
+    return [
+        resource
+        for resource in (run.transport, run._journal, run._lifespan, *run._histories, *worker.triggers)
+        if resource is not None
+    ]

@@ -3,18 +3,15 @@
 from __future__ import annotations
 
 import threading
-import time
 
 import pytest
 
 from jmsclient.testing.manual_clock import ManualClock
+from tests.support.waiting import wait_until
 
 
 def wait_for_waiter(clock: ManualClock) -> None:
-    end = time.monotonic() + 30
-    while not clock.waiters:
-        assert time.monotonic() < end, "nobody waits"
-        time.sleep(0.001)
+    wait_until(lambda: clock.waiters, message="no thread waits")
 
 
 def test_clock_moves_only_when_advanced() -> None:
@@ -24,6 +21,7 @@ def test_clock_moves_only_when_advanced() -> None:
     assert (clock.monotonic(), clock.wall()) == (7.5, 102.5)
 
 
+@pytest.mark.rule("IF-2")
 def test_wall_clock_jump_does_not_affect_deadlines() -> None:
     clock = ManualClock()
     before = clock.monotonic()
@@ -42,8 +40,8 @@ def test_advance_rejects_negative_and_nan_values(seconds: float) -> None:
 def test_wait_times_out_exactly_at_its_deadline() -> None:
     clock = ManualClock()
     wakeup = clock.wakeup()
-    answers: list[bool] = []
-    thread = threading.Thread(target=lambda: answers.append(wakeup.wait(10.0)))
+    results: list[bool] = []
+    thread = threading.Thread(target=lambda: results.append(wakeup.wait(10.0)))
     thread.start()
     wait_for_waiter(clock)
     clock.advance(9.0)
@@ -51,19 +49,19 @@ def test_wait_times_out_exactly_at_its_deadline() -> None:
     assert thread.is_alive()
     clock.advance(1.0)
     thread.join(5)
-    assert answers == [False]
+    assert results == [False]
     assert clock.waiters == 0
 
 
 @pytest.mark.parametrize("timeout", [None, 60.0, float("inf")], ids=["for_ever", "a_minute", "infinite"])
 def test_wake_ends_the_wait(timeout: float | None) -> None:
     wakeup = ManualClock().wakeup()
-    answers: list[bool] = []
-    thread = threading.Thread(target=lambda: answers.append(wakeup.wait(timeout)))
+    results: list[bool] = []
+    thread = threading.Thread(target=lambda: results.append(wakeup.wait(timeout)))
     thread.start()
     wakeup.wake()
     thread.join(5)
-    assert answers == [True]
+    assert results == [True]
 
 
 def test_wakes_before_the_wait_are_coalesced() -> None:

@@ -49,6 +49,7 @@ def test_sent_message_object_keeps_its_headers(broker: TestBroker) -> None:
     assert (message.text, message.correlation_id, message.persistent) == ("x", "mine", False)
 
 
+@pytest.mark.rule("RA-14")
 def test_listing_messages_keeps_order_and_delivery_count(broker: TestBroker) -> None:
     for body in ("a", "b", "c"):
         broker.send("orders", body)
@@ -84,10 +85,10 @@ def test_bad_arguments_are_refused_without_side_effects(broker: TestBroker) -> N
 
 
 def test_two_brokers_share_nothing() -> None:
-    with TestBroker() as one, TestBroker() as other:
-        assert one.url != other.url
-        one.send("orders", "a")
-        assert other.messages("orders") == []
+    with TestBroker() as first, TestBroker() as second:
+        assert first.url != second.url
+        first.send("orders", "a")
+        assert second.messages("orders") == []
 
 
 def test_broker_is_usable_only_inside_its_with_block() -> None:

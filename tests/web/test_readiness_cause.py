@@ -15,7 +15,7 @@ def test_readiness_reports_the_cause_of_a_long_history_outage(monkeypatch):
 
     async def until_readiness_is(expected):
         async with asyncio.timeout(30):
-            while await vitals.readiness() != expected:
+            while await health_source.readiness() != expected:
                 await asyncio.sleep(0.01)
 
     async def observe():
@@ -28,7 +28,7 @@ def test_readiness_reports_the_cause_of_a_long_history_outage(monkeypatch):
     with open_history("memory:") as history, jmsclient.connect(url) as connection:
         worker = jmsclient.Worker(url, history=history)
         worker.trigger("orders")(lambda: None)
-        vitals = WorkerHealthSource(worker)
+        health_source = WorkerHealthSource(worker)
         with worker:
             for method in ("exchange", "lookup_many"):
                 monkeypatch.setattr(history, method, refuse)

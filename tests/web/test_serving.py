@@ -25,11 +25,11 @@ async def yes_app(scope: Any, receive: Any, send: Any) -> None:
 @pytest.fixture
 def server(monkeypatch: pytest.MonkeyPatch) -> Iterator[HttpServer]:
     monkeypatch.setattr("jmsclient.web.server.IDLE_TIMEOUT", 0.1)
-    one = HttpServer("0", yes_app)
-    one.start()
-    yield one
-    one.stop()
-    one.stop()
+    client = HttpServer("0", yes_app)
+    client.start()
+    yield client
+    client.stop()
+    client.stop()
 
 
 def connect_to(server: HttpServer) -> socket.socket:
@@ -38,20 +38,20 @@ def connect_to(server: HttpServer) -> socket.socket:
 
 def exchange(server: HttpServer, request: bytes) -> bytes:
     """Send a request and return all bytes received until the server closes the connection."""
-    with connect_to(server) as one:
-        one.sendall(request)
-        found = b""
+    with connect_to(server) as client:
+        client.sendall(request)
+        received = b""
         try:
-            while part := one.recv(65536):
-                found += part
+            while part := client.recv(65536):
+                received += part
         except ConnectionResetError:
             pass
-        return found
+        return received
 
 
 @pytest.mark.rule("OP-1")
 @pytest.mark.parametrize(
-    ("request_", "begins"),
+    ("request_", "prefix"),
     [
         (b"", b""),
         (b"GET / HT", b""),
@@ -65,9 +65,9 @@ def exchange(server: HttpServer, request: bytes) -> bytes:
     ids=["nothing", "half a line", "half a request", "TLS", "rubbish", "endless", "half a body", "half of the next one"],
 )
 def test_malformed_request_is_closed_and_other_clients_are_served(
-    server: HttpServer, caplog: pytest.LogCaptureFixture, request_: bytes, begins: bytes
+    server: HttpServer, caplog: pytest.LogCaptureFixture, request_: bytes, prefix: bytes
 ) -> None:
-    assert exchange(server, request_).startswith(begins)
+    assert exchange(server, request_).startswith(prefix)
     assert exchange(server, REQUEST + b"Connection: close\r\n\r\n").endswith(b"yes")
     assert caplog.records == []  # an untrusted client cannot fill the log
 
@@ -83,23 +83,25 @@ def test_oldest_idle_connection_is_closed_at_the_limit(server: HttpServer, monke
         except ConnectionResetError:
             pass
     assert exchange(server, REQUEST + b"Connection: close\r\n\r\n").endswith(b"yes")
-    for one in idle:
-        one.close()
+    for client in idle:
+        client.close()
 
 
-@pytest.mark.parametrize("where", ["", "here", "host:", ":8161", "1:2:3", "::1:8161", "127.0.0.1:99999", "no.such.host.invalid:1"])
-def test_invalid_listen_address_is_refused(where: str) -> None:
+@pytest.mark.parametrize(
+    "address", ["", "here", "host:", ":8161", "1:2:3", "::1:8161", "127.0.0.1:99999", "no.such.host.invalid:1"]
+)
+def test_invalid_listen_address_is_refused(address: str) -> None:
     with pytest.raises(ConfigurationError, match="--http"):
-        HttpServer(where, yes_app)
+        HttpServer(address, yes_app)
 
 
 def test_port_is_refused_while_used_and_free_after_stop(server: HttpServer) -> None:
-    where = server.url.removeprefix("http://")
+    address = server.url.removeprefix("http://")
     with pytest.raises(ConfigurationError, match=r"Address already in use; give another port"):
-        HttpServer(where, yes_app)
+        HttpServer(address, yes_app)
     with connect_to(server):  # closing this connection leaves the port in TIME_WAIT
         server.stop()
-    HttpServer(where, yes_app).stop()
+    HttpServer(address, yes_app).stop()
 
 
 def test_forked_child_does_not_keep_the_port_open(tmp_path: Path) -> None:
@@ -122,8 +124,8 @@ finally:
     os.waitpid(child, 0)
 print("free")
 """
-    done = run_python("-c", program, folder=tmp_path)
-    assert done.stdout == "free\n", done.stderr
+    result = run_python("-c", program, folder=tmp_path)
+    assert result.stdout == "free\n", result.stderr
 
 
 @pytest.mark.rule("OP-9")

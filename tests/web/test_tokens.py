@@ -59,19 +59,19 @@ def test_invalid_token_error_omits_the_secret(tmp_path: Path, text: str) -> None
     file = tmp_path / "tokens"
     file.write_text(text)
     file.chmod(0o600)
-    for where, environment in ((None, {"JMSCLIENT_HTTP_TOKENS": text}), (str(file), {})):
+    for path, environment in ((None, {"JMSCLIENT_HTTP_TOKENS": text}), (str(file), {})):
         with pytest.raises(ConfigurationError, match=r"entry \d: ") as raised:
-            tokens_of(where, environment)
+            tokens_of(path, environment)
         assert "secret" not in str(raised.value)
         assert "0123" not in str(raised.value)
 
 
 @pytest.mark.rule("OP-3")
-@pytest.mark.parametrize(("content", "why"), [(None, "No such file"), (b"", "is empty"), (b"\xff\xff", "not text")])
-def test_file_without_tokens_is_refused(tmp_path: Path, content: bytes | None, why: str) -> None:
+@pytest.mark.parametrize(("content", "reason"), [(None, "No such file"), (b"", "is empty"), (b"\xff\xff", "not text")])
+def test_file_without_tokens_is_refused(tmp_path: Path, content: bytes | None, reason: str) -> None:
     file = tmp_path / "tokens"
     if content is not None:
         file.write_bytes(content)
         file.chmod(0o600)
-    with pytest.raises(ConfigurationError, match=why):
+    with pytest.raises(ConfigurationError, match=reason):
         tokens_of(str(file), {})

@@ -46,30 +46,34 @@ def worker_on(backend: ScriptedBackend, control: Path) -> Worker:
 
 @pytest.mark.rule("TR-59")
 def test_commands_change_trigger_state_and_events_name_the_actor(backend: ScriptedBackend, control: Path) -> None:
-    heard: list[Event] = []
-    unsubscribe = subscribe(heard.append)
+    events: list[Event] = []
+    unsubscribe = subscribe(events.append)
     with worker_on(backend, control) as worker:
         assert stat.S_IMODE(control.stat().st_mode) == 0o600
         backend.deliver(Q, ["1", "2"])
         wait_until(lambda: worker.triggers[Q].counters["completed"] == 2)
         shown = send_request(control, "list", [], by="ada")
-        assert [(one["name"], one["destination"], one["state"], one["running"], one["reason"]) for one in shown] == [
+        assert [
+            (trigger["name"], trigger["destination"], trigger["state"], trigger["running"], trigger["reason"]) for trigger in shown
+        ] == [
             (Q, Q, "enabled", True, None),
             ("bill", OTHER, "enabled", True, None),
         ]
         assert shown[0]["counters"]["new"] == 2
 
-        assert [(one["name"], one["state"]) for one in send_request(control, "suspend", [Q], by="ada")] == [(Q, "suspended")]
+        assert [(trigger["name"], trigger["state"]) for trigger in send_request(control, "suspend", [Q], by="ada")] == [
+            (Q, "suspended")
+        ]
         assert (worker.triggers[Q].state, worker.triggers["bill"].state) == ("suspended", "enabled")
-        (one,) = send_request(control, "resume", [Q], by="ada")
-        assert (one["state"], one["reason"]) == ("enabled", None)
-        assert [one["state"] for one in send_request(control, "disable", [], by="bob", grace=0.0)] == ["disabled"] * 2
-        assert [one["state"] for one in send_request(control, "enable", ["bill"], by="bob")] == ["enabled"]
+        (resumed,) = send_request(control, "resume", [Q], by="ada")
+        assert (resumed["state"], resumed["reason"]) == ("enabled", None)
+        assert [trigger["state"] for trigger in send_request(control, "disable", [], by="bob", grace=0.0)] == ["disabled"] * 2
+        assert [trigger["state"] for trigger in send_request(control, "enable", ["bill"], by="bob")] == ["enabled"]
         assert (worker.triggers[Q].state, worker.triggers["bill"].state) == ("disabled", "enabled")
     unsubscribe()
     assert not control.exists()
-    told = [(one.name, one.fields["trigger"], one.fields["actor"]) for one in heard if "actor" in one.fields]
-    assert told == [
+    changes = [(event.name, event.fields["trigger"], event.fields["actor"]) for event in events if "actor" in event.fields]
+    assert changes == [
         ("suspended", Q, "ada"),
         ("resumed", Q, "ada"),
         ("disabled", Q, "bob"),
@@ -88,7 +92,7 @@ def test_invalid_commands_return_descriptive_errors(backend: ScriptedBackend, co
             send_request(control, "explode", [Q], by="ada")
         with pytest.raises(ConfigurationError, match="grace"):
             send_request(control, "disable", [Q], by="ada", grace=-1.0)
-        assert [one["state"] for one in send_request(control, "list", [], by="ada")] == ["enabled"] * 2
+        assert [trigger["state"] for trigger in send_request(control, "list", [], by="ada")] == ["enabled"] * 2
     with pytest.raises(StoreError, match="check that it was started with --control"):
         send_request(control, "list", [], by="ada")
 
@@ -118,9 +122,9 @@ def test_malformed_requests_do_not_block_other_clients(
 
 
 def test_socket_in_use_is_refused_and_stale_socket_replaced(backend: ScriptedBackend, control: Path) -> None:
-    left = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-    left.bind(str(control))
-    left.close()
+    stale_socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
+    stale_socket.bind(str(control))
+    stale_socket.close()
     with worker_on(backend, control):
         second = worker_on(backend, control)
         with pytest.raises(ConfigurationError, match="another worker listens on it"):
@@ -140,9 +144,9 @@ def test_stop_does_not_wait_for_idle_control_clients(backend: ScriptedBackend, c
     with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM) as idle:
         idle.connect(str(control))
         wait_until(lambda: current_run(worker)._control is not None and current_run(worker)._control._peer)
-        begun = time.monotonic()
+        started_at = time.monotonic()
         worker.stop(60.0)
-        assert time.monotonic() - begun < 30.0
+        assert time.monotonic() - started_at < 30.0
     wait_until(lambda: not any(thread.name == "jmsclient-control" for thread in set(threading.enumerate()) - before))
 
 

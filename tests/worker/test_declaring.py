@@ -15,10 +15,10 @@ NON_SETTING_FIELDS = {"destination", "function", "join", "one_of", "loop", "dest
 
 
 def test_trigger_settings_match_declaration_fields_and_have_defaults() -> None:
-    declared = {one.name: one for one in fields(Declaration) if one.name not in NON_SETTING_FIELDS}
+    declared = {field.name: field for field in fields(Declaration) if field.name not in NON_SETTING_FIELDS}
     assert TriggerSettings.__annotations__.keys() - {"max_retries", "retry_interval"} == declared.keys()
-    without = [name for name, one in declared.items() if one.default is MISSING and one.default_factory is MISSING]
-    assert without == ["name"]  # the name defaults to the destination
+    required = [name for name, field in declared.items() if field.default is MISSING and field.default_factory is MISSING]
+    assert required == ["name"]  # the name defaults to the destination
 
 
 def handle(body: str) -> None:
@@ -26,16 +26,16 @@ def handle(body: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("declare", "settings", "said"),
+    ("declare", "settings", "expected"),
     [
         ("trigger", {"concurency": 2}, r"^trigger\(\) has no setting concurency=; did you mean concurrency=\?$"),
         ("join", {"colour": "red"}, r"^join\(\) has no setting colour=$"),
     ],
 )
-def test_unknown_setting_is_refused_with_a_suggestion(declare: str, settings: dict[str, Any], said: str) -> None:
+def test_unknown_setting_is_refused_with_a_suggestion(declare: str, settings: dict[str, Any], expected: str) -> None:
     worker = Worker()
     arguments = ("queue:///a",) if declare == "trigger" else (["queue:///a", "queue:///b"], "or", "order")
-    with pytest.raises(TypeError, match=said):
+    with pytest.raises(TypeError, match=expected):
         getattr(worker, declare)(*arguments, **settings)
 
 

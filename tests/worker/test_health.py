@@ -114,8 +114,8 @@ def test_long_handler_on_the_pipeline_thread_is_not_stuck(backend: ScriptedBacke
 @pytest.mark.rule("OP-1")
 def test_stuck_pipeline_is_reported_once_and_clears_on_recovery(backend: ScriptedBackend) -> None:
     history, clock = BlockingHistory(), ManualClock()
-    heard: list[Event] = []
-    unsubscribe = subscribe(lambda event: heard.append(event) if event.name == "pipeline_stands" else None)
+    events: list[Event] = []
+    unsubscribe = subscribe(lambda event: events.append(event) if event.name == "pipeline_stands" else None)
     worker = Worker(backend.url, history=history)
     worker.trigger(Q)(lambda: None)
     worker.trigger("other", history=None, in_doubt="acknowledge")(lambda: None)
@@ -131,7 +131,7 @@ def test_stuck_pipeline_is_reported_once_and_clears_on_recovery(backend: Scripte
         wait_until(lambda: len(health._pinged_at) == 1)
         clock.advance(ONE_HOUR)
         assert health.stuck_triggers() == health.stuck_triggers() == [Q]
-        assert [one.fields["trigger"] for one in heard] == [Q]
+        assert [event.fields["trigger"] for event in events] == [Q]
         history.gate = None
         gate.unblock.set()
         wait_until(lambda: not health._pinged_at)

@@ -131,8 +131,8 @@ async def test_concurrent_transactions_on_one_loop_are_isolated(jms: Jms) -> Non
         jms.send(Q, "good")
         jms.send(Q, "bad")
         await asyncio.to_thread(jms.settled)
-    assert [one.body for one in jms.messages(OUT)] == ["good", "good"]
-    assert [one.body for one in jms.dead_letters] == ["bad"]
+    assert [message.body for message in jms.messages(OUT)] == ["good", "good"]
+    assert [letter.body for letter in jms.dead_letters] == ["bad"]
 
 
 @pytest.mark.rule("TR-72")
@@ -279,8 +279,8 @@ async def test_cancelled_handlers_message_is_in_doubt_not_dead_lettered(jms: Jms
         jms.send(Q, "cancelled")
         jms.send(Q, "next")
         await asyncio.to_thread(jms.settled)
-    assert [one.body for one in jms.in_doubt] == ["cancelled"]
-    assert ([one.body for one in jms.messages(OUT)], jms.dead_letters) == (["next"], [])
+    assert [entry.body for entry in jms.in_doubt] == ["cancelled"]
+    assert ([message.body for message in jms.messages(OUT)], jms.dead_letters) == (["next"], [])
 
 
 @pytest.mark.rule("TR-73")

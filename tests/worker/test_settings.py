@@ -31,9 +31,9 @@ def _empty_folder_and_environment(tmp_path: Path, monkeypatch: pytest.MonkeyPatc
     sys.modules.pop("configured", None)
 
 
-def arrange(monkeypatch: pytest.MonkeyPatch, given: dict[str, str]) -> None:
+def arrange(monkeypatch: pytest.MonkeyPatch, sources: dict[str, str]) -> None:
     """Set an environment variable for each upper-case key, and write a file for each other key."""
-    for name, text in given.items():
+    for name, text in sources.items():
         if name.isupper():
             monkeypatch.setenv(f"JMSCLIENT_{name}", text)
         else:
@@ -55,7 +55,7 @@ FILES_AND_VARIABLE = {**FILES, "CONCURRENCY": "4"}
 
 @pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(
-    ("given", "module", "flag", "value", "origin"),
+    ("sources", "module", "flag", "value", "origin"),
     [
         ({"pyproject.toml": "not ours, and [broken"}, {}, None, 1, "default"),
         (PROJECT, {}, None, 2, "concurrency in pyproject.toml"),
@@ -68,11 +68,11 @@ FILES_AND_VARIABLE = {**FILES, "CONCURRENCY": "4"}
     ],
 )
 def test_precedence_is_flag_then_module_then_environment_then_file(
-    monkeypatch: pytest.MonkeyPatch, given: dict[str, str], module: dict[str, Any], flag: int | None, value: int, origin: str
+    monkeypatch: pytest.MonkeyPatch, sources: dict[str, str], module: dict[str, Any], flag: int | None, value: int, origin: str
 ) -> None:
     worker = with_trigger(Worker("embedded:settings?private=yes"), **module)
     config_of(worker).flags = flags_source({"concurrency": flag})
-    arrange(monkeypatch, given)
+    arrange(monkeypatch, sources)
     with worker:
         assert worker.triggers["orders"].declaration.concurrency == value
     assert config_of(worker).settings("orders").origin("concurrency") == origin
@@ -99,10 +99,10 @@ def test_worker_connect_and_commands_use_the_same_settings(
 
 @pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(
-    "given", [LOCATION_SETTINGS, {"URL_FILE": "absent", "JOURNAL": "journal", "jmsclient.toml": "history_file = 'absent'"}]
+    "sources", [LOCATION_SETTINGS, {"URL_FILE": "absent", "JOURNAL": "journal", "jmsclient.toml": "history_file = 'absent'"}]
 )
-def test_jms_fixture_ignores_configured_urls_and_files(monkeypatch: pytest.MonkeyPatch, given: dict[str, str]) -> None:
-    arrange(monkeypatch, given)
+def test_jms_fixture_ignores_configured_urls_and_files(monkeypatch: pytest.MonkeyPatch, sources: dict[str, str]) -> None:
+    arrange(monkeypatch, sources)
     before = dict(os.environ), sorted(os.listdir())
     with Jms() as jms, with_trigger(Worker()), connect() as connection, monkeypatch.context() as later:
         later.setenv("JMSCLIENT_CONTROL", "control")
@@ -125,7 +125,7 @@ def test_password_setting_applies_only_to_user_without_password(
 
 @pytest.mark.rule("OP-4")
 @pytest.mark.parametrize(
-    ("given", "said"),
+    ("sources", "expected"),
     [
         ({"CONCURRENCY": "0"}, "JMSCLIENT_CONCURRENCY is '0': expected a whole number"),
         ({"jmsclient.toml": "grace = -1"}, "grace in jmsclient.toml is '-1': expected seconds"),
@@ -138,12 +138,12 @@ def test_password_setting_applies_only_to_user_without_password(
     ],
 )
 def test_invalid_setting_is_reported_with_its_origin(
-    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], given: dict[str, str], said: str
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], sources: dict[str, str], expected: str
 ) -> None:
-    arrange(monkeypatch, given)
+    arrange(monkeypatch, sources)
     assert main(["config"]) == 2
     error = capsys.readouterr().err
-    assert said in error
+    assert expected in error
     assert "hush" not in error
 
 

@@ -108,8 +108,8 @@ def test_physical_names_apply_to_sends_and_keep_the_trigger_name(configure, sett
         with worker, connect() as connection:
             connection.send("a", "1", reply_to="c")
             connection.create_session().create_producer("a").send_many([Message("2", reply_to="c")])
-            for one, name in ((unconfigured, "B.1"), (connection, "b")):
-                with one.create_session() as session:
+            for client, name in ((unconfigured, "B.1"), (connection, "b")):
+                with client.create_session() as session:
                     message = session.create_consumer(name).receive(30)
                     assert (message.body, message.reply_to.name) == (["A.1", "C.1"], "C.1")
             assert list(worker.triggers) == ["queue:///a"]
@@ -145,7 +145,7 @@ def test_fixture_applies_tables_but_ignores_names_history_and_variables(configur
 
     @worker.trigger("q")
     def handle(deliveries: list[Delivery]):
-        attempts.extend(one.attempt for one in deliveries)
+        attempts.extend(delivery.attempt for delivery in deliveries)
         if attempts == [1]:
             raise TransientError("busy")
 

@@ -19,9 +19,9 @@ Q = "queue:///orders"
 
 @pytest.fixture
 def started() -> Iterator[list[Event]]:
-    heard: list[Event] = []
-    unsubscribe = subscribe(lambda event: heard.append(event) if event.name == "started" else None)
-    yield heard
+    events: list[Event] = []
+    unsubscribe = subscribe(lambda event: events.append(event) if event.name == "started" else None)
+    yield events
     unsubscribe()
 
 

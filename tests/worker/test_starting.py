@@ -28,9 +28,9 @@ from tests.support.worker import BlockedConnect, Q, create_worker, open_resource
 
 @pytest.fixture
 def events() -> Iterator[list[Event]]:
-    heard: list[Event] = []
-    unsubscribe = subscribe(heard.append)
-    yield heard
+    received: list[Event] = []
+    unsubscribe = subscribe(received.append)
+    yield received
     unsubscribe()
 
 
@@ -48,9 +48,9 @@ def test_stop_does_not_wait_for_an_unresponsive_broker(
         assert blocked.reached.wait(30.0)
         worker.request_stop()
         running.join(30.0)
-        assert [(one.clean, one.lines()) for one in reports] == [(True, [])]
+        assert [(report.clean, report.lines()) for report in reports] == [(True, [])]
         blocked.unblock.set()
-        wait_until(lambda: not [one for one in threading.enumerate() if one.name == "jmsclient-reaching"])
+        wait_until(lambda: not [thread for thread in threading.enumerate() if thread.name == "jmsclient-reaching"])
         assert blocked.closed == ([True] if error is None else [])  # a connection that opens late is closed
 
 
@@ -70,18 +70,18 @@ def test_stop_requested_before_connecting_ends_the_run(monkeypatch: pytest.Monke
 
 def test_exception_in_run_lets_handlers_finish_and_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
     """`run` behaves like `with worker:`. Otherwise Ctrl-C would leave the message of every running handler In Doubt."""
-    begun, unblock, ended = threading.Event(), threading.Event(), threading.Event()
+    started, unblock, ended = threading.Event(), threading.Event(), threading.Event()
     with ScriptedBackend() as backend:
         worker = Worker(backend.url, history="memory:", grace=600.0)
 
         @worker.trigger(Q, in_doubt="acknowledge", concurrency=2)
         def book(body: str) -> None:
-            begun.set()
+            started.set()
             unblock.wait(60.0)
             ended.set()
 
         def interrupt(timeout: float | None = None) -> bool:
-            assert begun.wait(30.0)
+            assert started.wait(30.0)
             threading.Timer(0.05, unblock.set).start()
             raise KeyboardInterrupt
 
@@ -91,7 +91,7 @@ def test_exception_in_run_lets_handlers_finish_and_propagates(monkeypatch: pytes
             worker.run()
         assert ended.is_set()
         assert open_resources(worker) == []
-        assert [one.outcome.verb.value for one in backend.settlements] == ["accept"]
+        assert [settlement.outcome.verb.value for settlement in backend.settlements] == ["accept"]
 
 
 class CheckRecordingHistory(MemoryHistory):
@@ -119,11 +119,11 @@ def test_stop_during_history_checks_skips_the_remaining_checks() -> None:
 
 
 def test_stop_while_starting_triggers_skips_the_remaining_triggers(monkeypatch: pytest.MonkeyPatch) -> None:
-    begun: list[str] = []
+    started: list[str] = []
     start = RunningTrigger.start
 
     def starting(declaration: Any, *arguments: Any, **settings: Any) -> RunningTrigger:
-        begun.append(declaration.name)
+        started.append(declaration.name)
         worker.request_stop()
         return start(declaration, *arguments, **settings)
 
@@ -133,7 +133,7 @@ def test_stop_while_starting_triggers_skips_the_remaining_triggers(monkeypatch: 
         for name in ("one", "two", "three"):
             worker.trigger(Q, name=name, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
         assert worker.run().lines() == []
-        assert begun == ["one"]
+        assert started == ["one"]
         assert open_resources(worker) == []
 
 
@@ -174,7 +174,10 @@ def test_unavailable_history_is_probed_once_and_checked_only_if_strict() -> None
                     lambda: None
                 )
         worker.start()
-        assert [(one.lookups, one.checked) for one in (lenient, strict)] == [(1, []), (1, [True])]
+        assert [(checked_history.lookups, checked_history.checked) for checked_history in (lenient, strict)] == [
+            (1, []),
+            (1, [True]),
+        ]
         worker.stop()
 
 
@@ -184,7 +187,7 @@ def test_worker_without_url_warns_about_the_in_memory_broker(
     monkeypatch.delenv("JMSCLIENT_URL", raising=False)
     with caplog.at_level(logging.WARNING), create_worker(None):
         pass
-    assert [one.getMessage() for one in caplog.records if "in-memory" in one.getMessage()] != []
+    assert [record.getMessage() for record in caplog.records if "in-memory" in record.getMessage()] != []
     caplog.clear()
     with caplog.at_level(logging.WARNING), create_worker("embedded:"):
         pass
@@ -200,9 +203,9 @@ class UnauthorizedHistory(MemoryHistory):
 def test_unavailable_history_is_reported_once_at_startup(events: list[Event]) -> None:
     with ScriptedBackend() as backend, create_worker(backend.url, UnauthorizedHistory()) as worker:
         worker.triggers[Q].suspend()
-        (told,) = [one for one in events if one.name == "history_not_there"]
-        assert "wrong password" in told.text
-        assert told.level == logging.WARNING
+        (warning,) = [event for event in events if event.name == "history_not_there"]
+        assert "wrong password" in warning.text
+        assert warning.level == logging.WARNING
 
 
 @contextmanager

@@ -53,8 +53,8 @@ def test_stop_on_full_disk_closes_everything_and_reports_errors(
     assert [type(error) for error in report.errors] == [StoreError] * 2
     assert not report.clean
     assert (worker.triggers, current_run(worker).transport, current_run(worker)._histories) == ({}, None, {})
-    with connect(f"embedded:?store={tmp_path / 'shop.db'}") as again:  # the worker has released the store
-        assert again.metadata.provider_name
+    with connect(f"embedded:?store={tmp_path / 'shop.db'}") as reopened:  # the worker has released the store
+        assert reopened.metadata.provider_name
 
 
 def test_stop_from_another_thread_ends_run_and_returns_its_report() -> None:
@@ -74,7 +74,7 @@ def test_stop_from_another_thread_ends_run_and_returns_its_report() -> None:
         for thread in (running, *stopping):
             thread.join(30)
         assert len(reports) == 3
-        assert {one.lines()[0] for one in reports if one.triggers} == {reports[0].lines()[0]}
+        assert {report.lines()[0] for report in reports if report.triggers} == {reports[0].lines()[0]}
         assert worker.stop() == StopReport(())
 
 
@@ -82,10 +82,10 @@ def test_stop_returns_while_startup_is_failing(monkeypatch: pytest.MonkeyPatch) 
     with ScriptedBackend() as backend:
         worker = Worker(backend.url)
         worker.trigger(Q, in_doubt="acknowledge", on_error="acknowledge")(lambda: None)
-        begun, unblock = threading.Event(), threading.Event()
+        started, unblock = threading.Event(), threading.Event()
 
         def connecting(run: WorkerRun) -> Any:
-            begun.set()
+            started.set()
             assert unblock.wait(30)
             raise ConfigurationError("no such place")
 
@@ -101,7 +101,7 @@ def test_stop_returns_while_startup_is_failing(monkeypatch: pytest.MonkeyPatch) 
 
         running = threading.Thread(target=run)
         running.start()
-        assert begun.wait(30)
+        assert started.wait(30)
         stopping = threading.Thread(target=lambda: reports.append(worker.stop()))
         stopping.start()
         wait_until(lambda: worker.stopping)

@@ -35,9 +35,9 @@ class ShortTimeoutHarness(Harness):
         self.backend.lose_link()
 
 
-def replace_method(cls: type, name: str, make: Callable[[Any], Any]) -> Callable[[Patch], None]:
+def replace_method(cls: type, name: str, wrap: Callable[[Any], Any]) -> Callable[[Patch], None]:
     """Return a function that injects a fault by replacing a method of `cls` with `make(original_method)`."""
-    return lambda patch: patch.setattr(cls, name, make(getattr(cls, name)))
+    return lambda patch: patch.setattr(cls, name, wrap(getattr(cls, name)))
 
 
 def push_without_demand(original: Any) -> Any:
@@ -95,22 +95,22 @@ def settle_but_keep_unsettled(original: Any) -> Any:
 
 
 def count_all(original: Any) -> Any:
-    return lambda self, held, *, counted, **more: original(self, held, counted=True, **more)
+    return lambda self, held, *, counted, **options: original(self, held, counted=True, **options)
 
 
 def count_none(original: Any) -> Any:
-    return lambda self, held, *, counted, **more: original(self, held, counted=False, **more)
+    return lambda self, held, *, counted, **options: original(self, held, counted=False, **options)
 
 
 def requeue_at_the_end(original: Any) -> Any:
-    def requeue(self: Queues, held: ScriptedMessage, *, counted: bool, **more: Any) -> None:
+    def requeue(self: Queues, held: ScriptedMessage, *, counted: bool, **options: Any) -> None:
         self.put(held.address, held.content, held.delivery_count + counted)
 
     return requeue
 
 
 def do_nothing(original: Any) -> Any:
-    return lambda self, *arguments, **more: None
+    return lambda self, *arguments, **options: None
 
 
 def drain_only_the_demand(original: Any) -> Any:
@@ -140,8 +140,8 @@ def report_loss_twice(original: Any) -> Any:
 
 
 def confirm_backwards(original: Any) -> Any:
-    def send(self: ScriptedSender, *arguments: Any, **more: Any) -> list[Receipt]:
-        return list(reversed(original(self, *arguments, **more)))
+    def send(self: ScriptedSender, *arguments: Any, **options: Any) -> list[Receipt]:
+        return list(reversed(original(self, *arguments, **options)))
 
     return send
 
@@ -155,7 +155,7 @@ def roll_back_instead(original: Any) -> Any:
 
 
 def commit_instead(original: Any) -> Any:
-    return lambda self, queues, **more: self.commit(queues)
+    return lambda self, queues, **options: self.commit(queues)
 
 
 def send_at_once(original: Any) -> Any:
@@ -304,9 +304,9 @@ def run_check(context: CheckContext, name: str) -> None:
 
 @pytest.mark.parametrize("fault", FAULTS)
 def test_injected_fault_fails_its_check(fault: str) -> None:
-    plant, name = FAULTS[fault]
+    inject, name = FAULTS[fault]
     with pytest.MonkeyPatch.context() as patch:
-        plant(patch)
+        inject(patch)
         context = CheckContext(DeadLetterHarness())
         with pytest.raises((AssertionError, JmsClientError, pytest.fail.Exception)):  # pytest.fail.Exception covers "did not raise"
             run_check(context, name)

@@ -42,6 +42,7 @@ def test_deliver_accepts_bodies_messages_and_a_delivery_count(bench: Any) -> Non
     assert bench.backend.requests == [("queue:///Q", 5)]
 
 
+@pytest.mark.rule("TR-29")
 def test_unknown_delivery_count_stays_unknown_after_retry(bench: Any) -> None:
     receiver, sink = bench.receiver()
     bench.backend.deliver("Q", "a", delivery_count=-1)
@@ -119,6 +120,7 @@ def test_connection_loss_before_confirmation_leaves_the_send_in_doubt(bench: Any
     assert isinstance(errors[0].__cause__, ConnectionLostError)
 
 
+@pytest.mark.rule("IF-10")
 def test_connection_loss_is_reported_once_and_requeues_messages(bench: Any) -> None:
     receiver, sink = bench.receiver()
     bench.backend.deliver("Q", ["seen", "unseen"])
@@ -180,6 +182,7 @@ def test_close_receivers_notifies_once_and_requeues_messages(bench: Any) -> None
     assert len(sink.arrivals) == 1
 
 
+@pytest.mark.rule("TR-67")
 def test_undeclared_delayed_release_is_a_violation() -> None:
     with ScriptedBackend() as backend:
         transport = backend.connect(parse_url(backend.url), _StrictSink(), deadline=None)
@@ -243,6 +246,7 @@ def test_exit_unregisters_the_scheme_and_closes_transports() -> None:
     assert DEFAULT_CAPABILITIES.delayed_release is False
 
 
+@pytest.mark.rule("TR-67")
 def test_retry_delay_uses_the_connections_clock() -> None:
     clock = ManualClock()
     capabilities = replace(DEFAULT_CAPABILITIES, delayed_release=True)
