@@ -281,7 +281,10 @@ class AmqpSession(TransportSession):
             self._on_ended()
 
     def _end(self, future: SignalSafeFuture[None], _: Any) -> None:
-        """Release all unsettled messages, then end the session. Only messages that the application saw are counted (T13, T14)."""
+        """Release all unsettled messages, then end the session.
+
+        Only messages that the application has seen count as delivered (T13 and T14 in `docs/reference/in-flight.md`).
+        """
         if self.is_ended:
             future.set_result(None)
             return

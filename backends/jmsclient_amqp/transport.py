@@ -64,7 +64,8 @@ class AmqpBackend(Backend):
         try:
             transport.open(deadline)
         except (ConfigurationError, ConnectionLostError):
-            # Only the open frame shows that the broker is RabbitMQ, and it omits the product if it refuses the user.
+            # RabbitMQ needs a prefix before the virtual host, so retry with the prefix if the broker may be RabbitMQ. Only the open
+            # frame identifies the broker, and RabbitMQ omits its product name from that frame if it refuses the user.
             if not settings.vhost or settings.vhost.startswith(RABBITMQ_VHOST) or transport.product_name not in ("rabbitmq", ""):
                 raise
         else:
@@ -146,7 +147,8 @@ class AmqpTransport(Transport):
         try:
             self._loop.call(self._open, deadline, f"opening the connection to {self._settings.peer}")
             self._describe_peer()
-            # A broker refuses a connection by sending open and then close. A response to a begin proves that it has not refused.
+            # A broker refuses a connection by sending open and then close. Its response to a begin proves that it has accepted the
+            # connection.
             self._loop.call(self.context.barrier, deadline, f"opening the connection to {self._settings.peer}")
             self._check_vhost(deadline)
             self._established = True

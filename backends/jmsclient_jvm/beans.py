@@ -28,7 +28,7 @@ _CONVERTERS: dict[str, Callable[[str], Any]] = {
     "float": lambda text: jpype.JFloat(float(text)),
     "boolean": _boolean,
     "string": str,
-    "url": lambda text: jpype.java.net.URL(text),  # noqa: PLW0108  Java is not running yet
+    "url": lambda text: jpype.java.net.URL(text),  # noqa: PLW0108  # the lambda defers the lookup until Java is running
     "uri": lambda text: jpype.java.net.URI(text),  # noqa: PLW0108
 }
 """The converters by Java parameter type, in the order in which overloaded setters are tried."""

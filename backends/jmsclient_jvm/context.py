@@ -111,7 +111,10 @@ class JvmContext:
 
     @cached_property
     def prefetching_factory(self) -> Any:
-        """A second factory with the client's prefetch on. None if the profile cannot enable it, or the main factory prefetches."""
+        """A second connection factory with the client's prefetch turned on.
+
+        It is None if the profile cannot turn prefetch on, or if the main factory already prefetches.
+        """
         if self.prefetches:
             return None
         with self.naming_lock:
@@ -162,7 +165,7 @@ class JvmContext:
         return self.api.Session @ (connection or self.connection).createSession(mode == TRANSACTED, mode)
 
     def close_consumer(self, consumer: Any) -> None:
-        """Close a Java consumer. A failure matters only if the connection is lost."""
+        """Close a Java consumer. An error is ignored unless it shows that the connection is lost."""
         try:
             consumer.close()
         except jpype.JException as error:
@@ -193,11 +196,11 @@ class JvmContext:
             if resource is not None:
                 with suppress(jpype.JException):
                     resource.close()
-            del resource  # freeing a Java object would attach the thread again
+            del resource  # drop the reference before detaching, because freeing a Java object would attach the thread again
             detach_thread()
 
     def translate(self, error: Exception, default: type[JmsClientError] = ConnectionLostError) -> JmsClientError:
-        """Return this library's error. The Java exception is not chained, because its text may contain secrets."""
+        """Convert an exception to this library's error. A Java exception is not chained, because its text may contain secrets."""
         if isinstance(error, JmsClientError):
             return error
         if not isinstance(error, jpype.JException):

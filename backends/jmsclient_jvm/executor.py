@@ -43,14 +43,17 @@ class SerialExecutor:
         return self._thread is threading.current_thread()
 
     def post(self, task: Callable[[], object]) -> None:
-        """Queue a task. If it raises, the connection is lost. Tasks of a lost connection do not run."""
+        """Queue a task. An exception from the task ends the connection, and no task runs after the connection has ended."""
         try:
             self._enqueue(task)
         except ConnectionLostError as error:
             self._context.lose(error)
 
     def post_later(self, delay: float, task: Callable[[], object]) -> None:
-        """Run a task after `delay` seconds, replacing an earlier call for it. Only a running task may call this."""
+        """Run a task after `delay` seconds, replacing any earlier timer for the same task.
+
+        Call only from a task of this executor.
+        """
         self._timers[task] = time.monotonic() + delay
 
     def _enqueue(self, task: Callable[[], object]) -> None:
@@ -60,7 +63,7 @@ class SerialExecutor:
                 self._thread = JavaThread(self._name, self._run, self.release_thread)
                 try:
                     self._thread.start()
-                except RuntimeError as error:  # at the system's limit, or during exit on Python 3.12
+                except RuntimeError as error:  # the system's thread limit is reached, or Python 3.12 is exiting
                     self._thread = None
                     raise ConnectionLostError(f"no thread is available for the Java client: {error}") from error
             self._tasks.put(task)
@@ -73,7 +76,7 @@ class SerialExecutor:
         def run() -> None:
             try:
                 future.set_result(call())
-            except Exception as error:  # noqa: BLE001  raised by the future
+            except Exception as error:  # noqa: BLE001  # the future raises the error in the caller
                 future.fail(context.diagnose(error, default))
             context.pending.discard(future)
 
@@ -105,7 +108,7 @@ class SerialExecutor:
         elif self._context.failure is None:
             try:
                 task()
-            except Exception as error:  # noqa: BLE001  reported as the cause of the loss
+            except Exception as error:  # noqa: BLE001  # the error is reported as the cause of the lost connection
                 self._context.lose(error)
         return True
 

@@ -57,7 +57,10 @@ def api_package(factory: Any) -> Any:
 
 
 def configure_factory(factory: Any, profile: Profile, properties: Mapping[str, str], *, prefetch: bool = False) -> None:
-    """Apply the profile's defaults and the user's properties. A broker URL goes first, because it may reset the others."""
+    """Apply the profile's defaults and the user's properties.
+
+    The broker URL is set first, because it may reset other properties.
+    """
     urls = [name for name in properties if name.lower() == "brokerurl"]
     for name in urls:
         set_property(factory, name, properties[name])

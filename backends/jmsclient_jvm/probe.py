@@ -94,7 +94,7 @@ class _Experiment:
 
     @contextmanager
     def busy_consumer(self) -> Iterator[None]:
-        """Keep a Java consumer open that has received one message."""
+        """Open a Java consumer, receive one message with it, and keep it open during the `with` block."""
         context = self.context
         slot = ConsumerSlot(context, context.receive_mode)
 
@@ -192,7 +192,7 @@ _CHECKS: tuple[tuple[str, str, Callable[[_Experiment], Result]], ...] = (
 
 
 def probe(endpoint: Endpoint, request: ProbeRequest) -> ProbeReport:
-    """Run all checks. Raises as connecting does, and ConfigurationError if there is no queue to use."""
+    """Run all checks. Raises the errors of `Backend.connect`, and ConfigurationError if there is no queue to use."""
     transport = JvmTransport(endpoint, _Inbox(), endpoint.clock.deadline(REQUEST_TIMEOUT))
     findings, leftovers = [], []
     try:

@@ -71,13 +71,14 @@ def _launch(classpath: Sequence[str]) -> None:
     library = _find_library()
     jpype.config.destroy_jvm = False  # otherwise exit waits for the client's threads
     jpype.config.onexit = False  # JPype's exit hook would run before connections are closed
-    faulthandler.disable()  # disabling it later, as pytest does, would remove the SIGSEGV handler that Java depends on
+    # Disable faulthandler now. Disabling it later, as pytest does, would remove the SIGSEGV handler that Java depends on.
+    faulthandler.disable()
     try:
         options = shlex.split(os.environ.get(OPTIONS_VARIABLE, "").replace("\\", "\\\\"))
         if not any(option.endswith("GC") for option in (*options, *os.environ.get("JAVA_TOOL_OPTIONS", "").split())):
             options.insert(0, "-XX:+UseSerialGC")
         options[:0] = ["-Xrs", "-Xms32m", "-XX:-UsePerfData"]  # -Xrs leaves SIGTERM and SIGINT to Python
-        options.insert(0, "-Dslf4j.internal.verbosity=ERROR")  # no warning that the client has no logger
+        options.insert(0, "-Dslf4j.internal.verbosity=ERROR")  # suppress the warning that the client has no logger
         jpype.startJVM(*options, jvmpath=library, classpath=[*classpath, READER_JAR], interrupt=True, convertStrings=True)
     except (OSError, RuntimeError, ValueError) as error:
         raise ConfigurationError(f"Java did not start: {describe_error(error)}; check JAVA_HOME and {OPTIONS_VARIABLE}") from error
@@ -102,13 +103,14 @@ def _find_library() -> str:
 
 
 def _stop_callbacks() -> None:
-    """Stop JPype's thread that frees Python objects. It would abort the process by taking the GIL during finalization."""
+    """Stop JPype's thread that frees Python objects. That thread would abort the process by taking the GIL during finalization."""
     if _owner_pid == os.getpid():
         _remove_gc_hook()
-        with suppress(TypeError, AttributeError):  # not a public class; JPype stops it only when it destroys the JVM
+        # The class is not public. JPype itself stops the thread only when it destroys the JVM.
+        with suppress(TypeError, AttributeError):
             jpype.JClass("org.jpype.ref.JPypeReferenceQueue").getInstance().stop()
 
 
 def _remove_gc_hook() -> None:
-    """Stop Python's collector from calling Java's, which hangs in a forked child because its threads are missing."""
+    """Stop Python's garbage collector from calling Java's. That call hangs in a forked child, which lacks Java's threads."""
     gc.callbacks[:] = [callback for callback in gc.callbacks if getattr(callback, "__module__", None) != "_jpype"]

@@ -38,7 +38,7 @@ class _SendProgress:
         self._lock = threading.Lock()
 
     def mark_attempted(self, count: int) -> None:
-        """Record that the first `count` messages may take effect from now on. Raises if the caller has given up."""
+        """Record that the first `count` messages may reach the broker. Raises RequestTimeoutError if the send was cancelled."""
         with self._lock:
             if self._cancelled:
                 raise RequestTimeoutError("the send was cancelled")
@@ -52,7 +52,7 @@ class _SendProgress:
 
 
 class JvmSender(Sender):
-    """A JMS producer, which is created again if the slot has closed its session. Create it on the slot's executor."""
+    """A JMS producer, which is recreated if its session was closed. Construct it on the slot's executor."""
 
     def __init__(self, slot: Slot, destination: Destination, *, transacted: bool) -> None:
         self._slot = slot

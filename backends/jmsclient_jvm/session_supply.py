@@ -1,9 +1,11 @@
 """Opens the JMS sessions of one connection, within a limit that is unknown until the broker refuses a session.
 
-A sender or a consumer needs one session to work at all. Further sessions are *extra*, because they only add concurrency. While
-extra sessions exist, one more session is held in reserve. Otherwise handlers could occupy every session and then wait for a session
-to send with. At the limit, an unused extra session is closed for a consumer that requests an extra session, and an unused sending
-session is closed for a sender or consumer that has no session.
+A sender or a consumer needs one *required* session to work at all. Further sessions are *extra*, because they only add concurrency.
+While extra sessions exist, one more session is held in reserve. Otherwise handlers could occupy every session and then wait for a
+session to send with.
+
+At the limit, unused sessions are closed to make room. A request for an extra session closes only unused extra sessions. A request
+for a required session can also close the unused session of a sender.
 """
 
 from __future__ import annotations
@@ -25,17 +27,20 @@ from jmsclient.transport.contract import Endpoint
 RETRY_INTERVAL = 10.0
 """The seconds after a refusal during which no extra session is requested, unless an extra session has closed."""
 SHARE_INTERVAL = 1.0
-"""At the limit, the seconds between a consumer's requests for an extra session, and the time that it may keep a session unused."""
+"""The seconds between a consumer's requests for an extra session while the broker's limit is reached.
+
+It is also how long a consumer may then keep a session unused.
+"""
 WAIT_TIMEOUT = 10.0
 """The seconds that a request for a required session waits for an extra session to close."""
 WAIT_INTERVAL = 0.1
 
 Shrink = Callable[[], object]
-"""A callback that makes a holder of extra sessions close its unused sessions. It returns at once, and identifies the holder."""
+"""A callback that makes a receiver close its unused extra sessions. It returns at once, and also serves as the receiver's key."""
 
 
 class SessionSource(Protocol):
-    """The part of `JvmContext` that a supply uses."""
+    """The part of `JvmContext` that `SessionSupply` uses."""
 
     endpoint: Endpoint
     failure: str | None
@@ -63,13 +68,11 @@ class SessionSupply:
         self._contended_until = 0.0
         self._has_warned = False
         self.senders: set[Callable[[], bool]] = set()
-        """One callback per sender, which starts closing its session if that is unused, and returns at once whether
-        it was unused.
-        """
+        """One callback per sender. Each starts closing the sender's session if it is unused, and returns whether it was unused."""
 
     @property
     def has_shortage(self) -> bool:
-        """Whether an extra session should be closed instead of reused. Does not call Java."""
+        """Whether sessions are so scarce that an extra session should be closed instead of reused. Does not call Java."""
         return bool(self._waiting or (self._extras and self._reserve is None))
 
     @property
@@ -95,7 +98,7 @@ class SessionSupply:
                 except jpype.JException as error:
                     if not self.is_limit(error):
                         raise
-                    # The last session may have closed since the refusal, so one more attempt follows.
+                    # A session may have closed since the refusal, so make one more attempt even if no other session can close.
                     expected_capacity, expects_capacity = expects_capacity, self._free_capacity(keeps_reserve)
                     if not (expected_capacity or expects_capacity) or time.monotonic() > deadline:
                         raise self._context.translate(error, ResourceAllocationError) from None
@@ -115,7 +118,7 @@ class SessionSupply:
         return self._context.create_session(mode)
 
     def open_extra(self, holder: Shrink) -> Any:
-        """Open an extra session for receiving, or return None at the limit. Pair it with `extra_closed`."""
+        """Open an extra session for receiving, or return None at the limit. Call `extra_closed` after closing the session."""
         if (session := self._open_extra(holder)) is None:
             self._contended_until = time.monotonic() + 2 * SHARE_INTERVAL
             self._request_shrink()
@@ -174,9 +177,9 @@ class SessionSupply:
         return True
 
     def _free_capacity(self, keeps_reserve: bool) -> bool:
-        """Free the reserve, and request that extra sessions or else unused sending sessions close.
+        """Close the reserve unless `keeps_reserve` is set, and request that extra sessions or else unused sending sessions close.
 
-        Return False if none can close.
+        Return False if no such session can close.
         """
         with self._lock:
             self._waiting[threading.get_ident()] = keeps_reserve

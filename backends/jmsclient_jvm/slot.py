@@ -33,7 +33,7 @@ class UnitOfWork:
 
 
 class Slot:
-    """A JMS session, created on first use, and an executor for its calls. Its owner lets one thread at a time use it."""
+    """A JMS session, created on first use, and an executor for its calls. Only one thread at a time may use a slot."""
 
     def __init__(self, context: JvmContext, mode: int, session: Any = None, on_idle: Callable[[], object] | None = None) -> None:
         self.context = context

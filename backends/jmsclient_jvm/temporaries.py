@@ -14,7 +14,8 @@ from jmsclient_jvm.slot import Slot
 class TemporaryDestinations:
     """Creates and deletes temporary destinations.
 
-    Its session lasts as long as the connection, because some clients delete a destination through the session that created it.
+    The JMS session stays open as long as the connection, because some clients delete a destination through the session that created
+    it.
     """
 
     def __init__(self, context: JvmContext) -> None:

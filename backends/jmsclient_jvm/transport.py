@@ -1,4 +1,4 @@
-"""One connection to a JMS provider. Its thread starts Java, connects, waits for the end and disconnects."""
+"""One connection to a JMS provider. Its thread starts Java, connects, waits until the connection ends, and then disconnects."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class JvmTransport(Transport):
         return self._inspect(destination, deadline, lambda _, target: context.profile.delivery_limit(target, context.endpoint))
 
     def _inspect(self, destination: Destination, deadline: float | None, call: Callable[[Any, Any], T]) -> T:
-        """Call `call` with a short-lived session and the Java destination."""
+        """Return `call(session, target)`, where `session` is a short-lived JMS session and `target` is the Java destination."""
         slot = Slot(self.context, AUTO)
         future = slot.executor.submit(lambda: call(slot.session, to_java(self.context, slot.session, destination)))
         slot.executor.submit(slot.close)
@@ -91,15 +91,15 @@ class JvmTransport(Transport):
         context = self.context
         try:
             start_jvm(context.settings.classpath)
-        except Exception as error:  # noqa: BLE001  raised by the constructor
+        except Exception as error:  # noqa: BLE001  # the constructor raises the error
             connected.fail(error)
             return
         try:
-            context.check()  # it may have been closed while Java started
+            context.check()  # the transport may have been closed while Java started
             attach_thread()
             context.connect()
             self._describe_provider()
-        except Exception as error:  # noqa: BLE001  raised by the constructor
+        except Exception as error:  # noqa: BLE001  # the constructor raises the error
             failure = context.translate(error)  # a broker at its limit counts as unavailable, so connecting is retried
             connected.fail(ConnectionLostError(str(failure)) if isinstance(failure, ResourceAllocationError) else failure)
         else:

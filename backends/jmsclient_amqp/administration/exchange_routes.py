@@ -1,4 +1,4 @@
-"""Chooses the exchange and routing key for copies on RabbitMQ 4, which confirms a message only if it reached a queue."""
+"""Chooses the exchange and routing key for message copies on RabbitMQ 4, which confirms only messages that reach a queue."""
 
 from __future__ import annotations
 
@@ -18,7 +18,10 @@ def exchange_route(
     messages: Sequence[Content],
     deadline: float | None,
 ) -> Destination:
-    """Resolve `/dlx/QUEUE`, and complete an exchange without a routing key with the messages' own key, as the broker would.
+    """Return the address to which copies of `messages` are sent.
+
+    `/dlx/QUEUE` stands for the dead letter exchange of that queue. If the exchange is given without a routing key, the messages'
+    original key is used, as when the broker dead-letters them. Any other destination is returned unchanged.
 
     Raises:
         InvalidDestinationError: There is no dead letter exchange or common key, or the copies would return to their own queue.

@@ -1,7 +1,7 @@
 """Moves messages from the head of one queue to another through the client, for brokers that cannot move them.
 
-A message is accepted only after the target has confirmed it, so a crash can duplicate it but not lose it. It keeps its
-encoding, except for the delivery count, dead-letter history and routing data that RabbitMQ 4.0 adds.
+A message is accepted only after the target has confirmed it, so a crash can duplicate a message but not lose it. A moved message
+keeps its encoding, except for the delivery count, dead-letter history and routing data that RabbitMQ 4.0 adds.
 """
 
 from __future__ import annotations
@@ -97,10 +97,10 @@ class Forwarder:
 
 
 def _trusted_properties(content: Content) -> dict[str, PropertyValue] | None:
-    """Return the properties to keep, or None to keep all.
+    """Return the properties that the copy keeps, or None if it keeps all.
 
-    Origin properties that the broker's dead-letter history does not confirm are dropped. The copy loses that history, so a forged
-    origin could no longer be detected.
+    Properties that state the message's origin are dropped unless the broker's dead-letter history confirms them. The copy loses
+    that history, so a forged origin could no longer be detected.
     """
     with suppress(MessageFormatError):
         if ORIGINAL_DESTINATION in content.properties() and (unproven := unproven_properties(content)):

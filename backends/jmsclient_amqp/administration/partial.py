@@ -153,7 +153,10 @@ def checked_verb(outcome: Outcome | str) -> Verb:
 
 
 def becomes_true(condition: Callable[[], bool], timeout: float = 5.0) -> bool:
-    """Poll for the effect of a request. Brokers answer a request to close a consumer or connection before they have closed it."""
+    """Poll `condition` until it is true, and return False if `timeout` seconds pass first.
+
+    Brokers respond to a request to close a consumer or connection before they have closed it.
+    """
     deadline = time.monotonic() + timeout
     while not condition():
         if time.monotonic() >= deadline:

@@ -1,8 +1,8 @@
 """Implements `connection.administration` for RabbitMQ 4: inspects, creates, purges and deletes a queue by name.
 
 RabbitMQ cannot list queues or messages over AMQP 1.0, so most calls are unsupported. A move consumes messages from the head of the
-queue (`forwarder.py`; IF-35, T17). Call the methods from any thread except the I/O thread. Based on the observed behaviour of
-RabbitMQ 4.0.
+queue (see `forwarder.py`, IF-35, and T17 in `docs/reference/in-flight.md`). Call the methods from any thread except the I/O thread.
+Based on the observed behaviour of RabbitMQ 4.0.
 """
 
 from __future__ import annotations

@@ -64,7 +64,7 @@ _TEXT_CONTENT_TYPES = ("application/json", "application/xml", "application/javas
 _find_utf8_headers = re.compile(rb"\xa3(?:\x0atext/plain|\x10application/json)\x40").search
 """Finds a common content type followed by a null content encoding, without decoding the fields."""
 _ENCODING_MARKERS = frozenset((BOM, "<", "\0"))
-"""The first characters, read as UTF-8, of text that may have a byte order mark or an XML declaration."""
+"""The characters with which a byte order mark or an XML declaration can begin, if the text is decoded as UTF-8."""
 _SIZE_PROPERTY_SUFFIX = b"_LARGE_SIZE"
 """The common suffix of the property names `LARGE_SIZE` and `FULL_SIZE`."""
 _MAX_MILLISECONDS = 1 << 62
@@ -223,8 +223,8 @@ class AmqpContent(Content):
         """Return the time at which the message expires, or None if it never does.
 
         The upper bound is the arrival time plus the time to live. The sender's expiry time is used only if it lies between the
-        arrival and that bound, because the sender's clock may be wrong. Using it keeps the lifetime from growing while the message
-        waits at a broker that does not count down the time to live.
+        arrival and that bound, because the sender's clock may be wrong. Some brokers do not count down the time to live. Without
+        the sender's expiry time, the wait at such a broker would extend the message's lifetime.
         """
         latest, time_to_live = self._expires_at, self._header.ttl
         if latest is None or not time_to_live:
@@ -353,7 +353,8 @@ class AmqpContent(Content):
             stop = offset + size
             is_one_short_section = raw[offset] == 0xA0 and raw[offset + 1] == size - 2
             data = raw[offset + 2 : stop] if is_one_short_section else self._read_data(offset, stop)
-            if kind is _TEXT and fields and _find_utf8_headers(raw, fields, application or offset):  # RabbitMQ's usual text form
+            # RabbitMQ's usual form of a text message.
+            if kind is _TEXT and fields and _find_utf8_headers(raw, fields, application or offset):
                 try:
                     text = data.decode()
                 except UnicodeDecodeError:

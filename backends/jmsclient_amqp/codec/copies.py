@@ -1,4 +1,4 @@
-"""Edits a received message for sending as a copy or a forward. Unedited values keep their bytes, and so their AMQP type."""
+"""Edits a received message so that it can be sent again. Unedited values keep their bytes, and therefore their AMQP type."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _ID, _USER, _TO, _REPLY_TO, _CONTENT_TYPE, _EXPIRY, _REPLY_TO_GROUP, _FIELD_COUN
 
 
 class MessageCopy:
-    """An editable set of a message's encoded sections, without the delivery state.
+    """The encoded sections of a message, in editable form and without the delivery state.
 
     The constructor raises MessageFormatError if a section is malformed.
     """
@@ -64,7 +64,10 @@ class MessageCopy:
             self._annotations[name] = symbol(name), value
 
     def set_properties(self, properties: Mapping[str, PropertyValue]) -> None:
-        """Keep only the listed properties, and add those that are new. Existing values are kept, except for `JMS_jmsclient_*`."""
+        """Make `properties` the application properties.
+
+        A property that the message already has keeps its original value and encoding, unless its name starts with `JMS_jmsclient_`.
+        """
         old = self._properties
         self._properties = {
             name: old[name] if name in old and not name.startswith("JMS_jmsclient_") else (text(name), encode_simple(value))
@@ -73,12 +76,22 @@ class MessageCopy:
         }
 
     def rabbitmq_reply_to(self) -> str | None:
-        """Return the raw reply address if the message came from RabbitMQ 4, where its format depends on the sender's protocol."""
+        """Return the raw reply address if the message came from RabbitMQ 4, and None otherwise.
+
+        On RabbitMQ 4, the format of that address depends on the sender's protocol.
+        """
         (address,) = read_each([self._fields[_REPLY_TO]])
         return address if isinstance(address, str) and "x-exchange" in self._original_annotations else None
 
     def merge_forward(self, raw: bytes, annotations: Container[str], *, same_body: bool, same_reply_to: bool) -> None:
-        """Replace this copy with the new message `raw`, keeping the listed `annotations` and the encoding of unchanged values."""
+        """Replace the sections with those of a forwarded message. Unchanged property values keep their original encoding.
+
+        Args:
+            raw: The newly encoded message to forward.
+            annotations: The names of the original annotations to keep.
+            same_body: Whether to keep the original body, with its content type and encoding.
+            same_reply_to: Whether to keep the original reply address.
+        """
         sections = scan(raw)
         self._header = split_list(raw, sections.header)
         fields = split_list(raw, sections.properties)

@@ -1,10 +1,11 @@
 """Encodes messages according to the AMQP JMS mapping. Raises MessageFormatError for values that AMQP cannot carry.
 
 Headers and annotations repeat, so they are cached. In a batch (`encode_all`, the hot path), most messages differ only in id and
-body. Time to live and delivery delay are sent as durations in milliseconds, because the client's clock may be wrong; if an
-absolute time is also present, brokers use that instead.
+body. Time to live and delivery delay are sent as durations in milliseconds, because the client's clock may be wrong. If an absolute
+time were also present, brokers would use it instead of the duration.
 
-With `rabbitmq`, text is sent in a data section, the only kind that RabbitMQ passes to other protocols without AMQP 1.0 framing.
+With `rabbitmq=True`, text is sent in a data section, the only kind that RabbitMQ passes to other protocols without AMQP 1.0
+framing.
 """
 
 from __future__ import annotations

@@ -72,7 +72,7 @@ class HeaderCache:
         if header is None:
             header = read_header(raw, offset)
             if key is not None:
-                # If the broker counts down the time to live, every header is different.
+                # Limit the cache, because every header is different if the broker counts down the time to live.
                 if len(self._headers) >= _MAX_CACHED_HEADERS:
                     self._headers.clear()
                 self._headers[key] = header
@@ -101,8 +101,8 @@ def read_header(raw: bytes, offset: int) -> Header:
 def absolute_expiry(raw: bytes, sections: Sections) -> float | None:
     """Return the message's absolute-expiry-time in seconds since 1970, or None.
 
-    The properties section is decoded only if it can contain an expiry. It cannot if it has no timestamp constructor (0x83), or if
-    the first one is the creation-time at the end of a list of ten fields.
+    Decoding the properties section is skipped if the section cannot contain an expiry. That is the case if it has no timestamp
+    constructor (0x83), or if its first timestamp is the creation-time at the end of a list of ten fields.
     """
     properties = sections.properties
     if not properties or raw[properties] == 0x45:

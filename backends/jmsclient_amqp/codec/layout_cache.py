@@ -15,7 +15,10 @@ from jmsclient_amqp.primitives import skip
 
 _MAX_LAYOUTS: Final = 256
 _LEARN_INTERVAL: Final = 16
-"""The number of cache misses to skip after caching a layout. If all messages differ, caching each would cost more than it saves."""
+"""The number of cache misses after caching a layout during which no further layout is cached.
+
+If all messages differ, caching every layout would cost more than it saves.
+"""
 _FIELDS_THROUGH_CREATION_TIME: Final = 10
 """The number of fields in a properties section that ends with creation-time."""
 

@@ -1,4 +1,7 @@
-"""Converts AMQP values to JMS property and body values, and splits lists and maps so that one invalid entry spoils no others."""
+"""Converts AMQP values to JMS property and body values.
+
+Also splits lists and maps into their encoded entries, so that the valid entries can be read even if another entry is invalid.
+"""
 
 from __future__ import annotations
 
@@ -15,10 +18,10 @@ _TEXT_OFFSETS = {0xA1: 2, 0xA3: 2, 0xB1: 5, 0xB3: 5}
 
 
 def as_property(value: Any) -> PropertyValue:
-    """Convert a value to a JMS type.
+    """Convert an AMQP value to a JMS property value.
 
-    Symbols, UUIDs and characters become text, timestamps milliseconds, bytes and decimals hexadecimal text, and lists and maps
-    JSON text. A described value loses its descriptor.
+    Symbols, UUIDs and characters become text. Timestamps become milliseconds. Bytes and decimals become hexadecimal text, and lists
+    and maps become JSON text. A described value loses its descriptor.
     """
     if value is None or isinstance(value, bool | float):
         return value

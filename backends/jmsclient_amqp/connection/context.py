@@ -55,7 +55,7 @@ class AmqpContext:
         self.unreceivable: dict[object, str] = {}
         """For each link, a description of the first message that it could not receive and left on the queue.
 
-        Other threads copy it.
+        The I/O thread changes this dictionary, so other threads must copy it before they read it.
         """
         self.layout_cache = LayoutCache()  # Only the I/O thread uses this attribute and the next four.
         self.link_names = LinkNames(has_client_id=has_client_id)
@@ -115,7 +115,8 @@ class AmqpContext:
     def fail_attaches(self, condition: Condition | None, error: JmsClientError, session: LinkSession | None = None) -> None:
         """Fail the pending attaches after the peer has ended `session`, or the whole connection if `session` is None.
 
-        Some brokers refuse a link in this way. Do nothing if `condition` shows that the cause was unrelated to an attach.
+        Some brokers refuse a link by ending its session or connection. Do nothing if `condition` shows that the cause was unrelated
+        to an attach.
         """
         if condition is None or is_unrelated_to_attach(condition):
             return

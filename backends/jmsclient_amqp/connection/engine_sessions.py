@@ -107,7 +107,7 @@ class BarrierSession:
         session.owner = self
 
     def on_event(self) -> None:
-        """Run the callbacks and end the session when the broker begins it. Release the channel when the broker has ended it too."""
+        """Handle the broker's begin by running the callbacks and ending the session, and its end by releasing the channel."""
         callbacks, self._callbacks = self._callbacks, []
         if not self._session.remote_closed:
             self._session.end()

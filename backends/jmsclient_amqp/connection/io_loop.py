@@ -190,7 +190,7 @@ class IoLoop:
         timers = self._timers
         while timers and timers[0][0] <= now:
             heappop(timers)[2]()
-            self._owner.on_event()  # the timer may have ended an operation that others were waiting for
+            self._owner.on_event()  # the timer may have completed an operation that a session is waiting for
         due = self.engine.tick(now)
         if timers:
             due = timers[0][0] if due is None else min(due, timers[0][0])

@@ -23,7 +23,7 @@ _CLIENT_CERTIFICATE_ALERTS: Final = (
     "SSLV3_ALERT_CERTIFICATE_EXPIRED",
 )  # fmt: skip
 _STRICT_CHECK_CODES: Final = range(80, 95)
-"""The OpenSSL `X509_V_ERR_*` codes that only strict verification reports. It is the default since Python 3.13."""
+"""The OpenSSL `X509_V_ERR_*` codes that only strict verification reports. Python verifies strictly by default since 3.13."""
 _STRICT_FIX: Final = "it fails Python's strict checks: reissue it, or its CA certificate, with the missing fields"
 _UNKNOWN_AUTHORITY: Final = "it is not signed by a trusted CA: specify the CA certificate with ?ca_file=FILE"
 

@@ -103,9 +103,11 @@ class Engine(AmqpEndpoint):
         self.pending_flows: dict[ReceivingLink, None] = {}
         """The links whose credit has changed. Each sends one flow frame for all its changes, after the other frames.
 
-        The broker therefore gets the outcomes before it sends more, and a broker that miscounts credit has no two grants to add up.
+        The broker therefore receives the outcomes before it sends more messages. A single flow frame also prevents a broker that
+        miscounts credit from adding two grants together.
         """
-        # Sent before `output`: the protocol header, the open frame, and the close frame with the frames that precede it.
+        # The frames that are sent before `output`: the protocol header, the open frame, and the close frame with the frames that
+        # precede it.
         self._connection_frames: list[bytes] = []
         self._sending: memoryview | None = None
         self._buffer = memoryview(bytearray(READ_BUFFER_SIZE))

@@ -41,7 +41,7 @@ class FieldType(NamedTuple):
 
 
 def encode(value: Any) -> bytes:
-    """Encode a value in the form that `primitives.read` returns. Raises MessageFormatError."""
+    """Encode a value of any type that `primitives.read` returns. Raises MessageFormatError."""
     if isinstance(value, Described):
         return b"\x00" + encode(value.descriptor) + encode(value.value)
     if isinstance(value, Symbol):

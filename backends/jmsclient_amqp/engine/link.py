@@ -52,7 +52,10 @@ class Link(AmqpEndpoint):
         properties: Value = None,
         max_message: int = 0,
     ) -> None:
-        """Send an attach, either first or in response to the peer's. With `pre_settled`, deliveries are settled when sent."""
+        """Send an attach frame, to open the link or to respond to the peer.
+
+        With `pre_settled`, deliveries are settled when sent.
+        """
         if self.advance_local(FrameRole.OPENS):
             self.handle = self.session.allocate_handle(self)
             self.session.write(

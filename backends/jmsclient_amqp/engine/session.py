@@ -69,7 +69,7 @@ class Session(AmqpEndpoint):
         """A callback that receives the numbers of incoming deliveries that the sending peer has released."""
         self._max_window = self._window = window  # `_window` is the number of further frames that the peer may send
         self._peer_window = 0
-        # Frames that wait for the peer's window, each with the window that it uses: 1 for a transfer, otherwise 0.
+        # Frames that wait for the peer's window, each with the amount of the window that it uses: 1 for a transfer, otherwise 0.
         self._blocked: deque[tuple[bytes, int]] = deque()
         self._links: dict[int, Link] = {}  # keyed by local handle
         self._remote_links: dict[int, Link] = {}  # keyed by remote handle
@@ -80,7 +80,7 @@ class Session(AmqpEndpoint):
     # -- local operations -------------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Send the begin frame, either first or in response to the peer's."""
+        """Send the begin frame, to start the session or to respond to the peer's begin."""
         if self.advance_local(FrameRole.OPENS):
             self.channel = self.engine.allocate_channel(self)
             remote_channel = self.remote_channel if self.remote is not None else None

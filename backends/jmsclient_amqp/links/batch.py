@@ -1,7 +1,4 @@
-"""Tracks the messages of one send: how many the engine has taken, the outcome of each, and the resulting error.
-
-The I/O thread writes the counters; the sending thread writes the rest.
-"""
+"""Tracks the messages of one send: how many were passed to the engine, the outcome of each, and the resulting error."""
 
 from __future__ import annotations
 
@@ -39,7 +36,7 @@ class SendBatch:
         self.ids = ids
         self.messages = messages
         self.receipts: list[Receipt] | None = None
-        """Existing objects that can serve as the receipts, so that no new receipts need to be created."""
+        """Objects to return as the receipts, such as the sent messages themselves. If None, new receipts are created."""
         self.size = size
         """The approximate total size in bytes."""
         self.wakeup = clock.wakeup()
@@ -56,7 +53,7 @@ class SendBatch:
         self.backpressured = False
         """Whether the send was cancelled although there was credit, because the broker had not read earlier data."""
         self.blocked = False
-        """Whether the send was cancelled during a resource alarm."""
+        """Whether the send was cancelled while a memory or disk alarm on RabbitMQ blocked publishers."""
         self.pipelined = False
         """Whether the batch was submitted by `Sender.begin`, which does not wait for the outcomes."""
 
@@ -110,7 +107,7 @@ class SentRun:
     def __init__(self, batch: SendBatch, index: int, number: int, count: int) -> None:
         self.batch = batch
         self.index = index
-        """The index of the first message in the batch."""
+        """The position in the batch of this run's first message."""
         self.number = number
         """The first message's delivery number on the link."""
         self.count = count

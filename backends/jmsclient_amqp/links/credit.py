@@ -13,7 +13,10 @@ class LinkCredit:
         self.pending = 0
         """The credit that is held back."""
         self.needs_barrier = False
-        """Whether new credit must wait because the broker requeues released messages late. Later messages would overtake them."""
+        """Whether new credit must wait for a round trip, because the broker requeues released messages asynchronously.
+
+        Without the wait, later messages would overtake the released messages.
+        """
         self.awaits_barrier = False
         """Whether credit is being held back until the broker has requeued the released messages."""
         self._context = context
@@ -39,7 +42,7 @@ class LinkCredit:
             self._link.endpoint.grant(count)
 
     def withdraw(self) -> int:
-        """Cancel the pending credit and any that the engine can still take back. Return the total."""
+        """Cancel the pending credit and the unused credit of the link. Return the total amount."""
         count, self.pending = self.pending, 0
         return count + self._link.endpoint.withdraw()
 

@@ -18,9 +18,11 @@ BROWSER_RETRIES: Final = 3
 
 
 class DrainTimeout:
-    """The timeout of a drain. `limit` is in seconds (0: none), `now` is monotonic, and `progress` changes whenever data arrives.
+    """The timeout of a drain.
 
-    Even part of a message restarts the timeout. Otherwise a large message on a slow link would be aborted and resent forever.
+    `limit` is in seconds, and 0 disables the timeout. In the methods, `now` is a monotonic time, and `progress` is a value that
+    changes whenever data arrives. Even part of a message restarts the timeout. Otherwise a large message on a slow link would be
+    aborted and resent forever.
     """
 
     def __init__(self, limit: float) -> None:

@@ -19,7 +19,7 @@ class LockedReceiver(AmqpReceiver):
         for arrival in batch:
             expiry = integer_annotation(arrival, "x-opt-locked-until")
             if expiry is not None and not arrival.settled:
-                # Bounded, because a wrong local clock would otherwise release every message at once, or never.
+                # Clamp the duration, because a wrong local clock would otherwise make every lock expire at once, or never.
                 self.hold_limit = min(max(expiry / 1000 - wall, _MIN_LOCK_SECONDS), _MAX_LOCK_SECONDS)
                 arrival.locked_until = now + self.hold_limit
         super()._deliver(batch)

@@ -79,7 +79,8 @@ class AmqpReceiver(Receiver):
         self._keeps_returned = product.keeps_returned
         self._is_topic = isinstance(spec.destination, Topic)
         self._drainable = context.capabilities.drain != "no"
-        self._takes_all = spec.takes_all and product.drain_flushes_presettled  # otherwise a close would lose messages in transit
+        # Unless a drain flushes all pre-settled messages, a close would lose the messages in transit.
+        self._takes_all = spec.takes_all and product.drain_flushes_presettled
         self._closed = False
         """Whether delivery to the sink has stopped. Any thread may set this."""
         self._accepted: deque[Arrival] = deque()
@@ -104,8 +105,8 @@ class AmqpReceiver(Receiver):
         )
         self._held: dict[int, Arrival] = {}  # the unsettled deliveries, by number
         self._error: JmsClientError | None = None  # why the link ended, unless the receiver was closed first
-        self._needs_recycle = False  # messages were released, and other consumers get them only after a detach
-        self._recycle_is_deferred = False  # the recycle waits until the transaction ends
+        self._needs_recycle = False  # whether the link must detach and reattach so that other consumers get its released messages
+        self._recycle_is_deferred = False  # whether the reattach is postponed until the transaction ends
         self._close_waiters: list[SignalSafeFuture[None]] = []
 
     # -- opening ----------------------------------------------------------------------------------------------------
@@ -193,7 +194,10 @@ class AmqpReceiver(Receiver):
             self._drain.request(future)
 
     def _on_drain_timeout(self) -> None:
-        """Abandon the link (IF-18). The sink releases its messages first, because only it knows which messages are unseen."""
+        """Abandon the link after its drain has timed out (IF-18).
+
+        The sink releases its messages first, because only the sink records which messages the application has not seen.
+        """
         if self.link.phase is Phase.STOPPING:
             self._detach()
             return
@@ -206,7 +210,8 @@ class AmqpReceiver(Receiver):
     def _abandon_link(self, error: JmsClientError, waiters: list[SignalSafeFuture[None]]) -> None:
         if self.link.phase is Phase.OPEN:
             self.link.phase = Phase.DETACHING
-            self._return_held()  # not marked as settled, so that a late acknowledgement reports the redelivery
+            # The arrivals are not marked as settled, so that a late acknowledgement logs that the message was requeued.
+            self._return_held()
             self._detach(self._drain.timeout.condition())
         self._sink.closed(error)
         self._drain.fail(waiters, error)
@@ -234,7 +239,7 @@ class AmqpReceiver(Receiver):
             link.unreceivable().add_oversized(oversized)
             self._replace_credit()
         if deliveries.aborted and not self._closed:
-            self._credit.grant(deliveries.aborted)  # other messages may use the credit of aborted ones
+            self._credit.grant(deliveries.aborted)  # an aborted delivery used credit but brought no message, so replace that credit
         if not endpoint.credit and not self._credit.awaits_barrier:
             self._credit.flush()
         if self._drain.waiters and endpoint.drained:
@@ -264,7 +269,8 @@ class AmqpReceiver(Receiver):
                     if product.peek_lock:
                         header = header._replace(durable=True)
                     count, persistent, expires_at = count_of(header), header.durable, layout.expires_at(now)
-                    if is_derived and count > 1 and product.needs_queue_declaration:  # classic queues count too since RabbitMQ 4.3
+                    # RabbitMQ 4.3 and later also report a delivery count for classic queues.
+                    if is_derived and count > 1 and product.needs_queue_declaration:
                         count = max(count, exact_count(header))
                 arrival = new(Arrival)  # assigning the attributes takes half as long as calling the constructor
                 arrival.receiver = self
@@ -372,8 +378,8 @@ class AmqpReceiver(Receiver):
     def _apply(self, arrivals: list[Arrival], state: DeliveryState) -> None:
         held = self._held
         numbers = [arrival.tag for arrival in arrivals if held.pop(arrival.tag, None) is not None]
-        # If the link is about to detach, do not send the release. This broker counts a release as a delivery, but requeues
-        # unsettled messages uncounted when the link detaches.
+        # If the link is about to detach, do not send the release. A broker with `keeps_returned` counts a release as a delivery,
+        # but requeues unsettled messages uncounted when the link detaches.
         if numbers and not (self._keeps_returned and state.code == RELEASED and self._is_about_to_detach(held)):
             self.link.endpoint.settle(numbers, state)
         if len(numbers) < len(arrivals):
@@ -396,7 +402,10 @@ class AmqpReceiver(Receiver):
         return self._error is not None or (not held and (self._closed or not self.link.endpoint.credit))
 
     def _count_stale(self, count: int) -> None:
-        """Count late settlements, and warn the first time. The broker had requeued the messages, or they were settled twice."""
+        """Count settlements that came too late, and log a warning the first time.
+
+        A settlement is too late if the broker has already requeued the message, or if the message was already settled.
+        """
         is_first, self._stale_count = self._stale_count == 0, self._stale_count + count
         if is_first:
             text = f"{count} settlements of {self._description} came too late: the broker has already requeued those messages"
@@ -419,7 +428,10 @@ class AmqpReceiver(Receiver):
             self._sink.recall()
 
     def _return_held(self) -> list[Arrival]:
-        """Requeue and return all unsettled messages. Only messages that the application has seen count as delivered (T13, T14)."""
+        """Requeue and return all unsettled messages.
+
+        Only messages that the application has seen count as delivered (T13 and T14 in `docs/reference/in-flight.md`).
+        """
         held = list(self._held.values())
         for outcome, seen in ((RETRY, True), (RELEASE_OUTCOME, False)):
             arrivals = [arrival for arrival in held if arrival.handed_over is seen]
@@ -430,9 +442,10 @@ class AmqpReceiver(Receiver):
     # -- recycling, for brokers that keep released messages for the same link ---------------------------------------
 
     def _recycle(self) -> None:
-        """Detach briefly, so that all consumers can get the released messages.
+        """Detach and reattach the link, so that all consumers can get the released messages.
 
-        This waits for an open transaction, because the broker would redeliver its accepted messages despite a successful commit.
+        If a transaction is open, wait until it ends. Otherwise the broker would redeliver the transaction's accepted messages
+        despite a successful commit.
         """
         transaction = self._transaction
         if transaction is None or not transaction.open:
@@ -443,7 +456,7 @@ class AmqpReceiver(Receiver):
             transaction.before_discharge(self._recycle_after_discharge)
 
     def _recycle_after_discharge(self, _: DeliveryState | None) -> None:
-        """Post the recycle, so that it follows the discharge that is about to be sent."""
+        """Post the detach and reattach, so that they follow the discharge that is about to be sent."""
         self._recycle_is_deferred = False
         self._post(self._recycle_if_idle)
 
@@ -529,7 +542,7 @@ class AmqpReceiver(Receiver):
         self.link.end(error)
         if self._closed:
             self._drain.complete()
-        else:  # messages may have been in transit
+        else:  # fail the drain, because messages in transit may not have arrived
             self._error = error
             self._drain.fail(self._drain.take_waiters(), error)
         self._complete_closes()
@@ -561,7 +574,9 @@ class AmqpReceiver(Receiver):
 
     @property
     def needs_detach(self) -> bool:
-        """Whether the link would outlive its session, because its AMQP session is its own or is shared with other sessions."""
+        """Whether the link must be detached explicitly on close, because it has its own AMQP session or uses the shared AMQP
+        session.
+        """
         return self.link.own_session is not None or self._context.sessions.shared
 
     def release_all(self) -> None:

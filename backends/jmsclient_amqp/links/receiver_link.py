@@ -36,14 +36,14 @@ class Phase(Enum):
 
 
 class ReceiverLink:
-    """The link of one receiver, with its name, its phase and, on some brokers, its own session.
+    """The link of one receiver, with its name, its phase and, on some brokers, its own AMQP session.
 
     Args:
         context: The connection.
-        home: The receiver's session.
+        session: The receiver's session.
         spec: The destination and options of the receiver.
-        owner: The receiver. It gets the events of the link and joins `home` while the link exists.
-        takes_all: Whether read ahead takes every message, so that the broker may settle each when it sends it.
+        owner: The receiver. It gets the events of the link, and is a member of `session` while the link exists.
+        takes_all: Whether read ahead takes every message, so that the broker may send all messages pre-settled.
         on_released: Called with the numbers of deliveries that the broker has taken back.
     """
 
@@ -78,7 +78,7 @@ class ReceiverLink:
         self._on_released = on_released
         self._durable = spec.kind in ("durable", "shared_durable") and not context.product.needs_queue_declaration
         self._name: str | None = None
-        self._unreceivable: UnreceivableDeliveries | None = None  # of the current endpoint, created on first use
+        self._unreceivable: UnreceivableDeliveries | None = None  # belongs to the current endpoint, and is created on first use
 
     # -- attaching --------------------------------------------------------------------------------------------------
 
@@ -122,7 +122,7 @@ class ReceiverLink:
         return None
 
     def recycle(self) -> None:
-        """Detach briefly. Call `reattach` when the broker has confirmed it."""
+        """Detach the link temporarily. Call `reattach` when the broker has confirmed the detach."""
         self.phase = Phase.RECYCLING
         self.endpoint.close_or_detach()
 

@@ -1,10 +1,11 @@
-"""Redelivers messages locally for a plain topic subscriber, on brokers that hold released messages until the link closes.
+"""Redelivers messages locally for a topic subscriber, on brokers that hold released messages until the link closes.
 
-For a queue, `AmqpReceiver` closes the link briefly. That would delete a plain subscription and its messages, which no other
-consumer could receive anyway. So they stay unsettled here and are delivered first on the next request.
+For a queue, `AmqpReceiver` closes and reattaches the link. That would delete a non-durable subscription and its messages, which no
+other consumer could receive anyway. Released messages therefore stay unsettled in this receiver, and are delivered first on the
+next request.
 
-The same applies to a rollback, so a transacted session accepts messages only when it sends the commit. Otherwise the broker
-would redeliver them in its own time, after the local redeliveries.
+A rollback also releases messages, so a transacted session accepts messages only when it sends the commit. Otherwise the broker
+would redeliver the rolled back messages at an unknown time, after the local redeliveries.
 """
 
 from __future__ import annotations
@@ -65,7 +66,8 @@ class RedeliveringReceiver(AmqpReceiver):
             if self._held.pop(arrival.tag, None) is not None:
                 self._released_locally[arrival.tag] = arrival
         if self.link.phase is Phase.OPEN and not self._drain.waiters:
-            self._request(self.link.endpoint.withdraw(), None)  # use the outstanding credit for the released messages first
+            # Withdraw the link's credit and request it again, so that the released messages are delivered first.
+            self._request(self.link.endpoint.withdraw(), None)
 
     def _redelivery(self, arrival: Arrival) -> Arrival:
         """Create a new delivery of a locally released message. The old delivery stays settled."""

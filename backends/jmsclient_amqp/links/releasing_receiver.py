@@ -20,9 +20,9 @@ from jmsclient_amqp.links.receiver_link import Phase
 
 
 class ReleasingReceiver(AmqpReceiver):
-    """A receiver that applies its default outcome to the seen messages when it closes.
+    """A receiver that, when it closes, applies its default outcome to the messages that the application has seen.
 
-    If `outcome` is invalid, the first request for a message closes the consumer with that error, as on the embedded broker.
+    If `outcome` is invalid, the first request for a message closes the consumer with `outcome.error`, as on the embedded broker.
     """
 
     def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink, outcome: DefaultOutcome) -> None:
@@ -51,7 +51,7 @@ class ReleasingReceiver(AmqpReceiver):
         super()._apply(unseen, state)
 
     def _recycle(self) -> None:
-        if not self._seen:  # otherwise the broker would redeliver the seen messages to this consumer
+        if not self._seen:  # a detach would make the broker redeliver the seen messages to this consumer
             super()._recycle()
 
     def _detach(self, condition: Condition | None = None) -> None:
@@ -65,6 +65,7 @@ class ReleasingReceiver(AmqpReceiver):
 
     def _release_seen(self) -> None:
         seen, self._seen = self._seen, []
-        # Otherwise the detach requeues the messages without counting a delivery.
+        # A broker with `keeps_returned` counts a release as a delivery. In that case, leave the messages to the detach, which
+        # requeues them uncounted.
         if not self._keeps_returned or self._state.code != RELEASED:
             self.link.endpoint.settle(seen, self._state)

@@ -58,7 +58,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
 
     @abstractmethod
     def is_ready(self, responses: ReceivingLink) -> bool:
-        """Return whether the response link is attached far enough for a request to be sent."""
+        """Return whether the broker has attached the response link, so that a request can be sent."""
 
     @abstractmethod
     def transfer(self, links: ChannelLinks, request_id: str, request: RequestT) -> int | None:
@@ -151,7 +151,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
             links.requests.owner = links.responses.owner = self
 
     def _fail_oldest(self, error: Exception, count: int | None = None) -> None:
-        """Fail all open requests, and then queued ones until `count` have failed. None fails all."""
+        """Fail all open requests, and then queued requests until `count` have failed. If `count` is None, fail all requests."""
         futures = [*self._open.values()]
         self._open.clear()
         while self._queued and len(futures) != count:

@@ -48,7 +48,10 @@ MESSAGE_OVERHEAD_BYTES = 200
 MAX_PIPELINED_BYTES = 8 << 20
 """The maximum number of bytes in flight through `begin`, counting this sender's queue, the engine and the socket buffer."""
 MAX_IDLE_LINKS = 128
-"""Links per session above which idle senders detach. Each routing key needs a link, and RabbitMQ allows 256 by default."""
+"""The number of links per session at which idle senders are detached.
+
+Each routing key needs its own link, and RabbitMQ allows 256 links per session by default.
+"""
 ALARM_INTERVAL = 0.1
 """Seconds between checks whether a resource alarm has cleared."""
 
@@ -90,7 +93,7 @@ class AmqpSender(Sender):
             try:
                 self._context.queues.declare_for_sender(self._destination, deadline)
             except BlockedError as error:
-                blocked_error = error  # an existing queue can still be attached to
+                blocked_error = error  # Try the attach anyway, because the queue may already exist.
         try:
             self._loop.call(self._attach, deadline, f"the attach of {self._description}")
         except InvalidDestinationError:
@@ -140,9 +143,9 @@ class AmqpSender(Sender):
         return self._attaching is not None
 
     def on_session_refused(self, condition: Condition | None) -> None:
-        """Retry with the alternative address on the new session, or fail the attach.
+        """Handle a broker that refused the link by ending the session.
 
-        The broker has refused the link by ending the previous session.
+        Attach to the alternative address on the new session if there is such an address, and otherwise fail the attach.
         """
         other_address = self._address_format.existing_queue_address(self._destination) if is_type_mismatch(condition) else None
         if other_address is not None and other_address != self._target:
@@ -209,7 +212,7 @@ class AmqpSender(Sender):
 
     def _submit(self, batch: SendBatch) -> None:
         max_bytes = self._max_bytes
-        # The size estimate of a copied message can be far off.
+        # Always measure a single message, because the size estimate of a copied message can be far too low.
         if max_bytes and (batch.size > max_bytes // 2 or len(batch.messages) == 1):
             largest = max(
                 len(message) if isinstance(message, bytes) else len(message[0]) + len(message[1]) for message in batch.messages
@@ -327,7 +330,10 @@ class AmqpSender(Sender):
                 waiting.popleft()
 
     def _wait_for_alarm(self) -> None:
-        """Keep the messages out of the engine, so that a send that times out is known to be unsent."""
+        """Wait for a resource alarm to clear.
+
+        Messages stay out of the engine, so that a send that times out is known to be unsent.
+        """
         if not self._blocked:
             address = self._destination.address
             emit("amqp", "blocked", f"a send to {address} waits: {BLOCKS_PUBLISHERS}", level=logging.WARNING, destination=address)

@@ -1,4 +1,4 @@
-"""Tracks a consumer's position in a RabbitMQ stream. The broker does not store it, so each link passes it to its successor."""
+"""Tracks a consumer's position in a RabbitMQ stream. The broker does not store the position, so each link passes it to the next."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ class StreamPosition:
         self.next = start if isinstance(start, int) else None
         """The offset after the last received message, if known."""
         self.last: tuple[int, bytes] | None = None
-        """The offset and bytes of the last message. A new link reads it again to verify that the stream is still the same."""
+        """The offset and bytes of the last message. A new link rereads that message to verify that the stream was not recreated."""
         self.unfinished: dict[int, Arrival] = {}
         """The latest delivery of each unacknowledged message, by offset."""
 

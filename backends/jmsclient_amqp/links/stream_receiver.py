@@ -20,7 +20,9 @@ _RECREATED: Final = "if the stream was deleted and created again, its first mess
 
 
 class StreamReceiver(RedeliveringReceiver):
-    """Starts at the destination's offset, or where its predecessor stopped, and warns if messages may be skipped."""
+    """A receiver that starts at the destination's offset, or where the previous link stopped, and warns if
+    messages may be skipped.
+    """
 
     def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink, source: SourceQueue) -> None:
         super().__init__(context, session, spec, sink)
@@ -60,7 +62,7 @@ class StreamReceiver(RedeliveringReceiver):
                 self._check_sequence(offset, raw)
                 if previous := position.unfinished.get(offset):
                     arrival.delivery_count = previous.delivery_count + previous.handed_over
-                elif position.next is not None and offset < position.next:  # acknowledged before the reconnect
+                elif position.next is not None and offset < position.next:  # the message was acknowledged before the reconnect
                     self._apply([arrival], ACCEPT)
                     self._replace_credit()
                     continue

@@ -16,8 +16,8 @@ class SubscriptionRemoval:
     """Deletes a durable subscription by attaching a link with its name and no source, and then closing that link.
 
     A subscription without a client id belongs to no container, so the link identifies it through the desired capabilities `shared`
-    and `global`. If another client consumes from such a subscription, the broker silently keeps it. A second attach therefore
-    checks that it was deleted.
+    and `global`. If another client consumes from such a subscription, the broker silently keeps the subscription. A second attach
+    therefore checks that it was deleted.
     """
 
     def __init__(self, context: AmqpContext, session: LinkSession, name: str, future: SignalSafeFuture[None]) -> None:

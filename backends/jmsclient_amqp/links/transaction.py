@@ -155,7 +155,7 @@ class AmqpTransaction:
         abort_error, self.abort_error = self.abort_error, None
         if abort_error is not None:
             self._run_end_callbacks(rolled_back=True)
-            self._attach()  # the transaction is already rolled back, so only start the next
+            self._attach()  # the transaction is already rolled back, so only declare the next transaction
             if future is not None:
                 self._context.untrack(future)
                 if fail:
@@ -202,7 +202,9 @@ class AmqpTransaction:
             future.fail(TransactionInDoubtError("the broker did not report whether it committed"))
 
     def abandon(self, future: SignalSafeFuture[None]) -> None:
-        """Stop waiting for a discharge that timed out. The next transaction gets a new link, so that it is not affected."""
+        """Stop waiting for a discharge that timed out. The next transaction gets a new link, so that the old discharge cannot delay
+        it.
+        """
         for number, pending in self._discharging.items():
             if pending is future:
                 self._context.untrack(future)

@@ -1,7 +1,8 @@
-"""Deliveries that cannot be handed to a consumer: those over `max_message_bytes`, and bytes that are not an AMQP message.
+"""Handles deliveries that no consumer can receive: messages over `max_message_bytes`, and bytes that are not an AMQP message.
 
-A broker without a dead letter queue deletes a rejected message. So such a delivery is rejected only when that queue is known to
-exist. Otherwise it stays unsettled until its link closes, which keeps it on the broker and lets later messages pass (IF-19).
+A broker without a dead letter queue deletes a rejected message. Such a delivery is therefore rejected only if a dead letter queue
+is known to exist. Otherwise it stays unsettled until its link closes, which keeps it on the broker and lets later messages pass
+(IF-19).
 """
 
 from __future__ import annotations
@@ -46,21 +47,22 @@ class UnreceivableDeliveries:
         self._left_on_queue: list[int] = []
 
     def add_oversized(self, delivery: OversizedDelivery) -> None:
-        """Report a message over the size limit, and set it aside if that is safe."""
+        """Log a message over the size limit, and reject it if the broker has a dead letter queue for it."""
         limit = self._context.engine.max_message
         problem = f"has {delivery.size} bytes, over the limit of {limit}; raise max_message_bytes in the broker URL to receive it"
         text = self._add(delivery.number, delivery.start, problem, settled=delivery.settled)
         emit("amqp", "oversized", text, level=logging.WARNING, destination=self._spec.destination.address, size=delivery.size)
 
     def add_undecodable(self, number: int, raw: bytes, error: MessageFormatError, *, settled: bool) -> None:
-        """Report bytes that are not a message, and set them aside if that is safe."""
+        """Log a delivery that is not valid AMQP, and reject it if the broker has a dead letter queue for it."""
         problem = f"is not valid AMQP ({describe_error(error, 200)}); fix its sender and remove it with the broker's tools"
         text = self._add(number, raw, problem, settled=settled)
         emit("amqp", "undecodable", text, level=logging.WARNING, destination=self._spec.destination.address)
 
     def release(self) -> None:
         """Return the unsettled deliveries to the broker, because the link is about to close."""
-        if not self._context.product.keeps_returned:  # such a broker counts a release as a delivery, but not a detach
+        # A broker with `keeps_returned` counts a release as a delivery, so leave the messages to the detach, which is not counted.
+        if not self._context.product.keeps_returned:
             self._link.settle([*self._left_on_queue, *self._pending], RELEASE)
         self.clear()
 
@@ -89,7 +91,7 @@ class UnreceivableDeliveries:
         return reason
 
     def _find_dead_letter_queue(self) -> None:
-        """Find the dead letter queue. This has its own thread because it waits for the I/O thread."""
+        """Find the dead letter queue. The lookup runs on its own thread, because it waits for the I/O thread."""
         queue = None
         try:
             with suppress(JmsClientError):  # the user may lack the permission for the query

@@ -1,7 +1,7 @@
 """Provides the queue and the clients that probe scenarios use.
 
-Every probe message is marked. Any other message is released at once and ends the probe. Connections made here ignore the
-broker's known quirks, except those needed to talk to it.
+Every probe message has a marker property. Any other message is released at once and ends the probe. The probe's connections ignore
+the broker's known quirks, except the quirks that they need in order to work.
 """
 
 from __future__ import annotations
@@ -175,7 +175,7 @@ class ProbeHarness:
         self.token = secrets.token_hex(8)
         self.queue: Destination = Queue(f"jmsclient.probe.{self.token}")
         self.expected_depth = 0
-        """The expected number of probe messages on the queue. It is nonzero if the number is unknown."""
+        """The expected number of probe messages on the queue, or -1 if the number is unknown."""
         self.auto_created = False
         """Whether the broker created the queue automatically on the first send."""
         self.temporary = False

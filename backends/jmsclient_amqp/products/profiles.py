@@ -40,12 +40,15 @@ class ProductProfile:
     required_capability: str | None = None
     capabilities: Capabilities
     dead_letters: str | None = "DLQ"
-    """The default dead letter queue, or None if the broker stores rejected messages separately, with their reason."""
+    """The name of the default dead letter queue, or None if the broker keeps rejected messages in a separate store per queue."""
     address_format: AddressFormat = field(default_factory=AddressFormat)
     modified: bool = True
     """Whether the broker supports the modified outcome. If not, failed messages are released instead."""
     supports_undeliverable_here: bool = True
-    """Whether a message modified as undeliverable-here goes to other consumers, instead of being refused or set aside."""
+    """Whether the broker offers a message that was modified as undeliverable-here to other consumers.
+
+    Other brokers refuse that outcome or dead-letter the message.
+    """
     first_acquirer: bool = False
     """Whether the broker marks redeliveries with the first-acquirer flag instead of a delivery count."""
     counts: bool = True
@@ -74,7 +77,10 @@ class ProductProfile:
     releases_unheard: bool = False
     """Whether the broker releases a message sent to a topic without subscribers, instead of accepting and discarding it."""
     queue_check: Literal["attach", "browse"] | None = None
-    """How to check that a queue exists if the broker accepts unroutable messages: attach a new sender, or also a browser."""
+    """How to check that an address is a queue, on a broker that confirms unroutable messages.
+
+    "attach" attaches a new sender, "browse" also attaches a browser, and None skips the check.
+    """
     dead_letters_non_persistent: bool = True
     """Whether a rejected non-persistent message goes to the dead letter queue. If not, the broker deletes it."""
     counts_down: bool = False
@@ -93,7 +99,7 @@ class ProductProfile:
     If so, the client waits until the broker has processed the release before it grants credit.
     """
     forgets_what_it_sent: bool = False
-    """Whether the broker ignores messages in flight when it computes credit, and so sends that many too many.
+    """Whether the broker ignores messages in flight when it computes credit, and therefore sends more messages than requested.
 
     If so, the client grants more credit only after all requested messages have arrived.
     """

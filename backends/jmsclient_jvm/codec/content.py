@@ -1,4 +1,4 @@
-"""The representation of content that JMS cannot express, or that only Java can hold."""
+"""Represents properties that a JMS provider cannot carry as they are, and bodies that only Java can hold."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def pack_properties(properties: dict[str, Any], limit: int) -> dict[str, Any]:
 
 
 def unpack_properties(properties: dict[str, Any]) -> dict[str, Any]:
-    """Reverse `pack_properties`. A malformed text stays an ordinary property."""
+    """Reverse `pack_properties`. If the packed property is malformed, it stays an ordinary property."""
     try:
         packed = json.loads(properties[PACKED])
     except (ValueError, TypeError, RecursionError):

@@ -30,7 +30,8 @@ def encode_message(context: JvmContext, session: Any, content: PlainContent) -> 
     body, properties = content.body(), dict(content.properties())
     wire = content.wire_details()
     content_type = (wire.content_type if wire else None) or content.content_type
-    if isinstance(body, OpaqueBody) and body.vendor == context.vendor:  # another vendor's client would deserialize it
+    # Reuse the Java message only with the same vendor, because another vendor's client would deserialize the body.
+    if isinstance(body, OpaqueBody) and body.vendor == context.vendor:
         message = body.message
         message.clearProperties()
     elif isinstance(body, OpaqueBody) and not body:
@@ -85,7 +86,7 @@ def _create_message(session: Any, kind: MessageKind, body: Any) -> Any:
         message = session.createStreamMessage()
         for value in body or ():
             (message.writeString if value is None else message.writeObject)(_value(value))
-    else:  # also for OBJECT: JMS can build an ObjectMessage only from a deserialized object
+    else:  # OBJECT is also sent as bytes, because JMS can build an ObjectMessage only from a deserialized object.
         message = session.createBytesMessage()
         message.writeBytes(bytes(body or b""))
     return message

@@ -15,7 +15,7 @@ from jmsclient_jvm.profiles.universal_messaging import UniversalMessagingProfile
 from jmsclient_jvm.profiles.weblogic import WebLogicProfile
 
 PROFILES: tuple[type[Profile], ...] = (
-    ArtemisProfile,  # before OpenWire, whose package contains Artemis's
+    ArtemisProfile,  # Artemis is matched before OpenWire, because both clients are in packages under `org.apache.activemq`.
     OpenWireProfile,
     OpenMqProfile,
     IbmMqProfile,

@@ -22,7 +22,7 @@ class ArtemisProfile(Profile):
     packages = ("org.apache.activemq.artemis.",)
     internal_properties = ("__AMQ_CID", "_AMQ_SCHED_DELIVERY", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE")
     overfetches_after_timeout = True
-    individual_acknowledge = (101, "getCoreMessage.acknowledge")  # the core client buffers these until the commit
+    individual_acknowledge = (101, "getCoreMessage.acknowledge")  # The core client buffers these acknowledgements until the commit.
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
         return _parameters(endpoint, "org.apache.activemq.artemis.jms.client.ActiveMQConnectionFactory")
@@ -38,12 +38,13 @@ class ArtemisProfile(Profile):
         return bool(factory.getConsumerWindowSize())
 
     def acknowledgement_transaction(self, session: Any) -> Any:
-        return session.getClass().getMethod("getCoreSession").invoke(session)  # the JMS interface hides it
+        # Use reflection, because the JMS interface hides `getCoreSession`.
+        return session.getClass().getMethod("getCoreSession").invoke(session)
 
     def stable_id(self, properties: Mapping[str, Any]) -> str | None:
-        """Return the sender's id of an AMQP message.
+        """Return the id that the sender gave to an AMQP message, or None.
 
-        Artemis generates a new JMSMessageID per delivery, unless that id is a UUID.
+        Unless that id is a UUID, Artemis generates a new JMSMessageID for each delivery.
         """
         native = properties.get("NATIVE_MESSAGE_ID")
         return native if isinstance(native, str) and not native.startswith("ID:AMQP_UUID:") else None

@@ -22,7 +22,10 @@ class Profile:
     internal_properties: ClassVar[tuple[str, ...]] = ()
     """Prefixes of message properties that are hidden from the application, so that copies do not repeat them."""
     own_properties: ClassVar[tuple[str, ...]] = ()
-    """Prefixes of the message properties that the vendor acts on. If the client refuses one, it is not sent under another name."""
+    """Prefixes of the message properties that the vendor acts on.
+
+    If the client refuses such a property, the send fails instead of escaping the property's name.
+    """
     error_destination: ClassVar[Destination | None] = Queue("DLQ")
     max_sessions: ClassVar[int] = 256
     """The default limit of JMS sessions, and so of unsettled messages, per receiver."""
@@ -54,7 +57,7 @@ class Profile:
         """Turn the client's prefetch on again after `configure`, for a connection that only reads ahead."""
 
     def acknowledgement_transaction(self, session: Any) -> Any:
-        """Return the Java object whose `commit` confirms the acknowledgements of an `individual_acknowledge` session."""
+        """Return the Java object whose `commit` confirms the acknowledgements of a session in the `individual_acknowledge` mode."""
         return session
 
     def connected(self, connection: Any) -> None:
@@ -76,7 +79,7 @@ class Profile:
         return detected
 
     def enter_thread(self, environment: Mapping[str, str]) -> Any:
-        """Prepare a thread, given the JNDI environment. Return None, or an object to `close()` when the thread ends."""
+        """Prepare the current thread for Java calls. Return None, or a Java object to close when the thread ends."""
         return None
 
     def java_destination(self, session: Any, context: Any, destination: Destination, *, takes: bool) -> Any:
@@ -132,7 +135,7 @@ class Profile:
         producer.setDeliveryDelay(milliseconds)
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
-        """Translate a Java exception that `text` describes, or return None to go by its JMS class.
+        """Translate a Java exception that `text` describes, or return None to use the standard translation for its JMS class.
 
         A ConnectionLostError causes a reconnect. A ConfigurationError is not retried.
         """

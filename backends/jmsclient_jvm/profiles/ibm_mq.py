@@ -109,7 +109,7 @@ class IbmMqProfile(Profile):
         properties = tuple((_DESTINATION_SETTERS.get(name, name), value) for name, value in destination.properties)
         translated = replace(destination, name=_full_name(destination), properties=properties)
         target = super().java_destination(session, context, translated, takes=takes)
-        for name, _ in properties:  # IBM's setProperty accepts any name
+        for name, _ in properties:  # Check the names here, because IBM's setProperty accepts any name.
             if f"set{name.lower()}" not in map(str.lower, dir(target)):
                 raise InvalidDestinationError(f"{destination}: IBM MQ has no property {name!r}; use a setter of MQDestination")
         if destination.queue_manager and not isinstance(destination, Topic):

@@ -22,7 +22,7 @@ def backout_threshold(factory: Any, queue: str, endpoint: Endpoint) -> int | Non
         for arguments in _connection_arguments(factory, endpoint, constants):
             try:
                 manager = _connect(*arguments)
-            except jpype.JException:  # perhaps a standby instance
+            except jpype.JException:  # this address may be a standby instance, so try the next address
                 continue
             try:
                 values = jpype.JInt[1]

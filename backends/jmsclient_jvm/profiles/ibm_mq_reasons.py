@@ -61,7 +61,7 @@ REASONS: dict[int, tuple[type[JmsClientError], str]] = {
 
 
 def reason_error(exception: Any, text: str) -> JmsClientError | None:
-    """Return the error for a Java exception with a known reason code, else None. IBM's own text names the other codes."""
+    """Return the error for a Java exception with a reason code in `REASONS`, or None. IBM's own text explains other codes."""
     causes: list[Any] = []
     while exception is not None and len(causes) < _MAX_CAUSES:
         causes.append(exception)

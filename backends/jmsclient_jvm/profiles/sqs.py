@@ -18,12 +18,13 @@ class SqsProfile(Profile):
 
     packages = (_FACTORY,)
     internal_properties = ("JMS_SQS",)
-    max_properties = 6  # SQS allows ten attributes, and the library needs up to four
+    max_properties = 6  # SQS allows ten attributes per message, and Amazon's library uses up to four
     can_wait = False  # any timeout starts a long poll of 20 seconds, which takes a message even after the call has returned
     poll_interval = 0.5
 
     def configure(self, factory: Any) -> None:
-        field = jpype.JClass(_FACTORY).class_.getDeclaredField("providerConfiguration")  # it has no getter
+        # Use reflection, because the field has no getter.
+        field = jpype.JClass(_FACTORY).class_.getDeclaredField("providerConfiguration")
         field.setAccessible(True)
         field.get(factory).setNumberOfMessagesToPrefetch(0)
 

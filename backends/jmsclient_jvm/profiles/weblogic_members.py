@@ -49,7 +49,7 @@ class QueueMembers:
             "onDestinationsUnavailable": self._remove,
             "onFailure": lambda *_: self._reported.set(),
         }
-        with suppress(TypeError, jpype.JException):  # TypeError: the client has no helper
+        with suppress(TypeError, jpype.JException):  # TypeError: this client version lacks the availability helper class
             helper = jpype.JClass(f"{_EXTENSIONS}.JMSDestinationAvailabilityHelper").getInstance()
             listener = jpype.JProxy(f"{_EXTENSIONS}.DestinationAvailabilityListener", dict=callbacks)
             self._registration = helper.register(jpype.java.util.Hashtable(dict(environment)), self.name, listener)
@@ -83,7 +83,10 @@ def _without(members: dict[str, Any], names: set[str]) -> dict[str, Any]:
 
 
 class MemberConsumers:
-    """Polls the members in turn within one session. It implements the part of MessageConsumer that the receivers call."""
+    """Polls the members of a distributed queue in turn, within one session.
+
+    It implements the part of MessageConsumer that the receivers call.
+    """
 
     def __init__(self, members: QueueMembers, queue: Any, open_consumer: Callable[[Any], Any]) -> None:
         self._members = members
@@ -91,7 +94,8 @@ class MemberConsumers:
         self._open = open_consumer
         self._consumers: dict[str, Any] = {}
         self._rebalance_at = time.monotonic() + REBALANCE_INTERVAL
-        self._poll(lambda _consumer: None, first_only=True)  # so that a bad selector or a missing permission is refused now
+        # Open a consumer now, so that an invalid selector or a missing permission raises at once.
+        self._poll(lambda _consumer: None, first_only=True)
 
     def receive(self, milliseconds: int) -> Any:
         """Return a waiting message of any member. If there is none, wait on one member."""
@@ -108,7 +112,7 @@ class MemberConsumers:
             self._close(name)
 
     def _poll(self, call: Callable[[Any], Any], *, first_only: bool = False) -> Any:
-        """Call each member's consumer until one returns a message. A failing member is skipped, unless all of them fail."""
+        """Call each member's consumer until a call returns a message. Skip failing members, and raise only if all of them fail."""
         sources, errors = self._sources(), {}
         for name, source in sources:
             try:
@@ -144,7 +148,7 @@ class MemberConsumers:
 
     def _close(self, name: str) -> None:
         if (consumer := self._consumers.pop(name, None)) is not None:
-            with suppress(jpype.JException):  # its server may be down
+            with suppress(jpype.JException):  # the member's server may be down
                 consumer.close()
 
     def _report(self, name: str, error: Any) -> None:

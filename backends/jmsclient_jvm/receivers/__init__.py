@@ -1,1 +1,1 @@
-"""Receivers, one class per way of settling messages. `JvmSession` chooses among them."""
+"""The receivers, with one class per settlement strategy. `JvmSession` chooses among them."""

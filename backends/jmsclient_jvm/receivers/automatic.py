@@ -56,7 +56,8 @@ class SettledReceiver(PollingReceiver):
         self._deliver_settled(batch)
 
     def _recover(self, error: JmsClientError) -> None:
-        if self._source_outlives_consumers or self._backoff:  # the subscription may end with its consumer
+        # If closing the consumer could end its subscription, close it only after a repeated failure.
+        if self._source_outlives_consumers or self._backoff:
             self._slot.close_consumer()
 
     def _detach(self) -> None:
@@ -66,7 +67,10 @@ class SettledReceiver(PollingReceiver):
 
 
 class TopicReceiver(SettledReceiver):
-    """Receives from a non-durable subscription. Closing the consumer discards its messages, so they are redelivered from memory."""
+    """Receives from a non-durable subscription.
+
+    Released messages are redelivered from memory, because closing the consumer would discard the subscription's messages.
+    """
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)

@@ -1,8 +1,8 @@
-"""Demand and polling, which all receivers share.
+"""The base class of the receivers, which tracks demand and polls for messages.
 
 A JMS listener has no flow control, so a receiver calls `receive` with a short timeout while it has demand. Each poll is one task of
-its executor. A drain or close is another task, so it waits for one poll at most. If a poll fails while the
-connection works, only this receiver waits, with a growing delay, and then polls again.
+the receiver's executor. A drain or close is another task, so it waits for one poll at most. If a poll fails while the connection
+works, only this receiver waits, with a growing delay, and then polls again.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class PollingReceiver(Receiver):
         return True
 
     def _free_buffered_messages(self) -> None:
-        """Free the messages that the client may hold for an idle consumer."""
+        """Return to the broker any messages that the Java client has buffered for an idle consumer."""
 
     def request(self, count: int) -> None:
         with self._lock:
@@ -156,7 +156,7 @@ class PollingReceiver(Receiver):
         if has_demand:
             try:
                 self._fetch()
-            except Exception as error:  # noqa: BLE001  logged, or reported as a lost connection
+            except Exception as error:  # noqa: BLE001  # the error is logged, or reported as a lost connection
                 self._fail(self._diagnose(error))
             else:
                 if self._problem is not None:
@@ -196,7 +196,10 @@ class PollingReceiver(Receiver):
         self.resume()
 
     def _must_close_consumer(self) -> bool:
-        """Return whether the consumer that just received a message must be closed, so that other sessions get the next ones."""
+        """Return whether the consumer that just received a message must be closed, because it may have prefetched further messages.
+
+        Closing the consumer makes those messages available to other sessions.
+        """
         context, decoder = self._context, self._decoder
         timed_out, decoder.may_have_timed_out = decoder.may_have_timed_out, False
         if not self._source_outlives_consumers:

@@ -1,8 +1,9 @@
 """The receiver with one JMS session per unsettled message, so that messages are settled independently.
 
 One thread receives, on one session at a time, which keeps the queue's order. An accept commits that session, and any other outcome
-rolls it back. If messages are settled together, or the source allows only one consumer, they share a session. It then commits when
-all of them are accepted. Sessions are opened on demand, as far as the broker allows, and closed when they are idle.
+rolls it back. If messages are settled together, or the source allows only one consumer, the messages share a session. A shared
+session commits when all its messages are accepted. Sessions are opened on demand, as far as the broker allows, and closed when they
+are idle.
 """
 
 from __future__ import annotations
@@ -38,7 +39,10 @@ class PooledReceiver(PollingReceiver):
         self._shares_session = spec.settled_together or not self._source_outlives_consumers
         self._slots = [ConsumerSlot(context, context.receive_mode)]
         self._current: ConsumerSlot | None = self._slots[0]
-        """The session being polled. It stays current until it has a message, because the broker may send one after a timeout."""
+        """The session being polled.
+
+        It stays current until it has a message, because the broker may deliver to it after a timeout.
+        """
         self._free: list[ConsumerSlot] = []
         self._finishing: dict[ConsumerSlot, SerialExecutor] = {}
         self._max_sessions = context.max_sessions if self._source_outlives_consumers else 1
@@ -119,7 +123,9 @@ class PooledReceiver(PollingReceiver):
             self._close_other_consumers(slot)
 
     def _close_other_consumers(self, polled: ConsumerSlot | None) -> None:
-        """Free the messages that the broker may reserve for other consumers, such as the rest of a group."""
+        """Close all consumers except that of `polled`. The broker may reserve messages for them, such as the rest of a message
+        group.
+        """
         self._messages_since_empty_poll = 0
         for slot in tuple(self._slots):
             if slot is not polled:
@@ -135,9 +141,11 @@ class PooledReceiver(PollingReceiver):
                     slot.rollback()
                 except jpype.JException:
                     slot.reset()
-                if self._source_outlives_consumers or self._backoff:  # the subscription may end with its consumer
+                # If closing the consumer could end its subscription, close it only after a repeated failure.
+                if self._source_outlives_consumers or self._backoff:
                     slot.close_consumer()
-            elif not isinstance(error, DestinationPausedError):  # a commit could consume the message that was not returned
+            # A commit could consume a message that the failed receive did not return, so force a rollback.
+            elif not isinstance(error, DestinationPausedError):
                 slot.work.has_releases = True
                 self._lost_acknowledgement = f"unacknowledged messages will be redelivered after a failed receive: {error}"
 
@@ -183,7 +191,10 @@ class PooledReceiver(PollingReceiver):
             self._close_unused(SHARE_INTERVAL)
 
     def _remove_free(self, idle_since: float) -> ConsumerSlot | None:
-        """Remove and return a session that has been free since that time, unless it is the last."""
+        """Remove and return a session that has been free since `idle_since`, or None.
+
+        The receiver's last session is never removed.
+        """
         with self._lock:
             if self.is_disposed or len(self._slots) == 1 or not self._free or self._free[0].idle_since > idle_since:
                 return None
@@ -202,7 +213,8 @@ class PooledReceiver(PollingReceiver):
         with self._lock:
             slot.work.unsettled += count
             if self._shares_session:
-                self._finishing.pop(slot, None)  # a commit that was requested during the poll would consume this message
+                # Cancel a commit that was requested during the poll, because it would consume this message.
+                self._finishing.pop(slot, None)
                 return
             if slot is self._current:
                 self._current = None
@@ -216,7 +228,7 @@ class PooledReceiver(PollingReceiver):
                 return
             try:
                 self._end_work(slot)
-            except Exception as error:  # noqa: BLE001  logged, or reported as a lost connection
+            except Exception as error:  # noqa: BLE001  # the error is logged, or reported as a lost connection
                 self._report_failed_settlement(self._diagnose(error))
                 slot.reset()
             self._reuse(slot)
@@ -232,7 +244,7 @@ class PooledReceiver(PollingReceiver):
             slot.rollback()
         else:
             slot.commit()
-        # Some clients keep a rolled back message for the same consumer until that is closed.
+        # Some clients keep a rolled back message for the same consumer until that consumer is closed.
         if self._source_outlives_consumers and (released or (self._context.prefetches and not self._shares_session)):
             slot.close_consumer()
 

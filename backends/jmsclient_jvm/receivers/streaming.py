@@ -134,7 +134,8 @@ class StreamingReceiver(PooledReceiver):
         self._occupy(slot, len(batch))
         arrivals = [self._arrival(received, slot) for received in batch]
         for arrival in arrivals:
-            arrival.persistent = True  # so that the core keeps the message unacknowledged instead of taking it
+            # Mark the message as persistent, so that the consumer keeps it unacknowledged instead of taking it.
+            arrival.persistent = True
         self._push(arrivals)
 
     def _was_accepted(self, received: Received) -> bool:
@@ -218,5 +219,5 @@ class StreamingReceiver(PooledReceiver):
 
 
 def _identity(content: Content) -> object:
-    """Identify a message. IBM MQ lets senders choose ids, so the id alone may not be unique."""
+    """Return a key that identifies a message. IBM MQ lets senders choose ids, so the id alone may not be unique."""
     return content.header("message_id"), content.header("timestamp"), content.header("persistent")

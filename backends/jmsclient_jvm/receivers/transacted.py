@@ -32,7 +32,7 @@ class Transaction:
         """The receiver whose message is being processed. Other receivers pause, because their messages would prevent the commit."""
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        """Record an outcome. Callable from any thread."""
+        """Record the outcome of received messages in the transaction. Any thread may call this method."""
         with self.lock:
             self._record_outcome(arrivals, outcome)
         if outcome.verb not in CONSUMING_VERBS:
@@ -74,7 +74,10 @@ class Transaction:
         self.resume()
 
     def undo(self) -> None:
-        """Roll back on request, unless that would only return unsettled messages, which a trigger may retry or dead-letter."""
+        """Handle a requested rollback. Skip it if the transaction holds only unsettled messages.
+
+        A trigger may still retry or dead-letter those messages.
+        """
         work = self.slot.work
         if work.has_accepts or work.has_releases or work.has_sends or not work.unsettled:
             self.rollback()
@@ -152,9 +155,10 @@ class TransactedReceiver(PollingReceiver):
     def _recover(self, error: JmsClientError) -> None:
         if self._slot.work.is_empty:
             self._transaction.rollback()
-            if self._backoff:  # not at the first failure, because a subscription may end with its consumer
+            if self._backoff:  # If closing the consumer could end its subscription, close it only after a repeated failure.
                 self._close_consumer()
-        elif not isinstance(error, DestinationPausedError):  # a commit could consume the message that was not returned
+        # A commit could consume a message that the failed receive did not return, so force a rollback.
+        elif not isinstance(error, DestinationPausedError):
             with self._transaction.lock:
                 self._slot.work.has_releases = True
 
@@ -173,8 +177,9 @@ class TransactedReceiver(PollingReceiver):
 
 
 class SpareReceiver(TransactedReceiver):
-    """A receiver that only adds concurrency. It waits for an extra session, and closes it between transactions if sessions are
-    scarce.
+    """A receiver that only adds concurrency.
+
+    It waits for an extra session, and closes that session between transactions if sessions are scarce.
     """
 
     _is_resolved = False

@@ -1,8 +1,8 @@
 """Implements `connection.administration` for Artemis through its management address.
 
 Artemis can report work that it did not do. Each change therefore lists the messages before and after the operation, and reports the
-difference (IF-35). Artemis can pause consumption, so a move or delete requires a paused destination (T17). Call the methods from
-any thread except the I/O thread.
+difference (IF-35). Artemis can pause consumption, so a move or delete requires a paused destination (T17 in
+`docs/reference/in-flight.md`). Call the methods from any thread except the I/O thread.
 """
 
 from __future__ import annotations
@@ -283,7 +283,7 @@ class ArtemisAdministration(PartialAdministration):
 
 
 def _pausable_resource(destination: Destination) -> str:
-    """Return the management resource to pause. For a topic, this covers all current and future subscriptions."""
+    """Return the management resource to pause. Pausing a topic's resource pauses all its current and future subscriptions."""
     return f"address.{destination.name}" if isinstance(destination, Topic) else f"queue.{destination.name.rpartition('::')[2]}"
 
 

@@ -23,7 +23,7 @@ from jmsclient_amqp.connection.container_id import parse_host_and_pid
 OWNER_PREFIX: Final = "consumer-"
 """The prefix that turns Artemis's consumer number into an owner name."""
 _TEMPORARY_NAME: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-"""The name format of temporary destinations. The address listing has no flag for them."""
+"""The name format of temporary destinations. Only the name identifies them, because the address listing has no flag."""
 _CONSUMER_NAME: Final = re.compile(r"\[id=[^:]*:([^:]*):(\d+),")
 """Extracts the session id and the consumer id from a consumer's name."""
 
@@ -44,7 +44,9 @@ class ListedQueue(NamedTuple):
 
     @property
     def client_queue(self) -> Queue:
-        """The queue under the name that clients use, which is fully qualified if its address has another name."""
+        """The destination with which clients address this queue: `ADDRESS::NAME`, or only `NAME` if the address
+        has the same name.
+        """
         address = self.attributes["address"]
         return Queue(self.name if address == self.name else f"{address}::{self.name}")
 
@@ -53,7 +55,7 @@ class ListedQueue(NamedTuple):
 
 
 class ArtemisQueues:
-    """The queue queries of one connection."""
+    """Queries the queues of Artemis over one connection."""
 
     def __init__(self, control: ArtemisControl, browser: Browser) -> None:
         self._control = control

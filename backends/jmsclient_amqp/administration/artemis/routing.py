@@ -14,7 +14,7 @@ from jmsclient_amqp.administration.artemis.control import ArtemisControl
 
 
 def find_route(control: ArtemisControl, destination: Destination, messages: Sequence[Content]) -> Destination | None:
-    """Return the address that reaches the queue which consumers of `destination` read, or None if it does not exist yet.
+    """Return the destination to send to so that consumers of `destination` get the messages, or None if no queue exists yet.
 
     Raises:
         NotAQueueError: The queue may discard one of the messages, or the address has only subscriptions.

@@ -63,7 +63,7 @@ def refusal(description: str, text: str) -> JmsClientError:
 
 
 def stored_id(message_id: str) -> str:
-    """Return the id in the form that filters compare: as it was sent, with the prefix `ID:` added if it is missing."""
+    """Return a message id as Artemis's filters compare it: the id that was sent, with the prefix `ID:` added if it is missing."""
     sent = sent_id(message_id)
     return sent if sent.startswith("ID:") else f"ID:{sent}"
 
@@ -77,7 +77,7 @@ def jms_id(user_id: str | None) -> str | None:
 
 
 def selectors(selector: str | None, message_ids: tuple[str, ...] | None) -> Iterator[str | None]:
-    """Yield link selectors that together match these messages. A long list of ids is split over several selectors."""
+    """Yield JMS selectors that together match both `selector` and `message_ids`. A long list of ids needs several selectors."""
     if message_ids is None:
         yield selector
         return
@@ -91,7 +91,7 @@ def _quoted(text: str) -> str:
 
 
 def management_filter(selector: str | None) -> str:
-    """Translate a link selector into a management filter."""
+    """Translate a JMS selector into a filter for Artemis's management operations."""
     in_mode_comparison = False
 
     def translate(match: re.Match[str]) -> str:
@@ -110,7 +110,7 @@ def management_filter(selector: str | None) -> str:
 
 
 def content_of(entry: Mapping[str, Any], destination: Destination) -> PlainContent:
-    """Convert a listed message so that a selector can evaluate it.
+    """Convert an entry of Artemis's message listing to content that a selector can evaluate.
 
     The listing truncates long strings, and omits the JMS type and the correlation id.
     """

@@ -1,9 +1,9 @@
 """Implements `connection.administration` for Qpid Broker-J through its management node.
 
-Broker-J cannot pause consumption, so moves and deletes run while consumers are active and skip the messages that they hold (T17).
-Broker-J's own delete operations also remove held messages. A delete therefore moves the messages to a scratch queue and deletes
-that queue. Broker-J can report a message as moved although it stayed, so the queue is listed again afterwards (IF-35). Call the
-methods from any thread except the I/O thread.
+Broker-J cannot pause consumption, so moves and deletes run while consumers are active, and skip the messages that consumers hold
+(T17 in `docs/reference/in-flight.md`). Broker-J's own delete operations also remove held messages. A delete therefore moves the
+messages to a scratch queue and deletes that queue. Broker-J can report a message as moved although it stayed, so the queue is
+listed again afterwards (IF-35). Call the methods from any thread except the I/O thread.
 """
 
 from __future__ import annotations
@@ -199,7 +199,7 @@ class BrokerJAdministration(PartialAdministration):
         return _RemovalCandidates(name, messages, available, has_consumers, collector)
 
     def _move_and_verify(self, candidates: _RemovalCandidates, target: str) -> ManagementResult:
-        """Move the available messages, then list the queues to check the result. A moved message keeps its number."""
+        """Move the available messages, then list both queues to check the result. A moved message keeps its Broker-J number."""
         collector = candidates.collector
         removed = self._request_move(candidates, target)
         remaining = {message["id"]: message for message in self._queues.list_entries(candidates.name)}

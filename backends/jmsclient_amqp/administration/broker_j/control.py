@@ -68,9 +68,9 @@ class BrokerJControl:
         return self.request(operation, body, type=QUEUE, index="object-path", key=queue, **texts).body
 
     def query(self, kind: str | None, *attributes: str) -> list[dict[str, Any]]:
-        """Return these attributes for every object of one type.
+        """Return these attributes for every object of type `kind`.
 
-        None queries all types, which is the only way to find connections.
+        If `kind` is None, query all types, which is the only way to find connections.
         """
         type_filter = {} if kind is None else {"entityType": kind}
         response = self.request(

@@ -35,7 +35,7 @@ class QueueConsumer(NamedTuple):
 
 
 class BrokerJQueues:
-    """The queue queries of one connection."""
+    """Queries the queues of Broker-J over one connection."""
 
     def __init__(self, control: BrokerJControl, browser: Browser) -> None:
         self._control = control

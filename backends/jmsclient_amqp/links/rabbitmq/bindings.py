@@ -21,13 +21,13 @@ class Binding(NamedTuple):
 
 
 class Bindings:
-    """The binding requests of one connection. `request` is `DeclaredQueues.request`."""
+    """Sends the binding requests of one connection through `request`, which is the method `DeclaredQueues.request`."""
 
     def __init__(self, request: Callable[..., RabbitMqReply]) -> None:
         self._request = request
 
     def find(self, binding: Binding, deadline: float | None) -> list[Mapping[str, Any]]:
-        """Return the broker's entries for the binding, one per set of arguments. This needs no rights."""
+        """Return the broker's entries for the binding, one per set of arguments. The lookup needs no permissions."""
         exchange, key, queue = (quote(part, safe="") for part in binding)
         path = f"/bindings?src={exchange}&dstq={queue}&key={key}"
         return list(self._request("GET", path, None, deadline, f"to look up the binding of {binding}").body or ())

@@ -1,8 +1,8 @@
 """Declares queues on a broker that does not create them on demand (as observed on RabbitMQ 4.0).
 
-An existing queue is used as it is, whatever its type and arguments. A missing one is declared as the URL's `declare` specifies,
-with `DLQ` for its dead letters. A subscription is a queue bound to the topic exchange. Calls block for one round trip per
-request.
+An existing queue is used as it is, whatever its type and arguments. A missing queue is declared with the type that the URL
+parameter `declare` specifies, and with `DLQ` as its dead letter queue. A subscription is a queue bound to the topic exchange. Calls
+block for one round trip per request.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ class DeclaredQueues:
             self._ensure_queue(self._queue_name(destination), deadline)
 
     def declare_for_receiver(self, spec: ReceiverSpec, deadline: float | None) -> SourceQueue:
-        """Declare and bind the queue of a receiver as necessary. During a resource alarm, assume that it exists."""
+        """Declare and bind the queue of a receiver as necessary. During a resource alarm, assume that the queue exists."""
         try:
             if isinstance(spec.destination, Topic):
                 return _source_queue(self._declare_subscription(spec, deadline))
@@ -131,7 +131,7 @@ class DeclaredQueues:
     def _verify_and_bind(self, name: str, destination: Destination, assumed: SourceQueue) -> None:
         queue = self.get_queue(name, None)
         if queue is None:
-            return  # the attach has failed too
+            return  # the queue is missing, so the consumer's attach has already failed and reported that
         self._bind(name, destination, None)
         if isinstance(destination, Topic) and not self._bindings.find(Binding(TOPIC_EXCHANGE, destination.name, name), None):
             raise IllegalStateError(f"queue {name!r} is subscribed to another topic than {destination.address}")
@@ -203,7 +203,8 @@ class DeclaredQueues:
     def default_arguments(self, name: str) -> dict[str, Any]:
         """Return the default arguments for a new queue with this name."""
         quorum = self._declare != "classic"
-        if name == DEAD_LETTER_QUEUE:  # it has no dead letter queue of its own, so it must not have a delivery limit
+        # The dead letter queue has no dead letter queue of its own, so it must not have a delivery limit.
+        if name == DEAD_LETTER_QUEUE:
             return {"x-queue-type": "quorum", "x-delivery-limit": -1} if quorum else {"x-queue-type": "classic"}
         at_least_once = {"x-dead-letter-strategy": "at-least-once", "x-overflow": "reject-publish"} if quorum else {}
         routing = {"x-dead-letter-exchange": "", "x-dead-letter-routing-key": DEAD_LETTER_QUEUE}

@@ -86,7 +86,8 @@ class LinkPair(RequestChannel[RabbitMqRequest, RabbitMqReply]):
 
     def transfer(self, links: ChannelLinks, request_id: str, request: RabbitMqRequest) -> None:
         properties = encode_list([text(request_id), NULL, text(request.path), text(request.method), text("$me")])
-        value = NULL if request.body is None else encode(dict(request.body))  # a missing body would end the session
+        # RabbitMQ ends the session if a request has no body section, so send null instead.
+        value = NULL if request.body is None else encode(dict(request.body))
         # The engine normally sends credit last, but the broker ends the session if it has no credit for the response.
         links.responses.send_credit()
         links.requests.send([described(PROPERTIES, properties) + described(VALUE, value)], settled=True)

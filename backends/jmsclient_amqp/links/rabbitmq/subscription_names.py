@@ -1,8 +1,8 @@
-"""Names the queues of subscriptions on RabbitMQ 4, so that two subscriptions never share one.
+"""Names the queues of subscriptions on RabbitMQ 4, so that two subscriptions never share a queue.
 
-Earlier releases always used `jmsclient.durable.CLIENT.NAME`, which is ambiguous if either part has a dot. Such a legacy queue goes
-to the first client that opens it with the topic that it is bound to. The owner is recorded in the arguments of a binding, because
-a queue's own arguments cannot change.
+Earlier releases always used `jmsclient.durable.CLIENT.NAME`, which is ambiguous if either part has a dot. The first client that
+opens such a legacy queue with the queue's bound topic becomes its owner. The owner is recorded in the arguments of a binding,
+because a queue's own arguments cannot change.
 """
 
 from __future__ import annotations
@@ -23,7 +23,13 @@ _ESCAPES: Final = str.maketrans({"%": "%25", ".": "%2E", ":": "%3A"})
 
 
 class SubscriptionNames:
-    """Names the subscription queues of one client id, which may be empty. `get_queue` is `DeclaredQueues.get_queue`."""
+    """Chooses the queue names for the subscriptions of one connection.
+
+    Args:
+        client_id: The connection's client id, or an empty string if it has none.
+        get_queue: A function that returns the details of a queue, or None if the queue does not exist.
+        bindings: The connection's binding requests.
+    """
 
     def __init__(self, client_id: str, get_queue: Callable[[str, float | None], object], bindings: Bindings) -> None:
         self._client_id = client_id
@@ -31,7 +37,10 @@ class SubscriptionNames:
         self._bindings = bindings
 
     def unique(self, name: str, *, durable: bool) -> str:
-        """Return the name for a new queue. The escaped form has fewer dots than any legacy name."""
+        """Return the unambiguous queue name for a subscription.
+
+        An escaped name has fewer dots than any legacy name, so the two forms cannot collide.
+        """
         prefix = f"jmsclient.{'durable' if durable else 'shared'}."
         if self._client_id and "." in self._client_id + name:
             return f"{prefix}{self._client_id.translate(_ESCAPES)}:{name.translate(_ESCAPES)}"
@@ -52,7 +61,8 @@ class SubscriptionNames:
         problem = f"subscription {name!r}: queue {legacy!r} is from an earlier release and may belong to another client id"
         if topic is None:
             raise IllegalStateError(f"{problem}; open the subscription once with its topic, then unsubscribe")
-        reserved = self._client_id.startswith(".")  # connections without a client id still use such names
+        # A connection without a client id still creates queues whose names have this form, so such a queue is never adopted.
+        reserved = self._client_id.startswith(".")
         if not reserved and self._bindings.find(Binding(TOPIC_EXCHANGE, topic, legacy), deadline):
             self._adopt(marker, deadline)
             return legacy
@@ -61,7 +71,7 @@ class SubscriptionNames:
         return unique
 
     def _adopt(self, marker: Binding, deadline: float | None) -> None:
-        with suppress(ConfigurationError):  # a user who may not bind can still consume
+        with suppress(ConfigurationError):  # A user without permission to bind cannot record the owner, but may still consume.
             self._bindings.add(marker, deadline, client=self._client_id)
         entries = {entry["arguments"].get("client"): entry for entry in self._bindings.find(marker, deadline)}
         if entries.keys() - {self._client_id}:
