@@ -1,4 +1,4 @@
-"""docs/reference/brokers.md: each line of its table and each surprise is backed by tests, named here, that exist."""
+"""Each table row and each broker quirk in docs/reference/brokers.md is covered by existing tests, which this file lists."""
 
 from __future__ import annotations
 
@@ -109,7 +109,7 @@ DEFINED = {name for path in TESTS for name in re.findall(r"^def (\w+)\(", path.r
 
 
 def lines() -> set[str]:
-    """The first cell of each row of the table by broker, and the name of each surprise."""
+    """Return the first cell of each row of the "By broker" table, and the heading of each quirk."""
     table = PAGE.partition("## By broker")[2].partition("## Broker quirks")
     rows = {row.split("|")[1].strip() for row in table[0].splitlines() if row.startswith("|")} - {"", "---"}
     surprises = set(re.findall(r"^- (\*\*.+?\*\*)", table[2].partition("## ")[0], re.MULTILINE))
