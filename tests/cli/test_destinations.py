@@ -246,7 +246,8 @@ def send_when_ready(jmsclient: CommandLine) -> None:
 
 def wait_for_two_consumers(jmsclient: CommandLine) -> None:
     wait_until(
-        lambda: stats(jmsclient)["consumers_current"] >= 2, message=lambda: [command.text() for command in jmsclient.started]
+        lambda: stats(jmsclient)["consumers_current"] >= 2,
+        message=lambda: [command.text() for command in jmsclient.started],
     )
 
 

@@ -112,18 +112,18 @@ def lines() -> set[str]:
     """Return the first cell of each row of the "By broker" table, and the heading of each quirk."""
     table = PAGE.partition("## By broker")[2].partition("## Broker quirks")
     rows = {row.split("|")[1].strip() for row in table[0].splitlines() if row.startswith("|")} - {"", "---"}
-    surprises = set(re.findall(r"^- (\*\*.+?\*\*)", table[2].partition("## ")[0], re.MULTILINE))
-    return rows | surprises
+    quirks = set(re.findall(r"^- (\*\*.+?\*\*)", table[2].partition("## ")[0], re.MULTILINE))
+    return rows | quirks
 
 
-def test_each_line_is_backed_by_tests() -> None:
+def test_each_documented_row_and_quirk_lists_tests() -> None:
     assert lines() == BACKED_BY.keys()
 
 
-def test_the_tests_that_back_it_exist() -> None:
+def test_listed_tests_exist() -> None:
     assert {name for names in BACKED_BY.values() for name in names} - DEFINED == set()
 
 
-def test_each_rule_of_the_backend_is_cited_by_a_test_of_it() -> None:
+def test_each_amqp_rule_is_cited_by_a_test() -> None:
     texts = "\n".join(path.read_text(encoding="utf-8") for path in TESTS).upper().replace("_", "-")
     assert [number for number in RULES if not re.search(rf"\b{number}\b|-{number}-", texts)] == []

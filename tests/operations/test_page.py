@@ -127,7 +127,7 @@ def test_page_requires_token_for_actions_and_blocks_other_sites(shop: Shop, visi
         const act = {method: "POST", credentials: "include", body: '{"act": "pause_consumption", "on": ["orders"]}'};
         const headers = {Authorization: `Bearer ${token}`};
         const tries = [["act", {...act, mode: "no-cors"}], ["act", {...act, headers}], ["now", {credentials: "include"}]];
-        return Promise.all(tries.map(([name, how]) => fetch(`${address}api/${name}`, how).then((response) => response.status, () => 0)));
+        return Promise.all(tries.map(([name, how]) => fetch(`${address}api/${name}`, how).then((r) => r.status, () => 0)));
     }"""
     with HttpServer("0", HTMLResponse("another site")) as site:
         for origin in (site.url, site.url.replace("127.0.0.1", "evil.test")):
@@ -170,7 +170,7 @@ def test_layout_focus_and_selection_stay_stable_during_updates(shop: Shop, visit
         getSelection().selectAllChildren(document.querySelector("#destinations"));
         scrollTo(0, 60);
         window.shift = 0;
-        new PerformanceObserver((seen) => seen.getEntries().forEach((entry) => (shift += entry.value))).observe({type: "layout-shift"});
+        new PerformanceObserver((seen) => seen.getEntries().forEach((e) => (shift += e.value))).observe({type: "layout-shift"});
     }""")
     position = button.bounding_box()
     for number in range(30):
