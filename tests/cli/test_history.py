@@ -16,7 +16,7 @@ from jmsclient.history import Claim, DocumentHistory, State, open_history
 from jmsclient.history.contract import stored_id
 from jmsclient.testing import TestBroker
 from tests.support.cli import json_lines
-from tests.support.servers.redis import until
+from tests.support.servers.redis import retry_until
 
 
 @pytest.fixture
@@ -76,11 +76,11 @@ def test_forgotten_message_runs_again_when_resent(tmp_path: Path, capsys: pytest
     with TestBroker(worker) as broker:
         for _ in range(2):
             broker.send("orders", "tea", properties={"uuid": "17"})
-        until(lambda: worker.triggers["queue:///orders"].counters["duplicate"] == 1)
+        retry_until(lambda: worker.triggers["queue:///orders"].counters["duplicate"] == 1)
         assert main([*common, "--by", "ada"]) == 0
         assert "send it again" in capsys.readouterr().out
         broker.send("orders", "two teas", properties={"uuid": "17"})  # a corrected body
-        until(lambda: worker.triggers["queue:///orders"].counters["completed"] == 2)
+        retry_until(lambda: worker.triggers["queue:///orders"].counters["completed"] == 2)
     assert ran == ["tea 1", "two teas 1"]
     assert main(["history", "check", str(journal)]) == 0  # the check accepts the intended second run
     capsys.readouterr()

@@ -71,7 +71,7 @@ def test_on_commit_callback_sends_unless_transaction_rolls_back(jms, worker, set
     jms.run(worker)
     for cents in ("-1", "5"):
         jms.send("in", cents, persistent=False)
-    assert [one.body for one in jms.sent("out")] == ["created 5", "committed 5"]
+    assert [message.body for message in jms.sent("out")] == ["created 5", "committed 5"]
     assert len(jms.dead_letters) == 1
 
 
@@ -89,7 +89,7 @@ def test_writes_and_sends_commit_with_the_history(jms, worker, action, call_coun
 
     jms.run(worker)
     jms.send("in", "5")
-    assert [one.properties["JMS_jmsclient_error_type"] for one in jms.dead_letters] == ([error] if error else [])
+    assert [message.properties["JMS_jmsclient_error_type"] for message in jms.dead_letters] == ([error] if error else [])
     assert (Order.objects.count(), len(jms.sent("out"))) == ((0, 0) if error else (1, 2))
     assert (len(calls), jms.in_doubt) == (call_count, [])
 
@@ -109,7 +109,7 @@ def test_concurrent_handlers_skip_duplicates_and_close_their_connections(jms, wo
             jms.send("in", str(number), properties={"uuid": f"order-{number}"})
         assert (jms.dead_letters, Order.objects.count()) == ([], 10)
         jms.stop()
-        assert {one.connection for one in used} == {None}
+        assert {wrapper.connection for wrapper in used} == {None}
 
 
 def test_stale_connection_is_replaced(jms, worker):
@@ -133,7 +133,7 @@ def test_async_handlers_use_the_orm(jms, worker):
     jms.run(worker)
     for number in "123":
         jms.send("in", number)
-    assert sorted(one.body for one in jms.sent("out")) == list("123")
+    assert sorted(message.body for message in jms.sent("out")) == list("123")
     assert Order.objects.count() == 3
 
 
@@ -244,7 +244,7 @@ def test_system_check_finds_a_router_to_another_database(settings):
 
 def test_system_check_finds_deferred_sqlite_transactions(monkeypatch):
     monkeypatch.setitem(connection.settings_dict, "OPTIONS", {})
-    assert [one.id for one in checks.run_checks()] == (["jmsclient.W003"] if connection.vendor == "sqlite" else [])
+    assert [problem.id for problem in checks.run_checks()] == (["jmsclient.W003"] if connection.vendor == "sqlite" else [])
 
 
 def test_burst_of_async_handlers_waits_for_connections(jms, monkeypatch):

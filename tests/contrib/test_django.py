@@ -91,7 +91,7 @@ def test_django_cases_and_example_tests_pass(request, database):
 def test_dropped_connection_cases_pass(postgresql, monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(EXAMPLE.parents[1]))
     options = ["-c", EXAMPLE / "pytest.ini", "-p", "no:cacheprovider", "--noconftest", "--tb=short"]
-    run(sys.executable, "-m", "pytest", *options, Path(__file__).with_name("django_silence.py"))
+    run(sys.executable, "-m", "pytest", *options, Path(__file__).with_name("django_dropped_connections.py"))
 
 
 def test_manage_py_migrates_and_runs_worker_processes():
@@ -144,7 +144,7 @@ def test_each_committed_order_has_one_invoice_after_kills_and_restarts(postgresq
         with psycopg.connect(postgresql.url, autocommit=True) as database:
             count = f"SELECT count(*) FROM {table}"
             before = database.execute(count).fetchone()
-            wait_until(lambda: database.execute(count).fetchone() != before or all(one.done() for one in statuses.values()))
+            wait_until(lambda: database.execute(count).fetchone() != before or all(future.done() for future in statuses.values()))
 
     with ExitStack() as stack:
         clients = stack.enter_context(ThreadPoolExecutor(2))

@@ -17,7 +17,7 @@ from jmsclient.exporters.scraping import render_metrics
 from jmsclient.history.registry import open_history
 from jmsclient.instrumentation import instruments
 from jmsclient.testing import Jms, TestBroker
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 RULES = Path(__file__).parents[2] / "examples/containers/alerts.yml"
 
@@ -38,7 +38,7 @@ def test_in_doubt_gauges_report_count_and_oldest_age(tmp_path, monkeypatch):
         worker = Worker(broker.url, history=history)
         worker.trigger("orders", name="book", outbox=True)(lambda: None)
         with worker:
-            until(lambda: worker.relays["book"].counted)
+            wait_until(lambda: worker.relays["book"].counted)
             metrics = scrape(worker)
             assert (metrics["in_doubt_messages"], metrics["handler_longest_seconds"]) == (1, 0)
             assert metrics["in_doubt_oldest_seconds"] > 0
@@ -84,10 +84,10 @@ def run(*bodies):
 
 def test_failure_log_records_share_template_and_include_exception(caplog):
     run("a", "b", "%s")
-    records = [one for one in caplog.records if one.levelname == "ERROR"]
-    assert len({one.msg for one in records}) == 1
-    assert [one.exc_info[1].args[0] for one in records] == ["a", "b", "%s"]
-    assert ["\n" in LineFormatter().format(one) for one in records] == [True, False, False]
+    records = [record for record in caplog.records if record.levelname == "ERROR"]
+    assert len({record.msg for record in records}) == 1
+    assert [record.exc_info[1].args[0] for record in records] == ["a", "b", "%s"]
+    assert ["\n" in LineFormatter().format(record) for record in records] == [True, False, False]
 
 
 def test_opentelemetry_metrics_have_conventional_attributes_and_buckets():
@@ -99,17 +99,19 @@ def test_opentelemetry_metrics_have_conventional_attributes_and_buckets():
     finally:
         exporter.stop()
     assert instruments.tracer is None
-    points = {one.name: one.data.data_points for one in reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics}
+    points = {
+        metric.name: metric.data.data_points for metric in reader.get_metrics_data().resource_metrics[0].scope_metrics[0].metrics
+    }
     calls, sends = points["messaging.process.duration"], points["messaging.client.operation.duration"]
-    assert {(one.attributes["jmsclient.outcome"], one.attributes.get("error.type"), one.count) for one in calls} == {
+    assert {(point.attributes["jmsclient.outcome"], point.attributes.get("error.type"), point.count) for point in calls} == {
         ("done", None, 1),
         ("dead_lettered", "KeyError", 1),
         ("retrying", "TransientError", 1),
         ("dead_lettered", "TransientError", 1),
     }
-    assert {(one.explicit_bounds[0], one.explicit_bounds[-1]) for one in (*calls, *sends)} == {(0.005, 10)}
+    assert {(point.explicit_bounds[0], point.explicit_bounds[-1]) for point in (*calls, *sends)} == {(0.005, 10)}
     for name in points:
         if name.startswith("messaging."):
             expected = "booked" if "sent" in name or "operation" in name else "orders"
-            assert {one.attributes["messaging.destination.name"] for one in points[name]} == {expected}, name
+            assert {point.attributes["messaging.destination.name"] for point in points[name]} == {expected}, name
     assert points["messaging.client.sent.messages"][0].value == 1

@@ -240,7 +240,7 @@ def test_dropped_line_count_is_written_when_disk_has_space(
     check = JournalCheck()
     check.read(path.read_text().splitlines())
     report = check.report()
-    assert sum(int(one.text.split(" ")[0]) for one in report.findings if one.kind == INCOMPLETE) == journal.dropped
+    assert sum(int(finding.text.split(" ")[0]) for finding in report.findings if finding.kind == INCOMPLETE) == journal.dropped
     assert not report.clean
     assert '"lost"' not in path.read_text()
     assert '"kept"' in path.read_text()
@@ -276,7 +276,7 @@ def test_journal_option_rejects_invalid_paths(wrong: Any) -> None:
         WorkerOptions(journal=wrong)
 
 
-# -- A worker's journal --
+# -- A worker's journal ------------------------------------------------------------------------------------------
 
 
 def test_worker_journals_lifecycle_of_each_message(path: Path) -> None:

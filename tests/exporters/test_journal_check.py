@@ -162,13 +162,13 @@ def test_each_violation_is_reported_with_its_kind(name: str) -> None:
 
 def test_finding_just_before_kill_is_marked_uncertain() -> None:
     cut = run_check(journal_lines("claimed", "new", "completed"), closed=False)
-    assert [(one.kind, one.certain) for one in cut.findings] == [(UNACKNOWLEDGED, False)]
+    assert [(finding.kind, finding.certain) for finding in cut.findings] == [(UNACKNOWLEDGED, False)]
     assert cut.clean
     assert (cut.runs, cut.cut) == (1, 1)
     earlier = run_check(
         journal_lines("claimed", "new", "completed"), [{**journal_lines("new")[0], "id": "2", "time": 1003.0}], closed=False
     )
-    assert [(one.kind, one.certain) for one in earlier.findings] == [(UNACKNOWLEDGED, True)]
+    assert [(finding.kind, finding.certain) for finding in earlier.findings] == [(UNACKNOWLEDGED, True)]
 
 
 def test_dropped_lines_are_reported_and_malformed_lines_counted() -> None:
@@ -176,7 +176,7 @@ def test_dropped_lines_are_reported_and_malformed_lines_counted() -> None:
     check = JournalCheck()
     check.read([json.dumps(dropped), "{", "", "[]", '{"event": "new"}', "null"])
     report = check.report()
-    assert [(one.kind, one.text) for one in report.findings] == [
+    assert [(finding.kind, finding.text) for finding in report.findings] == [
         (INCOMPLETE, "7 at 1970-01-01T00:00:01.000+00:00 in a: what follows may be missing")
     ]
     assert (report.lines, report.unreadable) == (5, 4)
@@ -199,7 +199,7 @@ def test_rotated_files_can_be_read_in_any_order(order: tuple[int, ...]) -> None:
     """A shell expands `journal.jsonl*` with the newest file first."""
     whole = [{**line, "time": line["time"] + number, "id": str(number)} for number in range(30) for line in journal_lines(*DONE)]
     rotated = [whole[:41], whole[41:83], whole[83:]]
-    report = run_check(*[rotated[one] for one in order])
+    report = run_check(*[rotated[index] for index in order])
     assert (report.findings, report.ids, report.runs) == ([], 30, 1)
 
 

@@ -157,14 +157,14 @@ def test_opentelemetry_exports_all_trigger_counters_despite_reset() -> None:
         assert data_points_by_metric(reader).keys() == {name for name in metrics if not name.startswith(trigger_prefixes)}
         provider.shutdown()
         assert {name for name in metrics if name.startswith("jmsclient.trigger.")} == {
-            f"jmsclient.trigger.{one}" for one in COUNTERS
+            f"jmsclient.trigger.{counter}" for counter in COUNTERS
         }
         attributes = {"messaging.system": "jms", "jmsclient.trigger": "book"}
         assert metrics["jmsclient.trigger.new"] == [(attributes, 3)]
         assert metrics["jmsclient.trigger.duplicate"] == [(attributes, 1)]
         assert metrics["jmsclient.trigger.store_time"][0][1] > 0
         assert {name for name in metrics if name.startswith("jmsclient.buffer.")} == {
-            f"jmsclient.buffer.{one}" for one in BUFFER_COUNTERS
+            f"jmsclient.buffer.{counter}" for counter in BUFFER_COUNTERS
         }
         assert metrics["jmsclient.buffer.fetched"] == [(attributes, 4)]
         assert metrics["jmsclient.buffer.buffered"] == [(attributes, 0)]

@@ -115,7 +115,7 @@ def test_send_many_creates_one_span_that_batch_spans_link_to(jms: Jms, session: 
     jms.settled()
     (send,) = spans["send orders"]
     assert send.attributes["messaging.batch.message_count"] == 300
-    assert [one for span in spans["process orders"] for one in linked_span_ids(span)] == [send.context.span_id] * 300
+    assert [span_id for span in spans["process orders"] for span_id in linked_span_ids(span)] == [send.context.span_id] * 300
     largest = max(spans["process orders"], key=lambda span: len(span.links))
     assert (largest.parent, largest.attributes["messaging.batch.message_count"]) == (None, len(largest.links))
 
@@ -132,8 +132,8 @@ def test_each_attempt_has_span_and_dead_letter_keeps_trace(jms: Jms, session: Se
     jms.send("orders", "tea", properties={"traceparent": FOREIGN_TRACEPARENT})
     session.create_producer("again").send(jms.dead_letters[0])
     assert [
-        (one.parent.span_id, one.attributes["jmsclient.attempt"], one.attributes["error.type"], one.status.status_code)
-        for one in spans["process orders"]
+        (span.parent.span_id, span.attributes["jmsclient.attempt"], span.attributes["error.type"], span.status.status_code)
+        for span in spans["process orders"]
     ] == [(9, attempt, "ConnectionError", StatusCode.ERROR) for attempt in (1, 2)]
     assert (jms.receive("again").properties["traceparent"], linked_span_ids(spans["send again"][0])) == (FOREIGN_TRACEPARENT, [9])
 
@@ -153,7 +153,7 @@ def test_message_without_valid_context_starts_new_trace(jms: Jms, spans: Spans) 
 
     jms.isolate(worker)
     asyncio.run(application())
-    assert [(one.parent, linked_span_ids(one), one.status.is_ok) for one in spans["process orders"]] == [(None, [], True)] * 4
+    assert [(span.parent, linked_span_ids(span), span.status.is_ok) for span in spans["process orders"]] == [(None, [], True)] * 4
 
 
 @pytest.mark.rule("TR-74")
@@ -164,7 +164,7 @@ def test_context_is_injected_into_sent_copy_only_while_tracing(jms: Jms, session
     context.detach(token)
     spans.tracing.stop()
     producer.send(message)
-    assert ["traceparent" in one.properties for one in jms.messages("orders")] == [True, False]
+    assert ["traceparent" in message.properties for message in jms.messages("orders")] == [True, False]
     assert jms.receive("orders").properties["baggage"] == "two suitcases"
 
 
@@ -205,7 +205,7 @@ def test_tracing_failure_is_logged_once_and_messages_still_flow(
 
     jms.run(worker)
     session.create_producer("orders").send("tea")
-    assert ([one.body for one in jms.sent("invoices")], jms.dead_letters) == (["tea"], [])
+    assert ([message.body for message in jms.sent("invoices")], jms.dead_letters) == (["tea"], [])
     assert caplog.text.count("tracing failed") == 1
 
 
@@ -226,9 +226,9 @@ def test_concurrent_async_sends_each_get_their_own_span(spans: Spans) -> None:
 
     with ScriptedBackend() as backend:
         asyncio.run(application())
-    traces = {one.body(): int(one.properties()["traceparent"].split("-")[1], 16) for one in backend.waiting("orders")}
+    traces = {message.body(): int(message.properties()["traceparent"].split("-")[1], 16) for message in backend.waiting("orders")}
     assert traces == {body: spans[body][0].context.trace_id for body in ("one", "two", "many")}
-    errors = [one.attributes.get("error.type", "").rpartition(".")[2] for one in spans["send orders"]]
+    errors = [span.attributes.get("error.type", "").rpartition(".")[2] for span in spans["send orders"]]
     assert errors == ["", "", "", "CancelledError", "DestinationPausedError"]
 
 
@@ -255,8 +255,8 @@ def test_each_receive_and_acknowledge_creates_span(jms: Jms, spans: Spans, mode:
         jms.send("orders", "tea", properties={"traceparent": FOREIGN_TRACEPARENT})
     with spans.start_span("poll") as poll:
         asyncio.run(receive_async()) if is_async else receive()
-    assert [(one.parent, linked_span_ids(one)) for one in spans["receive orders"]] == [(poll.get_span_context(), [9])] * 4
-    assert [linked_span_ids(one) for one in spans["ack orders"]] == {"AUTO": [], "CLIENT": [[9] * 4], "INDIVIDUAL": [[9]]}[
+    assert [(span.parent, linked_span_ids(span)) for span in spans["receive orders"]] == [(poll.get_span_context(), [9])] * 4
+    assert [linked_span_ids(span) for span in spans["ack orders"]] == {"AUTO": [], "CLIENT": [[9] * 4], "INDIVIDUAL": [[9]]}[
         mode.name
     ]
 
@@ -285,8 +285,8 @@ def test_listener_runs_in_its_senders_trace(jms: Jms, session: Session, spans: S
         consumer.listener = listener
         assert done.wait(30)
     calls = spans["process orders"]
-    assert [(one.parent.span_id, one.attributes.get("error.type")) for one in calls] == [(9, "KeyError"), (9, None), (9, None)]
-    assert [one.parent for one in spans["query"]] == [one.context for one in calls]
+    assert [(span.parent.span_id, span.attributes.get("error.type")) for span in calls] == [(9, "KeyError"), (9, None), (9, None)]
+    assert [span.parent for span in spans["query"]] == [span.context for span in calls]
     assert (len(spans["release orders"]), spans["receive orders"]) == (1, [])
 
 
@@ -302,8 +302,8 @@ def test_trigger_settlements_create_spans(jms: Jms, spans: Spans) -> None:
     jms.run(worker)
     jms.send("orders", "tea", properties={"traceparent": FOREIGN_TRACEPARENT})
     jms.settled()
-    settlements = [one for one in spans.ended if one.attributes["messaging.operation.type"] == "settle"]
-    assert [(one.name, one.parent.span_id) for one in settlements] == [("release orders", 9), ("ack orders", 9)]
+    settlements = [span for span in spans.ended if span.attributes["messaging.operation.type"] == "settle"]
+    assert [(span.name, span.parent.span_id) for span in settlements] == [("release orders", 9), ("ack orders", 9)]
 
 
 @pytest.mark.rule("TR-74")
@@ -312,7 +312,7 @@ def test_explicit_system_name_overrides_broker_name(session: Session, request: p
     spans.tracing.start()
     request.addfinalizer(spans.tracing.stop)
     session.create_producer("orders").send("tea")
-    assert [one.attributes["messaging.system"] for one in spans["send orders"]] == ["servicebus"]
+    assert [span.attributes["messaging.system"] for span in spans["send orders"]] == ["servicebus"]
 
 
 @pytest.mark.rule("TR-74")

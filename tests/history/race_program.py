@@ -1,4 +1,4 @@
-"""A child process for test_races.py. It claims a range of ids and prints the ids that it won.
+"""A child process for test_concurrent_claims.py. It claims a range of ids and prints the ids that it won.
 
 Arguments: history URL, trigger, number of ids, and "claim" or "take_over". The program prints `ready` and waits for a line on
 standard input before it starts.

@@ -24,7 +24,7 @@ from jmsclient.history import open_history
 from tests.support.brokers.artemis import Artemis
 from tests.support.fleet import Fleet, checked, quiet, send
 from tests.support.history import trust
-from tests.support.servers.redis import until
+from tests.support.servers.redis import retry_until
 
 MESSAGES, SECONDS = (20_000, 120.0) if os.environ.get("JMSCLIENT_TEST_CHAOS") == "full" else (4_000, 12.0)
 WORKERS, HANDLERS = 4, 4
@@ -84,7 +84,7 @@ def run_chaos(
         kill_at_random(fleet, seconds / 2, mean_interval)
         deadline = time.monotonic() + 45.0 + 2 * seconds  # the journal is also quiet while the broker is unreachable
         tracker = EntryTracker(history_url, trigger, names)
-        until(
+        retry_until(
             lambda: journal.exists() and quiet(journal) and (time.monotonic() > deadline or tracker.all_recorded()),
             timeout=60.0 + 2 * seconds,
         )
@@ -98,7 +98,7 @@ def run_chaos(
         browser = session.create_browser("queue:///DLQ")
         dead = [str(message.body) for message in browser if str(message.body).startswith(trigger)]
     with open_history(history_url) as history:
-        parked = {one.id for one in history.in_doubt(trigger)}
+        parked = {parked.id for parked in history.in_doubt(trigger)}
         states = history.lookup_many(trigger, [(name, "uuid") for name in names])
     report = checked(journal)
     return Outcome(
@@ -110,7 +110,7 @@ def run_chaos(
         remaining=len(remaining),
         sent=sent,
         dead=dead,
-        findings=[f"{one.kind}: {one.id}: {one.text}" for one in report.findings if one.certain],
+        findings=[f"{finding.kind}: {finding.id}: {finding.text}" for finding in report.findings if finding.certain],
         runs=report.runs,
     )
 
@@ -149,7 +149,7 @@ def kill_at_random(fleet: Fleet, seconds: float, mean_interval: float) -> None:
     """Kill random workers for `seconds`, on average `mean_interval` seconds apart."""
     end = time.monotonic() + seconds
     while (next_kill := time.monotonic() + random.expovariate(1 / mean_interval)) < end:
-        until(lambda at=next_kill: time.monotonic() >= at, timeout=seconds)
+        retry_until(lambda at=next_kill: time.monotonic() >= at, timeout=seconds)
         fleet.kill_one(wait=False)
 
 

@@ -19,7 +19,7 @@ from jmsclient.history import open_history
 from jmsclient.history.sql.drivers import run
 from tests.support.fleet import Fleet, checked, quiet, send
 from tests.support.history import trust
-from tests.support.servers.redis import until
+from tests.support.servers.redis import retry_until
 
 QUEUE = "queue:///orders"
 WORKERS, MESSAGES, REPEATED, KILLS = 3, 900, 200, 6
@@ -41,22 +41,22 @@ def test_on_redis_each_id_runs_once_or_is_in_doubt(redis_url: str, tmp_path: Pat
             fleet.wait_until_they_run()
             for kill in range(KILLS):
                 goal = MESSAGES * (kill + 1) // (KILLS + 2)
-                until(lambda goal=goal: effects.exists() and effects.read_bytes().count(b"\n") >= goal, timeout=60.0)
+                retry_until(lambda goal=goal: effects.exists() and effects.read_bytes().count(b"\n") >= goal, timeout=60.0)
                 fleet.kill_one()
-            until(lambda: quiet(journal), timeout=60.0)
+            retry_until(lambda: quiet(journal), timeout=60.0)
         finally:
             fleet.end()
         assert connection.create_session().create_consumer(QUEUE).receive_no_wait() is None
     ran = Counter(effects.read_text().split())
     with open_history(redis_url) as history:
-        parked = {one.id for one in history.in_doubt(trigger)}
+        parked = {parked.id for parked in history.in_doubt(trigger)}
         states = history.lookup_many(trigger, [(name, "uuid") for name in names])
     assert {name: times for name, times in ran.items() if times > 1} == {}
     assert {name for name in names if not ran[name]} <= parked
     assert {entry.state.value if entry else None for entry in states} <= {"completed", "in_doubt"}
     assert len(parked) <= KILLS * 4  # each kill can interrupt one message per handler
     report = checked(journal)
-    assert [one for one in report.findings if one.certain] == []
+    assert [finding for finding in report.findings if finding.certain] == []
     assert report.runs == WORKERS + KILLS
 
 
@@ -80,13 +80,13 @@ def test_on_postgresql_transactional_handler_runs_each_id_once(postgresql_url: s
                 fleet.wait_until_they_run()
                 for kill in range(KILLS):
                     goal = MESSAGES * (kill + 1) // (KILLS + 2)
-                    until(lambda goal=goal: len(booked()) >= goal, timeout=60.0)
+                    retry_until(lambda goal=goal: len(booked()) >= goal, timeout=60.0)
                     fleet.kill_one()
-                until(lambda: len(booked()) == MESSAGES and quiet(journal), timeout=60.0)
+                retry_until(lambda: len(booked()) == MESSAGES and quiet(journal), timeout=60.0)
             finally:
                 fleet.end()
             assert connection.create_session().create_consumer(QUEUE).receive_no_wait() is None
         assert Counter(booked()) == dict.fromkeys(names, 1)
     with open_history(postgresql_url) as history:
         assert history.in_doubt(trigger) == []
-    assert [one for one in checked(journal).findings if one.certain] == []
+    assert [finding for finding in checked(journal).findings if finding.certain] == []

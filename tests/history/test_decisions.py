@@ -30,7 +30,7 @@ def claim_decided(history: DocumentHistory, token: str, *, lease: float = 60.0, 
 
 
 def ids(parked: list[ParkedMessage]) -> list[str]:
-    return [one.id for one in parked]
+    return [parked_message.id for parked_message in parked]
 
 
 @pytest.mark.rule("TR-34")
@@ -197,7 +197,7 @@ def test_same_id_from_two_sources_is_decided_separately(history: DocumentHistory
     with pytest.raises(ConfigurationError, match="source="):
         history.decide(TRIGGER, "1", Status.NEW, "ada")
     history.decide(TRIGGER, "1", Status.NEW, "ada", source="uuid")
-    assert [one.source for one in history.in_doubt(TRIGGER)] == ["JMSMessageID"]
+    assert [parked.source for parked in history.in_doubt(TRIGGER)] == ["JMSMessageID"]
 
 
 @pytest.mark.rule("TR-32")

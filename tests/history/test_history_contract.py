@@ -396,7 +396,7 @@ def test_parked_copies_have_no_time_to_live(history: DocumentHistory) -> None:
     history.claim(TRIGGER, "2", token="a", history_ttl=0.05)
     time.sleep(0.15)
     history.purge_expired()
-    assert [one.id for one in history.in_doubt()] == ["1"]
+    assert [parked.id for parked in history.in_doubt()] == ["1"]
     assert (state(history, "1"), state(history, "2")) == (State.IN_DOUBT, None)
 
 
@@ -413,9 +413,9 @@ def test_parked_messages_of_all_triggers_are_listed_oldest_first(history: Docume
     for trigger, id_ in keys:
         history.park(trigger, id_, token="t", envelope=b"x", reason="r", source="uuid")
         time.sleep(0.002)
-    assert [(one.trigger, one.id) for one in history.in_doubt()] == keys
-    assert [one.id for one in history.in_doubt("a")] == ["2"]
-    assert {one.source for one in history.in_doubt()} == {"uuid"}
+    assert [(parked.trigger, parked.id) for parked in history.in_doubt()] == keys
+    assert [parked.id for parked in history.in_doubt("a")] == ["2"]
+    assert {parked.source for parked in history.in_doubt()} == {"uuid"}
     assert history.in_doubt("none") == []
 
 
@@ -437,7 +437,7 @@ def test_ids_with_special_characters_are_supported(history: DocumentHistory, odd
     history.complete(TRIGGER, odd, token="a")
     assert history.lookup(TRIGGER, odd) is not None
     history.park(TRIGGER, odd + "!", token="a", envelope=b"x", reason="r")
-    assert [one.id for one in history.in_doubt()] == [stored_id(odd + "!")]
+    assert [parked.id for parked in history.in_doubt()] == [stored_id(odd + "!")]
 
 
 # -- time (TR-42 to TR-44) --------------------------------------------------------------------------------------------------
@@ -553,4 +553,4 @@ def test_group_claims_each_new_id_once(history, known):
     ids = list("abcdbe")
     group = CommandBatch(Claim(trigger="orders", id="", token=""), ids, [f"token-{number}" for number in range(len(ids))])
     (replies,) = history.begin([group]).replies()
-    assert [one for one, reply in zip(ids, replies, strict=True) if reply.done] == [one for one in "abcde" if one != known]
+    assert [id_ for id_, reply in zip(ids, replies, strict=True) if reply.done] == [id_ for id_ in "abcde" if id_ != known]

@@ -16,7 +16,7 @@ from jmsclient.history import DocumentHistory, open_history
 from jmsclient.history.sql.store import SqlHistory
 from jmsclient.history.sql.tables import schema
 from tests.support.history import KINDS
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.rule("OP-10")
@@ -25,7 +25,7 @@ def test_notice_can_be_replaced_removed_and_expire(history: DocumentHistory) -> 
     board = history.notices
     for name, text, ttl in (("a", "old", 600), ("a", "1 2 ?%\né", 600), ("b", "x", 600), ("b", "", 0), ("c", "brief", 0.01)):
         board.post("beats", name, text, ttl)
-    until(lambda: [(one.name, one.text) for one in board.read("beats")] == [("a", "1 2 ?%\né")])
+    wait_until(lambda: [(notice.name, notice.text) for notice in board.read("beats")] == [("a", "1 2 ?%\né")])
     assert 0 < board.read("beats")[0].age < 600
     assert (board.read("other"), history.statistics()) == ([], {})
     history.close()
@@ -45,7 +45,7 @@ def test_notices_are_shared_within_a_namespace_only(shared_url: str) -> None:
 @pytest.mark.rule("OP-10")
 def test_older_database_works_without_notices_table_until_created(tmp_path: Path) -> None:
     with closing(sqlite3.connect(tmp_path / "shop.db")) as connection:
-        connection.executescript(";".join(one for one in schema("sqlite") if "notices" not in one))
+        connection.executescript(";".join(statement for statement in schema("sqlite") if "notices" not in statement))
     with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db"), create=False) as history:
         with pytest.raises(HistoryUnavailableError, match="jmsclient_notices"):
             history.notices.read("beats")
@@ -79,7 +79,7 @@ def postgresql_without_create(postgresql: Any) -> str:
     user = f"user_{uuid4().hex}"
     with psycopg.connect(postgresql.url) as connection:
         connection.execute(f"CREATE USER {user}; CREATE SCHEMA {user}; SET search_path = {user}")
-        connection.execute(";".join(one for one in schema("postgresql") if "notices" not in one))
+        connection.execute(";".join(statement for statement in schema("postgresql") if "notices" not in statement))
         connection.execute(f"GRANT USAGE ON SCHEMA {user} TO {user}; GRANT ALL ON ALL TABLES IN SCHEMA {user} TO {user}")
         connection.execute(f"ALTER USER {user} SET search_path = {user}")
     return str(postgresql.url).replace("test@", f"{user}@")
@@ -93,7 +93,7 @@ def test_missing_notice_permissions_disable_only_heartbeat(store: str, request: 
     worker = Worker(url, history=request.getfixturevalue(store), options=WorkerOptions(heartbeat_interval=0.05))
     worker.trigger("orders", name="book")(lambda: None)
     with connect(url) as connection, worker:
-        until(lambda: any(one.name == "heartbeat_failed" for one in events))
+        wait_until(lambda: any(event.name == "heartbeat_failed" for event in events))
         connection.create_session().create_producer("orders").send("tea")
-        until(lambda: worker.triggers["book"].counters["completed"] == 1)
-    assert [one.name for one in events].count("heartbeat_failed") == 1
+        wait_until(lambda: worker.triggers["book"].counters["completed"] == 1)
+    assert [event.name for event in events].count("heartbeat_failed") == 1

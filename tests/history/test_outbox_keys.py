@@ -32,7 +32,7 @@ def test_resolving_a_message_releases_only_its_key(history, indexed):
     assert drain(store) == [b"a1", b"a4", b"b1"]
     store.prepare()
     store.resolve(x, retry=False)
-    assert [(one.waiting, one.refused, one.held) for one in store.backlog(QUEUE.trigger)] == [(2, 1, 1)]
+    assert [(backlog.waiting, backlog.refused, backlog.held) for backlog in store.backlog(QUEUE.trigger)] == [(2, 1, 1)]
     assert drain(store) == [b"a3", b"b0"]
     store.resolve(z, retry=True)
     assert drain(store) == [b"a2", b"a5"]

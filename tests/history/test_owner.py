@@ -13,7 +13,7 @@ import pytest
 
 from jmsclient.history import owner
 from jmsclient.history.owner import is_dead, this_process
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 PROGRAM = "from jmsclient.history.owner import this_process; print(this_process(), flush=True); input()"
 
@@ -37,7 +37,7 @@ def test_killed_process_is_dead_before_and_after_reaping(other: tuple[subprocess
     process, name = other
     assert not is_dead(name)
     process.kill()
-    until(lambda: state(process) == "Z")
+    wait_until(lambda: state(process) == "Z")
     assert is_dead(name)
     process.wait()
     assert is_dead(name)
@@ -47,7 +47,7 @@ def test_killed_process_is_dead_before_and_after_reaping(other: tuple[subprocess
 def test_stopped_process_is_not_dead(other: tuple[subprocess.Popen[str], str]) -> None:
     process, name = other
     process.send_signal(signal.SIGSTOP)
-    until(lambda: state(process) == "T")
+    wait_until(lambda: state(process) == "T")
     assert not is_dead(name)
 
 

@@ -51,7 +51,7 @@ class WorkerProcess:
     def wait_for_lines(self, *expected: str) -> None:
         """Wait until the worker has printed all the expected lines, in any order."""
         end = time.monotonic() + 60.0
-        while missing := [one for one in expected if one not in self.output]:
+        while missing := [line for line in expected if line not in self.output]:
             assert time.monotonic() < end, f"missing: {missing}; said: {self.output}"
             assert self.process.poll() is None, f"it ended; said: {self.output}"
             time.sleep(0.01)

@@ -1,3 +1,5 @@
+"""Fixtures for the outbox tests: an embedded broker, a SQLite database and an outbox."""
+
 import sqlite3
 from contextlib import closing
 from uuid import uuid4

@@ -63,7 +63,7 @@ def test_only_committed_messages_of_async_transactions_are_sent(postgresql_url, 
 
     with Outbox(postgresql_url, namespace=uuid4().hex) as outbox, outbox.relay(broker):
         asyncio.run(write())
-    assert [(one.body, one.properties["uuid"]) for one in receive("orders", 1)] == [(b"\0\xff", "mine")]
+    assert [(message.body, message.properties["uuid"]) for message in receive("orders", 1)] == [(b"\0\xff", "mine")]
 
 
 @pytest.mark.real
@@ -73,7 +73,7 @@ def test_transaction_that_commits_late_is_not_skipped(postgresql_url, broker, re
             with psycopg.connect(postgresql_url) as fast:
                 for body, connection in (("a", fast), ("late", slow), ("b", fast)):
                     outbox.send("orders", body, connection=connection)
-            assert [one.body for one in receive("orders", 2)] == ["a", "b"]
+            assert [message.body for message in receive("orders", 2)] == ["a", "b"]
         assert receive("orders", 1)[0].body == "late"
 
 
@@ -120,4 +120,4 @@ def test_async_send_copies_its_body_at_the_call(postgresql_url, broker, receive)
 
     with Outbox(postgresql_url, namespace=uuid4().hex) as outbox, outbox.relay(broker):
         asyncio.run(write())
-    assert [one.body for one in receive("orders", 2)] == [{"id": 1}, {"id": 2}]
+    assert [message.body for message in receive("orders", 2)] == [{"id": 1}, {"id": 2}]

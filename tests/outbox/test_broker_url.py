@@ -19,7 +19,7 @@ def test_application_messages_are_not_relayed_without_broker_url(outbox, databas
         worker.start()
     with connect() as fallback, pytest.raises(ConfigurationError, match="JMSCLIENT_URL"):
         outbox.relay(fallback)
-    assert [one.waiting for one in outbox.backlog()] == [1]
+    assert [backlog.waiting for backlog in outbox.backlog()] == [1]
 
 
 def test_trigger_needs_a_url_only_if_its_history_is_durable(database_url):

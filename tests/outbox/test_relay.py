@@ -45,7 +45,7 @@ def test_competing_relays_send_each_message_once_in_key_order(outbox, store, bro
     with outbox.relay(broker), outbox.relay(broker), outbox.relay(broker):
         for start in range(0, 200, 20):
             store(*bodies[start : start + 20], queue=queue)
-        received = [one.body for one in receive(queue, 200)]
+        received = [message.body for message in receive(queue, 200)]
     assert sorted(received, key=lambda body: body[0]) == sorted(bodies)
 
 
@@ -59,10 +59,10 @@ def test_key_order_is_kept_across_exchange_routing_keys(outbox, store, broker, r
     store("c1", queue="/exchanges/amq.topic/unbound." + queue)
     store("c2", queue=f"/exchanges/amq.topic/{queue}.paid")
     with outbox.relay(broker):
-        received = [(one.body, one.routing_key.partition(".")[2]) for one in receive(queue, 5)]
+        received = [(message.body, message.routing_key.partition(".")[2]) for message in receive(queue, 5)]
     expected = [("a1", "placed"), ("a2", "paid é"), ("a3", "billed"), ("b1", "placed"), ("b2", "billed")]
     assert sorted(received, key=lambda pair: pair[0][0]) == expected
-    assert [(one.waiting, one.refused, one.held) for one in outbox.backlog()] == [(0, 1, 1)]
+    assert [(backlog.waiting, backlog.refused, backlog.held) for backlog in outbox.backlog()] == [(0, 1, 1)]
 
 
 def test_blocked_routing_key_delays_only_its_own_keys(outbox, store, broker, receive):
@@ -72,7 +72,7 @@ def test_blocked_routing_key_delays_only_its_own_keys(outbox, store, broker, rec
     store("a1", queue=full)
     store("a2", "b1", "b2", queue=free)
     with outbox.relay(broker):
-        assert [one.body for one in receive(free, 2)] == ["b1", "b2"]
+        assert [message.body for message in receive(free, 2)] == ["b1", "b2"]
         administration.resume_production(Queue(full))
         assert (receive(full, 1)[0].body, receive(free, 1)[0].body) == ("a1", "a2")
 
@@ -84,14 +84,14 @@ def test_unconfirmed_message_is_resent_before_its_successor(outbox, store, broke
     def fail_first(self, messages, **limits):
         monkeypatch.setattr(EmbeddedSender, "send", send)
         send(self, messages[outcome == "unsent" :], **limits)
-        raise SendError("failed", confirmed=[one.message_id for one in messages[1:]], **{outcome: [messages[0].message_id]})
+        raise SendError("failed", confirmed=[message.message_id for message in messages[1:]], **{outcome: [messages[0].message_id]})
 
     monkeypatch.setattr(EmbeddedSender, "send", fail_first)
     uuids = store("a1", "a2", "b1")
     with outbox.relay(broker):
         received = receive("orders", len(expected))
-    assert [one.body for one in received] == expected
-    assert {one.properties["uuid"] for one in received} == set(uuids)
+    assert [message.body for message in received] == expected
+    assert {message.properties["uuid"] for message in received} == set(uuids)
 
 
 def test_database_outage_after_send_causes_no_duplicate(outbox, store, broker, receive, monkeypatch):
@@ -141,7 +141,7 @@ def test_refused_messages_are_listed_retried_and_dropped(outbox, store, database
     with database:
         database.execute("UPDATE jmsclient_outbox SET envelope = x'00' WHERE order_key = 'd'")
     with outbox.relay(broker):
-        assert [one.body for one in receive("orders", 3)] == ["a1", "c1", "a2"]
+        assert [message.body for message in receive("orders", 3)] == ["a1", "c1", "a2"]
     assert command("retry", "--all") == "2 queued again\n"
     with outbox.relay(broker):
         pass
@@ -178,7 +178,7 @@ def test_rabbitmq_refusals_are_set_aside(outbox, store, broker, receive):
     store("a" * (17 << 20), "b", queue=queue)
     with outbox.relay(broker):
         assert receive(queue, 1)[0].body == "b"
-    assert sorted((one.waiting, one.refused) for one in outbox.backlog()) == [(0, 1), (0, 2)]
+    assert sorted((backlog.waiting, backlog.refused) for backlog in outbox.backlog()) == [(0, 1), (0, 2)]
 
 
 @pytest.mark.slow
@@ -188,12 +188,12 @@ def test_outbox_run_resumes_after_kill_and_stops_on_sigterm(outbox, store, datab
     for max_waiting, end in ((4999, "kill"), (0, "terminate")):
         with subprocess.Popen(command) as process:
             try:
-                while process.poll() is None and sum(one.waiting for one in outbox.backlog()) > max_waiting:
+                while process.poll() is None and sum(backlog.waiting for backlog in outbox.backlog()) > max_waiting:
                     time.sleep(0.005)
             finally:
                 getattr(process, end)()
         uuids += store("one more", keyed=False)
     assert process.returncode == 0
     with connect(url) as connection:
-        arrived = [one.properties["uuid"] for one in connection.create_session().create_browser("orders")]
+        arrived = [message.properties["uuid"] for message in connection.create_session().create_browser("orders")]
     assert list(dict.fromkeys(arrived)) == uuids[:-1]

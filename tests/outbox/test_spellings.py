@@ -36,16 +36,16 @@ def upgraded(outbox, database):
 
 def test_messages_stored_by_older_release_are_sent_first(upgraded, broker, receive):
     with upgraded.relay(broker):
-        assert [one.body for one in receive("orders", 5)] == ["a1", "a2", "a3", "b1", "a4"]
+        assert [message.body for message in receive("orders", 5)] == ["a1", "a2", "a3", "b1", "a4"]
 
 
 def test_message_that_an_older_release_set_aside_still_blocks_its_key(upgraded, broker, receive):
     store = upgraded.store
     store.settle(OLD, "old", [], {store.take(OLD, "old", 60)[0][0]: "too large"})
     with upgraded.relay(broker):
-        wait_until(lambda: [(one.waiting, one.refused, one.held) for one in upgraded.backlog()] == [(0, 1, 1)] * 2)
+        wait_until(lambda: [(backlog.waiting, backlog.refused, backlog.held) for backlog in upgraded.backlog()] == [(0, 1, 1)] * 2)
     assert receive("orders", 1)[0].body == "b1"
     for queue in (OutboxQueue("", "queue:///orders"), OLD):
         store.resolve(store.refused(queue, 1)[0], retry=True)
     with upgraded.relay(broker):
-        assert [one.body for one in receive("orders", 4)] == ["a1", "a2", "a3", "a4"]
+        assert [message.body for message in receive("orders", 4)] == ["a1", "a2", "a3", "a4"]

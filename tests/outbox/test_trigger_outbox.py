@@ -58,8 +58,8 @@ def test_second_worker_relays_messages_left_by_first_worker(history, url, broker
     with second:
         received = receive("invoices", 6)
         assert second.triggers["book"].counters["new"] == 0
-    assert [one.body for one in received] == expected
-    assert len({one.properties["uuid"] for one in received}) == 6
+    assert [message.body for message in received] == expected
+    assert len({message.properties["uuid"] for message in received}) == 6
     assert history.outbox.backlog("book") == history.in_doubt() == []
 
 
@@ -79,7 +79,7 @@ def test_every_kind_of_handler_sends_once_and_in_order(url, broker, receive, tmp
         worker = Worker(url, history=history)
         worker.trigger("orders", outbox=True, non_persistent="bypass", **settings)(handler)
         with worker:
-            assert [one.body for one in receive("invoices", 6)] == expected
+            assert [message.body for message in receive("invoices", 6)] == expected
 
 
 @pytest.mark.parametrize("order_by", ["customer", lambda message: message.properties["customer"]], ids=["property", "function"])
@@ -95,7 +95,11 @@ def test_refused_message_holds_later_messages_with_same_order_key(url, broker, r
             delivery.send("invoices", delivery.message.body)
 
         with worker:
-            wait_until(lambda: [(one.waiting, one.refused, one.held) for one in history.outbox.backlog("book")] == [(0, 1, 1)])
+            wait_until(
+                lambda: (
+                    [(backlog.waiting, backlog.refused, backlog.held) for backlog in history.outbox.backlog("book")] == [(0, 1, 1)]
+                )
+            )
             assert receive("invoices", 1)[0].body == "b1"
 
 
@@ -171,7 +175,7 @@ def test_failed_member_of_a_batch_sends_nothing(jms):
     for body in "125":
         jms.send("orders", body)
     jms.run(worker)
-    assert [one.body for one in jms.sent("invoices")] == ["1.0", "5.0", "5.1"]
+    assert [message.body for message in jms.sent("invoices")] == ["1.0", "5.0", "5.1"]
 
 
 def test_worker_relays_for_the_application_and_exports_the_backlog(outbox, database, url, broker, receive):
@@ -195,6 +199,6 @@ def test_jms_fixture_does_not_relay_application_outbox_by_default(jms, outbox, d
     worker.trigger("orders", outbox=True)(send_invoices)
     jms.run(worker)
     jms.send("orders", "4")
-    assert [one.body for one in jms.sent("invoices")] == ["4.0"]
+    assert [message.body for message in jms.sent("invoices")] == ["4.0"]
     jms.stop()
     assert outbox.backlog()[0].waiting == 1

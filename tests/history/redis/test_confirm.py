@@ -12,7 +12,7 @@ from jmsclient.errors import ConfigurationError, HistoryUnavailableError
 from jmsclient.history import State, open_history
 from jmsclient.history.redis.durability import WriteConfirmation
 from jmsclient.history.redis.url import ConfirmPolicy
-from tests.support.servers.redis import RedisServer, until
+from tests.support.servers.redis import RedisServer, retry_until
 
 pytestmark = pytest.mark.real
 TRIGGER = "orders"
@@ -24,7 +24,7 @@ def pair(start_redis: Start) -> tuple[RedisServer, RedisServer]:
     """Return a primary and its synchronised replica."""
     primary = start_redis("--repl-diskless-sync-delay", "0")
     replica = start_redis("--replicaof", f"127.0.0.1 {primary.port}")
-    until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
+    retry_until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
     return primary, replica
 
 
@@ -53,7 +53,7 @@ def test_too_few_replica_confirmations_raise_history_unavailable(pair: tuple[Red
         with pytest.raises(HistoryUnavailableError):
             other.claim(TRIGGER, "1", token="b")
         replica.resume()
-        until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
+        retry_until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
         history.complete(TRIGGER, "1", token=claim.token)
         refused = other.claim(TRIGGER, "1", token="b")
         assert refused.entry is not None

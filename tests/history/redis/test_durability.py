@@ -31,7 +31,7 @@ def test_each_idle_history_reports_data_loss_once(start_redis, events):
         server.execute("FLUSHALL")
         for history in (shop, billing, shop, billing):
             history.decided("orders")
-    assert ["parked messages and unsent outbox" in one.text for one in named(events, "history_lost")] == [True, True]
+    assert ["parked messages and unsent outbox" in event.text for event in named(events, "history_lost")] == [True, True]
 
 
 def test_continuing_evictions_are_reported_once(start_redis, events):

@@ -6,7 +6,7 @@ import pytest
 
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import Claim, open_history
-from tests.support.servers.redis import until
+from tests.support.servers.redis import retry_until
 from tests.support.servers.redis_sentinel import SentinelGroup
 
 pytestmark = pytest.mark.real
@@ -18,7 +18,7 @@ def replicate(replica, master):
     replica.execute("REPLICAOF", "127.0.0.1", master.port)
     marker = str(time.time()).encode()
     master.execute("SET", "marker", marker)
-    until(lambda: replica.execute("GET", "marker") == marker)
+    retry_until(lambda: replica.execute("GET", "marker") == marker)
 
 
 @pytest.mark.parametrize(
@@ -31,7 +31,7 @@ def test_failover_is_trusted_only_if_all_writes_were_confirmed(start_redis, monk
         replicate(start_redis(), master)
     with open_history(f"{master.url}?confirm=replicas(1)", operation_timeout=20) as history:
         history.trust()
-        until(lambda: b"uptime_in_seconds:0\r" not in replica.execute("INFO", "server"))
+        retry_until(lambda: b"uptime_in_seconds:0\r" not in replica.execute("INFO", "server"))
         if case == "unconfirmed writer":
             with open_history(master.url) as other:
                 other.claim(TRIGGER, "unconfirmed")
@@ -83,7 +83,7 @@ def test_writes_follow_planned_failover_and_survive_sentinel_loss(tmp_path, requ
         history.claim(TRIGGER, "1")
         old.execute("ACL", "SETUSER", "default", "-slaveof", "-replicaof")  # so it never stops accepting writes
         group.begin_failover()
-        until(writes_to_new_master)
+        retry_until(writes_to_new_master)
         group.sentinels[0].kill()
-        until(lambda: not history._servers._watcher()._valid_reports())
+        retry_until(lambda: not history._servers._watcher()._valid_reports())
         assert writes_to_new_master()

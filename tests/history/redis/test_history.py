@@ -19,7 +19,7 @@ from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
 from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 TRIGGER = "queue:///orders"
 
@@ -76,7 +76,7 @@ def test_settled_and_expired_entries_leave_no_keys(history: RedisHistory) -> Non
     )
     history.complete(TRIGGER, "2", token="a", history_ttl=0.05)
     history.claim(TRIGGER, "3", lease=0.01, history_ttl=0.05)
-    until(lambda: keys(history) == [])
+    wait_until(lambda: keys(history) == [])
 
 
 def test_completed_entry_drops_its_previous_state(history: RedisHistory) -> None:
@@ -92,7 +92,9 @@ def test_mixed_command_group_takes_one_script_call(history: RedisHistory, monkey
     history.claim(TRIGGER, "warm")
     calls: list[str] = []
     send = scripts.send
-    monkeypatch.setattr(scripts, "send", lambda connection, batch: calls.extend(one[0] for one in batch) or send(connection, batch))
+    monkeypatch.setattr(
+        scripts, "send", lambda connection, batch: calls.extend(command[0] for command in batch) or send(connection, batch)
+    )
     commands = [Claim(trigger=TRIGGER, id=str(n), token="a") for n in range(200)]
     assert all(reply.done for reply in history.exchange(commands))
     history.exchange(
@@ -176,7 +178,7 @@ def test_trigger_operation_timeout_limits_history_calls(silent_server: int) -> N
             with worker:
                 start = time.monotonic()
                 backend.deliver(TRIGGER, "one")
-                until(lambda: worker.triggers[TRIGGER].pipeline.suspended is not None)  # noqa: B023  # the lambda is called immediately
+                wait_until(lambda: worker.triggers[TRIGGER].pipeline.suspended is not None)  # noqa: B023  # the lambda is called immediately
                 durations.append(time.monotonic() - start)
     assert min(durations) < 3.5  # two calls with the default timeout would take four seconds
 
@@ -243,7 +245,7 @@ def test_redis_py_automatic_retries_are_disabled() -> None:
 @pytest.mark.rule("TR-38")
 def test_pipelined_groups_each_receive_their_own_replies(history: RedisHistory) -> None:
     template = Claim(trigger=TRIGGER, id="", token="")
-    names = [[f"{group}-{one}" for one in range(40)] for group in range(3)]
+    names = [[f"{group}-{number}" for number in range(40)] for group in range(3)]
     pending = [history.begin([CommandBatch(template, ids, ids)]) for ids in names]
     assert history.claim(TRIGGER, "between").claimed
     for sent in reversed(pending):
@@ -251,7 +253,7 @@ def test_pipelined_groups_each_receive_their_own_replies(history: RedisHistory) 
         assert [reply.done for reply in replies] == [True] * 40
     assert all(entry is not None and entry.token == name for name in names[2] for entry in [history.lookup(TRIGGER, name)])
     commands = [Claim(trigger=TRIGGER, id="0-0", token="another"), Complete(trigger=TRIGGER, id="0-1", token="0-1")]
-    assert [reply.done for (reply,) in history.begin([CommandBatch.of(one) for one in commands]).replies()] == [False, True]
+    assert [reply.done for (reply,) in history.begin([CommandBatch.of(command) for command in commands]).replies()] == [False, True]
 
 
 @pytest.mark.rule("TR-39")
@@ -268,7 +270,7 @@ def test_abandoned_reply_is_not_returned_to_next_command(history: RedisHistory) 
 def test_pipelined_groups_succeed_after_script_flush(history: RedisHistory) -> None:
     history.claim(TRIGGER, "first")
     history._servers._client.script_flush()
-    pending = [history.begin([CommandBatch.of(Claim(trigger=TRIGGER, id=str(one), token=str(one)))]) for one in range(3)]
+    pending = [history.begin([CommandBatch.of(Claim(trigger=TRIGGER, id=str(number), token=str(number)))]) for number in range(3)]
     assert [sent.replies()[0][0].done for sent in pending] == [True] * 3
 
 
@@ -276,7 +278,9 @@ def test_pipelined_groups_succeed_after_script_flush(history: RedisHistory) -> N
 @pytest.mark.real
 def test_pipelined_groups_stay_within_max_connections(redis_url: str) -> None:
     with open_history(f"{redis_url}?max_connections=2", namespace=uuid4().hex) as history:
-        pending = [history.begin([CommandBatch.of(Claim(trigger=TRIGGER, id=str(one), token=str(one)))]) for one in range(5)]
+        pending = [
+            history.begin([CommandBatch.of(Claim(trigger=TRIGGER, id=str(number), token=str(number)))]) for number in range(5)
+        ]
         assert [sent.replies()[0][0].done for sent in pending] == [True] * 5
 
 

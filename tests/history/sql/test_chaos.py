@@ -19,7 +19,7 @@ from jmsclient.exporters.journal_check import JournalCheck
 from jmsclient.history import SqlHistory
 from jmsclient.history.sql.drivers import run
 from tests.history.sql.sql_chaos_program import connect_to
-from tests.support.servers.redis import until
+from tests.support.servers.redis import retry_until
 
 PROGRAM = Path(__file__).with_name("sql_chaos_program.py")
 MESSAGES, REPEATED, KILLS = 300, 60, 5
@@ -59,12 +59,12 @@ def test_each_effect_is_committed_once_despite_random_kills(database: str, tmp_p
             assert worker.stdout.readline() == b"running\n", worker.stderr.read() if worker.stderr else b""
             if kill < KILLS:
                 goal = MESSAGES * (kill + 1) // (KILLS + 2)
-                until(lambda goal=goal: len(booked()) >= goal, timeout=60.0)
+                retry_until(lambda goal=goal: len(booked()) >= goal, timeout=60.0)
                 time.sleep(random.uniform(0.0, 0.02))
                 worker.send_signal(signal.SIGKILL)
             else:
-                until(lambda: len(set(booked())) == MESSAGES, timeout=60.0)
-                until(lambda: is_journal_idle(journal), timeout=30.0)
+                retry_until(lambda: len(set(booked())) == MESSAGES, timeout=60.0)
+                retry_until(lambda: is_journal_idle(journal), timeout=30.0)
                 worker.send_signal(signal.SIGKILL)
         finally:
             worker.kill()

@@ -16,7 +16,7 @@ from jmsclient.errors import HistoryUnavailableError, LeaseLostError
 from jmsclient.history import Complete, SqlHistory, State, open_history
 from jmsclient.history.sql.drivers import raw_connection, run
 from tests.support.environment import unavailable
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real
 
@@ -89,7 +89,7 @@ def test_takeover_rolls_the_handler_back(history):
     def handle():
         with history.transaction(completion(claim)) as transaction:
             run(transaction.connection, f"CREATE TABLE {table} (n INTEGER)")
-            until(lambda: history.claim("orders", "1", take_over=True).claimed)
+            wait_until(lambda: history.claim("orders", "1", take_over=True).claimed)
 
     with pytest.raises((LeaseLostError, HistoryUnavailableError)):
         handle()

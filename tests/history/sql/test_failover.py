@@ -20,7 +20,7 @@ from jmsclient.history.sql_tables import schema
 from tests.support.environment import unavailable
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.servers.postgresql_proxy import PostgresqlProxy
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real
 
@@ -45,16 +45,16 @@ class Site:
     def standby(self, *, synchronous):
         standby = self.copy(self.server, "standby")
         self.server.configure("synchronous_standby_names", "*" if synchronous else "")
-        until(lambda: self.server.execute("SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'"))
+        wait_until(lambda: self.server.execute("SELECT 1 FROM pg_stat_replication WHERE state = 'streaming'"))
         return standby
 
     def disconnect(self, standby):
         """Wait until the standby has caught up, then stop its replication."""
         [(position,)] = self.server.execute("SELECT pg_current_wal_flush_lsn()")
-        until(lambda: standby.execute(f"SELECT pg_last_wal_replay_lsn() >= '{position}'") == [(True,)])
+        wait_until(lambda: standby.execute(f"SELECT pg_last_wal_replay_lsn() >= '{position}'") == [(True,)])
         standby.execute("ALTER SYSTEM SET primary_conninfo = ''")
         standby.execute("SELECT pg_reload_conf()")
-        until(lambda: not self.server.execute("SELECT 1 FROM pg_stat_replication"))
+        wait_until(lambda: not self.server.execute("SELECT 1 FROM pg_stat_replication"))
 
     def move_to(self, server):
         self.server.crash()
@@ -91,7 +91,7 @@ def reconnected(history):
         except HistoryUnavailableError:
             return False
 
-    until(responds)
+    wait_until(responds)
     return history
 
 
@@ -151,14 +151,16 @@ def test_cautious_mode_allows_first_deliveries_and_ends_after_history_ttl(site):
     history = site.open()
 
     def claim(*settings):
-        replies = history.exchange([Claim(**{"trigger": "orders", "id": uuid4().hex, "token": "t", **one}) for one in settings])
+        replies = history.exchange(
+            [Claim(**{"trigger": "orders", "id": uuid4().hex, "token": "t", **fields}) for fields in settings]
+        )
         return [(reply.done, reply.cautious) for reply in replies]
 
     assert claim({}) == [(True, True)]
     assert claim({}, {"delivery_count": 2, "despite_loss": True}) == [(True, True)] * 2
     assert claim({}, {"delivery_count": 2}, {"delivery_count": 0}) == [(True, True), (False, True), (False, True)]
     assert history.exchange([Claim(trigger="orders", id="1", token="t", delivery_count=2)])[0].entry.state is State.COMPLETED
-    until(lambda: claim({"delivery_count": 2, "history_ttl": 0.1}) == [(True, False)])
+    wait_until(lambda: claim({"delivery_count": 2, "history_ttl": 0.1}) == [(True, False)])
 
 
 def test_redelivery_is_in_doubt_unless_its_handler_takes_the_transaction(site):
@@ -182,7 +184,7 @@ def test_redelivery_is_in_doubt_unless_its_handler_takes_the_transaction(site):
             with connection.create_session(jmsclient.AcknowledgeMode.CLIENT) as session:
                 assert session.create_consumer(queue).receive(30)
         with worker:
-            until(lambda: ran and history.in_doubt())
+            wait_until(lambda: ran and history.in_doubt())
     assert (ran, [parked.reason for parked in history.in_doubt()]) == (["shared"], ["history_lost"])
 
 

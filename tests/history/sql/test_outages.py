@@ -13,7 +13,7 @@ from jmsclient import Worker, connect
 from jmsclient.history import HistoryTransaction, SqlHistory, open_history
 from jmsclient.history.sql import sources
 from jmsclient.history.sql.drivers import raw_connection, run
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real
 
@@ -88,10 +88,12 @@ def test_only_a_handlers_own_error_is_dead_lettered(postgresql_url, source):
     with connect(url) as connection, history, worker:
         for name in FIRST_CALLS:
             connection.send("orders", name)
-        until(lambda: history.statistics() == {"completed": len(FIRST_CALLS)})
+        wait_until(lambda: history.statistics() == {"completed": len(FIRST_CALLS)})
         worker.stop()
         consumer = connection.create_session().create_consumer("DLQ")
-        dead = {one.body: one.properties["JMS_jmsclient_error_type"] for one in iter(lambda: consumer.receive(0.2), None)}
+        dead = {
+            message.body: message.properties["JMS_jmsclient_error_type"] for message in iter(lambda: consumer.receive(0.2), None)
+        }
     engine.dispose()
     assert dead == {name: error for name, (_, error) in FIRST_CALLS.items() if error}
     assert {name: calls.count(name) for name in calls} == {name: 1 if name in dead else 2 for name in FIRST_CALLS}
@@ -110,8 +112,8 @@ def test_connections_are_closed_after_a_burst(postgresql_url, monkeypatch):
             for _ in range(10):
                 burst.enter_context(history.transaction(None))
             assert count() >= 10
-        until(lambda: history.statistics() is not None and count() == 1)
-        until(lambda: count() == 0)
+        wait_until(lambda: history.statistics() is not None and count() == 1)
+        wait_until(lambda: count() == 0)
 
 
 def test_handlers_wait_while_the_server_has_no_free_connection(postgresql_url, events):
@@ -129,10 +131,10 @@ def test_handlers_wait_while_the_server_has_no_free_connection(postgresql_url, e
     with connect(url) as connection, history, worker:
         for number in range(12):
             connection.send("orders", str(number))
-        until(lambda: any(event.name == "connections_exhausted" for event in events))
+        wait_until(lambda: any(event.name == "connections_exhausted" for event in events))
         assert history.statistics()  # the history keeps a connection for itself
         proceed.set()
-        until(lambda: history.statistics() == {"completed": 12})
+        wait_until(lambda: history.statistics() == {"completed": 12})
     assert len(attempts) == 12
     names = [event.name for event in events]
     assert (names.count("connections_exhausted"), names.count("not_recorded")) == (1, 0)

@@ -24,7 +24,7 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.recorded import verbs
 from tests.support.servers.postgresql import PostgresqlServer
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 QUEUE = "queue:///orders"
 SOURCE_KINDS = [
@@ -83,7 +83,7 @@ def history(source: Any) -> Iterator[SqlHistory]:
         yield opened
 
 
-# -- Without a trigger --
+# -- Without a trigger ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.rule("TR-36")
@@ -155,7 +155,7 @@ def test_entries_persist_across_history_instances(source: Any) -> None:
         first.park(QUEUE, "2", token="a", envelope=b"\x00\xff", reason="r")
     with SqlHistory(source, namespace=namespace, create=False) as second:
         assert second.lookup(QUEUE, "1") is not None
-        assert [one.envelope for one in second.in_doubt()] == [b"\x00\xff"]
+        assert [parked.envelope for parked in second.in_doubt()] == [b"\x00\xff"]
 
 
 @pytest.mark.parametrize("wrong", [None, "sqlite:shop.db", 5])
@@ -304,7 +304,7 @@ def test_invalid_postgresql_url_error_omits_password(url: str) -> None:
     assert "s3cret" not in str(raised.value)
 
 
-# -- With a trigger --
+# -- With a trigger ------------------------------------------------------------------------------------------
 
 
 @pytest.fixture
@@ -330,9 +330,9 @@ def test_handler_receives_transaction_by_annotation(backend: ScriptedBackend, so
 
     with worker:
         (id_,) = backend.deliver(QUEUE, "one")
-        until(lambda: Verb.ACCEPT in verbs(backend))
+        wait_until(lambda: Verb.ACCEPT in verbs(backend))
         backend.deliver(QUEUE, "two")
-        until(lambda: verbs(backend).count(Verb.ACCEPT) == 2)
+        wait_until(lambda: verbs(backend).count(Verb.ACCEPT) == 2)
         assert history.lookup(QUEUE, id_).state is State.COMPLETED  # type: ignore[union-attr]
     assert attempts == [1, 2, 1, 2]
     assert (count_effects(source, f"{name}/one"), count_effects(source, f"{name}/two")) == (1, 1)
@@ -363,7 +363,7 @@ def test_handler_that_commits_or_rolls_back_is_dead_lettered(
 
     with worker:
         (id_,) = backend.deliver(QUEUE, "one")
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     assert ran == ["one"]
     (failed,) = (event for event in events if event.name == "handler_failed")
     assert failed.fields["error_type"] == "IllegalStateError"
@@ -388,7 +388,7 @@ def test_handler_can_use_savepoints(backend: ScriptedBackend, source: Any, histo
 
     with worker:
         (id_,) = backend.deliver(QUEUE, "one")
-        until(lambda: verbs(backend) == [Verb.ACCEPT])
+        wait_until(lambda: verbs(backend) == [Verb.ACCEPT])
     entry = history.lookup(QUEUE, id_)
     assert entry is not None
     assert (entry.state, entry.outcome) == (State.COMPLETED, "done")
@@ -410,7 +410,7 @@ def test_abandoned_message_is_processed_as_new(
     with worker:
         content = backend_message("ID:killed")
         backend.deliver(QUEUE, content, delivery_count=2)
-        until(lambda: Verb.ACCEPT in verbs(backend))
+        wait_until(lambda: Verb.ACCEPT in verbs(backend))
         assert worker.triggers[QUEUE].pipeline.counters.abandoned == 1
     assert count_effects(source, name) == 1
     assert [event.fields["over"] for event in events if event.name == "claimed"] == ["processing"]
@@ -464,7 +464,7 @@ def test_message_that_was_taken_over_is_rolled_back_and_not_acknowledged(
 
         with worker:
             backend.deliver(QUEUE, "one")
-            until(lambda: Verb.RETRY in verbs(backend))
+            wait_until(lambda: Verb.RETRY in verbs(backend))
             lost = [event for event in events if event.name == "lease_lost"]
             assert lost[0].fields["trigger"] == QUEUE
     assert Verb.ACCEPT not in verbs(backend)
@@ -483,7 +483,7 @@ def test_failed_commit_reruns_handler_without_redelivery(backend: ScriptedBacken
 
         with worker:
             backend.deliver(QUEUE, "one")
-            until(lambda: Verb.ACCEPT in verbs(backend))
+            wait_until(lambda: Verb.ACCEPT in verbs(backend))
     assert verbs(backend) == [Verb.ACCEPT]
     assert count_effects(source, name) == 1
     (not_recorded,) = [event for event in events if event.name == "not_recorded"]
@@ -510,7 +510,7 @@ def test_lease_is_renewed_during_long_postgresql_handler(backend: ScriptedBacken
 
         with worker:
             backend.deliver(QUEUE, "one")
-            until(lambda: Verb.ACCEPT in verbs(backend))
+            wait_until(lambda: Verb.ACCEPT in verbs(backend))
     assert all(alive)
 
 
@@ -547,7 +547,7 @@ def test_expired_rows_are_purged_automatically(source: Any, history: SqlHistory)
     history.claim(QUEUE, "long", history_ttl=600.0)
     history.park(QUEUE, "parked", token="a", envelope=b"x", reason="r")
     assert count_entries(source, history) == 22
-    until(lambda: count_entries(source, history) == 2)
+    wait_until(lambda: count_entries(source, history) == 2)
     assert history.purge_expired() == 0
     assert history.claim(QUEUE, "0").entry is None
 

@@ -117,7 +117,7 @@ def test_entries_and_parked_messages_survive_reopening(tmp_path: Path) -> None:
         history.park(TRIGGER, "2", token="a", envelope=b"\x00whole", reason="r", delivery_count=2)
     with SqliteHistory(tmp_path / "history.db") as history:
         assert not history.claim(TRIGGER, "1", token="b").claimed
-        assert [(one.id, one.envelope, one.delivery_count) for one in history.in_doubt()] == [("2", b"\x00whole", 2)]
+        assert [(parked.id, parked.envelope, parked.delivery_count) for parked in history.in_doubt()] == [("2", b"\x00whole", 2)]
 
 
 # -- time (TR-43) -----------------------------------------------------------------------------------------------------------
@@ -197,7 +197,7 @@ def count_rows(path: Path) -> int:
         return int(connection.execute("SELECT count(*) FROM entries").fetchone()[0])
 
 
-# -- Concurrent access --
+# -- Concurrent access ------------------------------------------------------------------------------------------
 
 
 @pytest.mark.rule("TR-49")
@@ -239,7 +239,7 @@ def test_several_processes_can_create_file_concurrently(tmp_path: Path) -> None:
         subprocess.Popen([sys.executable, "-c", program, url, str(number)], stderr=subprocess.PIPE, text=True)
         for number in range(6)
     ]
-    assert [one.communicate(timeout=60)[1] for one in started] == [""] * 6
+    assert [process.communicate(timeout=60)[1] for process in started] == [""] * 6
     with open_history(url) as history:
         assert history.statistics() == {"processing": 6}
 

@@ -60,7 +60,7 @@ def test_replaced_file_puts_history_in_cautious_mode(history: SqliteHistory, fil
         assert (first.done, first.cautious) == (True, True)
         assert claim(history, "b", count=2, ttl=0.0).done  # history_ttl has passed since the loss
     unsubscribe()
-    assert [(one.name, one.fields["reason"]) for one in events] == [("history_lost", "replaced")]
+    assert [(event.name, event.fields["reason"]) for event in events] == [("history_lost", "replaced")]
     with SqliteHistory(file) as later:
         assert not claim(later, "a", count=2).done
 

@@ -10,7 +10,7 @@ from jmsclient import Worker, connect
 from jmsclient.history import HistoryTransaction, SqlHistory
 from jmsclient.history.failures import ConnectionsExhaustedError
 from jmsclient.worker import health
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 
 @pytest.mark.slow
@@ -40,7 +40,7 @@ def test_standstill_reports_cause_and_clears_after_progress(tmp_path, monkeypatc
     with connect(url) as connection, history, worker:
         connection.send("orders", "tea")
         try:
-            until(lambda: str(standstill()).startswith("history: ") and cause in str(standstill()))
+            wait_until(lambda: str(standstill()).startswith("history: ") and cause in str(standstill()))
         finally:
             repaired.set()
-        until(lambda: history.statistics() == {"completed": 1} and standstill() is None)
+        wait_until(lambda: history.statistics() == {"completed": 1} and standstill() is None)

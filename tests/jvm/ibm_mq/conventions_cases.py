@@ -52,7 +52,7 @@ def test_topics_that_differ_in_their_first_level_stay_apart(session):
     for level in ("prices", "stock"):
         producer.send(level, destination=f"topic://{level}/tea")
     received = [consumer.receive(30) for consumer in (prices, stock)]
-    assert [(one.body, one.destination.name) for one in received] == [("prices", "prices/tea"), ("stock", "stock/tea")]
+    assert [(message.body, message.destination.name) for message in received] == [("prices", "prices/tea"), ("stock", "stock/tea")]
 
 
 @pytest.mark.parametrize(

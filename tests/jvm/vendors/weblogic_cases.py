@@ -108,7 +108,7 @@ def test_trigger_serves_every_member_of_a_distributed_queue(session, options):
 
 def test_busy_member_does_not_starve_other_queue_members(session):
     fill(session, "Fair", "ab", 20)
-    assert Counter(one.body for one in session.create_browser("jms/Fair")) == {"a": 20, "b": 20}
+    assert Counter(message.body for message in session.create_browser("jms/Fair")) == {"a": 20, "b": 20}
     consumer = session.create_consumer("jms/Fair")
     assert {consumer.receive(30).body for _ in range(15)} == {"a", "b"}
 

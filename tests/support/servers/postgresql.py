@@ -15,7 +15,7 @@ from pathlib import Path
 
 import psycopg
 
-from tests.support.servers.redis import free_port, until
+from tests.support.servers.redis import free_port, retry_until
 
 PROGRAMS = Path("/usr/lib/postgresql")
 
@@ -57,7 +57,7 @@ class PostgresqlServer:
         self._command = [str(programs / "postgres"), "-D", str(data), "-p", str(self.port), *settings]
         self.start()
         if mode == "recovery":
-            until(lambda: self.execute("SELECT pg_is_in_recovery()") == [(False,)])
+            retry_until(lambda: self.execute("SELECT pg_is_in_recovery()") == [(False,)])
             self.configure("synchronous_standby_names", "")
 
     @property
@@ -75,7 +75,7 @@ class PostgresqlServer:
     def configure(self, name: str, value: str) -> None:
         self.execute(f"ALTER SYSTEM SET {name} = '{value}'")
         self.execute("SELECT pg_reload_conf()")
-        until(lambda: self.execute(f"SHOW {name}") == [(value,)])
+        retry_until(lambda: self.execute(f"SHOW {name}") == [(value,)])
 
     def promote(self) -> None:
         """Promote this standby to a primary that requires no synchronous standby."""
@@ -98,7 +98,7 @@ class PostgresqlServer:
 
         with subprocess.Popen([program, "--quiet", str(settings)], cwd=self._folder, **self._as_user()) as process:
             try:
-                until(listens)
+                retry_until(listens)
                 yield f"postgresql://test@127.0.0.1:{port}/postgres"
             finally:
                 process.kill()

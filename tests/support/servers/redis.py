@@ -95,7 +95,7 @@ def free_port() -> int:
         return int(sock.getsockname()[1])
 
 
-def until(condition: Any, timeout: float = 30.0) -> None:
+def retry_until(condition: Any, timeout: float = 30.0) -> None:
     """Wait until `condition` returns true. Redis and OS errors count as false, because a server may still be starting."""
     end = time.monotonic() + timeout
     while True:
@@ -104,3 +104,6 @@ def until(condition: Any, timeout: float = 30.0) -> None:
                 return
         assert time.monotonic() < end, "the condition did not come true in time"
         time.sleep(0.02)
+
+
+until = retry_until  # the former name, which tests/amqp/connection/test_failover.py imports

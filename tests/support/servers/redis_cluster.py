@@ -7,7 +7,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from tests.support.servers.redis import RedisServer, until
+from tests.support.servers.redis import RedisServer, retry_until
 
 
 @pytest.fixture(scope="module")
@@ -27,12 +27,12 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[list[RedisServ
         for node in nodes[1:]:
             node.execute("CLUSTER", "MEET", "127.0.0.1", nodes[0].port)
         for node in nodes:
-            until(
+            retry_until(
                 lambda node=node: (
                     b"cluster_state:ok" in node.execute("CLUSTER", "INFO") and node.execute("CLUSTER", "COUNTKEYSINSLOT", 0) == 0
                 )
             )
-            until(lambda node=node: node.execute("CLUSTER", "NODES").count(b"connected") == 3)
+            retry_until(lambda node=node: node.execute("CLUSTER", "NODES").count(b"connected") == 3)
         yield nodes
 
 

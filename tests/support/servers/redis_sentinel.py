@@ -9,7 +9,7 @@ from pathlib import Path
 import redis
 
 from tests.support.brokers.launching import die_with_parent, need
-from tests.support.servers.redis import RedisServer, free_port, until
+from tests.support.servers.redis import RedisServer, free_port, retry_until
 
 SERVICE = "shop"
 
@@ -36,7 +36,7 @@ class SentinelGroup:
             self._running.callback(self.servers[-1].stop)
         master, replica = self.servers
         replica.execute("REPLICAOF", "127.0.0.1", master.port)
-        until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
+        retry_until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
         for port, client in zip(self._ports, self.clients, strict=True):
             file = self._folder / f"sentinel-{port}.conf"
             file.write_text(
@@ -49,7 +49,7 @@ class SentinelGroup:
             )
             self._running.callback(self.sentinels[-1].kill)
             self._running.callback(client.close)
-        until(self.is_healthy)
+        retry_until(self.is_healthy)
 
     def stop(self) -> None:
         self._running.close()
@@ -58,7 +58,9 @@ class SentinelGroup:
         """Return whether every Sentinel knows its peers and a replica that it could promote."""
         return all(
             client.sentinel_master(SERVICE)["num-other-sentinels"] == len(self.clients) - 1
-            and any(one["flags"] == "slave" and one["master-link-status"] == "ok" for one in client.sentinel_slaves(SERVICE))
+            and any(
+                replica["flags"] == "slave" and replica["master-link-status"] == "ok" for replica in client.sentinel_slaves(SERVICE)
+            )
             for client in self.clients
         )
 
@@ -68,4 +70,4 @@ class SentinelGroup:
         return next(server for server in self.servers if server.port == port)
 
     def begin_failover(self) -> None:
-        until(lambda: self.clients[-1].execute_command("SENTINEL", "FAILOVER", SERVICE))
+        retry_until(lambda: self.clients[-1].execute_command("SENTINEL", "FAILOVER", SERVICE))

@@ -31,12 +31,12 @@ public class JMSDestinationAvailabilityHelper {
 
     public static void startMember(String name, String server) {
         servers.computeIfAbsent(name, absent -> new ConcurrentSkipListSet<>()).add(server);
-        for (Registration one : registrations) if (one.name.equals(name)) one.listener.onDestinationsAvailable(name, List.of(member(name, server)));
+        for (Registration registration : registrations) if (registration.name.equals(name)) registration.listener.onDestinationsAvailable(name, List.of(member(name, server)));
     }
 
     public static void stopMember(String name, String server) {
         servers.get(name).remove(server);
-        for (Registration one : registrations) if (one.name.equals(name)) one.listener.onDestinationsUnavailable(name, List.of(member(name, server)));
+        for (Registration registration : registrations) if (registration.name.equals(name)) registration.listener.onDestinationsUnavailable(name, List.of(member(name, server)));
     }
 
     private static DestinationDetail member(String name, String server) {

@@ -202,7 +202,7 @@ def test_every_store_matches_reference_state_machine(store: DocumentHistory, gro
         )
     assert sorted(map(parked_fields, store.in_doubt(trigger))) == model.in_doubt()
     assert sorted(map(parked_fields, store.decided(trigger))) == model.decided()
-    assert {one.id for one in (*store.in_doubt(trigger), *store.decided(trigger))} <= set(model.copies)
+    assert {parked.id for parked in (*store.in_doubt(trigger), *store.decided(trigger))} <= set(model.copies)
 
 
 def parked_fields(parked: ParkedMessage) -> tuple[Any, ...]:

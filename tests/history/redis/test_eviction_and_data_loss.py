@@ -17,7 +17,8 @@ from jmsclient.options import TriggerOptions
 from jmsclient.testing import ScriptedBackend
 from tests.support.history import trust
 from tests.support.recorded import named
-from tests.support.servers.redis import RedisServer, until
+from tests.support.servers.redis import RedisServer
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real
 TRIGGER = "orders"
@@ -40,7 +41,7 @@ def test_eviction_policy_causes_one_warning_at_startup(start_redis: Start, event
 
         with worker:
             backend.deliver("queue:///orders", ["1", "2", "3"])
-            until(lambda: len(ran) == 3)
+            wait_until(lambda: len(ran) == 3)
     (warning,) = named(events, "history_evicts")
     assert warning.level == logging.WARNING
     assert warning.fields["policy"] == "allkeys-lru"
@@ -215,7 +216,7 @@ def test_cautious_mode_ends_after_history_ttl(start_redis: Start) -> None:
     with open_history(server.url) as history:
         assert not claim(history, "1", 2, history_ttl=0.3).done
         assert not claim(history, "1", 2, history_ttl=60.0).done
-        until(lambda: claim(history, "1", 2, history_ttl=0.3).done)
+        wait_until(lambda: claim(history, "1", 2, history_ttl=0.3).done)
         assert not claim(history, "2", 2, history_ttl=60.0).done  # a trigger with a longer history_ttl is still cautious
 
 
@@ -243,7 +244,7 @@ def test_cautious_trigger_parks_redelivery_and_flags_first_delivery(start_redis:
         with worker:
             backend.deliver("queue:///orders", "again", delivery_count=2)
             backend.deliver("queue:///orders", "first")
-            until(lambda: ran == ["first"] and named(events, "parked"))
+            wait_until(lambda: ran == ["first"] and named(events, "parked"))
         assert worker.triggers == {}
     (parked,) = named(events, "parked")
     assert parked.fields["reason"] == "history_lost"

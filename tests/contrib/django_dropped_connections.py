@@ -13,7 +13,7 @@ from shop.models import Order
 from jmsclient import HistoryUnavailableError
 from jmsclient.contrib.django import DjangoHistory, DjangoWorker, connections
 from tests.support.servers.firewall import Firewall
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.django_db(transaction=True)
 
@@ -56,7 +56,7 @@ def test_connection_of_finished_thread_is_closed(monkeypatch):
     with connections.ConnectionMiddleware().around_run():
         thread.start()
         thread.join(30)
-        until(lambda: opened[0].closed)
+        wait_until(lambda: opened[0].closed)
 
 
 def test_transaction_honours_conn_max_age_without_a_django_worker(history, monkeypatch):

@@ -17,9 +17,9 @@ import pytest
 from jmsclient import connect
 from jmsclient.history import Complete, SqlHistory
 from jmsclient.history.sql.drivers import run
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
-PROGRAM = Path(__file__).with_name("sql_late_program.py")
+PROGRAM = Path(__file__).with_name("sql_frozen_program.py")
 
 
 @pytest.mark.rule("TR-36")
@@ -40,7 +40,7 @@ def test_frozen_worker_rolls_back_and_treats_message_as_duplicate(postgresql_url
         os.kill(worker.pid, signal.SIGSTOP)
         with SqlHistory(lambda: psycopg.connect(postgresql_url)) as history:
             assert not history.claim(trigger, "1", source="uuid", token="early", take_over=True).claimed  # the lease is still valid
-            until(lambda: history.claim(trigger, "1", source="uuid", token="mine", take_over=True).claimed)
+            wait_until(lambda: history.claim(trigger, "1", source="uuid", token="mine", take_over=True).claimed)
             with history.transaction(Complete(trigger=trigger, id="1", source="uuid", token="mine")) as transaction:
                 run(transaction.connection, "INSERT INTO booked (name) VALUES (?)", (f"{trigger}/mine",))
         os.kill(worker.pid, signal.SIGCONT)

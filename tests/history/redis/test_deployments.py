@@ -18,7 +18,7 @@ from jmsclient.history.entries import CommandBatch
 from jmsclient.history.redis import scripts
 from jmsclient.history.redis.store import RedisHistory
 from tests.support.history import trust
-from tests.support.servers.redis import RedisServer, free_port, until
+from tests.support.servers.redis import RedisServer, free_port, retry_until
 from tests.support.servers.redis_cluster import (
     cluster_url,
 )
@@ -37,7 +37,7 @@ ACL_RULES = GUIDE.read_text(encoding="utf-8").partition("~jmsclient:*")[2].parti
 def test_documented_acl_permissions_are_sufficient(start_redis: Start) -> None:
     server = start_redis("--repl-diskless-sync-delay", "0")
     start_redis("--replicaof", f"127.0.0.1 {server.port}")
-    until(lambda: b"state=online" in server.execute("INFO", "replication"))
+    retry_until(lambda: b"state=online" in server.execute("INFO", "replication"))
     server.execute("ACL", "SETUSER", "worker", "on", ">p@ss/word", "~jmsclient:*", *ACL_RULES.split())
     server.execute("ACL", "SETUSER", "default", "off")
     with open_history(
@@ -53,7 +53,7 @@ def run_all_operations(history: RedisHistory) -> None:
     """Run each history command and query once."""
     for subject in "abc":  # a cluster stores these subjects on different nodes
         history.notices.post(subject, "name", "text", 600)
-        assert [one.text for one in history.notices.read(subject)] == ["text"]
+        assert [notice.text for notice in history.notices.read(subject)] == ["text"]
     for id_ in ("1", "2"):
         history.claim(TRIGGER, id_, token="a")
     history.renew(TRIGGER, "1", token="a")
@@ -63,9 +63,9 @@ def run_all_operations(history: RedisHistory) -> None:
     history.park(TRIGGER, "3", token="a", envelope=b"x", reason="r")
     history.park("other", "4", token="a", envelope=b"y", reason="r")
     # A set, because the order of similar ages across nodes is undefined.
-    assert {one.id for one in history.in_doubt()} == {"3", "4"}
+    assert {parked.id for parked in history.in_doubt()} == {"3", "4"}
     history.decide(TRIGGER, "3", "new", by="me")
-    assert [one.id for one in history.decided(TRIGGER)] == ["3"]
+    assert [parked.id for parked in history.decided(TRIGGER)] == ["3"]
     (claimed,) = history.exchange([Claim(trigger=TRIGGER, id="3", token="b", decided=True)])
     assert claimed.done
     history.complete(TRIGGER, "3", token="b")
@@ -122,7 +122,7 @@ def sentinel_setup(start_redis: Start, tmp_path: Path) -> Iterator[tuple[str, Re
     """Start a primary, a replica and one Sentinel. Yield the Sentinel URL, the primary and the replica."""
     primary = start_redis("--repl-diskless-sync-delay", "0")
     replica = start_redis("--replicaof", f"127.0.0.1 {primary.port}", "--repl-diskless-sync-delay", "0")
-    until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
+    retry_until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
     port = free_port()
     file = tmp_path / "sentinel.conf"
     file.write_text(
@@ -146,14 +146,14 @@ def sentinel_port(url: str) -> int:
 def test_history_continues_in_cautious_mode_after_sentinel_failover(sentinel_setup: tuple[str, RedisServer, RedisServer]) -> None:
     url, primary, replica = sentinel_setup
     with redis.Redis(port=sentinel_port(url)) as sentinel:
-        until(lambda: sentinel.sentinel_slaves("shop"))
+        retry_until(lambda: sentinel.sentinel_slaves("shop"))
     with open_history(f"{url}?confirm=replicas(1)") as history:
         history.claim(TRIGGER, "1", token="a")
         history.trust()
         assert history.exchange([Claim(trigger=TRIGGER, id="2", token="b", delivery_count=2)])[0].done
     with open_history(url) as history:
         history.claim(TRIGGER, "unconfirmed")
-        until(lambda: replica.execute("KEYS", "*unconfirmed"))
+        retry_until(lambda: replica.execute("KEYS", "*unconfirmed"))
         primary.stop()
         assert exchange_with_retries(history, Complete(trigger=TRIGGER, id="1", token="a"))[0].done
         lost = history.exchange([Claim(trigger=TRIGGER, id="3", token="c", delivery_count=2)])[0]
@@ -172,7 +172,7 @@ def exchange_with_retries(history: RedisHistory, *commands: object) -> list[Repl
             return False
         return True
 
-    until(try_exchange, timeout=20.0)
+    retry_until(try_exchange, timeout=20.0)
     return replies
 
 
@@ -224,10 +224,10 @@ def test_group_sends_one_call_per_slot_before_reading_replies(cluster: list[Redi
             scripts, "send", lambda connection, batch: calls.append(f"send {batch[0][0]}") or send(connection, batch)
         )
         monkeypatch.setattr(scripts, "receive", lambda connection, number: calls.append("receive") or receive(connection, number))
-        replies = history.exchange([Complete(trigger=one.trigger, id=one.id, token="a") for one in commands])
+        replies = history.exchange([Complete(trigger=command.trigger, id=command.id, token="a") for command in commands])
         assert [reply.done for reply in replies] == [True] * 60
         assert calls == ["send EVALSHA"] * len(TRIGGERS) + ["receive"] * len(TRIGGERS)
-        refused = history.exchange([Claim(trigger=one.trigger, id=one.id, token="b") for one in commands])
+        refused = history.exchange([Claim(trigger=command.trigger, id=command.id, token="b") for command in commands])
         assert [reply.entry.state for reply in refused if reply.entry] == [State.COMPLETED] * 60
     key_counts = [node.execute("DBSIZE") for node in cluster]
     assert all(key_counts), f"the triggers' slots are not spread: {key_counts}"
@@ -238,7 +238,7 @@ def test_parked_messages_are_listed_from_all_nodes(cluster: list[RedisServer]) -
     with open_history(cluster_url(cluster), namespace="parked") as history:
         for trigger in TRIGGERS:
             history.exchange([Park(trigger=trigger, id="1", token="a", envelope=b"x", reason="r")])
-        assert sorted(one.trigger for one in history.in_doubt()) == sorted(TRIGGERS)
+        assert sorted(parked.trigger for parked in history.in_doubt()) == sorted(TRIGGERS)
         history.complete(TRIGGERS[0], "1", token="a")
         assert len(history.in_doubt()) == len(TRIGGERS) - 1
 
@@ -307,7 +307,7 @@ def test_history_is_unavailable_until_stopped_node_restarts(cluster: list[RedisS
         assert isinstance(history, RedisHistory)
         history.claim(TRIGGER, "1", token="a")
         port = history._servers.pool(history._keys.mark(TRIGGER)).connection_kwargs["port"]
-        (node,) = [one for one in cluster if one.port == port]
+        (node,) = [node for node in cluster if node.port == port]
         node.stop()
         for _ in range(3):
             with pytest.raises(HistoryUnavailableError):
@@ -315,7 +315,7 @@ def test_history_is_unavailable_until_stopped_node_restarts(cluster: list[RedisS
         node.start()
         exchange_with_retries(history, Complete(trigger=TRIGGER, id="1", token="a"))
         assert not history.claim(TRIGGER, "1").claimed
-    until(lambda: all(b"cluster_state:ok" in one.execute("CLUSTER", "INFO") for one in cluster))
+    retry_until(lambda: all(b"cluster_state:ok" in node.execute("CLUSTER", "INFO") for node in cluster))
 
 
 @pytest.mark.rule("TR-49")

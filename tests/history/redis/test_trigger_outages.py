@@ -25,7 +25,8 @@ from jmsclient.testing import ScriptedBackend
 from jmsclient.transport.contract import Verb
 from tests.support.history import trust
 from tests.support.recorded import named
-from tests.support.servers.redis import RedisServer, until
+from tests.support.servers.redis import RedisServer, retry_until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real
 QUEUE = "queue:///orders"
@@ -95,15 +96,15 @@ def test_message_delivered_during_redis_restart_runs_once(shop: Shop, start_redi
     shop.url = trusted_url(server)
     with shop.open() as worker:
         shop.deliver("before")
-        until(lambda: shop.verbs() == [Verb.ACCEPT])
+        wait_until(lambda: shop.verbs() == [Verb.ACCEPT])
         server.stop()
         shop.deliver("m1")
-        until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
+        wait_until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
         time.sleep(0.5)  # no handler may run and no message may be acknowledged during the outage
         assert shop.ran == ["before"]
         assert shop.verbs().count(Verb.ACCEPT) == 1
         server.start()
-        until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
+        wait_until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
         assert shop.ran == ["before", "m1"]
         assert worker.triggers[QUEUE].pipeline.suspended is None
     # The restarted server lost its data, so the second `new` event has `history_lost` set.
@@ -118,10 +119,10 @@ def test_completion_is_recorded_after_restart_loses_entry(shop: Shop, start_redi
     shop.in_handler = lambda body: server.stop() if body == "m1" and shop.ran == ["m1"] else None
     with shop.open() as worker:
         shop.deliver("m1")
-        until(lambda: counters(worker)["store_errors"] > 3)
+        wait_until(lambda: counters(worker)["store_errors"] > 3)
         assert Verb.ACCEPT not in shop.verbs()
         server.start()
-        until(lambda: Verb.ACCEPT in shop.verbs())
+        wait_until(lambda: Verb.ACCEPT in shop.verbs())
     assert shop.ran == ["m1"]
     assert named(events, "parked") == []
     assert shop.check_journal().findings == []
@@ -137,13 +138,13 @@ def test_redis_pause_longer_than_lease_runs_no_message_twice(
     shop.in_handler = lambda body: server.pause() if body == "m1" and shop.ran == ["m1"] else None
     with shop.open(**settings) as worker:
         shop.deliver("m1")
-        until(lambda: worker.triggers[QUEUE].state == "suspended")
+        wait_until(lambda: worker.triggers[QUEUE].state == "suspended")
         time.sleep(LEASE)
         server.resume()
         shop.deliver("m1")
-        until(lambda: counters(worker)["duplicate"] == 1)
+        wait_until(lambda: counters(worker)["duplicate"] == 1)
         shop.deliver("m2")
-        until(lambda: "m2" in shop.ran)
+        wait_until(lambda: "m2" in shop.ran)
     assert shop.ran == ["m1", "m2"]
     assert shop.check_journal().findings == []
 
@@ -154,12 +155,12 @@ def test_trigger_resumes_after_short_redis_pause(shop: Shop, start_redis: Start)
     shop.url = trusted_url(server)
     with shop.open(lease=30.0) as worker:
         shop.deliver("m1")
-        until(lambda: shop.verbs() == [Verb.ACCEPT])
+        wait_until(lambda: shop.verbs() == [Verb.ACCEPT])
         server.pause()
         shop.deliver("m2")
-        until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
+        wait_until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
         server.resume()
-        until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
+        wait_until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
     assert shop.ran == ["m1", "m2"]
     assert shop.check_journal().findings == []
 
@@ -169,17 +170,17 @@ def test_trigger_is_suspended_while_redis_is_out_of_memory(shop: Shop, start_red
     shop.url = trusted_url(server)
     with shop.open() as worker:
         shop.deliver("m1")
-        until(lambda: shop.verbs() == [Verb.ACCEPT])
+        wait_until(lambda: shop.verbs() == [Verb.ACCEPT])
         server.execute("CONFIG", "SET", "maxmemory", "1mb")
         shop.deliver("m2")
-        until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
+        wait_until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
         assert any("out of memory" in event.text for event in named(events, "suspended"))
         time.sleep(0.3)
         assert shop.ran == ["m1"]
         server.execute("CONFIG", "SET", "maxmemory", "0")
-        until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
+        wait_until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
         shop.deliver("m1", delivery_count=2)
-        until(lambda: counters(worker)["duplicate"] == 1)  # nothing was evicted
+        wait_until(lambda: counters(worker)["duplicate"] == 1)  # nothing was evicted
     assert shop.ran == ["m1", "m2"]
     assert shop.check_journal().findings == []
 
@@ -193,12 +194,12 @@ def test_completion_is_retried_until_redis_has_free_memory(
     shop.in_handler = lambda body: server.execute("CONFIG", "SET", "maxmemory", "1mb")
     with shop.open(lease=30.0, **settings) as worker:
         shop.deliver("m1")
-        until(lambda: counters(worker)["store_errors"] >= 1)
+        wait_until(lambda: counters(worker)["store_errors"] >= 1)
         assert (shop.ran, shop.verbs()) == (["m1"], [])  # the acknowledgement waits until the completion is stored
         server.execute("CONFIG", "SET", "maxmemory", "0")
-        until(lambda: shop.verbs() == [Verb.ACCEPT])
+        wait_until(lambda: shop.verbs() == [Verb.ACCEPT])
         shop.deliver("m1", delivery_count=2)
-        until(lambda: counters(worker)["duplicate"] == 1)
+        wait_until(lambda: counters(worker)["duplicate"] == 1)
     assert shop.ran == ["m1"]
     assert shop.check_journal().findings == []
 
@@ -253,7 +254,7 @@ def proxied_pair(start_redis: Start) -> Iterator[tuple[FailoverProxy, RedisServe
     """Yield a proxy to a primary, the primary, and its replica."""
     primary = start_redis("--repl-diskless-sync-delay", "0")
     replica = start_redis("--replicaof", f"127.0.0.1 {primary.port}")
-    until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
+    retry_until(lambda: b"master_link_status:up" in replica.execute("INFO", "replication"))
     proxy = FailoverProxy(primary.port)
     yield proxy, primary, replica
     proxy.close()
@@ -268,22 +269,22 @@ def test_failover_to_lagging_replica_parks_unknown_redelivery(
     shop.url = f"redis://127.0.0.1:{proxy.port}/0"
     with shop.open() as worker:
         shop.deliver("m1")
-        until(lambda: shop.verbs() == [Verb.ACCEPT])
-        until(lambda: any(b":uuid:m1" in key for key in replica.execute("KEYS", "*")))
+        wait_until(lambda: shop.verbs() == [Verb.ACCEPT])
+        retry_until(lambda: any(b":uuid:m1" in key for key in replica.execute("KEYS", "*")))
         replica.execute("REPLICAOF", "NO", "ONE")  # the replica now misses the primary's writes
         shop.deliver("m2")
         shop.deliver("m3")
-        until(lambda: shop.verbs().count(Verb.ACCEPT) == 3)
+        wait_until(lambda: shop.verbs().count(Verb.ACCEPT) == 3)
         primary.stop()
         proxy.fail_over(replica.port)
 
         shop.deliver("m1", delivery_count=2)  # the replica has this entry
-        until(lambda: counters(worker)["duplicate"] == 1)
+        wait_until(lambda: counters(worker)["duplicate"] == 1)
         shop.deliver("m2", delivery_count=2)  # the replica lacks this entry
-        until(lambda: counters(worker)["parked"] == 1)
+        wait_until(lambda: counters(worker)["parked"] == 1)
         assert shop.ran == ["m1", "m2", "m3"]
         shop.deliver("m3")  # a duplicate from the sender has delivery count 1, so it looks new
-        until(lambda: shop.ran == ["m1", "m2", "m3", "m3"])
+        wait_until(lambda: shop.ran == ["m1", "m2", "m3", "m3"])
     assert [event.fields["reason"] for event in named(events, "in_doubt") if "reason" in event.fields] in ([], ["history_lost"])
     assert [event.fields["reason"] for event in named(events, "parked")] == ["history_lost"]
     assert [event.fields["history_lost"] for event in named(events, "new")] == [False, False, False, True]
@@ -301,18 +302,18 @@ def test_handler_waits_until_replica_confirms_claim(
     shop.url = f"redis://127.0.0.1:{proxy.port}/0?confirm=replicas(1)"
     with shop.open(lease=30.0) as worker:
         shop.deliver("m1")
-        until(lambda: shop.verbs() == [Verb.ACCEPT])
+        wait_until(lambda: shop.verbs() == [Verb.ACCEPT])
         replica.execute("REPLICAOF", "NO", "ONE")
         shop.deliver("m2")
-        until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
+        wait_until(lambda: worker.triggers[QUEUE].pipeline.suspended == "history_unavailable")
         assert shop.ran == ["m1"]
         primary.stop()
         proxy.fail_over(replica.port)
         second = start_replica(replica)
         try:
-            until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
+            wait_until(lambda: shop.verbs().count(Verb.ACCEPT) == 2)
             shop.deliver("m1", delivery_count=2)
-            until(lambda: counters(worker)["duplicate"] == 1)
+            wait_until(lambda: counters(worker)["duplicate"] == 1)
         finally:
             second.stop()
     assert shop.ran == ["m1", "m2"]
@@ -333,9 +334,9 @@ def test_acknowledgement_waits_until_replica_confirms_completion(
     shop.in_handler = lambda body: replica.pause()
     with shop.open(lease=30.0) as worker:
         shop.deliver("m1")
-        until(lambda: counters(worker)["store_errors"] >= 1)
+        wait_until(lambda: counters(worker)["store_errors"] >= 1)
         assert (shop.ran, shop.verbs()) == (["m1"], [])
         replica.resume()
-        until(lambda: shop.verbs() == [Verb.ACCEPT])
+        wait_until(lambda: shop.verbs() == [Verb.ACCEPT])
         assert counters(worker)["completed"] == 1
     assert shop.ran == ["m1"]

@@ -1,3 +1,5 @@
+"""Tests how the `jms` fixture relays an application outbox."""
+
 from jmsclient import Worker
 from jmsclient.worker.worker import config_of
 

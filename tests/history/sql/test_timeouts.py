@@ -20,7 +20,7 @@ from jmsclient.history.sql.drivers import raw_connection, run
 from tests.support.environment import unavailable
 from tests.support.servers.firewall import Firewall
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
-from tests.support.servers.redis import until
+from tests.support.waiting import wait_until
 
 pytestmark = pytest.mark.real
 
@@ -61,7 +61,7 @@ class Route:
         self.lock = f"SELECT pg_try_advisory_xact_lock({uuid4().int >> 70})"
 
     def claim(self, lease=LEASE):
-        until(self.responds)
+        wait_until(self.responds)
         reply = self.history.claim("orders", "1", lease=lease, take_over=True)
         return Complete(trigger="orders", id="1", source="JMSMessageID", token=reply.token, outcome="done", history_ttl=600)
 
@@ -80,7 +80,7 @@ class Route:
             return connection.execute(self.lock).fetchone()[0]
 
     def is_completed(self):
-        until(self.responds)
+        wait_until(self.responds)
         return self.history.lookup("orders", "1").state is State.COMPLETED
 
 
@@ -116,7 +116,7 @@ def test_unanswered_connection_attempt_times_out(route):
     with pytest.raises(HistoryUnavailableError):
         route.history.claim("orders", "1")
     route.firewall.blocking = False
-    until(route.responds)
+    wait_until(route.responds)
 
 
 def test_hung_connection_attempts_do_not_use_up_an_engines_pool(postgresql):
@@ -125,7 +125,7 @@ def test_hung_connection_attempts_do_not_use_up_an_engines_pool(postgresql):
         route.firewall.blocking = True
         assert not route.responds()
         route.firewall.blocking = False
-        until(route.responds)
+        wait_until(route.responds)
 
 
 def test_commits_do_not_pile_up_behind_a_missing_standby():
@@ -143,31 +143,31 @@ def test_commits_do_not_pile_up_behind_a_missing_standby():
             admin.execute(f"ALTER SYSTEM SET synchronous_standby_names = '{standby}'")
             admin.execute("SELECT pg_reload_conf()")
 
-        until(claims)
+        wait_until(claims)
         require("missing")
-        until(lambda: not claims())
+        wait_until(lambda: not claims())
         for _ in range(3):
             with pytest.raises(HistoryUnavailableError, match="synchronous standby"):
                 history.claim("orders", next(ids))
         assert admin.execute("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep'").fetchone() == (1,)
         require("")
-        until(claims)
+        wait_until(claims)
 
 
 @on_every_route
 def test_unanswered_history_commit_times_out_and_unlocks_entry(route):
-    until(route.responds)
+    wait_until(route.responds)
     route.firewall.drop_at = b"COMMIT\0"
     with pytest.raises(HistoryUnavailableError, match="did not respond"):
         route.history.claim("orders", "1")
-    until(lambda: succeeds(route.claim))
+    wait_until(lambda: succeeds(route.claim))
 
 
 @on_every_route
 def test_unanswered_handler_commit_times_out_and_releases_locks(route):
     with pytest.raises(HistoryUnavailableError, match="did not respond"), route.handling(lease=600):
         route.firewall.drop_at = b"COMMIT\0"
-    until(route.is_unlocked)
+    wait_until(route.is_unlocked)
     assert not route.is_completed()
 
 
@@ -206,7 +206,7 @@ def test_unanswered_handler_statement_times_out_and_takeover_releases_locks(rout
     token = route.history.lookup("orders", "1").token
     route.history.renew("orders", "1", token=token, lease=0.001)
     route.claim()
-    until(route.is_unlocked)
+    wait_until(route.is_unlocked)
 
 
 @on_every_route
@@ -215,10 +215,10 @@ def test_dead_workers_locks_are_freed_without_another_worker(route):
         with route.handling() as connection:
             list(connection.cursor().stream("SELECT 1"))
             # The stream disabled the idle timeout. Wait until the history's next ping restores it.
-            until(lambda: connection.execute("SHOW idle_in_transaction_session_timeout").fetchone() != ("0",))
+            wait_until(lambda: connection.execute("SHOW idle_in_transaction_session_timeout").fetchone() != ("0",))
             route.firewall.blocking = True
             route.firewall.drop_connections()
-            until(route.is_unlocked)
+            wait_until(route.is_unlocked)
 
     with pytest.raises(HistoryUnavailableError):
         handle()
@@ -347,4 +347,4 @@ def test_unfinished_stream_does_not_block_the_rollback(route):
 
     with pytest.raises(KeyError):
         handle()
-    until(route.is_unlocked)
+    wait_until(route.is_unlocked)

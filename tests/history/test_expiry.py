@@ -10,7 +10,7 @@ import pytest
 from jmsclient.history import Claim, Complete, open_history
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.testing import ManualClock
-from tests.support.servers.redis import RedisServer, until
+from tests.support.servers.redis import RedisServer, retry_until
 
 TRIGGER = "orders"
 
@@ -18,9 +18,9 @@ TRIGGER = "orders"
 def process_ids(history: MemoryHistory, first: int, number: int, *, lease: float, history_ttl: float) -> None:
     """Claim and complete `number` new ids, in groups of 100."""
     for start in range(first, first + number, 100):
-        ids = [str(one) for one in range(start, min(start + 100, first + number))]
-        history.exchange([Claim(trigger=TRIGGER, id=one, token="a", lease=lease, history_ttl=history_ttl) for one in ids])
-        history.exchange([Complete(trigger=TRIGGER, id=one, token="a", history_ttl=history_ttl) for one in ids])
+        ids = [str(index) for index in range(start, min(start + 100, first + number))]
+        history.exchange([Claim(trigger=TRIGGER, id=id_, token="a", lease=lease, history_ttl=history_ttl) for id_ in ids])
+        history.exchange([Complete(trigger=TRIGGER, id=id_, token="a", history_ttl=history_ttl) for id_ in ids])
 
 
 def test_memory_history_size_is_bounded_by_history_ttl() -> None:
@@ -30,10 +30,10 @@ def test_memory_history_size_is_bounded_by_history_ttl() -> None:
             process_ids(history, second * 1000, 1000, lease=1.0, history_ttl=2.0)
             assert len(history._records) <= 3000
             clock.advance(1.0)  # triggers the sweeper, which runs every second
-            until(lambda: len(history._records) <= 2000)
+            retry_until(lambda: len(history._records) <= 2000)
         for _ in range(3):
             clock.advance(1.0)
-        until(lambda: not history._records)
+        retry_until(lambda: not history._records)
         assert history.claim(TRIGGER, "0").claimed
 
 
@@ -46,10 +46,10 @@ def test_redis_keeps_only_loss_mark_after_entries_expire(start_redis: Callable[.
         for batch in range(20):
             began = time.monotonic()
             process_ids(history, batch * 200, 200, lease=0.2, history_ttl=ttl)
-            until(lambda due=began + 200 / rate: time.monotonic() >= due)
+            retry_until(lambda due=began + 200 / rate: time.monotonic() >= due)
             max_keys = max(max_keys, server.execute("DBSIZE"))
         assert max_keys <= rate * (ttl + 1.0) + 200, "more than what a lifetime and the server's own sweep account for"
-        until(lambda: server.execute("KEYS", "*") == [b"jmsclient:mark"])
+        retry_until(lambda: server.execute("KEYS", "*") == [b"jmsclient:mark"])
         assert history.claim(TRIGGER, "0").claimed
 
 
