@@ -7,7 +7,7 @@ from jmsclient.transport.registry import parse_url
 from jmsclient_amqp.connection.backups import announced_backups
 from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, symbol, text
 from tests.support.amqp.peer import ATTACH, CLOSE, OPEN, Peer, attach
-from tests.support.servers.redis import until
+from tests.support.servers.redis import retry_until
 
 
 def condition(name, description=""):
@@ -21,7 +21,7 @@ def disconnect(peer):
 def test_failed_broker_is_tried_last(peer):
     with Peer() as other, jmsclient.connect(f"failover:({peer.url},{other.url})"):
         disconnect(peer)
-        until(lambda: other.conversations)
+        retry_until(lambda: other.conversations)
         assert len(peer.conversations) == 1
 
 
@@ -31,7 +31,7 @@ def test_broker_that_hangs_during_reconnect_is_skipped(peer, monkeypatch):
         hanging.on[ATTACH] = lambda *_: None
         with connection.create_session().create_consumer("q"):
             disconnect(peer)
-            until(lambda: len(peer.conversations) > 1 and peer.last.frames_of(ATTACH))
+            retry_until(lambda: len(peer.conversations) > 1 and peer.last.frames_of(ATTACH))
 
 
 @pytest.mark.parametrize(("option", "connections"), [("", (1, 1)), ("?announced_backups=no", (2, 0))])
@@ -42,7 +42,7 @@ def test_announced_backup_is_used_unless_disabled(peer, option, connections):
         peer.on[OPEN] = lambda conversation, _: conversation.send(0, OPEN, text("primary"), *[NULL] * 8, properties)
         with jmsclient.connect(peer.url + option):
             disconnect(peer)
-            until(lambda: (len(peer.conversations), len(backup.conversations)) == connections)
+            retry_until(lambda: (len(peer.conversations), len(backup.conversations)) == connections)
 
 
 @pytest.mark.parametrize(
@@ -91,7 +91,7 @@ def test_consumer_waits_for_queue_whose_node_is_down(peer, when, name, descripti
         if when == "reconnect":
             refusals += [condition(name, description)] * 2
             disconnect(peer)
-            until(lambda: len(accepted) == 2)
+            retry_until(lambda: len(accepted) == 2)
         link = peer.last.receiving_link()
         peer.last.transfer(link, described(0x77, text("hello")))
-        until(lambda: [message.body for message in received] == ["hello"])
+        retry_until(lambda: [message.body for message in received] == ["hello"])

@@ -104,6 +104,3 @@ def retry_until(condition: Any, timeout: float = 30.0) -> None:
                 return
         assert time.monotonic() < end, "the condition did not come true in time"
         time.sleep(0.02)
-
-
-until = retry_until  # the former name, which tests/amqp/connection/test_failover.py imports
