@@ -12,7 +12,7 @@ from jmsclient.clock import MAX_WAIT, SYSTEM_CLOCK, SystemWakeup, checked_timeou
 
 
 @pytest.mark.parametrize(
-    ("given", "taken"),
+    ("timeout", "expected"),
     [
         (None, None),
         (0, 0.0),
@@ -24,15 +24,15 @@ from jmsclient.clock import MAX_WAIT, SYSTEM_CLOCK, SystemWakeup, checked_timeou
     ],
     ids=["for_ever", "no_wait", "half", "whole", "infinite", "beyond", "any_size"],
 )
-def test_timeout_is_normalised_to_seconds_or_none(given: float | None, taken: float | None) -> None:
-    assert checked_timeout(given) == taken
+def test_timeout_is_normalised_to_seconds_or_none(timeout: float | None, expected: float | None) -> None:
+    assert checked_timeout(timeout) == expected
 
 
-@pytest.mark.parametrize("given", [-1, -0.001, math.nan, -math.inf, "1", True, b"1", [1]], ids=repr)
-def test_invalid_timeout_raises_value_error_naming_the_value(given: object) -> None:
+@pytest.mark.parametrize("timeout", [-1, -0.001, math.nan, -math.inf, "1", True, b"1", [1]], ids=repr)
+def test_invalid_timeout_raises_value_error_naming_the_value(timeout: object) -> None:
     with pytest.raises(ValueError, match="grace=") as caught:
-        checked_timeout(given, "grace")  # type: ignore[arg-type]
-    assert repr(given) in str(caught.value)
+        checked_timeout(timeout, "grace")  # type: ignore[arg-type]
+    assert repr(timeout) in str(caught.value)
 
 
 def test_deadlines_are_monotonic_times_and_none_stays_none() -> None:
@@ -62,12 +62,12 @@ def test_wakeup_wait_returns_false_after_timeout() -> None:
 
 def test_wake_unblocks_waiter_in_another_thread() -> None:
     wakeup = SYSTEM_CLOCK.wakeup()
-    answers: list[bool] = []
-    thread = threading.Thread(target=lambda: answers.append(wakeup.wait(math.inf)))
+    results: list[bool] = []
+    thread = threading.Thread(target=lambda: results.append(wakeup.wait(math.inf)))
     thread.start()
     wakeup.wake()
     thread.join(5)
-    assert answers == [True]
+    assert results == [True]
 
 
 def test_system_clock_reads_system_time() -> None:

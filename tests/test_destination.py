@@ -39,27 +39,27 @@ PERSISTENCE = {
 
 
 def rows(words: dict[Any, list[Any]]) -> list[tuple[Any, Any]]:
-    return [(given, member) for member, spellings in words.items() for given in spellings]
+    return [(spelling, member) for member, spellings in words.items() for spelling in spellings]
 
 
-@pytest.mark.parametrize(("given", "member"), rows(ALLOWED), ids=repr)
+@pytest.mark.parametrize(("spelling", "member"), rows(ALLOWED), ids=repr)
 @pytest.mark.parametrize("key", ["readAheadAllowed", "READAHEADALLOWED", "raald", "RAALD"])
-def test_read_ahead_allowed_accepts_names_aliases_and_numbers(key: str, given: Any, member: Any) -> None:
-    assert Queue("Q", read_ahead_allowed=given).read_ahead_allowed is member
-    assert parse_destination(f"queue:///Q?{key}={given}").read_ahead_allowed is member
+def test_read_ahead_allowed_accepts_names_aliases_and_numbers(key: str, spelling: Any, member: Any) -> None:
+    assert Queue("Q", read_ahead_allowed=spelling).read_ahead_allowed is member
+    assert parse_destination(f"queue:///Q?{key}={spelling}").read_ahead_allowed is member
 
 
-@pytest.mark.parametrize(("given", "member"), rows(POLICY), ids=repr)
+@pytest.mark.parametrize(("spelling", "member"), rows(POLICY), ids=repr)
 @pytest.mark.parametrize("key", ["readAheadClosePolicy", "RACP", "racp"])
-def test_close_policy_accepts_names_aliases_and_numbers(key: str, given: Any, member: Any) -> None:
-    assert Topic("T", read_ahead_close_policy=given).read_ahead_close_policy is member
-    assert parse_destination(f"topic:///T?{key}={given}").read_ahead_close_policy is member
+def test_close_policy_accepts_names_aliases_and_numbers(key: str, spelling: Any, member: Any) -> None:
+    assert Topic("T", read_ahead_close_policy=spelling).read_ahead_close_policy is member
+    assert parse_destination(f"topic:///T?{key}={spelling}").read_ahead_close_policy is member
 
 
-@pytest.mark.parametrize(("given", "member"), rows(PERSISTENCE), ids=repr)
-def test_persistence_accepts_names_and_numbers(given: Any, member: Any) -> None:
-    assert Queue("Q", persistence=given).persistence is member
-    assert parse_destination(f"queue:///Q?persistence={given}").persistence is member
+@pytest.mark.parametrize(("spelling", "member"), rows(PERSISTENCE), ids=repr)
+def test_persistence_accepts_names_and_numbers(spelling: Any, member: Any) -> None:
+    assert Queue("Q", persistence=spelling).persistence is member
+    assert parse_destination(f"queue:///Q?persistence={spelling}").persistence is member
 
 
 @pytest.mark.parametrize(
@@ -86,7 +86,7 @@ def test_equivalent_queue_uris_parse_to_same_queue(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "what"),
+    ("text", "error_text"),
     [
         ("", "name is missing"),
         ("queue:///", "name is missing"),
@@ -103,8 +103,8 @@ def test_equivalent_queue_uris_parse_to_same_queue(text: str) -> None:
         ("queue:///%20", "expected a name"),
     ],
 )
-def test_malformed_destination_error_explains_the_problem(text: str, what: str) -> None:
-    with pytest.raises(InvalidDestinationError, match=what):
+def test_malformed_destination_error_explains_the_problem(text: str, error_text: str) -> None:
+    with pytest.raises(InvalidDestinationError, match=error_text):
         parse_destination(text)
 
 

@@ -11,17 +11,17 @@ import pytest
 from jmsclient import errors
 from jmsclient.errors import CloseTimeout, ConfigurationError, JmsClientError, SendError, TransientError
 
-EVERY = [one for _, one in inspect.getmembers(errors, inspect.isclass) if issubclass(one, BaseException)]
+ERROR_CLASSES = [member for _, member in inspect.getmembers(errors, inspect.isclass) if issubclass(member, BaseException)]
 
 
-@pytest.mark.parametrize("kind", EVERY, ids=lambda kind: kind.__name__)
+@pytest.mark.parametrize("kind", ERROR_CLASSES, ids=lambda kind: kind.__name__)
 def test_every_error_derives_from_base_and_survives_pickle_and_copy(kind: type[JmsClientError]) -> None:
     assert issubclass(kind, JmsClientError)
     error = kind("the queue is gone")
-    for again in (pickle.loads(pickle.dumps(error)), copy.copy(error)):
-        assert type(again) is kind
-        assert str(again) == str(error)
-        assert again.args == error.args
+    for copied in (pickle.loads(pickle.dumps(error)), copy.copy(error)):
+        assert type(copied) is kind
+        assert str(copied) == str(error)
+        assert copied.args == error.args
     assert "the queue is gone" in str(error)
 
 

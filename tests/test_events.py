@@ -13,13 +13,13 @@ from jmsclient.events import MAX_LINE_LENGTH, Event, as_json, emit, logger_of, s
 
 
 def test_event_reaches_log_and_listener_with_its_fields(caplog: pytest.LogCaptureFixture) -> None:
-    heard: list[Event] = []
-    end = subscribe(heard.append)
+    received: list[Event] = []
+    unsubscribe = subscribe(received.append)
     with caplog.at_level(logging.INFO, "jmsclient"):
         emit("trigger", "lease_lost", "another owner has it", level=logging.WARNING, trigger="t", fencing=7)
-    end()
+    unsubscribe()
     emit("trigger", "later", "nobody hears this")
-    (event,) = heard
+    (event,) = received
     assert (event.name, event.area, event.text, event.level) == (
         "lease_lost",
         "trigger",
@@ -37,38 +37,41 @@ HOSTILE = "id\r\n2031-01-01 ERROR forged: \x1b[2J\x9b1m\u2028\u202e" + "x" * 20_
 
 
 def test_untrusted_text_is_escaped_and_truncated_in_logs(caplog: pytest.LogCaptureFixture) -> None:
-    heard: list[Event] = []
-    end = subscribe(heard.append)
+    received: list[Event] = []
+    unsubscribe = subscribe(received.append)
     with caplog.at_level(logging.INFO, "jmsclient"):
         emit("trigger", "lost", f"{HOSTILE} is lost", message_id=HOSTILE)
         try:
             raise ValueError(HOSTILE) from OSError(HOSTILE)
         except ValueError:
             logger_of("embedded").exception("%s failed", HOSTILE)
-    end()
+    unsubscribe()
     first, second = caplog.records
-    said = [first.getMessage(), first.jms_message_id, second.getMessage(), heard[0].text]  # type: ignore[attr-defined]
+    texts = [first.getMessage(), first.jms_message_id, second.getMessage(), received[0].text]  # type: ignore[attr-defined]
     lines = logging.Formatter("%(message)s").format(second).splitlines()
-    assert [line for line in (*said, *lines) if not line.isprintable() or len(line) > MAX_LINE_LENGTH] == []
+    assert [line for line in (*texts, *lines) if not line.isprintable() or len(line) > MAX_LINE_LENGTH] == []
     assert [line for line in lines if line.startswith("2031")] == []
     assert sum("ValueError: id" in line for line in lines) == 1
     assert any(line.startswith('  File "') for line in lines)  # the traceback keeps its line breaks
-    assert heard[0].fields["message_id"] == HOSTILE  # event fields are not escaped
+    assert received[0].fields["message_id"] == HOSTILE  # event fields are not escaped
     assert as_json({"a": HOSTILE}).isprintable()
     assert json.loads(as_json({"a": HOSTILE, "b": "ü"})) == {"a": HOSTILE, "b": "ü"}
 
 
 def test_library_gets_loggers_only_through_events_module() -> None:
     root = Path(__file__).parents[1]
-    own = {"jmsclient/events.py", "jmsclient/testing/fixture/crash_search.py"}  # crash_search.py silences the loggers temporarily
-    own.add("jmsclient/supervisor/reloader.py")  # lowers the verbosity of another library's logger
-    found = {
+    allowed = {
+        "jmsclient/events.py",
+        "jmsclient/testing/fixture/crash_search.py",
+    }  # crash_search.py silences the loggers temporarily
+    allowed.add("jmsclient/supervisor/reloader.py")  # lowers the verbosity of another library's logger
+    actual = {
         path.relative_to(root).as_posix()
         for folder in ("jmsclient", "backends")
         for path in (root / folder).rglob("*.py")
         if "getLogger(" in path.read_text(encoding="utf-8")
     }
-    assert found == own
+    assert actual == allowed
 
 
 def test_percent_sign_in_event_text_is_not_formatted(caplog: pytest.LogCaptureFixture) -> None:
@@ -78,46 +81,46 @@ def test_percent_sign_in_event_text_is_not_formatted(caplog: pytest.LogCaptureFi
 
 
 def test_listeners_receive_events_below_log_level() -> None:
-    heard: list[Event] = []
-    end = subscribe(heard.append)
+    received: list[Event] = []
+    unsubscribe = subscribe(received.append)
     emit("buffer", "purged", "gone", level=logging.DEBUG)
-    end()
-    assert [event.name for event in heard] == ["purged"]
+    unsubscribe()
+    assert [event.name for event in received] == ["purged"]
 
 
 def test_failing_listener_is_logged_and_others_still_run(caplog: pytest.LogCaptureFixture) -> None:
     def fail(event: Event) -> None:
         raise RuntimeError("broken listener")
 
-    heard: list[Event] = []
-    ends = [subscribe(fail), subscribe(heard.append)]
+    received: list[Event] = []
+    unsubscribers = [subscribe(fail), subscribe(received.append)]
     emit("buffer", "purged", "gone")
-    for end in ends:
-        end()
-    assert [event.name for event in heard] == ["purged"]
+    for unsubscribe in unsubscribers:
+        unsubscribe()
+    assert [event.name for event in received] == ["purged"]
     assert "an event listener failed on purged" in caplog.text
 
 
 def test_unsubscribing_twice_removes_only_one_subscription() -> None:
-    heard: list[Event] = []
-    first, second = subscribe(heard.append), subscribe(heard.append)
+    received: list[Event] = []
+    first, second = subscribe(received.append), subscribe(received.append)
     first()
     first()
     emit("a", "one", "told once")
     second()
     emit("a", "two", "told to nobody")
-    assert [event.name for event in heard] == ["one"]
+    assert [event.name for event in received] == ["one"]
 
 
 def test_concurrent_subscriptions_are_all_registered() -> None:
-    heard: list[Event] = []
-    ends: list[object] = []
-    threads = [threading.Thread(target=lambda: ends.append(subscribe(heard.append))) for _ in range(20)]
+    received: list[Event] = []
+    unsubscribers: list[object] = []
+    threads = [threading.Thread(target=lambda: unsubscribers.append(subscribe(received.append))) for _ in range(20)]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
     emit("a", "one", "to all")
-    for end in ends:
-        end()  # type: ignore[operator]
-    assert len(heard) == 20
+    for unsubscribe in unsubscribers:
+        unsubscribe()  # type: ignore[operator]
+    assert len(received) == 20

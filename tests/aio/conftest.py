@@ -12,30 +12,30 @@ import pytest
 
 from jmsclient import aio, events
 from jmsclient.testing import ScriptedBackend
-from tests.support.aio import holding
+from tests.support.aio import store_owner_process
 
 
 @pytest.fixture(autouse=True)
 def runner(request: pytest.FixtureRequest) -> Iterator[asyncio.Runner]:
     """Provide the test's event loop. An exception in a callback, or one that a future holds unretrieved, fails the test."""
-    faults: list[dict[str, Any]] = []
-    with asyncio.Runner(loop_factory=pytest.importorskip(getattr(request, "param", "asyncio")).new_event_loop) as made:
-        made.get_loop().set_exception_handler(lambda _, context: faults.append(context))
-        yield made
-    assert faults == []
+    errors: list[dict[str, Any]] = []
+    with asyncio.Runner(loop_factory=pytest.importorskip(getattr(request, "param", "asyncio")).new_event_loop) as loop_runner:
+        loop_runner.get_loop().set_exception_handler(lambda _, context: errors.append(context))
+        yield loop_runner
+    assert errors == []
 
 
 def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
-    test, given = pyfuncitem.obj, pyfuncitem.funcargs
+    test, fixtures = pyfuncitem.obj, pyfuncitem.funcargs
     if not inspect.iscoroutinefunction(test):
         return None
-    given["runner"].run(test(**{name: given[name] for name in inspect.signature(test).parameters}))
+    fixtures["runner"].run(test(**{name: fixtures[name] for name in inspect.signature(test).parameters}))
     return True
 
 
 @pytest.fixture(scope="session")
 def attached_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
-    with holding(tmp_path_factory.mktemp("held") / "store") as (url, _):
+    with store_owner_process(tmp_path_factory.mktemp("held") / "store") as (url, _):
         yield url
 
 
@@ -50,9 +50,9 @@ def url(request: pytest.FixtureRequest) -> str:
 
 @pytest.fixture
 def connection(runner: asyncio.Runner, url: str) -> Iterator[aio.Connection]:
-    made = runner.run(aio.connect(url, client_id=secrets.token_hex(4)))
-    yield made
-    runner.run(made.close())
+    connection = runner.run(aio.connect(url, client_id=secrets.token_hex(4)))
+    yield connection
+    runner.run(connection.close())
 
 
 @pytest.fixture
@@ -72,14 +72,14 @@ def producer(runner: asyncio.Runner, session: aio.Session, queue: str) -> aio.Me
 
 @pytest.fixture
 def backend() -> Iterator[ScriptedBackend]:
-    with ScriptedBackend() as made:
-        yield made
-    assert made.violations == []
+    with ScriptedBackend() as backend:
+        yield backend
+    assert backend.violations == []
 
 
 @pytest.fixture
-def heard() -> Iterator[list[events.Event]]:
-    found: list[events.Event] = []
-    unsubscribe = events.subscribe(found.append)
-    yield found
+def recorded_events() -> Iterator[list[events.Event]]:
+    recorded: list[events.Event] = []
+    unsubscribe = events.subscribe(recorded.append)
+    yield recorded
     unsubscribe()

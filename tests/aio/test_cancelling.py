@@ -14,29 +14,29 @@ from jmsclient import AcknowledgeMode, ConsumerOptions, aio
 from jmsclient.aio import receiving_tasks
 from jmsclient.testing import ScriptedBackend
 from jmsclient.testing.scripted.backend import DEFAULT_CAPABILITIES
-from tests.support.aio import cancel, everywhere, left_on, on_both_loops
+from tests.support.aio import cancel, on_all_brokers, on_both_loops, remaining_messages
 from tests.support.waiting import TIMEOUT, async_wait_until
 
 
 @pytest.fixture(autouse=True)
-def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
+def _short_release_delay(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiving_tasks, "RELEASE_DELAY", 0.01)
 
 
-class Storm:
+class CancellingReceiver:
     """Receives from one consumer and cancels the receives at random moments, using each of asyncio's cancellation mechanisms."""
 
     def __init__(self, consumer: aio.MessageConsumer, producer: aio.MessageProducer) -> None:
         self.consumer, self.producer = consumer, producer
         self.cancellations = 0
         self.sends: list[aio.Sending] = []
-        self.got: list[aio.Message] = []
+        self.received: list[aio.Message] = []
 
     async def receive(self) -> None:
-        self.got.append(await self.consumer.receive())
+        self.received.append(await self.consumer.receive())
 
     async def by_wait_for(self) -> None:
-        self.got.append(await asyncio.wait_for(self.consumer.receive(), random.random() / 1000))
+        self.received.append(await asyncio.wait_for(self.consumer.receive(), random.random() / 1000))
 
     async def by_timeout(self) -> None:
         async with asyncio.timeout(random.choice((0, random.random() / 1000))):
@@ -49,9 +49,9 @@ class Storm:
                 await asyncio.sleep(0)
             self.cancellations += task.cancel()
 
-    async def rage(self, cancellations: int) -> None:
+    async def run(self, cancellations: int) -> None:
         while self.cancellations < cancellations:
-            if len(self.sends) - len(self.got) < 3 and random.random() < 0.3:
+            if len(self.sends) - len(self.received) < 3 and random.random() < 0.3:
                 self.sends.append(self.producer.send(str(len(self.sends))))
             try:
                 await random.choice((self.by_wait_for, self.by_timeout, self.by_task_group))()
@@ -60,29 +60,29 @@ class Storm:
 
 
 @pytest.mark.rule("IF-42")
-@everywhere
+@on_all_brokers
 @pytest.mark.parametrize(("runner", "prefetch"), [("asyncio", 0), ("asyncio", 100), ("uvloop", 1)], indirect=["runner"])
 @pytest.mark.parametrize("cancellations", [100, pytest.param(10_000, marks=pytest.mark.slow)])
 async def test_random_cancellations_lose_nothing_and_repeat_nothing(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str, prefetch: int, cancellations: int
 ) -> None:
     async with session.create_consumer(queue, prefetch=prefetch) as consumer:
-        storm = Storm(consumer, producer)
-        await storm.rage(cancellations // 2)
-        await asyncio.gather(*[storm.rage(cancellations) for _ in range(3)])
-        sent = await asyncio.gather(*storm.sends)
-        while len(storm.got) < len(sent):
-            await asyncio.wait_for(storm.receive(), TIMEOUT)
-    assert sorted(message.message_id for message in storm.got) == sorted(sent)
-    assert {message.delivery_count for message in storm.got} == {1}
-    assert await left_on(connection, queue) == []
+        receiver = CancellingReceiver(consumer, producer)
+        await receiver.run(cancellations // 2)
+        await asyncio.gather(*[receiver.run(cancellations) for _ in range(3)])
+        sent = await asyncio.gather(*receiver.sends)
+        while len(receiver.received) < len(sent):
+            await asyncio.wait_for(receiver.receive(), TIMEOUT)
+    assert sorted(message.message_id for message in receiver.received) == sorted(sent)
+    assert {message.delivery_count for message in receiver.received} == {1}
+    assert await remaining_messages(connection, queue) == []
 
 
 @pytest.mark.rule("IF-42")
 @pytest.mark.parametrize("prefetch", [0, 100])
-@pytest.mark.parametrize("turns", [0, 1])
+@pytest.mark.parametrize("iterations", [0, 1])
 async def test_task_cancelled_on_wakeup_leaves_message_for_next_receiver(
-    backend: ScriptedBackend, prefetch: int, turns: int
+    backend: ScriptedBackend, prefetch: int, iterations: int
 ) -> None:
     async with aio.connect(backend.url) as connection:
         consumer = await (await connection.create_session()).create_consumer("q", prefetch=prefetch)
@@ -92,7 +92,7 @@ async def test_task_cancelled_on_wakeup_leaves_message_for_next_receiver(
         backend.deliver("q", "a")
         while not consumer.read_ahead.buffered_messages:  # busy-wait, so that the event loop does not run
             pass
-        for _ in range(turns):
+        for _ in range(iterations):
             await asyncio.sleep(0)
         assert backend.settlements == []
         await cancel(first)
@@ -111,7 +111,7 @@ async def test_cancelled_receive_leaves_no_demand(backend: ScriptedBackend, pref
 
 
 @pytest.mark.rule("IF-42")
-@everywhere
+@on_all_brokers
 @pytest.mark.parametrize("end", ["cancelled", "raises", "times out and lives on", "returns"])
 async def test_abandoned_async_for_releases_its_messages(
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str, end: str
@@ -140,7 +140,7 @@ async def test_abandoned_async_for_releases_its_messages(
     task = asyncio.create_task(work())
     await working.wait()
     expected = [("b", 1), ("c", 1)] if end == "returns" else [("a", 2), ("b", 1), ("c", 1)]
-    assert sorted(await left_on(connection, queue, len(expected))) == expected
+    assert sorted(await remaining_messages(connection, queue, len(expected))) == expected
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
 
@@ -150,18 +150,18 @@ async def test_tasks_sharing_an_iterator_do_not_acknowledge_each_others_messages
     connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
     await producer.send_many("ab")
-    messages, got = aiter(await session.create_consumer(queue)), []
+    messages, received = aiter(await session.create_consumer(queue)), []
 
     async def work() -> None:
         async for message in messages:
-            got.append(message)
+            received.append(message)
             await asyncio.Future()
 
     tasks = [asyncio.create_task(work()) for _ in range(2)]
-    await async_wait_until(lambda: len(got) == 2)
+    await async_wait_until(lambda: len(received) == 2)
     await asyncio.gather(*map(cancel, tasks))
     await session.close()
-    assert sorted(await left_on(connection, queue)) == [("a", 2), ("b", 2)]
+    assert sorted(await remaining_messages(connection, queue)) == [("a", 2), ("b", 2)]
 
 
 async def test_exception_in_async_for_is_logged_by_asyncio(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
@@ -185,18 +185,20 @@ async def test_finished_task_withdraws_only_credit_if_release_raises_delivery_co
         backend.deliver("q", ["a", "b"])
         async with aio.connect(backend.url) as connection:
             consumer = await (await connection.create_session()).create_consumer("q")
-            await asyncio.create_task(Storm(consumer, None).receive())
+            await asyncio.create_task(CancellingReceiver(consumer, None).receive())
             await async_wait_until(lambda: not backend.demand("q"))
             assert (await consumer.receive()).body == "b"
             assert consumer.read_ahead.released == 0
 
 
 @pytest.mark.rule("IF-42")
-@everywhere
+@on_all_brokers
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
-@pytest.mark.parametrize(("then", "left"), [("finishes", []), ("is cancelled", [("a", 2)]), ("outlives its session", [("a", 2)])])
+@pytest.mark.parametrize(
+    ("then", "expected"), [("finishes", []), ("is cancelled", [("a", 2)]), ("outlives its session", [("a", 2)])]
+)
 async def test_close_does_not_acknowledge_message_another_task_is_processing(
-    connection: aio.Connection, producer: aio.MessageProducer, queue: str, mode: AcknowledgeMode, then: str, left: list[object]
+    connection: aio.Connection, producer: aio.MessageProducer, queue: str, mode: AcknowledgeMode, then: str, expected: list[object]
 ) -> None:
     await producer.send("a")
     working, finish = asyncio.Event(), asyncio.Event()
@@ -214,7 +216,7 @@ async def test_close_does_not_acknowledge_message_another_task_is_processing(
             await session.close()
         finish.set()
         await (cancel(task) if then == "is cancelled" else task)
-    assert await left_on(connection, queue, len(left)) == left
+    assert await remaining_messages(connection, queue, len(expected)) == expected
 
 
 @pytest.mark.rule("IF-44")
@@ -228,13 +230,13 @@ async def test_cancelled_close_still_completes(
             await session.close()
     await async_wait_until(lambda: session.closed)
     assert await sending
-    assert await left_on(connection, queue) == [("a", 1)]
+    assert await remaining_messages(connection, queue) == [("a", 1)]
 
 
 @pytest.mark.rule("IF-44")
-@pytest.mark.parametrize("turns", [1, 4, 8])
+@pytest.mark.parametrize("iterations", [1, 4, 8])
 async def test_consumer_opened_for_cancelled_task_is_closed(
-    connection: aio.Connection, session: aio.Session, queue: str, turns: int
+    connection: aio.Connection, session: aio.Session, queue: str, iterations: int
 ) -> None:
     async def use() -> None:
         async with session.create_consumer(queue):
@@ -242,7 +244,7 @@ async def test_consumer_opened_for_cancelled_task_is_closed(
 
     connection.administration.create_queue(queue)
     task = asyncio.create_task(use())
-    for _ in range(turns):
+    for _ in range(iterations):
         await asyncio.sleep(0)
     await cancel(task)
     del task
@@ -252,9 +254,9 @@ async def test_consumer_opened_for_cancelled_task_is_closed(
 
 @pytest.mark.rule("IF-44")
 async def test_subscription_can_be_reopened_after_cancelled_open(session: aio.Session) -> None:
-    for turns in range(8):
+    for iterations in range(8):
         opening = asyncio.create_task(session.create_durable_consumer("topic:///prices", "mine"))
-        for _ in range(turns):
+        for _ in range(iterations):
             await asyncio.sleep(0)
         if opening.done():
             await opening.result().close()

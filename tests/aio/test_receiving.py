@@ -11,18 +11,22 @@ import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, IllegalStateError, MessageFormatError, aio
-from tests.support.aio import everywhere, left_on
+from tests.support.aio import on_all_brokers, remaining_messages
 from tests.support.fork_server import run_python
 from tests.support.waiting import TIMEOUT, async_wait_until
 
-OF_LISTENERS = ("listener", "immediate")
+LISTENER_PARAMETERS = ("listener", "immediate")
 
 
 @pytest.mark.rule("IF-41")
 def test_async_signatures_match_the_synchronous_api() -> None:
     def arguments(function: object) -> list[object]:
-        found = inspect.signature(function).parameters.values()
-        return [(one.name, one.kind, one.default) for one in found if one.name not in OF_LISTENERS]
+        parameters = inspect.signature(function).parameters.values()
+        return [
+            (parameter.name, parameter.kind, parameter.default)
+            for parameter in parameters
+            if parameter.name not in LISTENER_PARAMETERS
+        ]
 
     assert arguments(aio.connect) == arguments(jmsclient.connect)
     assert {name for name in dir(jmsclient.Session) if name.startswith("create_")} < {*dir(aio.Session)}
@@ -33,7 +37,7 @@ def test_async_signatures_match_the_synchronous_api() -> None:
 
 
 @pytest.mark.rule("IF-41")
-@everywhere
+@on_all_brokers
 @pytest.mark.parametrize("prefetch", [0, 100])
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.INDIVIDUAL])
 async def test_several_tasks_iterate_one_consumer_until_close(
@@ -58,7 +62,7 @@ async def test_several_tasks_iterate_one_consumer_until_close(
         sent = await producer.send_many("x" * 20)
         await async_wait_until(lambda: len(got) == 20)
     assert sorted(got) == sorted(sent)
-    assert await left_on(connection, queue) == []
+    assert await remaining_messages(connection, queue) == []
 
 
 @pytest.mark.rule("IF-18")
@@ -68,12 +72,12 @@ async def test_every_receive_no_wait_polls_the_broker(
 ) -> None:
     consumer = await session.create_consumer(queue, prefetch=prefetch)
     await producer.send_many("abc")
-    found = await asyncio.gather(*[consumer.receive_no_wait() for _ in range(5)])
-    assert sorted(message.body for message in found if message) == ["a", "b", "c"]
-    patient = asyncio.create_task(consumer.receive())
+    results = await asyncio.gather(*[consumer.receive_no_wait() for _ in range(5)])
+    assert sorted(message.body for message in results if message) == ["a", "b", "c"]
+    waiting = asyncio.create_task(consumer.receive())
     assert await consumer.receive(0.01) is None  # the timeout withdraws the demand, which the waiting task must renew
     await producer.send("d")
-    assert (await patient).body == "d"
+    assert (await waiting).body == "d"
 
 
 @pytest.mark.rule("IF-41")
@@ -90,16 +94,16 @@ async def test_full_buffer_lets_other_tasks_run(session: aio.Session, producer: 
     assert consumer.read_ahead.buffered_messages > 500
 
 
-@everywhere
+@on_all_brokers
 async def test_request_gets_its_reply(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
     replies = await session.create_temporary_queue()
-    async with session.create_consumer(queue) as requests, session.create_consumer(replies) as answers:
-        asked = await producer.send({"square": 3}, reply_to=replies)
+    async with session.create_consumer(queue) as requests, session.create_consumer(replies) as reply_consumer:
+        request_id = await producer.send({"square": 3}, reply_to=replies)
         request = await requests.receive(TIMEOUT)
         async with session.create_producer() as replier:
             await replier.send("9", destination=request.reply_to, correlation_id=request.message_id)
-        answer = await answers.receive(TIMEOUT)
-        assert (answer.body, answer.correlation_id) == ("9", asked)
+        reply = await reply_consumer.receive(TIMEOUT)
+        assert (reply.body, reply.correlation_id) == ("9", request_id)
         with pytest.raises(IllegalStateError):
             await replies.delete()
     await replies.delete()
@@ -109,13 +113,13 @@ async def test_shared_subscriptions_and_temporary_topics_deliver_each_message_on
     temporary = await session.create_temporary_topic()
     producer = await session.create_producer()
     for create, topic in ((session.create_shared_consumer, temporary), (session.create_shared_durable_consumer, "topic:///t")):
-        async with create(topic, "both") as one, create(topic, "both") as other:
+        async with create(topic, "both") as first, create(topic, "both") as second:
             await producer.send("a", destination=topic)
-            assert (await one.receive_body(str, 0), await other.receive_body(str, 0)) == ("a", None)
+            assert (await first.receive_body(str, 0), await second.receive_body(str, 0)) == ("a", None)
     await temporary.delete()
 
 
-@everywhere
+@on_all_brokers
 async def test_receive_body_with_wrong_type_leaves_message_in_buffer(
     session: aio.Session, producer: aio.MessageProducer, queue: str
 ) -> None:
@@ -150,19 +154,19 @@ async def test_garbage_collected_consumer_releases_its_messages(
     await producer.send_many("ab")
     async for _ in await session.create_consumer(queue):
         break
-    assert sorted(await left_on(connection, queue, 2)) == [("a", 2), ("b", 1)]
+    assert sorted(await remaining_messages(connection, queue, 2)) == [("a", 2), ("b", 1)]
 
 
 @pytest.mark.rule("IF-41")
 async def test_calls_from_another_event_loop_are_refused(session: aio.Session, producer: aio.MessageProducer, queue: str) -> None:
     consumer = await session.create_consumer(queue)
 
-    async def elsewhere() -> None:
+    async def call_from_other_loop() -> None:
         for call in (consumer.receive, lambda: producer.send("a"), session.recover, consumer.close, producer.close, session.close):
             with pytest.raises(IllegalStateError, match="another event loop"):
                 await call()
 
-    await asyncio.to_thread(asyncio.run, elsewhere())
+    await asyncio.to_thread(asyncio.run, call_from_other_loop())
     assert await producer.send("b") == (await consumer.receive()).message_id
 
 
@@ -187,8 +191,8 @@ try:
 except KeyboardInterrupt:
     pass
 """
-    done = run_python("-c", program, folder=tmp_path)
-    assert (done.returncode, done.stderr) == (0, "")
+    result = run_python("-c", program, folder=tmp_path)
+    assert (result.returncode, result.stderr) == (0, "")
     with jmsclient.connect(url) as connection:
-        left = iter(connection.create_session().create_consumer("q").receive_no_wait, None)
-        assert [(message.body, message.delivery_count) for message in left] == [("b", 2), ("c", 1)]
+        remaining = iter(connection.create_session().create_consumer("q").receive_no_wait, None)
+        assert [(message.body, message.delivery_count) for message in remaining] == [("b", 2), ("c", 1)]

@@ -24,13 +24,13 @@ from jmsclient import (
 from jmsclient.aio import SendFate, shutdown
 from jmsclient.events import Event
 from jmsclient.testing import ScriptedBackend
-from tests.support.aio import cancel, everywhere, left_on, on_both_loops
+from tests.support.aio import cancel, on_all_brokers, on_both_loops, remaining_messages
 from tests.support.recorded import named
 from tests.support.waiting import TIMEOUT, async_wait_until
 
 
 @pytest.mark.rule("IF-43")
-@everywhere
+@on_all_brokers
 @on_both_loops
 async def test_sends_of_many_tasks_arrive_in_the_order_of_the_calls(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str
@@ -40,11 +40,11 @@ async def test_sends_of_many_tasks_arrive_in_the_order_of_the_calls(
         ids = await producer.send_many(map(str, range(20, 25)))
         ids += await asyncio.gather(*[producer.send(str(number)) for number in range(25, 40)])
     assert len({*ids, *[task.result() for task in tasks]}) == 40
-    assert await left_on(connection, queue, 40) == [(str(number), 1) for number in range(40)]
+    assert await remaining_messages(connection, queue, 40) == [(str(number), 1) for number in range(40)]
 
 
 @pytest.mark.rule("IF-43")
-@everywhere
+@on_all_brokers
 async def test_cancelled_send_arrives_only_if_reported_confirmed(
     connection: aio.Connection, producer: aio.MessageProducer, queue: str
 ) -> None:
@@ -61,7 +61,7 @@ async def test_cancelled_send_arrives_only_if_reported_confirmed(
             unsent_at_once.add(str(number))
     confirmed = [(body, 1) for body, sending in sends.items() if await sending.final_fate() is SendFate.CONFIRMED]
     assert confirmed == [(body, 1) for body in sends if body not in unsent_at_once]
-    assert await left_on(connection, queue, len(confirmed)) == confirmed
+    assert await remaining_messages(connection, queue, len(confirmed)) == confirmed
 
 
 @pytest.mark.rule("IF-43")
@@ -74,12 +74,12 @@ async def test_cancel_leaves_in_flight_send_in_doubt_and_queued_send_unsent(
         backend.hold_confirmations()
         cancelled, awaited = producer.send("a"), producer.send("b")
         await async_wait_until(lambda: backend.sent == 2)
-        behind = producer.send("c")
+        queued = producer.send("c")
         cancelled.cancel()
-        behind.cancel()
-        assert (cancelled.fate, behind.fate) == (SendFate.IN_DOUBT, SendFate.UNSENT)
+        queued.cancel()
+        assert (cancelled.fate, queued.fate) == (SendFate.IN_DOUBT, SendFate.UNSENT)
         getattr(backend, then)()
-        assert [await one.final_fate() for one in (awaited, cancelled, behind)] == [fate, fate, SendFate.UNSENT]
+        assert [await sending.final_fate() for sending in (awaited, cancelled, queued)] == [fate, fate, SendFate.UNSENT]
         if fate is SendFate.IN_DOUBT:
             with pytest.raises(SendError) as raised:
                 await awaited
@@ -88,9 +88,9 @@ async def test_cancel_leaves_in_flight_send_in_doubt_and_queued_send_unsent(
 
 
 @pytest.mark.rule("IF-43")
-@pytest.mark.parametrize(("quota", "arrive"), [({"bytes_maximum": 100}, "acd"), ({"messages_maximum": 1}, "a")])
+@pytest.mark.parametrize(("quota", "accepted"), [({"bytes_maximum": 100}, "acd"), ({"messages_maximum": 1}, "a")])
 async def test_send_over_quota_does_not_fail_other_sends(
-    connection: aio.Connection, producer: aio.MessageProducer, queue: str, quota: dict[str, int], arrive: str
+    connection: aio.Connection, producer: aio.MessageProducer, queue: str, quota: dict[str, int], accepted: str
 ) -> None:
     connection.administration.create_queue(queue, **quota)
     sends = {body: producer.send(body) for body in ("a", "b" * 200, "c", "d")}
@@ -98,23 +98,23 @@ async def test_send_over_quota_does_not_fail_other_sends(
     refused = {
         (sending.fate, isinstance(sending.exception(), ResourceAllocationError))
         for body, sending in sends.items()
-        if body not in arrive
+        if body not in accepted
     }
     assert refused == {(SendFate.UNSENT, True)}
-    assert await left_on(connection, queue) == [(body, 1) for body in arrive]
+    assert await remaining_messages(connection, queue) == [(body, 1) for body in accepted]
 
 
 @pytest.mark.rule("IF-43")
-@everywhere
+@on_all_brokers
 async def test_unencodable_message_does_not_fail_other_sends(producer: aio.MessageProducer) -> None:
-    async def send(body: object = "odd", **odd: Any) -> None:
+    async def send(body: object = "odd", **invalid: Any) -> None:
         with suppress(MessageFormatError):
-            await producer.send(body, **odd)
+            await producer.send(body, **invalid)
 
-    async def send_well() -> None:
+    async def send_valid() -> None:
         await producer.send("well")
 
-    for odd in (
+    for invalid in (
         {"body": "\ud800"},
         {"type": "\ud800"},
         {"type": 5},
@@ -124,17 +124,17 @@ async def test_unencodable_message_does_not_fail_other_sends(producer: aio.Messa
         {"properties": {"JMSXGroupID": 5, "JMSXGroupSeq": -1}},
         {"time_to_live": 1e300},
     ):
-        ends = await asyncio.gather(send_well(), send(**odd), send_well(), return_exceptions=True)
-        assert ends == [None] * 3, odd
+        results = await asyncio.gather(send_valid(), send(**invalid), send_valid(), return_exceptions=True)
+        assert results == [None] * 3, invalid
 
 
 @pytest.mark.rule("IF-44")
-@pytest.mark.parametrize("what", ["producer", "session", "connection"])
+@pytest.mark.parametrize("target", ["producer", "session", "connection"])
 async def test_close_waits_for_sends_in_progress(
-    connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, what: str
+    connection: aio.Connection, session: aio.Session, producer: aio.MessageProducer, target: str
 ) -> None:
     sends = [producer.send("a"), producer.send("b")]
-    await {"producer": producer, "session": session, "connection": connection}[what].close()
+    await {"producer": producer, "session": session, "connection": connection}[target].close()
     assert [sending.fate for sending in sends] == [SendFate.CONFIRMED] * 2
     with pytest.raises(IllegalStateError, match="closed"):
         await producer.send("c")
@@ -156,7 +156,7 @@ async def test_close_does_not_wait_long_for_a_cancelled_send(
 
 
 @pytest.mark.rule("IF-43")
-@everywhere
+@on_all_brokers
 async def test_transaction_belongs_to_the_task_that_began_it(connection: aio.Connection, queue: str) -> None:
     session = await connection.create_session(AcknowledgeMode.TRANSACTED)
     producer, consumer = await session.create_producer(queue), await session.create_consumer(queue)
@@ -168,11 +168,11 @@ async def test_transaction_belongs_to_the_task_that_began_it(connection: aio.Con
     for call in ([producer.send, "x"], [producer.send_many, "x"], [consumer.receive], [session.commit], [session.rollback]):
         with pytest.raises(IllegalStateError, match="one TRANSACTED session per task"):
             await asyncio.create_task(second_task(*call))
-    assert await left_on(connection, queue) == []
+    assert await remaining_messages(connection, queue) == []
     await asyncio.wait_for(session.commit(), TIMEOUT)  # in Python 3.11, wait_for runs the commit in a separate task
     await asyncio.create_task(second_task(producer.send, "c"))
     await session.commit()
-    assert await left_on(connection, queue, 3) == [("a", 1), ("b", 1), ("c", 1)]
+    assert await remaining_messages(connection, queue, 3) == [("a", 1), ("b", 1), ("c", 1)]
 
 
 @pytest.mark.rule("IF-43")
@@ -180,11 +180,11 @@ async def test_transaction_of_cancelled_task_can_only_be_rolled_back(connection:
     session = await connection.create_session(AcknowledgeMode.TRANSACTED)
     producer = await session.create_producer(queue)
 
-    async def half() -> None:
+    async def send_and_hang() -> None:
         await producer.send("half")
         await asyncio.Future()
 
-    task = asyncio.create_task(half())
+    task = asyncio.create_task(send_and_hang())
     await asyncio.sleep(0)
     await cancel(task)
     with pytest.raises(IllegalStateError, match="call rollback"):
@@ -192,7 +192,7 @@ async def test_transaction_of_cancelled_task_can_only_be_rolled_back(connection:
     await session.rollback()
     producer.send("whole")
     await session.commit()
-    assert await left_on(connection, queue) == [("whole", 1)]
+    assert await remaining_messages(connection, queue) == [("whole", 1)]
 
 
 @pytest.mark.rule("IF-43")
@@ -215,12 +215,14 @@ async def test_failed_send_that_was_not_awaited_fails_the_commit(
     with suppress(ResourceAllocationError):  # the application handles the failure and commits without this message
         await begin(producer.send("d" * 200))
     await session.commit()
-    assert await left_on(connection, queue) == [("c", 1)]
+    assert await remaining_messages(connection, queue) == [("c", 1)]
 
 
 @pytest.mark.rule("IF-44")
 @pytest.mark.parametrize("refused", [False, True])
-async def test_cancelled_commit_completes_and_logs_failure(backend: ScriptedBackend, heard: list[Event], refused: bool) -> None:
+async def test_cancelled_commit_completes_and_logs_failure(
+    backend: ScriptedBackend, recorded_events: list[Event], refused: bool
+) -> None:
     async with aio.connect(backend.url) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
         await (await session.create_producer("q")).send("a")
         backend.refuse_commits(TransactionRolledBackError("no") if refused else None)
@@ -228,28 +230,28 @@ async def test_cancelled_commit_completes_and_logs_failure(backend: ScriptedBack
         await asyncio.sleep(0)
         await cancel(task)
         await session.rollback()  # runs after the cancelled commit
-    assert (len(backend.waiting("q")), len(named(heard, "cancelled_call_failed"))) == ((0, 1) if refused else (1, 0))
+    assert (len(backend.waiting("q")), len(named(recorded_events, "cancelled_call_failed"))) == ((0, 1) if refused else (1, 0))
 
 
 async def test_send_runs_done_callbacks_like_any_future(producer: aio.MessageProducer) -> None:
-    name, called, faults = ContextVar[str]("name"), [], []
-    asyncio.get_running_loop().set_exception_handler(lambda _, fault: faults.append(type(fault["exception"])))
+    name, called, errors = ContextVar[str]("name"), [], []
+    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(type(context["exception"])))
     raising, twice, removed, cancelled = map(producer.send, "abcd")
 
-    def note(_: object) -> None:
+    def record(_: object) -> None:
         called.append(name.get())
 
     raising.add_done_callback(lambda _: 1 / 0)
     for label, sending in {"first": twice, "second": twice, "removed": removed, "cancelled": cancelled}.items():
         name.set(label)
-        sending.add_done_callback(note)
-    assert removed.remove_done_callback(note) == 1
+        sending.add_done_callback(record)
+    assert removed.remove_done_callback(record) == 1
     cancelled.cancel()
     await async_wait_until(lambda: "second" in called)
     name.set("late")
-    twice.add_done_callback(note)
+    twice.add_done_callback(record)
     await asyncio.sleep(0)
-    assert (called, faults) == (["cancelled", "first", "second", "late"], [ZeroDivisionError])
+    assert (called, errors) == (["cancelled", "first", "second", "late"], [ZeroDivisionError])
 
 
 @pytest.mark.rule("IF-44")
@@ -276,5 +278,5 @@ async def test_frameworks_detect_async_methods_as_awaitable(connection: aio.Conn
     tasks.add_task(producer.send_many, ["b"])
     tasks.add_task(session.commit)
     await tasks()
-    assert await left_on(connection, queue) == [("a", 1), ("b", 1)]
+    assert await remaining_messages(connection, queue) == [("a", 1), ("b", 1)]
     await create_autospec(aio.MessageConsumer, instance=True).receive()

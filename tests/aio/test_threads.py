@@ -16,7 +16,7 @@ from jmsclient.clock import SystemWakeup
 from jmsclient.concurrency import thread_pool
 from jmsclient.events import Event
 from jmsclient.testing import ScriptedBackend
-from tests.support.aio import AGAIN, everywhere, outage
+from tests.support.aio import RECONNECT_QUERY, begin_outage, on_all_brokers
 from tests.support.waiting import TIMEOUT, async_wait_until
 
 
@@ -32,10 +32,10 @@ def no_thread_waits() -> Iterator[None]:
 
 
 @pytest.mark.rule("IF-41")
-@everywhere
+@on_all_brokers
 @pytest.mark.parametrize("count", [2, pytest.param(500, marks=pytest.mark.slow)])
 async def test_concurrent_transacted_sessions_use_no_pool_thread(connection: aio.Connection, queue: str, count: int) -> None:
-    async def opened() -> tuple[aio.Session, aio.MessageProducer, aio.MessageConsumer]:
+    async def open_session() -> tuple[aio.Session, aio.MessageProducer, aio.MessageConsumer]:
         session = await connection.create_session(AcknowledgeMode.TRANSACTED)
         producer = await session.create_producer(queue)
         await producer.send("opens the link")
@@ -49,14 +49,14 @@ async def test_concurrent_transacted_sessions_use_no_pool_thread(connection: aio
         await session.commit()
         return body
 
-    sessions = await asyncio.gather(*[opened() for _ in range(count)])
+    sessions = await asyncio.gather(*[open_session() for _ in range(count)])
     with no_thread_waits():
-        assert await asyncio.gather(*[work(*one) for one in sessions]) == ["a"] * count
+        assert await asyncio.gather(*[work(*resources) for resources in sessions]) == ["a"] * count
         assert await sessions[0][2].receive(0.001) is None
 
 
 @pytest.mark.rule("IF-41")
-@everywhere
+@on_all_brokers
 async def test_acknowledge_uses_no_pool_thread(connection: aio.Connection, producer: aio.MessageProducer, queue: str) -> None:
     consumer = await (await connection.create_session(AcknowledgeMode.CLIENT)).create_consumer(queue)
     await producer.send("a")
@@ -85,12 +85,14 @@ async def test_sends_blocked_by_quota_do_not_delay_acknowledge_or_close(
 
 
 @pytest.mark.rule("IF-44")
-async def test_sends_waiting_for_reconnect_use_no_thread_and_allow_close(backend: ScriptedBackend, heard: list[Event]) -> None:
-    connection = await aio.connect(backend.url + AGAIN, request_timeout=3600)
+async def test_sends_waiting_for_reconnect_use_no_thread_and_allow_close(
+    backend: ScriptedBackend, recorded_events: list[Event]
+) -> None:
+    connection = await aio.connect(backend.url + RECONNECT_QUERY, request_timeout=3600)
     session = await connection.create_session()
     producers, consumer = [await session.create_producer("q") for _ in range(100)], await session.create_consumer("q")
     await asyncio.gather(*[producer.send("opens the link") for producer in producers[:50]])
-    await outage(backend, heard)
+    await begin_outage(backend, recorded_events)
     with no_thread_waits():
         sends = [producer.send("a") for producer in producers]
         assert await consumer.receive(0.01) is None

@@ -10,42 +10,42 @@ from jmsclient.clock import SystemWakeup
 from jmsclient.concurrency.waits import WaitForWakeup, WaitSteps, as_steps, run_blocking, waits
 
 
-class Door:
+class Waiter:
     def __init__(self) -> None:
         self.wakeup = SystemWakeup()
-        self.struck_by: BaseException | None = None
+        self.interrupted_by: BaseException | None = None
 
     @waits
     def woken(self, timeout: float) -> WaitSteps[bool]:
         try:
             return (yield WaitForWakeup(self, timeout))
         except BaseException as error:
-            self.struck_by = error
+            self.interrupted_by = error
             raise
 
 
 def test_waiting_method_runs_blocking_or_as_steps() -> None:
-    door = Door()
-    door.wakeup.wake()
-    assert next(as_steps(door.woken, 7.0)).timeout == 7.0
-    assert (door.woken(0), door.woken(0)) == (True, False)
+    waiter = Waiter()
+    waiter.wakeup.wake()
+    assert next(as_steps(waiter.woken, 7.0)).timeout == 7.0
+    assert (waiter.woken(0), waiter.woken(0)) == (True, False)
 
 
 @pytest.mark.rule("IF-40")
 def test_interrupt_during_wait_is_raised_inside_the_generator(monkeypatch: pytest.MonkeyPatch) -> None:
-    def strike(_: WaitForWakeup) -> bool:
+    def interrupt(_: WaitForWakeup) -> bool:
         raise KeyboardInterrupt
 
-    monkeypatch.setattr(WaitForWakeup, "__call__", strike)
-    door = Door()
+    monkeypatch.setattr(WaitForWakeup, "__call__", interrupt)
+    waiter = Waiter()
     with pytest.raises(KeyboardInterrupt) as raised:
-        door.woken(1.0)
-    assert door.struck_by is raised.value
+        waiter.woken(1.0)
+    assert waiter.interrupted_by is raised.value
 
 
 def test_as_steps_does_not_bypass_an_overriding_wrapper() -> None:
-    class Wrapped(Door):
-        @wraps(Door.woken)
+    class Wrapped(Waiter):
+        @wraps(Waiter.woken)
         def woken(self, timeout: float) -> str:
             return "wrapped"
 

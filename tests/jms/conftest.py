@@ -16,7 +16,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ManualClock
 from jmsclient.testing.scripted.backend import ScriptedBackend
 from jmsclient.transport.registry import parse_url
-from tests.support.jms import balance
+from tests.support.jms import counter_mismatch
 from tests.support.waiting import wait_until
 
 
@@ -42,14 +42,14 @@ def clock() -> ManualClock:
 
 
 @pytest.fixture
-def timed(url: str, clock: ManualClock) -> Iterator[Connection]:
+def clocked_connection(url: str, clock: ManualClock) -> Iterator[Connection]:
     """Provide a connection that uses the manual clock.
 
     The `put` and `remaining_messages` fixtures then use this connection too, because an embedded broker has only one clock.
     """
     endpoint = replace(parse_url(url), clock=clock)
-    with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as timed:
-        yield timed
+    with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as clocked_connection:
+        yield clocked_connection
 
 
 @pytest.fixture
@@ -63,7 +63,9 @@ def other(url: str, connection: Connection) -> Iterator[Connection]:
 def put(request: pytest.FixtureRequest) -> Callable[..., list[str]]:
     """Return a function that sends text messages to a queue from a separate session."""
 
-    connection: Connection = request.getfixturevalue("timed" if "timed" in request.fixturenames else "connection")
+    connection: Connection = request.getfixturevalue(
+        "clocked_connection" if "clocked_connection" in request.fixturenames else "connection"
+    )
 
     def put(*texts: str, queue: str = "Q", persistent: bool = True) -> list[str]:
         with connection.create_session() as session:
@@ -73,40 +75,42 @@ def put(request: pytest.FixtureRequest) -> Callable[..., list[str]]:
 
 
 @pytest.fixture
-def rest(request: pytest.FixtureRequest) -> Callable[..., list[tuple[str | None, int]]]:
+def remaining_messages(request: pytest.FixtureRequest) -> Callable[..., list[tuple[str | None, int]]]:
     """Return a function that consumes a queue and returns the text and delivery count of each message."""
 
-    by_hand = "timed" in request.fixturenames  # a manual clock never reaches a timeout, so poll without waiting
-    connection: Connection = request.getfixturevalue("timed" if by_hand else "connection")
+    uses_manual_clock = (
+        "clocked_connection" in request.fixturenames
+    )  # a manual clock never reaches a timeout, so poll without waiting
+    connection: Connection = request.getfixturevalue("clocked_connection" if uses_manual_clock else "connection")
 
-    def rest(queue: str = "Q", wait: float = 0.0 if by_hand else 0.3) -> list[tuple[str | None, int]]:
-        found = []
+    def remaining_messages(queue: str = "Q", wait: float = 0.0 if uses_manual_clock else 0.3) -> list[tuple[str | None, int]]:
+        messages = []
         with connection.create_session() as session, session.create_consumer(queue) as consumer:
             while (message := consumer.receive(wait)) is not None:
-                found.append((message.text, message.delivery_count))
-        return found
+                messages.append((message.text, message.delivery_count))
+        return messages
 
-    return rest
+    return remaining_messages
 
 
 @pytest.fixture(autouse=True)
 def _every_consumer_balances(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     """Check after each test that the counters of every consumer add up (RA-26)."""
-    made: list[Intake] = []
-    make = Intake.__init__
+    intakes: list[Intake] = []
+    original_init = Intake.__init__
 
     def recorded(self: Intake, *arguments: Any, **options: Any) -> None:
-        make(self, *arguments, **options)
-        made.append(self)
+        original_init(self, *arguments, **options)
+        intakes.append(self)
 
     monkeypatch.setattr(Intake, "__init__", recorded)
     yield
-    for intake in made:
-        wait_until(lambda intake=intake: not balance(intake), message=lambda intake=intake: balance(intake))
+    for intake in intakes:
+        wait_until(lambda intake=intake: not counter_mismatch(intake), message=lambda intake=intake: counter_mismatch(intake))
 
 
 @pytest.fixture
 def balanced() -> Callable[[MessageConsumer], bool]:
     """Return a function that checks whether a consumer's counters account for every fetched message (RA-26)."""
 
-    return lambda consumer: not balance(consumer._core.intake)
+    return lambda consumer: not counter_mismatch(consumer._core.intake)

@@ -20,7 +20,7 @@ DUPS_OK, INDIVIDUAL = AcknowledgeMode.DUPS_OK, AcknowledgeMode.INDIVIDUAL
 
 
 @pytest.mark.parametrize(
-    ("mode", "closed", "settled", "answer"),
+    ("mode", "closed", "settled", "expected"),
     [
         (AUTO, False, False, "ignore"),
         (AUTO, True, True, "ignore"),
@@ -32,8 +32,8 @@ DUPS_OK, INDIVIDUAL = AcknowledgeMode.DUPS_OK, AcknowledgeMode.INDIVIDUAL
         (INDIVIDUAL, False, True, "ignore"),
     ],
 )
-def test_acknowledge_scope_depends_on_mode_and_state(mode: AcknowledgeMode, closed: bool, settled: bool, answer: str) -> None:
-    assert acknowledge_scope(mode, closed=closed, settled=settled) == answer
+def test_acknowledge_scope_depends_on_mode_and_state(mode: AcknowledgeMode, closed: bool, settled: bool, expected: str) -> None:
+    assert acknowledge_scope(mode, closed=closed, settled=settled) == expected
 
 
 @pytest.mark.parametrize("mode", [CLIENT, INDIVIDUAL])
@@ -63,15 +63,19 @@ def test_unacknowledged_list_keeps_order_and_removes_by_identity() -> None:
     receivers: list[Any] = [object(), object()]
     content = PlainContent(kind=MessageKind.TEXT, body="x")
     arrivals = [Arrival(receivers[number % 2], number, content, delivery_count=1, persistent=True, size=1) for number in range(4)]
-    kept = UnacknowledgedMessages()
+    unacknowledged = UnacknowledgedMessages()
     for arrival in arrivals:
-        kept.append(arrival)
-    kept.undo(arrivals[0])
-    assert kept.all() == arrivals
-    kept.undo(arrivals[3])
-    kept.forget([arrivals[1]])
-    assert kept.all() == [arrivals[0], arrivals[2]]
-    assert (kept.has_unsettled_from(receivers[0]), kept.has_unsettled_from(receivers[1]), len(kept)) == (True, False, 2)
+        unacknowledged.append(arrival)
+    unacknowledged.undo(arrivals[0])
+    assert unacknowledged.all() == arrivals
+    unacknowledged.undo(arrivals[3])
+    unacknowledged.forget([arrivals[1]])
+    assert unacknowledged.all() == [arrivals[0], arrivals[2]]
+    assert (
+        unacknowledged.has_unsettled_from(receivers[0]),
+        unacknowledged.has_unsettled_from(receivers[1]),
+        len(unacknowledged),
+    ) == (True, False, 2)
 
 
 @pytest.mark.rule("IF-39")
@@ -79,12 +83,16 @@ def test_settled_messages_are_pruned_from_unacknowledged_list() -> None:
     """In INDIVIDUAL mode any thread may acknowledge, but only the session's thread changes the list. It must still stay small."""
     receiver: Any = object()
     content = PlainContent(kind=MessageKind.TEXT, body="x")
-    kept = UnacknowledgedMessages()
+    unacknowledged = UnacknowledgedMessages()
     for number in range(3 * PRUNE_THRESHOLD):
         arrival = Arrival(receiver, number, content, delivery_count=1, persistent=True, size=1)
-        kept.append(arrival)
+        unacknowledged.append(arrival)
         arrival.settled = True
-    assert (len(kept) <= PRUNE_THRESHOLD, kept.all(), kept.has_unsettled_from(receiver)) == (True, [], False)
+    assert (len(unacknowledged) <= PRUNE_THRESHOLD, unacknowledged.all(), unacknowledged.has_unsettled_from(receiver)) == (
+        True,
+        [],
+        False,
+    )
 
 
 class SlowReceiver:
@@ -107,12 +115,12 @@ class SlowReceiver:
 def test_concurrent_flushes_settle_each_message_once() -> None:
     """The background executor's timer and the consumer can both flush. A broker would treat a second settlement as stale."""
     receiver = SlowReceiver()
-    gathered = AckBatcher(100, SYSTEM_CLOCK, lambda due, call: None)
+    batcher = AckBatcher(100, SYSTEM_CLOCK, lambda due, call: None)
     content = PlainContent(kind=MessageKind.TEXT, body="x")
     arrivals = [Arrival(cast(Any, receiver), n, content, delivery_count=1, persistent=False, size=1) for n in range(3)]
     for arrival in arrivals:
-        gathered.add(arrival)
-    threads = [threading.Thread(target=gathered.flush) for _ in range(2)]
+        batcher.add(arrival)
+    threads = [threading.Thread(target=batcher.flush) for _ in range(2)]
     threads[0].start()
     assert receiver.begun.wait(10.0)
     threads[1].start()
@@ -122,7 +130,7 @@ def test_concurrent_flushes_settle_each_message_once() -> None:
     for thread in threads:
         thread.join(10.0)
     assert receiver.settled == arrivals
-    assert len(gathered) == 0
+    assert len(batcher) == 0
 
 
 @pytest.mark.rule("IF-39")

@@ -38,11 +38,11 @@ def test_nested_call_does_not_deadlock(background: BackgroundExecutor) -> None:
 
 def test_call_shielded_offloads_only_from_main_thread(background: BackgroundExecutor) -> None:
     assert background.call_shielded(threading.get_ident) != threading.get_ident()
-    found: list[bool] = []
-    thread = threading.Thread(target=lambda: found.append(background.call_shielded(threading.get_ident) == threading.get_ident()))
+    results: list[bool] = []
+    thread = threading.Thread(target=lambda: results.append(background.call_shielded(threading.get_ident) == threading.get_ident()))
     thread.start()
     thread.join()
-    assert found == [True]
+    assert results == [True]
 
 
 def test_failed_posted_task_is_logged_and_next_task_runs(background: BackgroundExecutor) -> None:

@@ -28,7 +28,7 @@ from jmsclient.transport.reconnect.receiver import ReconnectingReceiver
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-Rest = Callable[..., list[tuple[str | None, int]]]
+RemainingMessages = Callable[..., list[tuple[str | None, int]]]
 
 
 @pytest.fixture
@@ -39,18 +39,18 @@ def session(connection: Connection) -> Session:
 @pytest.mark.rule("RA-7")
 @pytest.mark.parametrize("number", [0, 1, FIRST_PAGE_SIZE, FIRST_PAGE_SIZE + 1, 3 * MAX_PAGE_SIZE])
 def test_browser_returns_all_messages_in_order_without_changing_delivery_counts(
-    session: Session, put: Put, rest: Rest, number: int
+    session: Session, put: Put, remaining_messages: RemainingMessages, number: int
 ) -> None:
     """The browser reads persistent messages ahead too, and closing it loses none."""
-    texts = [str(one) for one in range(number)]
+    texts = [str(index) for index in range(number)]
     put(*texts)
     with session.create_browser("Q") as browser:
         for _ in range(2):
             assert [message.text for message in browser] == texts
-    assert rest(wait=0.05) == [(text, 1) for text in texts]
+    assert remaining_messages(wait=0.05) == [(text, 1) for text in texts]
 
 
-def test_breaking_out_of_browse_loses_no_messages(session: Session, put: Put, rest: Rest) -> None:
+def test_breaking_out_of_browse_loses_no_messages(session: Session, put: Put, remaining_messages: RemainingMessages) -> None:
     put("a", "b", "c")
     browser = session.create_browser("Q")
     for message in browser:
@@ -58,7 +58,7 @@ def test_breaking_out_of_browse_loses_no_messages(session: Session, put: Put, re
         break
     browser.close()
     browser.close()
-    assert rest() == [("a", 1), ("b", 1), ("c", 1)]
+    assert remaining_messages() == [("a", 1), ("b", 1), ("c", 1)]
 
 
 def test_each_iteration_browses_the_current_queue(session: Session, put: Put) -> None:
@@ -71,13 +71,13 @@ def test_each_iteration_browses_the_current_queue(session: Session, put: Put) ->
 def test_two_iterations_of_one_browser_are_independent(session: Session, put: Put) -> None:
     put("a", "b")
     browser = session.create_browser("Q")
-    assert [(one.text, two.text) for one, two in zip(browser, browser, strict=True)] == [("a", "a"), ("b", "b")]
+    assert [(first.text, second.text) for first, second in zip(browser, browser, strict=True)] == [("a", "a"), ("b", "b")]
 
 
 @pytest.mark.rule("RA-11")
-def test_browser_skips_messages_that_expire_during_iteration(timed: Connection, clock: ManualClock) -> None:
+def test_browser_skips_messages_that_expire_during_iteration(clocked_connection: Connection, clock: ManualClock) -> None:
     """The expired messages are already in the page that the browser has read ahead."""
-    session = timed.create_session()
+    session = clocked_connection.create_session()
     producer = session.create_producer("Q")
     for text, time_to_live in (("a", None), ("b", 5.0), ("c", None), ("d", 5.0)):
         producer.send(text, time_to_live=time_to_live)
@@ -107,13 +107,15 @@ def test_browser_skips_uncommitted_messages(session: Session, connection: Connec
     assert [message.text for message in browser] == ["a"]
 
 
-def test_acknowledging_a_browsed_message_has_no_effect(connection: Connection, put: Put, rest: Rest) -> None:
+def test_acknowledging_a_browsed_message_has_no_effect(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     for message in session.create_browser("Q"):
         message.acknowledge()
     session.acknowledge()
-    assert rest() == [("a", 1)]
+    assert remaining_messages() == [("a", 1)]
 
 
 @pytest.mark.rule("RA-12")
@@ -127,23 +129,23 @@ def test_browsing_on_stopped_connection_raises(session: Session, connection: Con
     assert [message.text for message in browser] == ["a"]
 
 
-@pytest.mark.parametrize("what", ["browser", "session", "connection"])
-def test_close_ends_browser_iteration(session: Session, connection: Connection, put: Put, what: str) -> None:
+@pytest.mark.parametrize("target", ["browser", "session", "connection"])
+def test_close_ends_browser_iteration(session: Session, connection: Connection, put: Put, target: str) -> None:
     put("a", "b")
     browser = session.create_browser("Q")
     seen = []
     for message in browser:
         seen.append(message.text)
-        {"browser": browser, "session": session, "connection": connection}[what].close()
+        {"browser": browser, "session": session, "connection": connection}[target].close()
     assert seen == ["a"]
     with pytest.raises(IllegalStateError, match="closed"):
         iter(browser)
 
 
 def test_garbage_collected_iterator_closes_its_receiver() -> None:
-    with ScriptedBackend() as backend, connect(backend.url) as own:
+    with ScriptedBackend() as backend, connect(backend.url) as connection:
         backend.deliver("Q", ["a", "b"])
-        browser = own.create_session().create_browser("Q")
+        browser = connection.create_session().create_browser("Q")
         view = iter(browser)
         next(view)
         (transport,) = backend._transports
@@ -170,15 +172,15 @@ def test_create_browser_refuses_topic_bad_selector_and_unsupported_broker(sessio
         session.create_browser("Q", "a = ")
     with (
         ScriptedBackend(replace(DEFAULT_CAPABILITIES, browse=False)) as backend,
-        connect(backend.url) as own,
+        connect(backend.url) as connection,
         pytest.raises(UnsupportedFeatureError, match="browse"),
     ):
-        own.create_session().create_browser("Q")
+        connection.create_session().create_browser("Q")
 
 
 def test_create_browser_raises_if_broker_refuses_attach() -> None:
-    with ScriptedBackend() as backend, connect(backend.url) as own:
-        session = own.create_session()
+    with ScriptedBackend() as backend, connect(backend.url) as connection:
+        session = connection.create_session()
         backend.refuse_attach(InvalidDestinationError("no such queue"))
         with pytest.raises(InvalidDestinationError, match="no such queue"):
             session.create_browser("Q")
@@ -187,13 +189,13 @@ def test_create_browser_raises_if_broker_refuses_attach() -> None:
 # -- connection loss --
 
 
-def lose_on(moment: str, backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
+def drop_connection_at(moment: str, backend: ScriptedBackend, monkeypatch: pytest.MonkeyPatch) -> None:
     """Drop the connection at the given moment while the browser fetches its first page."""
     request, drain = ScriptedReceiver.request, ScriptedReceiver.drain
-    left = iter([True])
+    pending_losses = iter([True])
 
     def lose() -> None:
-        if next(left, False):
+        if next(pending_losses, False):
             backend.lose_link()
 
     def requested(self: ScriptedReceiver, count: int) -> None:
@@ -220,7 +222,7 @@ def test_connection_loss_while_browsing_raises(moment: str, parameters: str, mon
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})?{parameters}", request_timeout=5.0) as connection:
         connection.create_session().create_producer("Q").send_many(texts)
         browser = connection.create_session().create_browser("Q")
-        lose_on(moment, backend, monkeypatch)
+        drop_connection_at(moment, backend, monkeypatch)
         seen: list[str | None] = []
         with pytest.raises(ConnectionLostError):
             seen.extend(message.text for message in browser)
@@ -244,13 +246,13 @@ def test_browsing_raises_if_broker_closes_the_receiver() -> None:
 @pytest.mark.rule("RA-7")
 def test_browsing_raises_before_connection_loss_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     """Between the loss and its report, a drain returns at once. The browser must not treat that as the end of the queue."""
-    told, tell = threading.Event(), ReconnectingReceiver.notify_sink
+    may_report, notify_sink = threading.Event(), ReconnectingReceiver.notify_sink
 
-    def tell_later(self: ReconnectingReceiver, error: Exception | None) -> None:
-        told.wait(20)
-        tell(self, error)
+    def notify_later(self: ReconnectingReceiver, error: Exception | None) -> None:
+        may_report.wait(20)
+        notify_sink(self, error)
 
-    monkeypatch.setattr(ReconnectingReceiver, "notify_sink", tell_later)
+    monkeypatch.setattr(ReconnectingReceiver, "notify_sink", notify_later)
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})", request_timeout=5.0) as connection:
         session = connection.create_session()
         session.create_producer("Q").send_many(str(number) for number in range(FIRST_PAGE_SIZE + 5))
@@ -262,4 +264,4 @@ def test_browsing_raises_before_connection_loss_is_reported(monkeypatch: pytest.
             with pytest.raises(ConnectionLostError):
                 list(loop)
         finally:
-            told.set()
+            may_report.set()

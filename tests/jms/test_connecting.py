@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import logging
 import threading
-import time
 from collections.abc import Callable
 
 import pytest
@@ -32,8 +31,8 @@ def test_connect_without_url_uses_embedded_broker_and_warns(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     monkeypatch.delenv("JMSCLIENT_URL", raising=False)
-    with connect() as own:
-        assert "embedded" in repr(own)
+    with connect() as connection:
+        assert "embedded" in repr(connection)
     warnings = [record for record in caplog.records if record.levelno == logging.WARNING]
     assert len(warnings) == 1
     assert "in-memory broker; messages live in this process only" in warnings[0].getMessage()
@@ -42,8 +41,8 @@ def test_connect_without_url_uses_embedded_broker_and_warns(
 def test_connect_reads_url_from_environment(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     with ScriptedBackend() as backend:
         monkeypatch.setenv("JMSCLIENT_URL", backend.url)
-        with connect() as own:
-            assert own.metadata.provider_name == "scripted"
+        with connect() as connection:
+            assert connection.metadata.provider_name == "scripted"
     assert caplog.records == []
 
 
@@ -65,87 +64,86 @@ def test_no_secret_in_repr_or_errors() -> None:
         with pytest.raises(ConnectionLostError) as caught:
             connect(f"{backend.url}//user:secret@host", password="secret2")
         backend.refuse_connect(None)
-        with connect(f"{backend.url}//user:secret@host") as own:
-            assert "secret" not in repr(own) + str(caught.value)
+        with connect(f"{backend.url}//user:secret@host") as connection:
+            assert "secret" not in repr(connection) + str(caught.value)
 
 
 def test_start_false_delivers_nothing_before_start(url: str) -> None:
-    with connect(url, start=False) as own:
-        session = own.create_session()
+    with connect(url, start=False) as connection:
+        session = connection.create_session()
         session.create_producer("Q").send("m")
         consumer = session.create_consumer("Q")
         assert consumer.receive(0.05) is None
         assert consumer.read_ahead.fetched == 0
-        own.start()
+        connection.start()
         assert consumer.receive(10) is not None
 
 
 @pytest.mark.rule("IF-37")
 def test_start_racing_with_consumer_creation_starts_the_consumer(url: str) -> None:
-    with connect(url, start=False) as own:
-        producer = own.create_session().create_producer("Q")
+    with connect(url, start=False) as connection:
+        producer = connection.create_session().create_producer("Q")
         for _ in range(tries(1000)):
             producer.send("m")
-            starter = threading.Thread(target=own.start)
+            starter = threading.Thread(target=connection.start)
             starter.start()
-            with own.create_session() as session:
+            with connection.create_session() as session:
                 assert session.create_consumer("Q", prefetch=1).receive(10) is not None
             starter.join()
-            own.stop()
+            connection.stop()
 
 
 def test_close_is_idempotent_and_later_calls_raise(url: str) -> None:
-    own = connect(url)
-    session = own.create_session()
+    connection = connect(url)
+    session = connection.create_session()
     producer = session.create_producer("Q")
-    own.close()
-    own.close()
-    for call in (own.create_session, own.start, lambda: session.create_consumer("Q"), lambda: producer.send("x")):
+    connection.close()
+    connection.close()
+    for call in (connection.create_session, connection.start, lambda: session.create_consumer("Q"), lambda: producer.send("x")):
         with pytest.raises(IllegalStateError, match="closed"):
             call()
 
 
 def test_close_leaves_no_thread(url: str) -> None:
     before = set(threading.enumerate())
-    with connect(url) as own:
-        own.create_session().create_consumer("Q", listener=lambda message: None)
-    ours = ("-background", "-listener", "-closer")  # the embedded broker's own thread lives until exit
-    left = {thread for thread in set(threading.enumerate()) - before if any(part in thread.name for part in ours)}
-    deadline = time.monotonic() + 20
-    while any(thread.is_alive() for thread in left) and time.monotonic() < deadline:
-        time.sleep(0.01)
-    assert [thread.name for thread in left if thread.is_alive()] == []
+    with connect(url) as connection:
+        connection.create_session().create_consumer("Q", listener=lambda message: None)
+    suffixes = ("-background", "-listener", "-closer")  # the embedded broker's own thread lives until exit
+    new_threads = {thread for thread in set(threading.enumerate()) - before if any(part in thread.name for part in suffixes)}
+    for thread in new_threads:
+        thread.join(20)
+    assert [thread.name for thread in new_threads if thread.is_alive()] == []
 
 
 def test_connection_loss_fails_receive_and_calls_exception_listener() -> None:
     """A blocked receive raises when the connection fails permanently (IF-27)."""
     with ScriptedBackend() as backend:
-        own = connect(backend.url)
-        heard: list[Exception] = []
-        own.exception_listener = heard.append
-        session = own.create_session()
+        connection = connect(backend.url)
+        errors: list[Exception] = []
+        connection.exception_listener = errors.append
+        session = connection.create_session()
         consumer = session.create_consumer("Q")
         threading.Timer(0.1, backend.lose_link).start()
         with pytest.raises(ConnectionLostError):
             consumer.receive(5)
-        wait_until(lambda: heard)
-        assert isinstance(heard[0], ConnectionLostError)
+        wait_until(lambda: errors)
+        assert isinstance(errors[0], ConnectionLostError)
         with pytest.raises(ConnectionLostError):
-            own.create_session()
-        own.close()
+            connection.create_session()
+        connection.close()
 
 
 def test_receive_raises_if_broker_closes_the_receiver() -> None:
-    with ScriptedBackend() as backend, connect(backend.url) as own:
-        consumer = own.create_session().create_consumer("Q")
+    with ScriptedBackend() as backend, connect(backend.url) as connection:
+        consumer = connection.create_session().create_consumer("Q")
         threading.Timer(0.1, lambda: backend.close_receivers(ConnectionLostError("deleted"))).start()
         with pytest.raises(ConnectionLostError, match="deleted"):
             consumer.receive(5)
 
 
 def test_refused_attach_raises_and_leaves_the_session_usable() -> None:
-    with ScriptedBackend() as backend, connect(backend.url) as own:
-        session = own.create_session()
+    with ScriptedBackend() as backend, connect(backend.url) as connection:
+        session = connection.create_session()
         backend.refuse_attach(InvalidDestinationError("no such queue"))
         with pytest.raises(InvalidDestinationError):
             session.create_consumer("Q")
@@ -156,21 +154,21 @@ def test_refused_attach_raises_and_leaves_the_session_usable() -> None:
 @pytest.mark.rule("RA-1")
 def test_client_read_ahead_default_applies_if_broker_has_none() -> None:
     options = ConnectionOptions(default_read_ahead=DefaultReadAhead.YES)
-    with ScriptedBackend() as backend, connect(backend.url, options=options) as own:
-        session = own.create_session()
+    with ScriptedBackend() as backend, connect(backend.url, options=options) as connection:
+        session = connection.create_session()
         assert session.create_consumer("Q").read_ahead.status.name == "YES"
         assert session.create_consumer("queue:///Q?readAheadAllowed=NO").read_ahead.status.name == "NO"
 
 
 def test_unsupported_features_are_refused() -> None:
-    with ScriptedBackend() as backend, connect(backend.url) as own:
-        session = own.create_session()
+    with ScriptedBackend() as backend, connect(backend.url) as connection:
+        session = connection.create_session()
         with pytest.raises(UnsupportedFeatureError, match="selector"):
             session.create_consumer("Q", "a = 1")
         with pytest.raises(UnsupportedFeatureError, match="topics"):
             session.create_consumer("topic:///T")
         with pytest.raises(UnsupportedFeatureError, match="administration"):
-            _ = own.administration
+            _ = connection.administration
         assert session.create_consumer("Q", "  ").selector is None
 
 
@@ -216,8 +214,8 @@ def test_listeners_sharing_a_session_keep_each_queues_order(connection: Connecti
 @pytest.mark.rule("RA-19")
 def test_session_closes_although_broker_does_not_respond() -> None:
     """The timeout of `close` limits each request. A failed flush does not prevent the close request."""
-    with ScriptedBackend() as backend, connect(backend.url, request_timeout=20.0) as own:
-        session = own.create_session()
+    with ScriptedBackend() as backend, connect(backend.url, request_timeout=20.0) as connection:
+        session = connection.create_session()
         calls: list[str] = []
 
         def unanswered(name: str) -> Callable[[float | None], None]:

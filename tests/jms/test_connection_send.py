@@ -39,11 +39,11 @@ def in_tasks(url, call, values):
     return asyncio.run(run())
 
 
-both = pytest.mark.parametrize("concurrently", [in_threads, in_tasks])
+from_threads_and_tasks = pytest.mark.parametrize("concurrently", [in_threads, in_tasks])
 TEXTS = [str(number) for number in range(200)]
 
 
-@both
+@from_threads_and_tasks
 def test_concurrent_sends_all_arrive(url, queue, concurrently):
     def send(connection, text):
         return connection.send(queue, gzip.compress(text.encode()), content_type="text/csv", content_encoding="gzip")
@@ -52,18 +52,18 @@ def test_concurrent_sends_all_arrive(url, queue, concurrently):
     with connect(url) as connection:
         consumer = connection.create_session().create_consumer(queue)
         received = [consumer.receive(30) for _ in TEXTS]
-    assert sorted(one.message_id for one in received) == sorted(set(ids))
-    assert {(one.content_type, one.content_encoding) for one in received} == {("text/csv", "gzip")}
+    assert sorted(message.message_id for message in received) == sorted(set(ids))
+    assert {(message.content_type, message.content_encoding) for message in received} == {("text/csv", "gzip")}
 
 
-@both
+@from_threads_and_tasks
 def test_send_reaches_many_destinations_through_one_session(jms, concurrently, monkeypatch):
     monkeypatch.setattr("jmsclient.jms.core.connection_core.MAX_SESSIONS", 1)
     concurrently(jms.url, lambda connection, text: connection.send(text, text), TEXTS[:70])
     assert [jms.receive(text).body for text in TEXTS[:70]] == TEXTS[:70]
 
 
-@both
+@from_threads_and_tasks
 @pytest.mark.parametrize("by_message_id", [False, True])
 def test_each_request_gets_its_own_reply(url, queue, concurrently, by_message_id):
     worker = Worker(url)
@@ -81,7 +81,7 @@ def test_each_request_gets_its_own_reply(url, queue, concurrently, by_message_id
     assert [reply.body for reply in replies] == TEXTS[:60]
 
 
-@both
+@from_threads_and_tasks
 @pytest.mark.parametrize(
     ("arguments", "error", "text"),
     [
@@ -147,10 +147,10 @@ def test_crash_leaves_each_request_answered_in_order_or_in_doubt(jms):
     def echo(text: str, delivery: Delivery):
         delivery.reply(text)
 
-    def check(story):
-        replies = [one.body for one in story.sent("replies")]
+    def check(scenario):
+        replies = [message.body for message in scenario.sent("replies")]
         assert replies == sorted(set(replies))
-        assert {*replies, *(one.body for one in story.in_doubt)} == {"a", "b"}
+        assert {*replies, *(message.body for message in scenario.in_doubt)} == {"a", "b"}
 
     requests = [("requests", jmsclient.Message(text, reply_to="replies", properties={"customer": 1})) for text in "ab"]
     assert jms.crash_everywhere(worker, requests, check=check) > 3

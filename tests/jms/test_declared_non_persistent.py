@@ -20,15 +20,15 @@ from tests.support.waiting import wait_until
 @pytest.fixture
 def specs(monkeypatch: pytest.MonkeyPatch) -> list[ReceiverSpec]:
     """Record the receiver specs that the scripted backend opens."""
-    found: list[ReceiverSpec] = []
-    opened = ScriptedSession.open_receiver
+    recorded: list[ReceiverSpec] = []
+    original = ScriptedSession.open_receiver
 
     def open_receiver(self: ScriptedSession, spec: ReceiverSpec, *rest: Any) -> Any:
-        found.append(spec)
-        return opened(self, spec, *rest)
+        recorded.append(spec)
+        return original(self, spec, *rest)
 
     monkeypatch.setattr(ScriptedSession, "open_receiver", open_receiver)
-    return found
+    return recorded
 
 
 CASES: dict[str, tuple[bool, dict[str, Any], AcknowledgeMode, DefaultReadAhead, dict[str, Any]]] = {
@@ -73,9 +73,9 @@ def test_takes_all_is_set_only_for_non_persistent_read_ahead_destination(
         ScriptedBackend() as backend,
         connect_to(parse_url(backend.url), start=True, request_timeout=10.0, options=options) as connection,
     ):
-        made = connection.create_session(mode).create_consumer(Queue("Q", **flags), **consumer)
+        created = connection.create_session(mode).create_consumer(Queue("Q", **flags), **consumer)
         assert specs[-1].takes_all is takes_all
-        assert made.read_ahead.status.name == "YES" or not takes_all
+        assert created.read_ahead.status.name == "YES" or not takes_all
         assert not specs[-1].pre_settled, "what the caller asks for is another thing than what may be done"
 
 

@@ -40,8 +40,8 @@ def test_receive_times_out_despite_endless_expired_messages(monkeypatch: pytest.
 
 
 @pytest.mark.rule("IF-19")
-def test_receive_no_wait_skips_expired_messages(timed: Connection, clock: ManualClock) -> None:
-    session = timed.create_session()
+def test_receive_no_wait_skips_expired_messages(clocked_connection: Connection, clock: ManualClock) -> None:
+    session = clocked_connection.create_session()
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])
     session.create_producer("Q").send("new")
     consumer = session.create_consumer("Q")
@@ -54,11 +54,11 @@ def test_receive_no_wait_skips_expired_messages(timed: Connection, clock: Manual
 
 
 @pytest.mark.rule("IF-19")
-def test_listener_receives_only_unexpired_messages(timed: Connection, clock: ManualClock) -> None:
-    session = timed.create_session()
+def test_listener_receives_only_unexpired_messages(clocked_connection: Connection, clock: ManualClock) -> None:
+    session = clocked_connection.create_session()
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])
     session.create_producer("Q").send("new")
-    listening = timed.create_session()
+    listening = clocked_connection.create_session()
     consumer = listening.create_consumer("Q")
     fill(consumer, 51)
     clock.advance(6)
@@ -69,12 +69,12 @@ def test_listener_receives_only_unexpired_messages(timed: Connection, clock: Man
 
 
 @pytest.mark.rule("RA-11")
-def test_browser_skips_messages_that_expire_during_iteration(timed: Connection, clock: ManualClock) -> None:
-    session = timed.create_session()
+def test_browser_skips_messages_that_expire_during_iteration(clocked_connection: Connection, clock: ManualClock) -> None:
+    session = clocked_connection.create_session()
     session.create_producer("Q").send("first")
     session.create_producer("Q", time_to_live=5).send_many([str(number) for number in range(50)])
     session.create_producer("Q").send("last")
-    shown = iter(session.create_browser("Q"))
-    assert next(shown).text == "first"
+    iterator = iter(session.create_browser("Q"))
+    assert next(iterator).text == "first"
     clock.advance(6)
-    assert [message.text for message in shown] == ["last"]
+    assert [message.text for message in iterator] == ["last"]

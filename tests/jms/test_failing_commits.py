@@ -36,14 +36,14 @@ def session(connection: Connection) -> Iterator[Session]:
         yield session
 
 
-def got(consumer: MessageConsumer) -> Message:
+def receive_message(consumer: MessageConsumer) -> Message:
     message = consumer.receive(10)
     assert message is not None
     return message
 
 
 def texts(consumer: MessageConsumer, number: int) -> list[tuple[str | None, int]]:
-    return [(message.text, message.delivery_count) for message in (got(consumer) for _ in range(number))]
+    return [(message.text, message.delivery_count) for message in (receive_message(consumer) for _ in range(number))]
 
 
 # -- wrong states --------------------------------------------------------------------------------------------------------
@@ -53,7 +53,7 @@ def test_recover_is_refused_and_the_session_stays_usable(session: Session, put: 
     put("a")
     with pytest.raises(IllegalStateError, match="rollback"):
         session.recover()
-    assert got(session.create_consumer("Q")).text == "a"
+    assert receive_message(session.create_consumer("Q")).text == "a"
     session.commit()
     session.close()
     session.close()
@@ -76,10 +76,10 @@ def test_commit_while_another_thread_uses_the_session_is_refused(session: Sessio
 def test_transacted_session_is_refused_without_broker_support() -> None:
     with (
         ScriptedBackend(replace(DEFAULT_CAPABILITIES, transactions=False)) as backend,
-        connect(backend.url) as own,
+        connect(backend.url) as connection,
         pytest.raises(UnsupportedFeatureError, match="TRANSACTED"),
     ):
-        own.create_session(TRANSACTED)
+        connection.create_session(TRANSACTED)
 
 
 @pytest.mark.rule("IF-25")
@@ -108,7 +108,7 @@ def backend() -> Iterator[ScriptedBackend]:
 
 
 @pytest.mark.parametrize(
-    ("given", "raised", "applied"),
+    ("broker_error", "raised", "applied"),
     [
         (TransactionInDoubtError("no answer"), TransactionInDoubtError, True),
         (TransactionInDoubtError("no answer"), TransactionInDoubtError, False),
@@ -118,15 +118,15 @@ def backend() -> Iterator[ScriptedBackend]:
     ],
 )
 def test_failed_commit_raises_specific_error_and_starts_empty_transaction(
-    backend: ScriptedBackend, given: Exception, raised: type[Exception], applied: bool
+    backend: ScriptedBackend, broker_error: Exception, raised: type[Exception], applied: bool
 ) -> None:
     """An in-doubt commit is not reported as a rollback, and no message is sent again (IF-28)."""
     backend.deliver("Q", ["a", "b"])
-    with connect(backend.url) as own, own.create_session(TRANSACTED) as session:
+    with connect(backend.url) as connection, connection.create_session(TRANSACTED) as session:
         consumer = session.create_consumer("Q")
-        got(consumer)
+        receive_message(consumer)
         session.create_producer("R").send("r")
-        backend.refuse_commits(given, applied=applied)
+        backend.refuse_commits(broker_error, applied=applied)
         with pytest.raises(raised):
             session.commit()
         backend.refuse_commits(None)
@@ -139,11 +139,11 @@ def test_failed_commit_raises_specific_error_and_starts_empty_transaction(
 
 def test_after_connection_loss_commit_raises_and_rollback_succeeds(backend: ScriptedBackend) -> None:
     backend.deliver("Q", ["a", "b"])
-    with connect(backend.url) as own:
-        session = own.create_session(TRANSACTED)
-        got(session.create_consumer("Q"))
+    with connect(backend.url) as connection:
+        session = connection.create_session(TRANSACTED)
+        receive_message(session.create_consumer("Q"))
         backend.lose_link()
-        wait_until(lambda: own._core.failure is not None)
+        wait_until(lambda: connection._core.failure is not None)
         with pytest.raises(TransactionRolledBackError) as raised:
             session.commit()
         assert isinstance(raised.value.__cause__, ConnectionLostError)
@@ -154,15 +154,15 @@ def test_after_connection_loss_commit_raises_and_rollback_succeeds(backend: Scri
 def test_interrupted_receive_makes_transaction_rollback_only(backend: ScriptedBackend) -> None:
     """The transaction may contain a message that the application never saw, so a commit would lose it (IF-40)."""
     backend.deliver("Q", ["a", "b"])
-    with connect(backend.url) as own, own.create_session(TRANSACTED) as session:
+    with connect(backend.url) as connection, connection.create_session(TRANSACTED) as session:
         consumer = session.create_consumer("Q")
         accept = consumer._core.receiver.accept
 
-        def struck(arrival: object) -> None:
+        def accept_and_interrupt(arrival: object) -> None:
             accept(arrival)  # type: ignore[arg-type]
             raise KeyboardInterrupt
 
-        consumer._core.receiver.accept = struck  # type: ignore[method-assign, assignment]
+        consumer._core.receiver.accept = accept_and_interrupt  # type: ignore[method-assign, assignment]
         with pytest.raises(KeyboardInterrupt):
             consumer.receive(10)
         del consumer._core.receiver.accept

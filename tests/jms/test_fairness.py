@@ -15,57 +15,61 @@ from tests.support.waiting import wait_until
 Put = Callable[..., list[str]]
 
 
-class Slow:
+class BlockingListener:
     """A listener that blocks on message `m1` until `proceed` is set."""
 
     def __init__(self) -> None:
-        self.go = threading.Event()
+        self.proceed = threading.Event()
         self.began = threading.Event()
         self.done: list[str | None] = []
 
     def __call__(self, message: Message) -> None:
         if message.text == "m1":
             self.began.set()
-            assert self.go.wait(30)
+            assert self.proceed.wait(30)
         self.done.append(message.text)
 
 
 @pytest.fixture
-def slow() -> Any:
-    slow = Slow()
-    yield slow
-    slow.go.set()
+def blocking_listener() -> Any:
+    blocking_listener = BlockingListener()
+    yield blocking_listener
+    blocking_listener.proceed.set()
 
 
-def test_busy_consumer_holds_no_second_message(connection: Connection, put: Put, slow: Slow) -> None:
+def test_busy_consumer_holds_no_second_message(connection: Connection, put: Put, blocking_listener: BlockingListener) -> None:
     """Two listeners without prefetch share the queue, and a third joins later."""
-    consumers = [connection.create_session().create_consumer("Q", listener=slow, prefetch=0) for _ in range(2)]
+    consumers = [connection.create_session().create_consumer("Q", listener=blocking_listener, prefetch=0) for _ in range(2)]
     put("m1")
-    assert slow.began.wait(20)
+    assert blocking_listener.began.wait(20)
     put("m2", "m3")
-    wait_until(lambda: sorted(map(str, slow.done)) == ["m2", "m3"])
-    consumers.append(connection.create_session().create_consumer("Q", listener=slow, prefetch=0))
+    wait_until(lambda: sorted(map(str, blocking_listener.done)) == ["m2", "m3"])
+    consumers.append(connection.create_session().create_consumer("Q", listener=blocking_listener, prefetch=0))
     put("m4")
-    wait_until(lambda: "m4" in slow.done)
+    wait_until(lambda: "m4" in blocking_listener.done)
     if connection.capabilities.administration:
         assert connection.administration.statistics("Q").messages_pending == 1
     assert sum(consumer.read_ahead.buffered_messages for consumer in consumers) == 0
-    slow.go.set()
-    wait_until(lambda: "m1" in slow.done)
+    blocking_listener.proceed.set()
+    wait_until(lambda: "m1" in blocking_listener.done)
 
 
-def test_read_ahead_of_one_buffers_one_message_behind_busy_listener(connection: Connection, put: Put, slow: Slow) -> None:
+def test_read_ahead_of_one_buffers_one_message_behind_busy_listener(
+    connection: Connection, put: Put, blocking_listener: BlockingListener
+) -> None:
     options = ConsumerOptions(read_ahead_messages=1)
-    consumer = connection.create_session().create_consumer("queue:///Q?readAheadAllowed=YES", listener=slow, options=options)
+    consumer = connection.create_session().create_consumer(
+        "queue:///Q?readAheadAllowed=YES", listener=blocking_listener, options=options
+    )
     put("m1", persistent=False)
-    assert slow.began.wait(20)
+    assert blocking_listener.began.wait(20)
     put("m2", "m3", "m4", persistent=False)
     other = connection.create_session().create_consumer("Q", prefetch=0)
-    found = [other.receive(10), other.receive(10), other.receive(0)]
-    assert [message and message.text for message in found] == ["m3", "m4", None]
+    messages = [other.receive(10), other.receive(10), other.receive(0)]
+    assert [message and message.text for message in messages] == ["m3", "m4", None]
     assert consumer.read_ahead.buffered_messages == 1
-    slow.go.set()
-    wait_until(lambda: slow.done == ["m1", "m2"])
+    blocking_listener.proceed.set()
+    wait_until(lambda: blocking_listener.done == ["m1", "m2"])
 
 
 @pytest.mark.rule("RA-13")
@@ -90,8 +94,8 @@ def test_consumer_that_is_not_receiving_does_not_prefetch(connection: Connection
         assert idle.receive(before) is None
     put("m1", "m2", "m3")
     other = connection.create_session().create_consumer("Q")
-    found = [other.receive(10) for _ in range(3)]
-    assert [(message.text, message.delivery_count) for message in found if message] == [("m1", 1), ("m2", 1), ("m3", 1)]
+    messages = [other.receive(10) for _ in range(3)]
+    assert [(message.text, message.delivery_count) for message in messages if message] == [("m1", 1), ("m2", 1), ("m3", 1)]
 
 
 @pytest.mark.rule("RA-13")
@@ -100,9 +104,9 @@ def test_prefetch_continues_between_receives_and_stops_when_listener_is_removed(
     put("m1", "m2")
     assert consumer.receive(10) is not None
     wait_until(lambda: consumer.read_ahead.buffered_messages == 1)
-    heard: list[str | None] = []
-    consumer.listener = lambda message: heard.append(message.text)
-    wait_until(lambda: heard == ["m2"])
+    received: list[str | None] = []
+    consumer.listener = lambda message: received.append(message.text)
+    wait_until(lambda: received == ["m2"])
     consumer.listener = None
     wait_until(lambda: not consumer._core.intake.holds_messages)
     put("m3")

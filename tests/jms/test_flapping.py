@@ -23,20 +23,20 @@ SETTINGS = "initial_reconnect_delay=1&max_reconnect_delay=16"
 # -- backoff delays, without a broker --
 
 
-def pause_after(lives: list[float]) -> list[float]:
+def delays_after(lifetimes: list[float]) -> list[float]:
     """Return the first delay after each loss, for connections with the given lifetimes that each reopen on the first attempt."""
-    pauses, now, found = Backoff(ReconnectPolicy(initial_delay=1.0, max_delay=16.0), lambda: 1.0), 0.0, []
-    for life in lives:
-        pauses.opened(now)
+    backoff, now, delays = Backoff(ReconnectPolicy(initial_delay=1.0, max_delay=16.0), lambda: 1.0), 0.0, []
+    for life in lifetimes:
+        backoff.opened(now)
         now += life
-        pauses.lost(now)
-        found.append(pauses.next())
-        now += found[-1]
-    return found
+        backoff.lost(now)
+        delays.append(backoff.next())
+        now += delays[-1]
+    return delays
 
 
 @pytest.mark.parametrize(
-    ("lives", "found"),
+    ("lifetimes", "expected"),
     [
         ([0.1] * 7, [1, 2, 4, 8, 16, 16, 16]),
         ([100, 0.1, 9.9, 9.9], [1, 2, 4, 8]),
@@ -45,14 +45,14 @@ def pause_after(lives: list[float]) -> list[float]:
         ([0.1, 0.1, 0.1, 0.1, 0.1, 16, 16.1, 0.1], [1, 2, 4, 8, 16, 16, 1, 2]),
     ],
 )
-def test_backoff_resets_only_after_stable_connection(lives: list[float], found: list[float]) -> None:
-    assert pause_after(lives) == found
+def test_backoff_resets_only_after_stable_connection(lifetimes: list[float], expected: list[float]) -> None:
+    assert delays_after(lifetimes) == expected
 
 
 def test_second_loss_without_reopen_is_the_same_outage() -> None:
-    pauses = Backoff(ReconnectPolicy(), lambda: 1.0)
-    pauses.opened(0.0)
-    assert [pauses.lost(100.0), pauses.lost(200.0)] == [True, False]
+    backoff = Backoff(ReconnectPolicy(), lambda: 1.0)
+    backoff.opened(0.0)
+    assert [backoff.lost(100.0), backoff.lost(200.0)] == [True, False]
 
 
 def test_backoff_grows_from_zero_initial_delay() -> None:
@@ -63,23 +63,23 @@ def test_backoff_grows_from_zero_initial_delay() -> None:
 
 
 @pytest.fixture
-def pauses(monkeypatch: pytest.MonkeyPatch) -> list[float]:
+def delays(monkeypatch: pytest.MonkeyPatch) -> list[float]:
     """Record the delay before each reconnect attempt."""
-    found: list[float] = []
-    usual = Backoff.next
+    recorded: list[float] = []
+    original = Backoff.next
 
-    def noted(self: Backoff) -> float:
-        found.append(usual(self))
-        return found[-1]
+    def recording_next(self: Backoff) -> float:
+        recorded.append(original(self))
+        return recorded[-1]
 
-    monkeypatch.setattr(Backoff, "next", noted)
-    return found
+    monkeypatch.setattr(Backoff, "next", recording_next)
+    return recorded
 
 
-class Time(ManualClock):
+class SteppingClock(ManualClock):
     """A manual clock that can advance until a condition is true."""
 
-    def pass_until(self, condition: Callable[[], object]) -> None:
+    def advance_until(self, condition: Callable[[], object]) -> None:
         """Advance in small steps until the condition is true, because another thread may not have started its wait yet."""
 
         def passed() -> object:
@@ -96,93 +96,93 @@ def backend() -> Iterator[ScriptedBackend]:
 
 
 @pytest.fixture
-def clock() -> Time:
-    return Time()
+def clock() -> SteppingClock:
+    return SteppingClock()
 
 
 @pytest.fixture
-def connection(backend: ScriptedBackend, clock: Time) -> Iterator[Connection]:
-    places = parse_failover_urls(f"failover:({backend.url})?{SETTINGS}", clock=clock)
-    with connect_to(places, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
+def connection(backend: ScriptedBackend, clock: SteppingClock) -> Iterator[Connection]:
+    urls = parse_failover_urls(f"failover:({backend.url})?{SETTINGS}", clock=clock)
+    with connect_to(urls, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
         yield connection
 
 
 @pytest.fixture
-def heard() -> Iterator[list[str]]:
+def event_names() -> Iterator[list[str]]:
     names: list[str] = []
-    end = events.subscribe(lambda event: names.append(event.name) if event.area == "connection" else None)
+    unsubscribe = events.subscribe(lambda event: names.append(event.name) if event.area == "connection" else None)
     yield names
-    end()
+    unsubscribe()
 
 
 def test_flapping_connection_reconnects_with_growing_delays(
-    backend: ScriptedBackend, connection: Connection, clock: Time, pauses: list[float], heard: list[str]
+    backend: ScriptedBackend, connection: Connection, clock: SteppingClock, delays: list[float], event_names: list[str]
 ) -> None:
     """The delay must not reset after a connection that lasts only briefly."""
-    link: Any = connection._core.transport
+    transport: Any = connection._core.transport
     consumer = connection.create_session().create_consumer("Q")
 
     def flap() -> None:
         backend.lose_link()
-        wait_until(lambda: link.present is None)
-        clock.pass_until(lambda: link.present is not None)
+        wait_until(lambda: transport.present is None)
+        clock.advance_until(lambda: transport.present is not None)
 
-    longest = (1, 2, 4, 8, 16, 16, 16)
-    for _ in longest:
+    limits = (1, 2, 4, 8, 16, 16, 16)
+    for _ in limits:
         flap()
-    assert all(most / 2 <= pause <= most for pause, most in zip(pauses, longest, strict=True)), pauses
-    assert heard == ["link_lost", "link_back", "link_flapping"]
-    clock.pass_until(lambda: heard[3:] == ["link_steady"])
+    assert all(limit / 2 <= delay <= limit for delay, limit in zip(delays, limits, strict=True)), delays
+    assert event_names == ["link_lost", "link_back", "link_flapping"]
+    clock.advance_until(lambda: event_names[3:] == ["link_steady"])
     flap()
-    assert pauses[-1] <= 1
-    wait_until(lambda: heard[4:] == ["link_lost", "link_back"])
+    assert delays[-1] <= 1
+    wait_until(lambda: event_names[4:] == ["link_lost", "link_back"])
     backend.deliver("Q", "m")
     message = consumer.receive(5.0)
     assert message is not None
 
 
-def test_attempt_count_resets_after_successful_reconnect(backend: ScriptedBackend, clock: Time) -> None:
-    places = parse_failover_urls(f"failover:({backend.url})?{SETTINGS}&max_reconnect_attempts=2", clock=clock)
-    with connect_to(places, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
-        link: Any = connection._core.transport
+def test_attempt_count_resets_after_successful_reconnect(backend: ScriptedBackend, clock: SteppingClock) -> None:
+    urls = parse_failover_urls(f"failover:({backend.url})?{SETTINGS}&max_reconnect_attempts=2", clock=clock)
+    with connect_to(urls, start=True, request_timeout=1000.0, options=ConnectionOptions()) as connection:
+        transport: Any = connection._core.transport
         for _ in range(5):
             backend.lose_link()
-            wait_until(lambda: link.present is None)
-            clock.pass_until(lambda: link.present is not None)
+            wait_until(lambda: transport.present is None)
+            clock.advance_until(lambda: transport.present is not None)
         assert connection._core.failure is None
 
 
 def test_flapping_receiver_reopens_with_growing_delays(
-    backend: ScriptedBackend, connection: Connection, clock: Time, pauses: list[float], heard: list[str]
+    backend: ScriptedBackend, connection: Connection, clock: SteppingClock, delays: list[float], event_names: list[str]
 ) -> None:
     """The same backoff applies if the connection stays up and the broker repeatedly closes one receiver."""
     consumer = connection.create_session().create_consumer("Q")
-    linked: Any = consumer._core.intake._receiver
+    receiver: Any = consumer._core.intake._receiver
 
     def flap() -> None:
         backend.close_receivers(ConnectionLostError("closed for no good reason"))
-        wait_until(lambda: linked.inner is None)
-        clock.pass_until(lambda: linked.inner is not None)
+        wait_until(lambda: receiver.inner is None)
+        clock.advance_until(lambda: receiver.inner is not None)
 
-    longest = (1, 2, 4, 8, 16, 16)
-    for _ in longest:
+    limits = (1, 2, 4, 8, 16, 16)
+    for _ in limits:
         flap()
-    assert all(most / 2 <= pause <= most for pause, most in zip(pauses, longest, strict=True)), pauses
-    assert heard == ["receiver_lost"]
+    assert all(limit / 2 <= delay <= limit for delay, limit in zip(delays, limits, strict=True)), delays
+    assert event_names == ["receiver_lost"]
     clock.advance(16.1)
     flap()
-    assert pauses[-1] <= 1
-    assert heard == ["receiver_lost"] * 2
+    assert delays[-1] <= 1
+    assert event_names == ["receiver_lost"] * 2
 
 
-def test_close_does_not_wait_for_reconnect_delay(backend: ScriptedBackend, connection: Connection, clock: Time) -> None:
-    link: Any = connection._core.transport
+def test_close_does_not_wait_for_reconnect_delay(backend: ScriptedBackend, connection: Connection, clock: SteppingClock) -> None:
+    transport: Any = connection._core.transport
     for _ in range(3):
         backend.lose_link()
-        wait_until(lambda: link.present is None)
-        clock.pass_until(lambda: link.present is not None)
+        wait_until(lambda: transport.present is None)
+        clock.advance_until(lambda: transport.present is not None)
     backend.lose_link()
-    wait_until(lambda: link.present is None)
+    wait_until(lambda: transport.present is None)
     closer = threading.Thread(target=connection.close)
     closer.start()  # the manual clock does not advance
     closer.join(30.0)

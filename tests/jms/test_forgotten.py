@@ -19,52 +19,66 @@ from tests.support.jms import fill
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-Rest = Callable[..., list[tuple[str | None, int]]]
+RemainingMessages = Callable[..., list[tuple[str | None, int]]]
 
 
-def filled(consumer: MessageConsumer, count: int) -> Intake:
+def filled_intake(consumer: MessageConsumer, count: int) -> Intake:
     fill(consumer, count)
     return consumer._core.intake
 
 
-def adds_up(intake: Intake) -> bool:
+def is_balanced(intake: Intake) -> bool:
     """Return whether the counters account for every fetched message (RA-26)."""
-    c = intake.counters
-    return c.fetched == c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
+    counters = intake.counters
+    return (
+        counters.fetched
+        == counters.delivered
+        + counters.buffered
+        + counters.held
+        + counters.released
+        + counters.purged
+        + counters.expired
+        + counters.discarded
+        + counters.refused
+    )
 
 
 @pytest.mark.rule("RA-25")
-def test_unreferenced_consumer_releases_its_buffer(connection: Connection, put: Put, rest: Rest) -> None:
+def test_unreferenced_consumer_releases_its_buffer(connection: Connection, put: Put, remaining_messages: RemainingMessages) -> None:
     put("a", "b", "c")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
-    intake = filled(consumer, 3)
-    gone = weakref.ref(consumer)
+    intake = filled_intake(consumer, 3)
+    reference = weakref.ref(consumer)
     del consumer
-    wait_until(lambda: intake.ended and gone() is None)
-    assert (intake.counters.released, intake.buffered, adds_up(intake)) == (3, 0, True)
+    wait_until(lambda: intake.ended and reference() is None)
+    assert (intake.counters.released, intake.buffered, is_balanced(intake)) == (3, 0, True)
     assert session._core.consumers.snapshot == ()
-    assert rest() == [("a", 1), ("b", 1), ("c", 1)]
+    assert remaining_messages() == [("a", 1), ("b", 1), ("c", 1)]
 
 
 @pytest.mark.rule("RA-25")
-def test_consumer_in_reference_cycle_releases_buffer_when_collected(connection: Connection, put: Put, rest: Rest) -> None:
+def test_consumer_in_reference_cycle_releases_buffer_when_collected(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a", "b")
     session = connection.create_session()
     consumer = session.create_consumer("Q")
-    intake = filled(consumer, 2)
+    intake = filled_intake(consumer, 2)
     cycle: list[object] = [consumer]
     cycle.append(cycle)
     del consumer, cycle
     gc.collect()
     wait_until(lambda: intake.ended)
     connection._core.background.call(lambda: None)
-    assert (intake.counters.released, adds_up(intake)) == (2, True)
-    assert rest() == [("a", 1), ("b", 1)]
+    assert (intake.counters.released, is_balanced(intake)) == (2, True)
+    assert remaining_messages() == [("a", 1), ("b", 1)]
 
 
 @pytest.mark.rule("RA-25")
-def test_current_message_of_unreferenced_iterator_is_redelivered(connection: Connection, put: Put, rest: Rest) -> None:
+def test_current_message_of_unreferenced_iterator_is_redelivered(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     """The client cannot know whether the loop body succeeded, so it requeues the message with a higher delivery count (IF-39)."""
     put("a", "b")
     session = connection.create_session()
@@ -72,11 +86,13 @@ def test_current_message_of_unreferenced_iterator_is_redelivered(connection: Con
         assert message.text == "a"
         break
     connection._core.background.call(lambda: None)
-    assert rest() == [("a", 2), ("b", 1)]
+    assert remaining_messages() == [("a", 2), ("b", 1)]
 
 
 @pytest.mark.rule("RA-25", "IF-9")
-def test_message_of_unreferenced_consumer_can_be_acknowledged(connection: Connection, put: Put, rest: Rest) -> None:
+def test_message_of_unreferenced_consumer_can_be_acknowledged(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a", "b")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     message = session.create_consumer("Q").receive(5)
@@ -84,45 +100,51 @@ def test_message_of_unreferenced_consumer_can_be_acknowledged(connection: Connec
     connection._core.background.call(lambda: None)
     message.acknowledge()
     session.close()
-    assert rest() == [("b", 1)]
+    assert remaining_messages() == [("b", 1)]
 
 
 @pytest.mark.rule("RA-25")
-def test_unreferenced_session_requeues_delivered_messages(connection: Connection, put: Put, rest: Rest) -> None:
+def test_unreferenced_session_requeues_delivered_messages(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a", "b")
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer("Q")
-    intake = filled(consumer, 2)
+    intake = filled_intake(consumer, 2)
     assert consumer.receive(5) is not None
-    gone = weakref.ref(session)
+    reference = weakref.ref(session)
     del session, consumer
-    wait_until(lambda: gone() is None)
-    assert adds_up(intake)
-    assert rest() == [("a", 2), ("b", 1)]
+    wait_until(lambda: reference() is None)
+    assert is_balanced(intake)
+    assert remaining_messages() == [("a", 2), ("b", 1)]
 
 
 @pytest.mark.rule("RA-25")
-def test_unreferenced_connection_stops_its_background_thread(url: str, connection: Connection, put: Put, rest: Rest) -> None:
+def test_unreferenced_connection_stops_its_background_thread(
+    url: str, connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a", "b")
-    own = connect(url)
-    consumer = own.create_session().create_consumer("Q")
-    intake = filled(consumer, 2)
-    thread = own._core.background._thread
-    del own, consumer
+    own_connection = connect(url)
+    consumer = own_connection.create_session().create_consumer("Q")
+    intake = filled_intake(consumer, 2)
+    thread = own_connection._core.background._thread
+    del own_connection, consumer
     gc.collect()
     thread.join(20)
     assert not thread.is_alive()
-    assert (intake.buffered, adds_up(intake)) == (0, True)
-    assert rest() == [("a", 1), ("b", 1)]
+    assert (intake.buffered, is_balanced(intake)) == (0, True)
+    assert remaining_messages() == [("a", 1), ("b", 1)]
 
 
 @pytest.mark.rule("RA-25")
-def test_listener_keeps_running_without_reference_to_its_consumer(connection: Connection, put: Put, rest: Rest) -> None:
-    heard: list[str | None] = []
+def test_listener_keeps_running_without_reference_to_its_consumer(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
+    received: list[str | None] = []
     done = threading.Event()
 
     def listen(message: Message) -> None:
-        heard.append(message.text)
+        received.append(message.text)
         done.set()
 
     connection.create_session().create_consumer("Q", listener=listen)
@@ -130,7 +152,7 @@ def test_listener_keeps_running_without_reference_to_its_consumer(connection: Co
     put("a")
     assert done.wait(20)
     connection.close()
-    assert heard == ["a"]
+    assert received == ["a"]
 
 
 PROGRAM = """

@@ -32,7 +32,7 @@ STEPS = 6
 MESSAGES = 12
 POLICIES = ("DELIVER_ALL", "DELIVER_CURRENT")
 ACTIONS = ("stop", "start", "start", "close", "listen", "silence", "receive", "receive", "receive", "open", "quiesce")
-MORE = {
+MODE_ACTIONS = {
     AcknowledgeMode.AUTO: (),
     AcknowledgeMode.DUPS_OK: ("recover",),
     AcknowledgeMode.CLIENT: ("receive", "acknowledge", "acknowledge", "recover", "recover"),
@@ -42,7 +42,7 @@ MORE = {
 
 
 @pytest.fixture
-def _fine_switching() -> Iterator[None]:
+def _frequent_thread_switches() -> Iterator[None]:
     """Make the interpreter switch threads 100 times as often as by default."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(0.00005)
@@ -54,22 +54,22 @@ class Run:
     """Executes one random plan on one session."""
 
     def __init__(self, connection: Connection, mode: AcknowledgeMode, seed: int) -> None:
-        self.dice = random.Random(seed)
+        self.rng = random.Random(seed)
         self.connection = connection
         self.session = connection.create_session(mode)
         self.queue = f"Q{seed}"
-        self.sent = [f"{'p' if self.dice.random() < 0.5 else 'n'}{number}" for number in range(MESSAGES)]
-        self.actions = ACTIONS + MORE[mode]
+        self.sent = [f"{'p' if self.rng.random() < 0.5 else 'n'}{number}" for number in range(MESSAGES)]
+        self.actions = ACTIONS + MODE_ACTIONS[mode]
         self.seen: list[Message] = []
         self.consumers: list[MessageConsumer] = []
-        self.wrong: list[BaseException] = []
+        self.errors: list[BaseException] = []
         self.plans = [[self._step() for _ in range(STEPS)] for _ in range(THREADS)]
-        self._meeting = threading.Barrier(THREADS)
+        self._barrier = threading.Barrier(THREADS)
         self._calls: dict[str, Callable[[], Any]] = {
             "stop": connection.stop,
             "start": connection.start,
             "close": lambda: self.consumer.close(timeout=TIMEOUT),
-            "listen": lambda: setattr(self.consumer, "listener", self.hear),
+            "listen": lambda: setattr(self.consumer, "listener", self.on_message),
             "silence": lambda: setattr(self.consumer, "listener", None),
             "receive": self.receive,
             "open": self.open,
@@ -84,7 +84,7 @@ class Run:
         self.open()
 
     def _step(self) -> tuple[str, float]:
-        return self.dice.choice(self.actions), self.dice.choice((0.0, 0.0, 0.0001, 0.0005))
+        return self.rng.choice(self.actions), self.rng.choice((0.0, 0.0, 0.0001, 0.0005))
 
     @property
     def consumer(self) -> MessageConsumer:
@@ -101,7 +101,7 @@ class Run:
         options = ConsumerOptions(read_ahead_messages=4)
         self.consumers.append(self.session.create_consumer(uri, options=options))
 
-    def hear(self, message: Message) -> None:
+    def on_message(self, message: Message) -> None:
         self.seen.append(message)
 
     def receive(self) -> None:
@@ -111,32 +111,32 @@ class Run:
 
     # -- the run ------------------------------------------------------------------------------------------------------
 
-    def go(self) -> None:
+    def execute(self) -> None:
         threads = [threading.Thread(target=self._work, args=(plan,), daemon=True) for plan in self.plans]
         for thread in threads:
             thread.start()
         for thread in threads:
             thread.join(TIMEOUT)
         assert not any(thread.is_alive() for thread in threads), "a thread hangs"
-        assert self.wrong == []
+        assert self.errors == []
 
     def _work(self, plan: list[tuple[str, float]]) -> None:
-        for action, dawdle in plan:
-            self._meeting.wait(TIMEOUT)
-            if dawdle:
-                time.sleep(dawdle)
+        for action, delay in plan:
+            self._barrier.wait(TIMEOUT)
+            if delay:
+                time.sleep(delay)
             try:
                 self._calls[action]()
             except IllegalStateError:  # expected if the consumer is closed or another thread is using the session
                 pass
             except BaseException as error:  # the main thread fails the test
-                self.wrong.append(error)
+                self.errors.append(error)
 
     def check(self) -> None:
         """Check that no message was lost or duplicated, and that every delivery count is correct."""
         self.connection.start()
         self.session.close(TIMEOUT)
-        rest = self.rest()
+        remaining = self.remaining_messages()
         delivered = sum(consumer.read_ahead.delivered for consumer in self.consumers)
         discarded = sum(consumer.read_ahead.discarded_on_close for consumer in self.consumers)
         assert delivered == len(self.seen)
@@ -145,34 +145,34 @@ class Run:
             counts[str(message.text)].append(message.delivery_count)
         for text, seen in counts.items():
             assert sorted(seen) == list(range(1, len(seen) + 1)), (text, seen)
-        for text, count in rest:
+        for text, count in remaining:
             assert count == len(counts[text]) + 1, (text, count, counts[text])
-        missing = [text for text, seen in counts.items() if not seen and text not in dict(rest)]
-        assert len(rest) == len(dict(rest))
+        missing = [text for text, seen in counts.items() if not seen and text not in dict(remaining)]
+        assert len(remaining) == len(dict(remaining))
         assert len(missing) == discarded, (missing, discarded)
         assert all(text[0] == "n" for text in missing), missing  # persistent messages are never discarded
 
-    def rest(self) -> list[tuple[str, int]]:
-        found = []
+    def remaining_messages(self) -> list[tuple[str, int]]:
+        messages = []
         with self.connection.create_session() as session, session.create_consumer(self.queue) as consumer:
             while (message := consumer.receive(0)) is not None:
-                found.append((str(message.text), message.delivery_count))
-        return found
+                messages.append((str(message.text), message.delivery_count))
+        return messages
 
 
 @pytest.mark.rule("RA-26")
 @pytest.mark.slow
 @pytest.mark.timeout(300)
-@pytest.mark.usefixtures("_fine_switching")
+@pytest.mark.usefixtures("_frequent_thread_switches")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
 def test_random_calls_from_four_threads_neither_hang_nor_lose_messages(url: str, mode: AcknowledgeMode) -> None:
-    given = os.environ.get("SEED")
-    first = int(given) if given else secrets.randbits(32)
+    fixed_seed = os.environ.get("SEED")
+    first = int(fixed_seed) if fixed_seed else secrets.randbits(32)
     with connect(url) as connection:
-        for seed in range(first, first + (1 if given else RUNS[mode])):
+        for seed in range(first, first + (1 if fixed_seed else RUNS[mode])):
             run = Run(connection, mode, seed)
             try:
-                run.go()
+                run.execute()
                 run.check()
             except BaseException as error:
                 plans = "\n".join(" ".join(action for action, _ in plan) for plan in run.plans)

@@ -15,7 +15,7 @@ from jmsclient.transport.contract import Arrival
 from tests.support.jms import fill
 
 Put = Callable[..., list[str]]
-Rest = Callable[..., list[tuple[str | None, int]]]
+RemainingMessages = Callable[..., list[tuple[str | None, int]]]
 
 
 @pytest.fixture
@@ -23,24 +23,24 @@ def consumer(connection: Connection) -> MessageConsumer:
     return connection.create_session().create_consumer("Q")
 
 
-def filled(consumer: MessageConsumer, count: int) -> None:
+def fill_buffer(consumer: MessageConsumer, count: int) -> None:
     fill(consumer, count)
 
 
 @pytest.mark.rule("IF-39")
 def test_second_iterator_acknowledges_current_message_of_first(
-    connection: Connection, consumer: MessageConsumer, put: Put, rest: Rest
+    connection: Connection, consumer: MessageConsumer, put: Put, remaining_messages: RemainingMessages
 ) -> None:
     put("a", "b", "c", "d")
     first, second = iter(consumer), iter(consumer)
     assert [next(first).text, next(second).text, next(first).text] == ["a", "b", "c"]
     consumer._core.reader.retry_current()
     consumer.close()
-    assert rest() == [("c", 2), ("d", 1)]
+    assert remaining_messages() == [("c", 2), ("d", 1)]
 
 
 @pytest.mark.rule("IF-39")
-def test_next_receive_and_for_loop_can_be_mixed(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
+def test_next_receive_and_for_loop_can_be_mixed(consumer: MessageConsumer, put: Put, remaining_messages: RemainingMessages) -> None:
     put("a", "b", "c", "d")
     assert next(consumer).text == "a"
     for message in consumer:
@@ -53,7 +53,7 @@ def test_next_receive_and_for_loop_can_be_mixed(consumer: MessageConsumer, put: 
     assert list(consumer) == []
     with pytest.raises(StopIteration):
         next(consumer)
-    assert rest() == [("d", 1)]
+    assert remaining_messages() == [("d", 1)]
 
 
 @pytest.mark.rule("RA-26")
@@ -61,35 +61,37 @@ def test_current_message_is_not_counted_as_buffered(
     consumer: MessageConsumer, put: Put, balanced: Callable[[MessageConsumer], bool]
 ) -> None:
     put("a", "b", "c")
-    filled(consumer, 3)
+    fill_buffer(consumer, 3)
     loop = iter(consumer)
-    for left in (2, 1, 0):
+    for remaining in (2, 1, 0):
         next(loop)
-        assert consumer.read_ahead.buffered_messages == left
+        assert consumer.read_ahead.buffered_messages == remaining
         assert balanced(consumer)
     consumer.close()
 
 
 @pytest.mark.rule("RA-25")
-def test_close_releases_messages_that_suspended_iterator_has_not_yielded(consumer: MessageConsumer, put: Put, rest: Rest) -> None:
+def test_close_releases_messages_that_suspended_iterator_has_not_yielded(
+    consumer: MessageConsumer, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a", "b", "c")
-    filled(consumer, 3)
+    fill_buffer(consumer, 3)
     loop = iter(consumer)
     assert next(loop).text == "a"
     consumer.close()
     assert next(loop, None) is None
-    assert rest() == [("b", 1), ("c", 1)]
+    assert remaining_messages() == [("b", 1), ("c", 1)]
 
 
 @pytest.mark.rule("RA-11")
-def test_iteration_skips_expired_message(timed: Connection, clock: ManualClock) -> None:
-    session = timed.create_session()
+def test_iteration_skips_expired_message(clocked_connection: Connection, clock: ManualClock) -> None:
+    session = clocked_connection.create_session()
     producer = session.create_producer("Q")
     producer.send("short", time_to_live=10)
     producer.send("long")
     producer.send("lasting", time_to_live=1000)
     consumer = session.create_consumer("Q")
-    filled(consumer, 3)
+    fill_buffer(consumer, 3)
     clock.advance(60)
     loop = iter(consumer)
     assert [next(loop).text, next(loop).text] == ["long", "lasting"]
@@ -97,20 +99,20 @@ def test_iteration_skips_expired_message(timed: Connection, clock: ManualClock) 
     consumer.close()
 
 
-def meanwhile(consumer: MessageConsumer, monkeypatch: pytest.MonkeyPatch, call: Callable[[], object]) -> None:
+def run_during_acknowledge(consumer: MessageConsumer, monkeypatch: pytest.MonkeyPatch, call: Callable[[], object]) -> None:
     """Run `call` on another thread while the iterator acknowledges its current message."""
     receiver = consumer._core.receiver.present
     assert receiver is not None
     accept = type(receiver).accept
 
-    def accept_meanwhile(self: Any, arrival: Arrival) -> None:
+    def accept_and_call(self: Any, arrival: Arrival) -> None:
         accept(self, arrival)
         if self is receiver:
             thread = threading.Thread(target=call)
             thread.start()
             thread.join()
 
-    monkeypatch.setattr(type(receiver), "accept", accept_meanwhile)
+    monkeypatch.setattr(type(receiver), "accept", accept_and_call)
 
 
 def begin_to_close(consumer: MessageConsumer) -> None:
@@ -119,37 +121,37 @@ def begin_to_close(consumer: MessageConsumer) -> None:
 
 
 def test_messages_released_during_acknowledge_are_not_yielded(
-    consumer: MessageConsumer, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch
+    consumer: MessageConsumer, put: Put, remaining_messages: RemainingMessages, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A close empties the buffer after the iterator has checked for a message and before it pops one."""
     put("a", "b", "c")
-    filled(consumer, 3)
+    fill_buffer(consumer, 3)
     loop = iter(consumer)
     assert next(loop).text == "a"
-    meanwhile(consumer, monkeypatch, lambda: begin_to_close(consumer))
+    run_during_acknowledge(consumer, monkeypatch, lambda: begin_to_close(consumer))
     assert next(loop, None) is None
     monkeypatch.undo()
     consumer.close()
-    assert rest() == [("b", 1), ("c", 1)]
+    assert remaining_messages() == [("b", 1), ("c", 1)]
 
 
 def test_new_iterator_yields_nothing_if_close_wins_the_race(
-    consumer: MessageConsumer, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch
+    consumer: MessageConsumer, put: Put, remaining_messages: RemainingMessages, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A close empties the buffer during the first step of a new iterator."""
     put("a", "b")
     assert next(consumer).text == "a"
-    filled(consumer, 1)
-    meanwhile(consumer, monkeypatch, lambda: begin_to_close(consumer))
+    fill_buffer(consumer, 1)
+    run_during_acknowledge(consumer, monkeypatch, lambda: begin_to_close(consumer))
     assert list(consumer) == []
     monkeypatch.undo()
     consumer.close()
-    assert rest() == [("b", 1)]
+    assert remaining_messages() == [("b", 1)]
 
 
 def test_iteration_on_busy_session_is_refused_without_losing_messages(consumer: MessageConsumer, put: Put) -> None:
     put("a", "b")
-    filled(consumer, 2)
+    fill_buffer(consumer, 2)
     loop = iter(consumer)
     assert next(loop).text == "a"
     session = consumer._core.owner
@@ -164,7 +166,7 @@ def test_iteration_on_busy_session_is_refused_without_losing_messages(consumer: 
 @pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL, AcknowledgeMode.DUPS_OK])
 def test_iteration_acknowledges_like_receive_in_non_auto_modes(
-    connection: Connection, put: Put, rest: Rest, mode: AcknowledgeMode
+    connection: Connection, put: Put, remaining_messages: RemainingMessages, mode: AcknowledgeMode
 ) -> None:
     put("a", "b", "c")
     session = connection.create_session(mode)
@@ -174,12 +176,17 @@ def test_iteration_acknowledges_like_receive_in_non_auto_modes(
             if message.text == "b":
                 break
     session.close()
-    assert rest() == [("c", 1)]
+    assert remaining_messages() == [("c", 1)]
 
 
 @pytest.mark.parametrize(("released", "expected"), [(["a"], ["b", "c"]), (["a", "b", "c"], [])])
 def test_message_released_just_before_the_pop_is_not_delivered(
-    connection: Connection, put: Put, rest: Rest, monkeypatch: pytest.MonkeyPatch, released: list[str], expected: list[str]
+    connection: Connection,
+    put: Put,
+    remaining_messages: RemainingMessages,
+    monkeypatch: pytest.MonkeyPatch,
+    released: list[str],
+    expected: list[str],
 ) -> None:
     """Without the GIL, another thread can remove the head between the peek and the pop."""
     before_pop: list[Callable[[], object]] = []
@@ -198,4 +205,4 @@ def test_message_released_just_before_the_pop_is_not_delivered(
     before_pop.append(lambda: consumer._core.intake.release_buffered(lambda arrival: arrival.content.body() in released))
     assert [message.text for message in consumer] == expected
     consumer.close()
-    assert rest() == [(text, 1) for text in released]
+    assert remaining_messages() == [(text, 1) for text in released]

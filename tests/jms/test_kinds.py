@@ -60,7 +60,7 @@ def url(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
         yield f"embedded:test-{secrets.token_hex(8)}{store}"
 
 
-def sent(connection: Connection, message: Message) -> Message:
+def round_trip(connection: Connection, message: Message) -> Message:
     session = connection.create_session()
     session.create_producer("Q").send(message)
     received = session.create_consumer("Q").receive(5)
@@ -70,14 +70,14 @@ def sent(connection: Connection, message: Message) -> Message:
 
 @pytest.mark.parametrize(("kind", "body"), BODIES)
 def test_every_message_kind_round_trips(connection: Connection, kind: MessageKind, body: Any) -> None:
-    received = sent(connection, Message(body, kind=kind))
+    received = round_trip(connection, Message(body, kind=kind))
     assert (received.kind, received.body) == (kind, body)
     assert repr(received.body) == repr(body)  # repr also compares the numeric types
 
 
 def test_every_property_type_and_header_round_trips(connection: Connection) -> None:
-    given = Message("x", properties={**EVERY_TYPE, "nothing": None}, correlation_id="c", reply_to="answers", type="t")
-    received = sent(connection, given)
+    original = Message("x", properties={**EVERY_TYPE, "nothing": None}, correlation_id="c", reply_to="answers", type="t")
+    received = round_trip(connection, original)
     assert repr(dict(received.properties)) == repr({**EVERY_TYPE, "nothing": None, "JMSXDeliveryCount": Int(1)})
     assert (received.correlation_id, received.reply_to, received.type) == ("c", Queue("answers"), "t")
     assert received.get_property("byte", str) == "-1"
@@ -139,7 +139,7 @@ def test_mutated_body_is_validated_on_send(connection: Connection, kind: Message
 
 
 def test_selectors_treat_sized_numeric_types_as_numbers() -> None:
-    with connect(f"embedded:test-{secrets.token_hex(8)}") as own, own.create_session() as session:
+    with connect(f"embedded:test-{secrets.token_hex(8)}") as connection, connection.create_session() as session:
         consumer = session.create_consumer("Q", "n BETWEEN 4 AND 5 AND f < 0.5")
         session.create_producer("Q").send("x", properties={"n": Byte(5), "f": Float(0.25)})
         assert consumer.receive(5) is not None

@@ -24,37 +24,39 @@ from tests.support.random_cases import tries
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-ALL = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
+DELIVER_ALL_QUEUE = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 
 
 @pytest.mark.rule("RA-20")
 @pytest.mark.parametrize("together", [True, False], ids=["in parallel", "one after the other"])
 def test_stop_then_close_does_not_hang(url: str, together: bool) -> None:
     """No message is delivered after the stop, and the counters account for every fetched message."""
-    with connect(url) as own:
-        sender = own.create_session().create_producer("Q", persistent=False)
+    with connect(url) as connection:
+        sender = connection.create_session().create_producer("Q", persistent=False)
         for number in range(tries(500)):
             sender.send_many(["x"] * 5)
-            own.start()
-            session = own.create_session()
-            heard: list[Message] = []
-            consumer = session.create_consumer(ALL, listener=heard.append, options=ConsumerOptions(read_ahead_messages=10))
+            connection.start()
+            session = connection.create_session()
+            listened: list[Message] = []
+            consumer = session.create_consumer(
+                DELIVER_ALL_QUEUE, listener=listened.append, options=ConsumerOptions(read_ahead_messages=10)
+            )
             began = time.monotonic()
             if together:
-                stopper = threading.Thread(target=own.stop)
+                stopper = threading.Thread(target=connection.stop)
                 stopper.start()
             else:
-                own.stop()
-            delivered_at_stop = len(heard)
+                connection.stop()
+            delivered_at_stop = len(listened)
             consumer.close()
             if together:
                 stopper.join(20)
             session.close()
             assert time.monotonic() - began < 10, number
-            numbers: Any = consumer.read_ahead
-            assert numbers.fetched == numbers.delivered + numbers.released + numbers.discarded_on_close
-            assert numbers.delivered == len(heard)
-            assert together or len(heard) == delivered_at_stop
+            counters: Any = consumer.read_ahead
+            assert counters.fetched == counters.delivered + counters.released + counters.discarded_on_close
+            assert counters.delivered == len(listened)
+            assert together or len(listened) == delivered_at_stop
 
 
 @pytest.mark.rule("RA-21")
@@ -62,17 +64,17 @@ def test_stop_and_start_under_load_loses_nothing(connection: Connection, put: Pu
     seen: list[str | None] = []
     session = connection.create_session()
     session.create_consumer("Q", listener=lambda message: seen.append(message.text))
-    wanted = [str(number) for number in range(3000)]
-    sender = threading.Thread(target=lambda: put(*wanted))
+    expected = [str(number) for number in range(3000)]
+    sender = threading.Thread(target=lambda: put(*expected))
     sender.start()
-    turns = 0
-    while sender.is_alive() or turns < 500:
+    iterations = 0
+    while sender.is_alive() or iterations < 500:
         connection.stop()
         connection.start()
-        turns += 1
+        iterations += 1
     sender.join()
-    wait_until(lambda: len(seen) == len(wanted))
-    assert seen == wanted
+    wait_until(lambda: len(seen) == len(expected))
+    assert seen == expected
 
 
 @pytest.mark.rule("RA-21")
@@ -81,14 +83,14 @@ def test_concurrent_stop_and_start_leave_consistent_state(connection: Connection
     seen: list[str | None] = []
     consumer = connection.create_session().create_consumer("Q", listener=lambda message: seen.append(message.text))
     sent = 0
-    for turn in range(500):
+    for iteration in range(500):
         both = [threading.Thread(target=call) for call in (connection.stop, connection.start)]
         for thread in both:
             thread.start()
         for thread in both:
             thread.join()
         if not connection.started:
-            assert consumer._guard.owner == 0, turn
+            assert consumer._guard.owner == 0, iteration
             connection.start()
         put(str(sent))
         sent += 1
@@ -101,24 +103,24 @@ def test_setting_listener_during_receive_delivers_message_once(connection: Conne
     """Either the receive returns the message, or it raises because the dispatcher now owns the session and the listener gets it."""
     session = connection.create_session()
     consumer = session.create_consumer("Q")
-    for turn in range(200):
+    for iteration in range(200):
         connection.stop()
-        put(str(turn))
-        heard: list[Message | None] = []
+        put(str(iteration))
+        listened: list[Message | None] = []
 
-        def receive(heard: list[Message | None] = heard) -> None:
+        def receive(listened: list[Message | None] = listened) -> None:
             with suppress(IllegalStateError):
-                heard.append(consumer.receive(10))
+                listened.append(consumer.receive(10))
 
         receiving = threading.Thread(target=receive)
         receiving.start()
         wait_until(lambda: session._core.guard.active_thread)
-        consumer.listener = heard.append
+        consumer.listener = listened.append
         connection.start()
-        wait_until(lambda heard=heard: heard)  # type: ignore[misc]
+        wait_until(lambda listened=listened: listened)  # type: ignore[misc]
         receiving.join(20)
         assert not receiving.is_alive()
-        assert [message and message.text for message in heard] == [str(turn)]
+        assert [message and message.text for message in listened] == [str(iteration)]
         consumer.listener = None
 
 
@@ -128,7 +130,7 @@ def test_removing_listener_during_close_does_not_hang(connection: Connection, pu
     for _ in range(200):
         session = connection.create_session()
         put("a", "b", persistent=False)
-        consumer = session.create_consumer(ALL, listener=lambda message: None)
+        consumer = session.create_consumer(DELIVER_ALL_QUEUE, listener=lambda message: None)
         closer = threading.Thread(target=consumer.close)
         closer.start()
         try:
@@ -141,19 +143,19 @@ def test_removing_listener_during_close_does_not_hang(connection: Connection, pu
 
 
 @pytest.mark.rule("RA-19")
-@pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_close_and_stop_time_out_if_broker_does_not_respond(url: str, put: Put, what: str) -> None:
+@pytest.mark.parametrize("resource", ["consumer", "session", "connection"])
+def test_close_and_stop_time_out_if_broker_does_not_respond(url: str, put: Put, resource: str) -> None:
     """The calls return on time although the background executor is blocked. No message is lost, and close can be called again."""
     put("a", "b")
-    own = connect(url)
-    session = own.create_session()
+    connection = connect(url)
+    session = connection.create_session()
     consumer = session.create_consumer("Q")
     fill(consumer, 2)
     answered = threading.Event()
-    own._core.background.post(lambda: answered.wait(60))
-    target: Any = {"consumer": consumer, "session": session, "connection": own}[what]
+    connection._core.background.post(lambda: answered.wait(60))
+    target: Any = {"consumer": consumer, "session": session, "connection": connection}[resource]
     began = time.monotonic()
-    own.stop(timeout=0.1)
+    connection.stop(timeout=0.1)
     assert consumer.read_ahead.delivered == 0
     with pytest.raises(CloseTimeout):
         target.close(timeout=0.1)
@@ -162,9 +164,9 @@ def test_close_and_stop_time_out_if_broker_does_not_respond(url: str, put: Put, 
     answered.set()
     target.close()
     assert target.closed
-    own.close()
-    numbers = consumer.read_ahead
-    assert (numbers.delivered, numbers.released, numbers.buffered_messages) == (0, 2, 0)
+    connection.close()
+    counters = consumer.read_ahead
+    assert (counters.delivered, counters.released, counters.buffered_messages) == (0, 2, 0)
 
 
 @pytest.mark.rule("RA-22")
@@ -178,34 +180,34 @@ def test_removing_listener_waits_for_dispatcher_to_return_its_message(
     session concurrently, and the message could be both delivered and released.
     """
     put("0")
-    taking, go_on = threading.Event(), threading.Event()
+    taking, proceed = threading.Event(), threading.Event()
     session = connection.create_session(mode)
     consumer = session.create_consumer("Q", prefetch=10)
     pop = consumer._feed.pop
 
-    def slowly() -> Any:
+    def slow_pop() -> Any:
         popped = pop()
         if popped is not None and threading.current_thread() is session._core.guard.dispatcher:
             taking.set()
-            go_on.wait(20)
+            proceed.wait(20)
         return popped
 
-    consumer._feed.pop = slowly  # type: ignore[method-assign]  # pauses after the pop, before the dispatcher reads the listener
-    heard: list[Message] = []
-    consumer.listener = heard.append
+    consumer._feed.pop = slow_pop  # type: ignore[method-assign]  # pauses after the pop, before the dispatcher reads the listener
+    listened: list[Message] = []
+    consumer.listener = listened.append
     assert taking.wait(20)
     ending = threading.Thread(target=lambda: setattr(consumer, "listener", None))
     ending.start()
     ending.join(0.1)
     assert ending.is_alive()
-    go_on.set()
+    proceed.set()
     ending.join(20)
     received = consumer.receive(20)
     assert received is not None
-    assert (received.text, received.delivery_count, heard) == ("0", 1, [])
+    assert (received.text, received.delivery_count, listened) == ("0", 1, [])
     if mode is AcknowledgeMode.TRANSACTED:
         session.commit()
     elif mode is AcknowledgeMode.CLIENT:
         session.acknowledge()
-    numbers: Any = consumer.read_ahead
-    assert (numbers.fetched, numbers.delivered, numbers.released) == (1, 1, 0)
+    counters: Any = consumer.read_ahead
+    assert (counters.fetched, counters.delivered, counters.released) == (1, 1, 0)

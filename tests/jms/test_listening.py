@@ -23,12 +23,14 @@ from tests.support.jms import fill, when
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-Rest = Callable[..., list[tuple[str | None, int]]]
-CURRENT = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_CURRENT"
-ALL = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
+RemainingMessages = Callable[..., list[tuple[str | None, int]]]
+DELIVER_CURRENT_QUEUE = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_CURRENT"
+DELIVER_ALL_QUEUE = "queue:///Q?readAheadAllowed=YES&readAheadClosePolicy=DELIVER_ALL"
 
 
-def test_listener_gets_messages_in_order_and_acknowledges(connection: Connection, put: Put, rest: Rest) -> None:
+def test_listener_gets_messages_in_order_and_acknowledges(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     seen: list[str | None] = []
     session = connection.create_session()
     session.create_consumer("Q", listener=lambda message: seen.append(message.text))
@@ -36,7 +38,7 @@ def test_listener_gets_messages_in_order_and_acknowledges(connection: Connection
     wait_until(lambda: len(seen) == 3)
     session.close()
     assert seen == ["a", "b", "c"]
-    assert rest() == []
+    assert remaining_messages() == []
 
 
 @pytest.mark.rule("IF-12")
@@ -61,7 +63,7 @@ def test_listener_error_redelivers_with_higher_delivery_count(connection: Connec
 
 
 @pytest.mark.rule("IF-39")
-def test_taken_message_is_lost_if_listener_raises(connection: Connection, put: Put, rest: Rest) -> None:
+def test_taken_message_is_lost_if_listener_raises(connection: Connection, put: Put, remaining_messages: RemainingMessages) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
 
@@ -69,14 +71,14 @@ def test_taken_message_is_lost_if_listener_raises(connection: Connection, put: P
         raise RuntimeError("no")
 
     session = connection.create_session()
-    consumer = session.create_consumer(ALL)
+    consumer = session.create_consumer(DELIVER_ALL_QUEUE)
     put("a", persistent=False)
     fill(consumer, 1, taken=True)
     consumer.listener = listen
     wait_until(lambda: any("lost because it was acknowledged on arrival" in event.text for event in events))
     unsubscribe()
     session.close()
-    assert rest() == []
+    assert remaining_messages() == []
 
 
 def test_session_belongs_to_its_dispatcher_while_a_listener_is_set(connection: Connection, put: Put) -> None:
@@ -103,24 +105,24 @@ def test_session_belongs_to_its_dispatcher_while_a_listener_is_set(connection: C
 def test_removing_listener_leaves_remaining_messages_buffered(connection: Connection, put: Put) -> None:
     put("a", "b", "c")
     session = connection.create_session()
-    entered, go = threading.Event(), threading.Event()
+    entered, proceed = threading.Event(), threading.Event()
 
     def listen(message: Message) -> None:
         entered.set()
-        go.wait(30)
+        proceed.wait(30)
 
     consumer = session.create_consumer("Q", listener=listen)
     assert entered.wait(20)
     consumer.listener = None
-    go.set()
+    proceed.set()
     wait_until(lambda: session._core.guard.serving is None)
-    found = [consumer.receive(10) for _ in range(2)]
-    assert [message and message.text for message in found] == ["b", "c"]
+    messages = [consumer.receive(10) for _ in range(2)]
+    assert [message and message.text for message in messages] == ["b", "c"]
 
 
-@pytest.mark.parametrize(("policy", "total", "report"), [(CURRENT, 2, (0, 3)), (ALL, 5, (3, 0))])
+@pytest.mark.parametrize(("policy", "total", "report"), [(DELIVER_CURRENT_QUEUE, 2, (0, 3)), (DELIVER_ALL_QUEUE, 5, (3, 0))])
 def test_close_inside_listener_applies_close_policy_to_taken_messages(
-    connection: Connection, put: Put, rest: Rest, policy: str, total: int, report: tuple[int, int]
+    connection: Connection, put: Put, remaining_messages: RemainingMessages, policy: str, total: int, report: tuple[int, int]
 ) -> None:
     put("m1", "m2", "m3", "m4", "m5", persistent=False)
     seen: list[str | None] = []
@@ -145,7 +147,7 @@ def test_close_inside_listener_applies_close_policy_to_taken_messages(
     assert len(seen) == total + 1
     assert (reports[0].delivered, reports[0].discarded) == report
     session.close()
-    assert rest() == []
+    assert remaining_messages() == []
 
 
 @pytest.mark.rule("RA-24")
@@ -153,11 +155,11 @@ def test_close_inside_listener_applies_close_policy_to_taken_messages(
 def test_close_inside_listener_raises_if_configured(connection: Connection, put: Put, policy: str) -> None:
     """The close raises only if it would have to deliver buffered messages. The consumer then stays open."""
     put("m1", "m2", "m3", persistent=False)
-    heard: list[str | None] = []
+    received: list[str | None] = []
     raised: list[IllegalStateError] = []
 
     def listen(message: Message) -> None:
-        heard.append(message.text)
+        received.append(message.text)
         if message.text == "m1":
             try:
                 consumer.close()
@@ -170,15 +172,17 @@ def test_close_inside_listener_raises_if_configured(connection: Connection, put:
     fill(consumer, 3)
     consumer.listener = listen
     if policy == "DELIVER_ALL":
-        wait_until(lambda: len(heard) == 3)
+        wait_until(lambda: len(received) == 3)
         assert len(raised) == 1
         assert not consumer.closed
         consumer.close()
     wait_until(lambda: consumer.closed)
-    assert len(heard) == (3 if raised else 1)
+    assert len(received) == (3 if raised else 1)
 
 
-def test_close_inside_listener_releases_kept_messages(connection: Connection, put: Put, rest: Rest) -> None:
+def test_close_inside_listener_releases_kept_messages(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("m1", "m2", "m3", "m4", "m5")
     seen: list[str | None] = []
     session = connection.create_session()
@@ -196,17 +200,17 @@ def test_close_inside_listener_releases_kept_messages(connection: Connection, pu
     wait_until(lambda: consumer.closed)
     assert seen == ["m1", "m2", "after"]
     session.close()
-    assert rest() == [("m3", 1), ("m4", 1), ("m5", 1)]
+    assert remaining_messages() == [("m3", 1), ("m4", 1), ("m5", 1)]
 
 
-@pytest.mark.parametrize("what", ["session", "connection"])
-def test_listener_cannot_close_session_or_connection(connection: Connection, put: Put, what: str) -> None:
+@pytest.mark.parametrize("target", ["session", "connection"])
+def test_listener_cannot_close_session_or_connection(connection: Connection, put: Put, target: str) -> None:
     errors: list[Exception] = []
     session = connection.create_session()
 
     def listen(message: Message) -> None:
         try:
-            (session if what == "session" else connection).close()
+            (session if target == "session" else connection).close()
         except IllegalStateError as error:
             errors.append(error)
 
@@ -216,47 +220,49 @@ def test_listener_cannot_close_session_or_connection(connection: Connection, put
 
 
 @pytest.mark.rule("RA-18")
-def test_deliver_all_delivers_taken_and_releases_kept_messages(connection: Connection, put: Put, rest: Rest) -> None:
+def test_deliver_all_delivers_taken_and_releases_kept_messages(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     """The persistent message P3 is released, and the non-persistent N4 behind it is still delivered."""
     for text, persistent in (("N1", False), ("N2", False), ("P3", True), ("N4", False)):
         put(text, persistent=persistent)
     seen: list[str | None] = []
-    entered, go = threading.Event(), threading.Event()
+    entered, proceed = threading.Event(), threading.Event()
 
     def listen(message: Message) -> None:
         seen.append(message.text)
         entered.set()
-        go.wait(30)
+        proceed.wait(30)
 
     session = connection.create_session()
-    consumer = session.create_consumer(ALL)
+    consumer = session.create_consumer(DELIVER_ALL_QUEUE)
     fill(consumer, 4)
     consumer.listener = listen
     assert entered.wait(20)
-    when(lambda: consumer.read_ahead.released == 1, go.set)
+    when(lambda: consumer.read_ahead.released == 1, proceed.set)
     report = consumer.close()
     assert seen == ["N1", "N2", "N4"]
     assert (report.released, report.discarded) == (1, 0)
     session.close()
-    assert rest() == [("P3", 1)]
+    assert remaining_messages() == [("P3", 1)]
 
 
 @pytest.mark.rule("RA-16")
 def test_deliver_current_discards_buffer_after_running_listener_call(connection: Connection, put: Put) -> None:
     put("a", "b", "c", persistent=False)
     seen: list[str | None] = []
-    entered, go = threading.Event(), threading.Event()
+    entered, proceed = threading.Event(), threading.Event()
 
     def listen(message: Message) -> None:
         seen.append(message.text)
         entered.set()
-        go.wait(30)
+        proceed.wait(30)
 
-    consumer = connection.create_session().create_consumer(CURRENT)
+    consumer = connection.create_session().create_consumer(DELIVER_CURRENT_QUEUE)
     fill(consumer, 3)
     consumer.listener = listen
     assert entered.wait(20)
-    when(lambda: consumer.read_ahead.discarded_on_close == 2, go.set)
+    when(lambda: consumer.read_ahead.discarded_on_close == 2, proceed.set)
     assert consumer.close() == CloseReport(0, 0, 2)
     assert seen == ["a"]
 
@@ -265,20 +271,20 @@ def test_deliver_current_discards_buffer_after_running_listener_call(connection:
 def test_close_without_listener_discards_and_reports_taken_messages(connection: Connection, put: Put) -> None:
     put("a", "b", persistent=False)
     put("P")
-    consumer = connection.create_session().create_consumer(ALL)
+    consumer = connection.create_session().create_consumer(DELIVER_ALL_QUEUE)
     fill(consumer, 3)
     assert consumer.close() == CloseReport(0, 1, 2)
     assert consumer.read_ahead.discarded_on_close == 2
 
 
 @pytest.mark.rule("RA-19")
-def test_close_is_bounded_and_may_be_called_again(connection: Connection, put: Put, rest: Rest) -> None:
+def test_close_is_bounded_and_may_be_called_again(connection: Connection, put: Put, remaining_messages: RemainingMessages) -> None:
     put("a")
-    entered, go = threading.Event(), threading.Event()
+    entered, proceed = threading.Event(), threading.Event()
 
     def listen(message: Message) -> None:
         entered.set()
-        go.wait(30)
+        proceed.wait(30)
 
     session = connection.create_session()
     consumer = session.create_consumer("Q", listener=listen)
@@ -288,54 +294,56 @@ def test_close_is_bounded_and_may_be_called_again(connection: Connection, put: P
         consumer.close(timeout=0.1)
     assert caught.value.listener_running
     assert time.monotonic() - began < 5
-    go.set()
+    proceed.set()
     consumer.close()
     assert consumer.closed
     session.close()
-    assert rest() == []
+    assert remaining_messages() == []
 
 
 @pytest.mark.rule("RA-19")
 def test_deliver_all_timeout_reports_remaining_message_count(connection: Connection, put: Put) -> None:
     put("a", "b", "c", persistent=False)
-    entered, go = threading.Event(), threading.Event()
+    entered, proceed = threading.Event(), threading.Event()
     seen: list[str | None] = []
 
     def listen(message: Message) -> None:
         entered.set()
-        go.wait(30)
+        proceed.wait(30)
         seen.append(message.text)
 
-    consumer = connection.create_session().create_consumer(ALL)
+    consumer = connection.create_session().create_consumer(DELIVER_ALL_QUEUE)
     fill(consumer, 3)
     consumer.listener = listen
     assert entered.wait(20)
     with pytest.raises(CloseTimeout) as caught:
         consumer.close(timeout=0.05)
     assert caught.value.left == 2
-    go.set()
+    proceed.set()
     assert consumer.close().discarded == 0
     assert seen == ["a", "b", "c"]
 
 
-def test_immediate_close_does_not_wait_for_listener(connection: Connection, put: Put, rest: Rest) -> None:
+def test_immediate_close_does_not_wait_for_listener(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a")
     put("b", "c", persistent=False)
-    entered, go = threading.Event(), threading.Event()
+    entered, proceed = threading.Event(), threading.Event()
 
     def listen(message: Message) -> None:
         entered.set()
-        go.wait(30)
+        proceed.wait(30)
 
     session = connection.create_session()
-    consumer = session.create_consumer(ALL)
+    consumer = session.create_consumer(DELIVER_ALL_QUEUE)
     fill(consumer, 3)
     consumer.listener = listen
     assert entered.wait(20)
     began = time.monotonic()
     assert consumer.close(immediate=True) == CloseReport(0, 0, 2)
     assert time.monotonic() - began < 5
-    go.set()
+    proceed.set()
     wait_until(lambda: session._core.guard.serving is None)
     session.close()
-    assert rest() == []
+    assert remaining_messages() == []

@@ -40,19 +40,19 @@ def in_frame(node: ast.AST) -> Iterator[ast.AST]:
 
 def loops_under_locks(source: str) -> list[int]:
     """Return the line numbers of loops that run directly inside a `with` on a lock. Locks are recognised by name."""
-    found = []
+    lines = []
     for block in ast.walk(ast.parse(source)):
         if isinstance(block, ast.With):
             subjects = [ast.unparse(item.context_expr) for item in block.items]
             if any(word in subject for subject in subjects for word in ("lock", "_transaction()")):
-                found += [node.lineno for line in block.body for node in in_frame(line) if isinstance(node, LOOPS)]
-    return found
+                lines += [node.lineno for line in block.body for node in in_frame(line) if isinstance(node, LOOPS)]
+    return lines
 
 
 def test_no_loop_runs_in_a_frame_that_holds_a_lock() -> None:
-    found = {path: lines for path in SOURCES if (lines := loops_under_locks((ROOT / path).read_text(encoding="utf-8")))}
-    assert {path: lines for path, lines in found.items() if path not in NOT_ON_MAIN} == {}
-    assert NOT_ON_MAIN - found.keys() == set(), "an exception that nothing needs any more"
+    violations = {path: lines for path in SOURCES if (lines := loops_under_locks((ROOT / path).read_text(encoding="utf-8")))}
+    assert {path: lines for path, lines in violations.items() if path not in NOT_ON_MAIN} == {}
+    assert NOT_ON_MAIN - violations.keys() == set(), "an exception that nothing needs any more"
 
 
 def test_checker_detects_loops_under_locks() -> None:

@@ -21,7 +21,7 @@ from jmsclient import (
 )
 
 Put = Callable[..., list[str]]
-FIRST = {"JMSXDeliveryCount": 1}
+FIRST_DELIVERY = {"JMSXDeliveryCount": 1}
 """The properties that the client adds to a message on its first delivery."""
 
 
@@ -35,7 +35,7 @@ def consumer(connection: Connection) -> MessageConsumer:
     return connection.create_session().create_consumer("Q")
 
 
-def got(consumer: MessageConsumer) -> Message:
+def receive_message(consumer: MessageConsumer) -> Message:
     message = consumer.receive(10)
     assert message is not None
     return message
@@ -57,7 +57,7 @@ def test_body_type_determines_message_kind(
     producer: Any, consumer: MessageConsumer, body: Any, kind: MessageKind, read: Any
 ) -> None:
     producer.send(body)
-    message = got(consumer)
+    message = receive_message(consumer)
     assert (message.kind, message.body) == (kind, read)
 
 
@@ -66,7 +66,7 @@ def test_body_type_determines_message_kind(
 )
 def test_explicit_message_kind_is_used(producer: Any, consumer: MessageConsumer, body: Any, kind: MessageKind) -> None:
     producer.send(body, kind=kind, type="t")
-    message = got(consumer)
+    message = receive_message(consumer)
     assert (message.kind, message.body, message.type) == (kind, body, "t")
     with pytest.raises(MessageFormatError, match="a TEXT message cannot carry a body of type Message"):
         producer.send(message, kind=MessageKind.TEXT)
@@ -74,10 +74,15 @@ def test_explicit_message_kind_is_used(producer: Any, consumer: MessageConsumer,
 
 def test_headers_and_properties_arrive(producer: MessageProducer, consumer: MessageConsumer) -> None:
     sent = producer.send("x", properties={"n": 1}, correlation_id="c", reply_to="topic:///R", type="T", priority=7)
-    message = got(consumer)
+    message = receive_message(consumer)
     assert sent == message.message_id
     assert sent.startswith("ID:")
-    assert (dict(message.properties), message.correlation_id, message.type, message.priority) == ({"n": 1, **FIRST}, "c", "T", 7)
+    assert (dict(message.properties), message.correlation_id, message.type, message.priority) == (
+        {"n": 1, **FIRST_DELIVERY},
+        "c",
+        "T",
+        7,
+    )
     assert str(message.reply_to) == "topic:///R"
     assert str(message.destination) == "queue:///Q"
     assert abs((message.timestamp or 0) - time.time()) < 5
@@ -85,7 +90,7 @@ def test_headers_and_properties_arrive(producer: MessageProducer, consumer: Mess
 
 @pytest.mark.rule("RA-2")
 @pytest.mark.parametrize(
-    ("flag", "given", "persistent"),
+    ("flag", "requested", "persistent"),
     [
         ("APP", None, True),
         ("APP", False, False),
@@ -96,10 +101,10 @@ def test_headers_and_properties_arrive(producer: MessageProducer, consumer: Mess
     ],
 )
 def test_destination_persistence_overrides_send_argument(
-    connection: Connection, consumer: MessageConsumer, flag: str, given: bool | None, persistent: bool
+    connection: Connection, consumer: MessageConsumer, flag: str, requested: bool | None, persistent: bool
 ) -> None:
-    connection.create_session().create_producer(f"queue:///Q?persistence={flag}").send("x", persistent=given)
-    assert got(consumer).persistent is persistent
+    connection.create_session().create_producer(f"queue:///Q?persistence={flag}").send("x", persistent=requested)
+    assert receive_message(consumer).persistent is persistent
 
 
 def test_message_can_be_resent_and_send_arguments_override_its_fields(producer: MessageProducer, consumer: MessageConsumer) -> None:
@@ -107,11 +112,19 @@ def test_message_can_be_resent_and_send_arguments_override_its_fields(producer: 
     first = producer.send(message, properties={"p": 2}, correlation_id="new")
     assert message.message_id == first
     second = producer.send(message)
-    one, two = got(consumer), got(consumer)
-    assert (dict(one.properties), one.correlation_id, one.message_id) == ({"p": 2, "q": 1, **FIRST}, "new", first)
-    assert (dict(two.properties), two.correlation_id, two.message_id) == ({"p": 1, "q": 1, **FIRST}, "old", second)
-    forwarded = producer.send(one)
-    again = got(consumer)
+    first_copy, second_copy = receive_message(consumer), receive_message(consumer)
+    assert (dict(first_copy.properties), first_copy.correlation_id, first_copy.message_id) == (
+        {"p": 2, "q": 1, **FIRST_DELIVERY},
+        "new",
+        first,
+    )
+    assert (dict(second_copy.properties), second_copy.correlation_id, second_copy.message_id) == (
+        {"p": 1, "q": 1, **FIRST_DELIVERY},
+        "old",
+        second,
+    )
+    forwarded = producer.send(first_copy)
+    again = receive_message(consumer)
     assert (again.body, again.message_id) == ({"a": 1}, forwarded)
 
 
@@ -122,17 +135,17 @@ def test_changes_after_send_do_not_affect_sent_message(producer: MessageProducer
     body["a"] = 2
     message.body["a"] = 3  # type: ignore[index, call-overload]
     message.set_property("late", True)
-    received = got(consumer)
-    assert (received.body, dict(received.properties)) == ({"a": 1}, FIRST)
+    received = receive_message(consumer)
+    assert (received.body, dict(received.properties)) == ({"a": 1}, FIRST_DELIVERY)
 
 
 def test_time_to_live_sets_expiration(producer: MessageProducer, consumer: MessageConsumer) -> None:
     producer.send("x", time_to_live=60)
-    expiration = got(consumer).expiration
+    expiration = receive_message(consumer).expiration
     assert expiration is not None
     assert 55 < expiration - time.time() < 65
     producer.send("y")
-    assert got(consumer).expiration is None
+    assert receive_message(consumer).expiration is None
 
 
 @pytest.mark.rule("RA-11")
@@ -141,7 +154,7 @@ def test_expired_message_is_not_delivered(connection: Connection, producer: Mess
     producer.send("short", time_to_live=0.05)
     producer.send("long")
     time.sleep(0.1)
-    assert got(consumer).text == "long"
+    assert receive_message(consumer).text == "long"
 
 
 @pytest.mark.rule("IF-30")
@@ -169,7 +182,7 @@ def test_send_requires_exactly_one_destination(connection: Connection) -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "error"),
+    ("requested", "error"),
     [
         ({"priority": 10}, ConfigurationError),
         ({"priority": True}, ConfigurationError),
@@ -181,10 +194,10 @@ def test_send_requires_exactly_one_destination(connection: Connection) -> None:
     ids=lambda value: str(value),
 )
 def test_invalid_send_arguments_raise_and_send_nothing(
-    producer: Any, consumer: MessageConsumer, given: dict[str, Any], error: type[Exception]
+    producer: Any, consumer: MessageConsumer, requested: dict[str, Any], error: type[Exception]
 ) -> None:
     with pytest.raises(error):
-        producer.send("x", **given)
+        producer.send("x", **requested)
     assert consumer.receive(0.05) is None
 
 
@@ -192,7 +205,7 @@ def test_send_many_keeps_the_order_beyond_one_batch(producer: MessageProducer, c
     ids = producer.send_many(str(number) for number in range(1000))
     assert len(set(ids)) == 1000
     consumer = connection.create_session().create_consumer("Q")
-    assert [got(consumer).text for _ in range(1000)] == [str(number) for number in range(1000)]
+    assert [receive_message(consumer).text for _ in range(1000)] == [str(number) for number in range(1000)]
 
 
 def test_closed_producer_refuses_to_send(producer: MessageProducer) -> None:

@@ -10,33 +10,33 @@ from jmsclient.destination import ReadAheadAllowed, parse_destination
 from jmsclient.jms.read_ahead import ReadAheadDecision, ReadAheadStatus, decide
 from jmsclient.options import AcknowledgeMode, DefaultReadAhead
 
-WORDS = ["YES", "NO", "AS_DEST", "AS_Q_DEF", "AS_TOPIC_DEF"]
+ALLOWED_VALUES = ["YES", "NO", "AS_DEST", "AS_Q_DEF", "AS_TOPIC_DEF"]
 DEFAULTS = [DefaultReadAhead.NO, DefaultReadAhead.YES, DefaultReadAhead.DISABLED]
-ON = {("YES", "NO"), ("YES", "YES"), ("AS_DEST", "YES"), ("AS_Q_DEF", "YES"), ("AS_TOPIC_DEF", "YES")}
+ENABLED_COMBINATIONS = {("YES", "NO"), ("YES", "YES"), ("AS_DEST", "YES"), ("AS_Q_DEF", "YES"), ("AS_TOPIC_DEF", "YES")}
 
 
-def decided(allowed: str = "YES", default: DefaultReadAhead = DefaultReadAhead.NO, **settings: Any) -> ReadAheadDecision:
+def decision_for(allowed: str = "YES", default: DefaultReadAhead = DefaultReadAhead.NO, **settings: Any) -> ReadAheadDecision:
     flag = parse_destination(f"queue:///Q?readAheadAllowed={allowed}").read_ahead_allowed
-    given = {"mode": AcknowledgeMode.AUTO, "read_ahead_messages": 1000, "prefetch": None, "capable": True, **settings}
-    return decide(flag, default, **given)
+    arguments = {"mode": AcknowledgeMode.AUTO, "read_ahead_messages": 1000, "prefetch": None, "capable": True, **settings}
+    return decide(flag, default, **arguments)
 
 
 @pytest.mark.rule("RA-1")
 @pytest.mark.parametrize("default", DEFAULTS)
-@pytest.mark.parametrize("allowed", WORDS)
+@pytest.mark.parametrize("allowed", ALLOWED_VALUES)
 def test_destination_flag_and_broker_default_decide_read_ahead(allowed: str, default: DefaultReadAhead) -> None:
-    assert decided(allowed, default).used == ((allowed, default.name) in ON)
+    assert decision_for(allowed, default).used == ((allowed, default.name) in ENABLED_COMBINATIONS)
 
 
 @pytest.mark.rule("RA-1")
-@pytest.mark.parametrize("allowed", WORDS)
+@pytest.mark.parametrize("allowed", ALLOWED_VALUES)
 def test_unknown_broker_default_counts_as_no(allowed: str) -> None:
-    assert decided(allowed, DefaultReadAhead.UNKNOWN).used == decided(allowed, DefaultReadAhead.NO).used
+    assert decision_for(allowed, DefaultReadAhead.UNKNOWN).used == decision_for(allowed, DefaultReadAhead.NO).used
 
 
 @pytest.mark.rule("RA-3")
 @pytest.mark.parametrize(
-    ("settings", "by"),
+    ("settings", "decided_by"),
     [
         ({"mode": AcknowledgeMode.TRANSACTED}, "session"),
         ({"mode": AcknowledgeMode.CLIENT}, "acknowledge mode"),
@@ -47,20 +47,20 @@ def test_unknown_broker_default_counts_as_no(allowed: str) -> None:
     ],
     ids=lambda value: str(value),
 )
-def test_impossible_read_ahead_is_inhibited_with_a_reason(settings: dict[str, Any], by: str) -> None:
-    decision = decided(**settings)
-    assert (decision.status, decision.decided_by) == (ReadAheadStatus.INHIBITED, by)
+def test_impossible_read_ahead_is_inhibited_with_a_reason(settings: dict[str, Any], decided_by: str) -> None:
+    decision = decision_for(**settings)
+    assert (decision.status, decision.decided_by) == (ReadAheadStatus.INHIBITED, decided_by)
     assert decision.reason
 
 
 @pytest.mark.rule("RA-3")
 def test_dups_ok_may_read_ahead() -> None:
-    assert decided(mode=AcknowledgeMode.DUPS_OK).used
+    assert decision_for(mode=AcknowledgeMode.DUPS_OK).used
 
 
 @pytest.mark.rule("RA-4")
 @pytest.mark.parametrize(
-    ("allowed", "default", "status", "by"),
+    ("allowed", "default", "status", "decided_by"),
     [
         ("NO", DefaultReadAhead.YES, ReadAheadStatus.NO, "destination"),
         ("YES", DefaultReadAhead.DISABLED, ReadAheadStatus.DISABLED, "provider"),
@@ -69,9 +69,11 @@ def test_dups_ok_may_read_ahead() -> None:
         ("YES", DefaultReadAhead.NO, ReadAheadStatus.YES, "destination"),
     ],
 )
-def test_decision_reports_status_and_source(allowed: str, default: DefaultReadAhead, status: ReadAheadStatus, by: str) -> None:
-    decision = decided(allowed, default)
-    assert (decision.status, decision.decided_by) == (status, by)
+def test_decision_reports_status_and_source(
+    allowed: str, default: DefaultReadAhead, status: ReadAheadStatus, decided_by: str
+) -> None:
+    decision = decision_for(allowed, default)
+    assert (decision.status, decision.decided_by) == (status, decided_by)
 
 
 @pytest.mark.rule("RA-26")

@@ -25,11 +25,11 @@ from tests.support.jms import fill, when
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-Rest = Callable[..., list[tuple[str | None, int]]]
-RA = "queue:///Q?readAheadAllowed=YES"
+RemainingMessages = Callable[..., list[tuple[str | None, int]]]
+READ_AHEAD_QUEUE = "queue:///Q?readAheadAllowed=YES"
 
 
-def later(seconds: float, call: Callable[[], Any]) -> threading.Timer:
+def call_later(seconds: float, call: Callable[[], Any]) -> threading.Timer:
     timer = threading.Timer(seconds, call)
     timer.start()
     return timer
@@ -48,7 +48,7 @@ def test_bad_timeouts_are_refused_before_anything_happens(connection: Connection
 def test_unlimited_timeout_waits_for_message(connection: Connection, put: Put, timeout: Any) -> None:
     consumer = connection.create_session().create_consumer("Q")
     sent: list[float] = []
-    timer = later(0.3, lambda: (sent.append(time.monotonic()), put("m1")))
+    timer = call_later(0.3, lambda: (sent.append(time.monotonic()), put("m1")))
     message = consumer.receive(timeout)
     assert message is not None
     assert message.text == "m1"
@@ -68,8 +68,8 @@ def test_zero_and_tiny_timeouts_return_promptly(connection: Connection, timeout:
 def test_receive_no_wait_polls_the_broker(connection: Connection, put: Put, prefetch: int) -> None:
     put("m1", "m2", "m3")
     consumer = connection.create_session().create_consumer("Q", prefetch=prefetch)
-    found = [consumer.receive_no_wait() for _ in range(4)]
-    assert [message and message.text for message in found] == ["m1", "m2", "m3", None]
+    results = [consumer.receive_no_wait() for _ in range(4)]
+    assert [message and message.text for message in results] == ["m1", "m2", "m3", None]
 
 
 def test_no_demand_is_left_by_a_receive_that_timed_out(connection: Connection, other: Connection, put: Put) -> None:
@@ -85,18 +85,20 @@ def test_no_demand_is_left_by_a_receive_that_timed_out(connection: Connection, o
     assert [(m.text, m.delivery_count, m.redelivered) for m in (first, second)] == [("m1", 1, False), ("m2", 1, False)]
 
 
-def test_close_after_timed_out_receive_leaves_messages_on_queue(connection: Connection, put: Put, rest: Rest) -> None:
+def test_close_after_timed_out_receive_leaves_messages_on_queue(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     a = connection.create_session().create_consumer("Q", prefetch=0)
     assert a.receive(0.05) is None
     put("m1", "m2")
     a.close()
-    assert rest() == [("m1", 1), ("m2", 1)]
+    assert remaining_messages() == [("m1", 1), ("m2", 1)]
 
 
 @pytest.mark.rule("IF-16")
 def test_prefetch_0_fetches_one_at_a_time(connection: Connection, put: Put) -> None:
     put("m1", "m2", "m3")
-    consumer = connection.create_session().create_consumer(RA, prefetch=0)
+    consumer = connection.create_session().create_consumer(READ_AHEAD_QUEUE, prefetch=0)
     assert consumer.read_ahead.status.name == "INHIBITED"
     assert "prefetch=0" in consumer.read_ahead.explain()
     for _ in range(2):
@@ -114,7 +116,7 @@ def test_kept_and_taken_messages_are_delivered_in_arrival_order(
     for text, persistent in (("N1", False), ("N2", False), ("P3", True), ("N4", False)):
         put(text, persistent=persistent)
     session = connection.create_session()
-    consumer = session.create_consumer(RA, options=ConsumerOptions(read_ahead_messages=size))
+    consumer = session.create_consumer(READ_AHEAD_QUEUE, options=ConsumerOptions(read_ahead_messages=size))
     assert consumer.read_ahead.status.name == "YES"
     assert [message and message.text for message in (consumer.receive(10) for _ in range(4))] == ["N1", "N2", "P3", "N4"]
     assert balanced(consumer)
@@ -124,13 +126,15 @@ def test_kept_and_taken_messages_are_delivered_in_arrival_order(
 def test_read_ahead_takes_only_non_persistent_messages(connection: Connection, put: Put) -> None:
     put("N1", persistent=False)
     put("P2")
-    consumer = connection.create_session().create_consumer(RA)
+    consumer = connection.create_session().create_consumer(READ_AHEAD_QUEUE)
     fill(consumer, 2)
     assert consumer.read_ahead.buffered_taken == 1
 
 
 @pytest.mark.rule("IF-39")
-def test_iteration_acknowledges_message_when_next_is_requested(connection: Connection, put: Put, rest: Rest) -> None:
+def test_iteration_acknowledges_message_when_next_is_requested(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a", "b", "c")
     session = connection.create_session()
     with session.create_consumer("Q") as consumer:
@@ -140,21 +144,21 @@ def test_iteration_acknowledges_message_when_next_is_requested(connection: Conne
             if len(seen) == 2:
                 break
     assert seen == ["a", "b"]
-    assert rest() == [("c", 1)]
+    assert remaining_messages() == [("c", 1)]
 
 
 @pytest.mark.rule("IF-39")
 @pytest.mark.parametrize("level", ["consumer", "session", "connection"])
 def test_exception_in_with_block_requeues_current_message(
-    url: str, connection: Connection, put: Put, rest: Rest, level: str
+    url: str, connection: Connection, put: Put, remaining_messages: RemainingMessages, level: str
 ) -> None:
     from jmsclient import connect
 
     put("a", "b")
-    own = connect(url)
-    session = own.create_session()
+    own_connection = connect(url)
+    session = own_connection.create_session()
     consumer = session.create_consumer("Q")
-    block: Any = {"consumer": consumer, "session": session, "connection": own}[level]
+    block: Any = {"consumer": consumer, "session": session, "connection": own_connection}[level]
 
     def work() -> None:
         with block:
@@ -164,11 +168,13 @@ def test_exception_in_with_block_requeues_current_message(
 
     with pytest.raises(RuntimeError):
         work()
-    own.close()
-    assert rest() == [("b", 2)]
+    own_connection.close()
+    assert remaining_messages() == [("b", 2)]
 
 
-def test_auto_receive_acknowledges_before_it_returns(connection: Connection, put: Put, rest: Rest) -> None:
+def test_auto_receive_acknowledges_before_it_returns(
+    connection: Connection, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a", "b")
     consumer = connection.create_session().create_consumer("Q")
 
@@ -179,23 +185,25 @@ def test_auto_receive_acknowledges_before_it_returns(connection: Connection, put
 
     with pytest.raises(RuntimeError):
         work()
-    assert rest() == [("b", 1)]
+    assert remaining_messages() == [("b", 1)]
 
 
 @pytest.mark.rule("RA-23")
-@pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_close_wakes_a_receive(url: str, connection: Connection, put: Put, rest: Rest, what: str) -> None:
+@pytest.mark.parametrize("target", ["consumer", "session", "connection"])
+def test_close_wakes_a_receive(
+    url: str, connection: Connection, put: Put, remaining_messages: RemainingMessages, target: str
+) -> None:
     from jmsclient import connect
 
-    own = connect(url)
-    session = own.create_session()
+    own_connection = connect(url)
+    session = own_connection.create_session()
     consumer = session.create_consumer("Q")
     result: list[Any] = []
     thread = threading.Thread(target=lambda: result.append(consumer.receive()))
     thread.start()
     wait_until(lambda: session._core.guard.active_thread)
     began = time.monotonic()
-    {"consumer": consumer, "session": session, "connection": own}[what].close()
+    {"consumer": consumer, "session": session, "connection": own_connection}[target].close()
     took = time.monotonic() - began
     thread.join(20)
     assert result == [None]
@@ -203,8 +211,8 @@ def test_close_wakes_a_receive(url: str, connection: Connection, put: Put, rest:
     with pytest.raises(IllegalStateError):
         consumer.receive(0)
     put("m1")
-    assert rest() == [("m1", 1)]
-    own.close()
+    assert remaining_messages() == [("m1", 1)]
+    own_connection.close()
 
 
 def test_iteration_ends_when_another_thread_closes(connection: Connection, put: Put) -> None:
@@ -235,13 +243,13 @@ def test_threads_may_use_a_session_sequentially(connection: Connection, put: Put
     consumer = connection.create_session().create_consumer("Q")
     seen: list[str | None] = []
 
-    def one() -> None:
+    def receive_one() -> None:
         message = consumer.receive(10)
         assert message is not None
         seen.append(message.text)
 
     for _ in range(6):
-        thread = threading.Thread(target=one)
+        thread = threading.Thread(target=receive_one)
         thread.start()
         thread.join()
     assert seen == ["0", "1", "2", "3", "4", "5"]
@@ -253,7 +261,7 @@ def test_stopped_connection_delivers_nothing(connection: Connection, put: Put) -
     put("a")
     connection.stop()
     assert consumer.receive(0.05) is None
-    later(0.1, connection.start)
+    call_later(0.1, connection.start)
     message = consumer.receive(5)
     assert message is not None
     assert message.text == "a"
@@ -262,12 +270,12 @@ def test_stopped_connection_delivers_nothing(connection: Connection, put: Put) -
 @pytest.mark.rule("RA-17")
 def test_quiesced_consumer_delivers_only_buffered_messages(connection: Connection, put: Put) -> None:
     put("a", "b", persistent=False)
-    consumer = connection.create_session().create_consumer(RA)
+    consumer = connection.create_session().create_consumer(READ_AHEAD_QUEUE)
     fill(consumer, 2)
     assert consumer.quiesce() == 2
     put("c", persistent=False)
-    found = [consumer.receive(5) for _ in range(3)]
-    assert [message and message.text for message in found] == ["a", "b", None]
+    results = [consumer.receive(5) for _ in range(3)]
+    assert [message and message.text for message in results] == ["a", "b", None]
     assert consumer.close().discarded == 0
 
 
@@ -285,11 +293,11 @@ def test_interrupted_receive_withdraws_its_demand(connection: Connection, other:
     consumer = connection.create_session().create_consumer("Q", prefetch=0)
     session: Any = consumer._core.owner
 
-    class Struck(SystemWakeup):
+    class InterruptedWakeup(SystemWakeup):
         def wait(self, timeout: float | None = None) -> bool:
             raise KeyboardInterrupt
 
-    session.resources.wakeup, wakeup = Struck(), session.resources.wakeup
+    session.resources.wakeup, wakeup = InterruptedWakeup(), session.resources.wakeup
     with pytest.raises(KeyboardInterrupt):
         consumer.receive(5)
     session.resources.wakeup = wakeup
@@ -314,12 +322,12 @@ def test_closed_consumer_refuses_to_receive_and_closes_twice(connection: Connect
 
 def slow_drains(monkeypatch: pytest.MonkeyPatch, times: int) -> list[float]:
     """Make the first `times` drains time out. Return a list that collects the timeout of each drain."""
-    given: list[float] = []
+    timeouts: list[float] = []
     drain = ScriptedReceiver.drain
 
     def drained(self: ScriptedReceiver, deadline: float | None) -> None:
-        given.append(float("inf") if deadline is None else deadline - self.transport.clock.monotonic())
-        if len(given) > times:
+        timeouts.append(float("inf") if deadline is None else deadline - self.transport.clock.monotonic())
+        if len(timeouts) > times:
             drain(self, deadline)
             return
         with self.state.lock:
@@ -327,37 +335,39 @@ def slow_drains(monkeypatch: pytest.MonkeyPatch, times: int) -> list[float]:
         raise RequestTimeoutError("no answer")
 
     monkeypatch.setattr(ScriptedReceiver, "drain", drained)
-    return given
+    return timeouts
 
 
 def test_receive_with_prefetch_times_out_despite_slow_drain(monkeypatch: pytest.MonkeyPatch) -> None:
     """The receive returns on time and leaves the demand unknown. The next receive that has to wait drains again."""
-    given = slow_drains(monkeypatch, 2)
+    timeouts = slow_drains(monkeypatch, 2)
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:
         consumer = connection.create_session().create_consumer("Q", prefetch=10)
         assert consumer.receive(0.0) is None
-        assert given[0] <= 1.0
+        assert timeouts[0] <= 1.0
         assert consumer._core.intake.demand_unknown
-        found: list[str | None] = []
-        waiting = threading.Thread(target=lambda: found.extend(one.text for one in [consumer.receive(10.0)] if one is not None))
+        results: list[str | None] = []
+        waiting = threading.Thread(
+            target=lambda: results.extend(message.text for message in [consumer.receive(10.0)] if message is not None)
+        )
         waiting.start()
         backend.deliver("Q", "late")
         waiting.join(10.0)
-        assert found == ["late"]
+        assert results == ["late"]
         assert not consumer._core.intake.demand_unknown
         backend.deliver("Q", [str(number) for number in range(30)])
         texts = [consumer.receive(5.0) for _ in range(30)]
-        assert [one.text for one in texts if one is not None] == [str(number) for number in range(30)]
+        assert [message.text for message in texts if message is not None] == [str(number) for number in range(30)]
 
 
 def test_receive_without_prefetch_raises_if_drain_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without prefetch, leftover demand would fetch a message that no receive is waiting for (IF-18)."""
-    given = slow_drains(monkeypatch, 1)
+    timeouts = slow_drains(monkeypatch, 1)
     with ScriptedBackend() as backend, connect(backend.url, request_timeout=5.0) as connection:
         consumer = connection.create_session().create_consumer("Q", prefetch=0)
         with pytest.raises(RequestTimeoutError):
             consumer.receive(0.0)
-        assert given[0] > 1.0
+        assert timeouts[0] > 1.0
         backend.deliver("Q", "later")
         message = consumer.receive(5.0)
         assert message is not None

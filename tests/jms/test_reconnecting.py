@@ -30,7 +30,7 @@ from jmsclient.transport.registry import parse_failover_urls
 from tests.support.jms import fill
 from tests.support.waiting import wait_until
 
-FAST = "initial_reconnect_delay=0.001&max_reconnect_delay=0.01"
+FAST_RECONNECT = "initial_reconnect_delay=0.001&max_reconnect_delay=0.01"
 
 
 @pytest.fixture
@@ -42,16 +42,16 @@ def backend() -> Iterator[ScriptedBackend]:
 
 @pytest.fixture
 def connection(backend: ScriptedBackend) -> Iterator[Connection]:
-    with connect(f"failover:({backend.url})?{FAST}", request_timeout=5.0) as connection:
+    with connect(f"failover:({backend.url})?{FAST_RECONNECT}", request_timeout=5.0) as connection:
         yield connection
 
 
 @pytest.fixture
-def heard() -> Iterator[list[str]]:
+def event_names() -> Iterator[list[str]]:
     names: list[str] = []
-    end = events.subscribe(lambda event: names.append(event.name))
+    unsubscribe = events.subscribe(lambda event: names.append(event.name))
     yield names
-    end()
+    unsubscribe()
 
 
 class Outage:
@@ -70,7 +70,7 @@ class Outage:
         self._backend.refuse_connect(None)
         self._wait(lambda: self._link.present is not None)
 
-    def blink(self) -> None:
+    def drop_and_restore(self) -> None:
         """Drop the connection and wait until the client has reconnected."""
         self.begin()
         self.end()
@@ -89,35 +89,35 @@ def outage(backend: ScriptedBackend, connection: Connection) -> Outage:
 
 
 def in_thread(call: Callable[[], object]) -> tuple[threading.Thread, list[object]]:
-    found: list[object] = []
+    results: list[object] = []
 
     def run() -> None:
         try:
-            found.append(call())
+            results.append(call())
         except Exception as error:
-            found.append(error)
+            results.append(error)
 
     thread = threading.Thread(target=run, daemon=True)
     thread.start()
-    return thread, found
+    return thread, results
 
 
 # -- receiving ----------------------------------------------------------------------------------------------------------
 
 
 def test_blocked_receive_survives_outage(
-    backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
+    backend: ScriptedBackend, connection: Connection, outage: Outage, event_names: list[str]
 ) -> None:
     consumer = connection.create_session().create_consumer("Q")
-    thread, found = in_thread(lambda: consumer.receive(5.0))
+    thread, results = in_thread(lambda: consumer.receive(5.0))
     wait_until(lambda: consumer._reader.active)
-    outage.blink()
+    outage.drop_and_restore()
     backend.deliver("Q", "after")
     thread.join(20)
-    assert [one.text for one in found if isinstance(one, Message)] == ["after"]
+    assert [result.text for result in results if isinstance(result, Message)] == ["after"]
     assert connection._core.failure is None
-    assert heard.count("link_lost") == heard.count("link_back") == 1  # one event of each kind per outage
-    assert "lost" not in heard
+    assert event_names.count("link_lost") == event_names.count("link_back") == 1  # one event of each kind per outage
+    assert "lost" not in event_names
 
 
 def test_receive_times_out_during_outage(connection: Connection, outage: Outage, backend: ScriptedBackend) -> None:
@@ -183,7 +183,7 @@ def test_listener_resumes_after_outage(backend: ScriptedBackend, connection: Con
     consumer.listener = lambda message: seen.append(message.text)
     backend.deliver("Q", ["a"])
     wait_until(lambda: seen == ["a"])
-    outage.blink()
+    outage.drop_and_restore()
     backend.deliver("Q", ["b", "c"])
     wait_until(lambda: seen == ["a", "b", "c"])
 
@@ -193,14 +193,14 @@ def test_creating_consumer_during_outage_waits_for_reconnect(
 ) -> None:
     session = connection.create_session()
     outage.begin()
-    thread, found = in_thread(lambda: session.create_consumer("Q").receive(5.0))
-    other, made = in_thread(connection.create_session)
+    thread, results = in_thread(lambda: session.create_consumer("Q").receive(5.0))
+    other, sessions = in_thread(connection.create_session)
     backend.deliver("Q", "m")
     outage.end()
     thread.join(20)
     other.join(20)
-    assert [one.text for one in found if isinstance(one, Message)] == ["m"]
-    assert isinstance(made[0], Session)
+    assert [result.text for result in results if isinstance(result, Message)] == ["m"]
+    assert isinstance(sessions[0], Session)
 
 
 def test_waiting_for_reconnect_does_not_block_background_executor(connection: Connection, outage: Outage) -> None:
@@ -234,7 +234,7 @@ def test_receive_raises_broker_error_if_reopen_is_refused(backend: ScriptedBacke
 
 
 def test_receiver_that_cannot_reopen_yet_does_not_block_other_sessions(
-    backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
+    backend: ScriptedBackend, connection: Connection, outage: Outage, event_names: list[str]
 ) -> None:
     """For example, the broker may still consider a subscription to be in use by the lost connection."""
     session = connection.create_session()
@@ -243,7 +243,7 @@ def test_receiver_that_cannot_reopen_yet_does_not_block_other_sessions(
     outage.begin()
     backend.refuse_attach(IllegalStateError("somebody else has it"))
     outage.end()
-    wait_until(lambda: "receiver_lost" in heard)
+    wait_until(lambda: "receiver_lost" in event_names)
     backend.refuse_attach(None)
     producer.send("r")
     backend.deliver("Q", "m")
@@ -255,24 +255,24 @@ def test_temporary_queue_created_after_reconnect_has_new_name(connection: Connec
     """The broker deletes a temporary queue with its connection, and the client does not recreate it."""
     session = connection.create_session()
     queue = session.create_temporary_queue()
-    outage.blink()
+    outage.drop_and_restore()
     assert session.create_temporary_queue().name != queue.name
 
 
 # -- receivers closed by the broker --
 
 
-def test_receiver_closed_by_broker_is_reopened(backend: ScriptedBackend, connection: Connection, heard: list[str]) -> None:
+def test_receiver_closed_by_broker_is_reopened(backend: ScriptedBackend, connection: Connection, event_names: list[str]) -> None:
     consumer = connection.create_session().create_consumer("Q")
     backend.deliver("Q", ["m1", "m2"])
     fill(consumer, 2)
     backend.close_receivers(ConnectionLostError("closed for no good reason"))
-    wait_until(lambda: "receiver_lost" in heard)
+    wait_until(lambda: "receiver_lost" in event_names)
     for text in ("m1", "m2"):
         message = consumer.receive(5.0)
         assert message is not None
         assert message.text == text
-    assert "link_lost" not in heard
+    assert "link_lost" not in event_names
     assert consumer.receive(0) is None
 
 
@@ -294,14 +294,14 @@ def test_consumer_fails_if_broker_closes_receiver_with_permanent_error(backend: 
 
 
 def test_session_that_cannot_reopen_receiver_forces_reconnect(
-    backend: ScriptedBackend, connection: Connection, heard: list[str], monkeypatch: pytest.MonkeyPatch
+    backend: ScriptedBackend, connection: Connection, event_names: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A broker that is shutting down ends its sessions first, and may not close the connection for a long time."""
     monkeypatch.setattr("jmsclient.transport.reconnect.transport.LOSS_REPORT_TIMEOUT", 0.05)
     consumer = connection.create_session().create_consumer("Q")
     backend.refuse_attach(ConnectionLostError("the session has ended"))
     backend.close_receivers(ConnectionLostError("the session has ended"))
-    wait_until(lambda: "link_lost" in heard)
+    wait_until(lambda: "link_lost" in event_names)
     backend.refuse_attach(None)
     backend.deliver("Q", "m")
     message = consumer.receive(5.0)
@@ -310,7 +310,7 @@ def test_session_that_cannot_reopen_receiver_forces_reconnect(
 
 
 def test_session_that_cannot_reopen_sender_forces_reconnect(
-    backend: ScriptedBackend, connection: Connection, heard: list[str], monkeypatch: pytest.MonkeyPatch
+    backend: ScriptedBackend, connection: Connection, event_names: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.transport.reconnect.transport.LOSS_REPORT_TIMEOUT", 0.05)
     producer = connection.create_session().create_producer("R", send_timeout=5.0)
@@ -320,11 +320,11 @@ def test_session_that_cannot_reopen_sender_forces_reconnect(
         producer.send("r2")
     backend.refuse_sends(None)
     backend.refuse_attach(ConnectionLostError("the session has ended"))
-    _thread, found = in_thread(lambda: producer.send("r3"))
-    wait_until(lambda: "link_lost" in heard)
+    _thread, results = in_thread(lambda: producer.send("r3"))
+    wait_until(lambda: "link_lost" in event_names)
     backend.refuse_attach(None)
-    wait_until(lambda: found)
-    assert [one.body() for one in backend.waiting("R")] == ["r1", "r3"]
+    wait_until(lambda: results)
+    assert [content.body() for content in backend.waiting("R")] == ["r1", "r3"]
 
 
 def test_close_during_receiver_reopen_leaves_no_thread(backend: ScriptedBackend, connection: Connection) -> None:
@@ -334,7 +334,7 @@ def test_close_during_receiver_reopen_leaves_no_thread(backend: ScriptedBackend,
     backend.close_receivers(None)
     consumer.close()
     connection.close(10.0)
-    wait_until(lambda: not [one for one in set(threading.enumerate()) - before if "reopen" in one.name])
+    wait_until(lambda: not [thread for thread in set(threading.enumerate()) - before if "reopen" in thread.name])
 
 
 # -- acknowledging ------------------------------------------------------------------------------------------------------
@@ -342,22 +342,22 @@ def test_close_during_receiver_reopen_leaves_no_thread(backend: ScriptedBackend,
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL])
 def test_stale_acknowledge_does_not_settle_the_redelivery(
-    mode: AcknowledgeMode, backend: ScriptedBackend, connection: Connection, outage: Outage, heard: list[str]
+    mode: AcknowledgeMode, backend: ScriptedBackend, connection: Connection, outage: Outage, event_names: list[str]
 ) -> None:
     consumer = connection.create_session(mode).create_consumer("Q", prefetch=1)
     backend.deliver("Q", ["m1", "m2"])
     old = consumer.receive(5.0)
     assert old is not None
-    outage.blink()
+    outage.drop_and_restore()
     again = consumer.receive(5.0)
     assert again is not None
     assert (again.text, again.delivery_count) == ("m1", 2)  # the application has already seen the message
     old.acknowledge()
-    assert heard.count("stale_acknowledge") == 1
+    assert event_names.count("stale_acknowledge") == 1
     assert backend.settlements == []
     assert again.message_id in backend.unsettled("Q")
     again.acknowledge()
-    assert [one.message_id for one in backend.settlements] == [again.message_id]
+    assert [settlement.message_id for settlement in backend.settlements] == [again.message_id]
 
 
 def test_session_acknowledge_skips_deliveries_of_lost_connection(
@@ -388,7 +388,7 @@ def test_iteration_redelivers_current_message_after_outage(
     for message in consumer:
         seen.append((message.text, message.delivery_count))
         if len(seen) == 1:
-            outage.blink()
+            outage.drop_and_restore()
         if message.text == "m2":
             break
     assert seen == [("m1", 1), ("m1", 2), ("m2", 1)]
@@ -399,7 +399,7 @@ def test_dups_ok_flush_after_outage_is_harmless(backend: ScriptedBackend, connec
     consumer = session.create_consumer("Q")
     backend.deliver("Q", ["m1"])
     assert consumer.receive(5.0) is not None
-    outage.blink()
+    outage.drop_and_restore()
     consumer._core.feed.flush_acknowledgements()
     message = consumer.receive(0.3)
     assert message is None or message.text == "m1"
@@ -412,11 +412,11 @@ def test_send_during_outage_waits_for_reconnect(backend: ScriptedBackend, connec
     producer = connection.create_session().create_producer("Q")
     producer.send("before")
     outage.begin()
-    thread, found = in_thread(lambda: producer.send("during"))
+    thread, results = in_thread(lambda: producer.send("during"))
     outage.end()
     thread.join(20)
-    assert found == [backend.waiting("Q")[-1].message_id]
-    assert [one.body() for one in backend.waiting("Q")] == ["before", "during"]
+    assert results == [backend.waiting("Q")[-1].message_id]
+    assert [content.body() for content in backend.waiting("Q")] == ["before", "during"]
 
 
 def test_send_during_outage_times_out_as_unsent(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
@@ -434,14 +434,14 @@ def test_send_during_outage_times_out_as_unsent(backend: ScriptedBackend, connec
 def test_in_flight_send_is_in_doubt_and_not_repeated(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
     producer = connection.create_session().create_producer("Q")
     backend.hold_confirmations()
-    thread, found = in_thread(lambda: producer.send("m"))
+    thread, results = in_thread(lambda: producer.send("m"))
     wait_until(lambda: backend.sent == 1)
     outage.begin()
     backend.release_confirmations()
     outage.end()
     thread.join(20)
-    assert isinstance(found[0], SendError)
-    assert len(found[0].in_doubt) == 1
+    assert isinstance(results[0], SendError)
+    assert len(results[0].in_doubt) == 1
     assert backend.sent == 1
     producer.send("next")
     assert backend.sent == 2
@@ -463,7 +463,7 @@ def test_connection_loss_before_commit_rolls_back(
     backend.deliver("Q", ["m1"])
     assert consumer.receive(5.0) is not None
     producer.send("r1")
-    outage.blink()
+    outage.drop_and_restore()
     producer.send("r1 again, in what is lost already")
     with pytest.raises(TransactionRolledBackError):
         transacted.commit()
@@ -475,7 +475,7 @@ def test_connection_loss_before_commit_rolls_back(
     assert message.delivery_count == 2
     producer.send("r1")
     transacted.commit()
-    assert [one.body() for one in backend.waiting("R")] == ["r1"]
+    assert [content.body() for content in backend.waiting("R")] == ["r1"]
     assert consumer.receive(0) is None
 
 
@@ -519,7 +519,7 @@ def test_transaction_spanning_reconnect_rolls_back(
     producer = transacted.create_producer("R")
     backend.deliver("Q", ["m1"])
     assert consumer.receive(5.0) is not None
-    outage.blink()
+    outage.drop_and_restore()
     producer.send("r1")
     with pytest.raises(TransactionRolledBackError):
         transacted.commit()
@@ -528,7 +528,7 @@ def test_transaction_spanning_reconnect_rolls_back(
 
 def test_empty_transaction_survives_an_outage(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
     consumer = transacted.create_consumer("Q")
-    outage.blink()
+    outage.drop_and_restore()
     backend.deliver("Q", ["m1"])
     assert consumer.receive(5.0) is not None
     transacted.commit()
@@ -542,9 +542,9 @@ def test_commit_in_doubt_is_not_repeated(backend: ScriptedBackend, transacted: S
     with pytest.raises(TransactionInDoubtError):
         transacted.commit()
     backend.refuse_commits(None)
-    outage.blink()
+    outage.drop_and_restore()
     transacted.commit()
-    assert [one.body() for one in backend.waiting("R")] == ["r1"]
+    assert [content.body() for content in backend.waiting("R")] == ["r1"]
 
 
 def test_in_flight_transacted_send_raises_rolled_back_on_connection_loss(
@@ -552,18 +552,18 @@ def test_in_flight_transacted_send_raises_rolled_back_on_connection_loss(
 ) -> None:
     producer = transacted.create_producer("R")
     backend.hold_confirmations()
-    _thread, found = in_thread(lambda: producer.send("r1"))
+    _thread, results = in_thread(lambda: producer.send("r1"))
     wait_until(lambda: backend.sent == 1)
     outage.begin()
     backend.release_confirmations()
     outage.end()
-    wait_until(lambda: found)
-    assert isinstance(found[0], TransactionRolledBackError)
+    wait_until(lambda: results)
+    assert isinstance(results[0], TransactionRolledBackError)
     with pytest.raises(TransactionRolledBackError):
         transacted.commit()  # the transaction stays failed until a commit or rollback
     producer.send("r2")
     transacted.commit()
-    assert [one.body() for one in backend.waiting("R")] == ["r2"]
+    assert [content.body() for content in backend.waiting("R")] == ["r2"]
 
 
 def test_first_send_of_transaction_uses_the_new_connection(
@@ -573,7 +573,7 @@ def test_first_send_of_transaction_uses_the_new_connection(
     backend.lose_link()
     producer.send("r1")  # succeeds whether or not the client has detected the loss
     transacted.commit()
-    assert [one.body() for one in backend.waiting("R")] == ["r1"]
+    assert [content.body() for content in backend.waiting("R")] == ["r1"]
 
 
 # -- capabilities -------------------------------------------------------------------------------------------------------
@@ -582,18 +582,18 @@ def test_first_send_of_transaction_uses_the_new_connection(
 def test_features_missing_after_failover_are_refused() -> None:
     lesser = replace(DEFAULT_CAPABILITIES, transactions=False, browse=False)
     with (
-        ScriptedBackend() as one,
-        ScriptedBackend(lesser) as two,
-        connect(f"failover:({one.url},{two.url})?{FAST}", request_timeout=2.0) as connection,
+        ScriptedBackend() as primary,
+        ScriptedBackend(lesser) as backup,
+        connect(f"failover:({primary.url},{backup.url})?{FAST_RECONNECT}", request_timeout=2.0) as connection,
     ):
         transacted = connection.create_session(AcknowledgeMode.TRANSACTED)
         session = connection.create_session()
         consumer = session.create_consumer("Q")
         assert connection.capabilities.transactions
-        one.refuse_connect(ConnectionLostError("gone"))
-        one.lose_link()
+        primary.refuse_connect(ConnectionLostError("gone"))
+        primary.lose_link()
         wait_until(lambda: not connection.capabilities.transactions)
-        two.deliver("Q", "m")
+        backup.deliver("Q", "m")
         assert consumer.receive(5.0) is not None
         with pytest.raises(UnsupportedFeatureError, match="browse"):
             session.create_browser("Q")
@@ -601,62 +601,64 @@ def test_features_missing_after_failover_are_refused() -> None:
             transacted.create_producer("R").send("r")
 
 
-@pytest.mark.parametrize("way", ["receive", "iterate", "listen"])
+@pytest.mark.parametrize("consume_with", ["receive", "iterate", "listen"])
 @pytest.mark.parametrize("first", [True, False], ids=["to one that does not", "to one that records"])
-def test_delivery_recording_follows_current_broker_after_failover(monkeypatch: pytest.MonkeyPatch, way: str, first: bool) -> None:
+def test_delivery_recording_follows_current_broker_after_failover(
+    monkeypatch: pytest.MonkeyPatch, consume_with: str, first: bool
+) -> None:
     """The current broker's capabilities, not the first broker's, determine whether a delivery is recorded (IF-11)."""
-    told: list[tuple[bool, str | None]] = []
+    recorded: list[tuple[bool, str | None]] = []
 
     def handing_over(self: ScriptedReceiver, arrivals: Sequence[Arrival]) -> None:
         records = self.transport.capabilities.records_hand_over
-        told.extend((records, str(arrival.content.body())) for arrival in arrivals)
+        recorded.extend((records, str(arrival.content.body())) for arrival in arrivals)
 
     monkeypatch.setattr(ScriptedReceiver, "handing_over", handing_over)
     # Lets the scripted backend claim a capability that this test simulates.
     monkeypatch.setattr("jmsclient.testing.scripted.backend.check_capabilities", lambda _: None)
-    kinds = [replace(DEFAULT_CAPABILITIES, records_hand_over=one) for one in (first, not first)]
+    kinds = [replace(DEFAULT_CAPABILITIES, records_hand_over=records) for records in (first, not first)]
     with (
-        ScriptedBackend(kinds[0]) as one,
-        ScriptedBackend(kinds[1]) as two,
-        connect(f"failover:({one.url},{two.url})?{FAST}", request_timeout=2.0) as connection,
+        ScriptedBackend(kinds[0]) as primary,
+        ScriptedBackend(kinds[1]) as backup,
+        connect(f"failover:({primary.url},{backup.url})?{FAST_RECONNECT}", request_timeout=2.0) as connection,
     ):
         consumer = connection.create_session().create_consumer("Q")
         seen: list[str | None] = []
-        if way == "listen":
+        if consume_with == "listen":
             consumer.listener = lambda message: seen.append(message.text)
 
         def see(backend: ScriptedBackend, text: str) -> None:
             backend.deliver("Q", text)
-            if way != "listen":
-                message = consumer.receive(5.0) if way == "receive" else next(iter(consumer))
+            if consume_with != "listen":
+                message = consumer.receive(5.0) if consume_with == "receive" else next(iter(consumer))
                 assert message is not None
                 seen.append(message.text)
             wait_until(lambda: text in seen)
 
-        see(one, "a")
-        one.refuse_connect(ConnectionLostError("gone"))
-        one.lose_link()
+        see(primary, "a")
+        primary.refuse_connect(ConnectionLostError("gone"))
+        primary.lose_link()
         wait_until(lambda: connection.capabilities.records_hand_over is not first)
-        see(two, "b")
-    assert told == [(True, "a" if first else "b")]
+        see(backup, "b")
+    assert recorded == [(True, "a" if first else "b")]
 
 
 def test_idle_release_continues_after_failover_to_broker_that_counts_releases() -> None:
     lesser = replace(DEFAULT_CAPABILITIES, release_without_count=False)
     clock = ManualClock()
-    with ScriptedBackend() as one, ScriptedBackend(lesser) as two:
-        places = parse_failover_urls(f"failover:({one.url},{two.url})?{FAST}")
-        places = replace(places, endpoints=tuple(replace(endpoint, clock=clock) for endpoint in places.endpoints))
-        with connect_to(places, start=True, request_timeout=60.0, options=ConnectionOptions()) as connection:
+    with ScriptedBackend() as primary, ScriptedBackend(lesser) as backup:
+        urls = parse_failover_urls(f"failover:({primary.url},{backup.url})?{FAST_RECONNECT}")
+        urls = replace(urls, endpoints=tuple(replace(endpoint, clock=clock) for endpoint in urls.endpoints))
+        with connect_to(urls, start=True, request_timeout=60.0, options=ConnectionOptions()) as connection:
             consumer = connection.create_session().create_consumer("Q")
-            one.deliver("Q", "a")
+            primary.deliver("Q", "a")
             fill(consumer, 1)
             wait_until(lambda: (clock.advance(1.0), consumer.read_ahead.released)[1] == 1)  # type: ignore[func-returns-value]
-            one.refuse_connect(ConnectionLostError("gone"))
-            one.lose_link()
+            primary.refuse_connect(ConnectionLostError("gone"))
+            primary.lose_link()
             wait_until(lambda: (clock.advance(0.1), connection.capabilities.release_without_count)[1] is False)  # type: ignore[func-returns-value]
             assert consumer.receive_no_wait() is None
-            two.deliver("Q", "b")
+            backup.deliver("Q", "b")
             fill(consumer, 1)
             wait_until(lambda: (clock.advance(1.0), consumer.read_ahead.released)[1] == 2)  # type: ignore[func-returns-value]
             message = consumer.receive(20)
@@ -668,20 +670,20 @@ def test_idle_release_continues_after_failover_to_broker_that_counts_releases() 
 
 
 def test_connection_fails_after_max_reconnect_attempts(backend: ScriptedBackend) -> None:
-    told: list[Exception] = []
-    url = f"failover:({backend.url})?{FAST}&max_reconnect_attempts=3"
+    errors: list[Exception] = []
+    url = f"failover:({backend.url})?{FAST_RECONNECT}&max_reconnect_attempts=3"
     with connect(url, request_timeout=2.0) as connection:
-        connection.exception_listener = told.append
+        connection.exception_listener = errors.append
         session = connection.create_session()
         consumer = session.create_consumer("Q")
-        thread, found = in_thread(lambda: consumer.receive(5.0))
+        thread, results = in_thread(lambda: consumer.receive(5.0))
         wait_until(lambda: consumer._reader.active)
         backend.refuse_connect(ConnectionLostError("nobody listens"))
         backend.lose_link()
         thread.join(20)
-        assert isinstance(found[0], ConnectionLostError)
-        wait_until(lambda: told)
-        assert "3 attempts" in str(told[0])
+        assert isinstance(results[0], ConnectionLostError)
+        wait_until(lambda: errors)
+        assert "3 attempts" in str(errors[0])
         with pytest.raises(ConnectionLostError):
             session.create_producer("Q").send("m")
 
@@ -703,17 +705,17 @@ def test_closing_during_an_outage_returns_at_once(
         "nothing": lambda: None,
     }
     outage.begin()
-    thread, found = in_thread(calls[busy])
+    thread, results = in_thread(calls[busy])
     if busy == "receive":
         wait_until(lambda: consumer._reader.active)
     connection.close(10.0)
     thread.join(10.0)
     assert not thread.is_alive()
-    assert found == [None] or isinstance(found[0], (IllegalStateError, ConnectionLostError))
-    wait_until(lambda: not [one for one in set(threading.enumerate()) - before if "reconnect" in one.name])
+    assert results == [None] or isinstance(results[0], (IllegalStateError, ConnectionLostError))
+    wait_until(lambda: not [candidate for candidate in set(threading.enumerate()) - before if "reconnect" in candidate.name])
 
 
-class _Recorded(ManualWakeup):
+class _RecordingWakeup(ManualWakeup):
     """A wakeup that records the reconnect thread's timeouts instead of waiting."""
 
     __slots__ = ("_waits",)
@@ -729,24 +731,24 @@ class _Recorded(ManualWakeup):
         return False
 
 
-class _HastyClock(ManualClock):
+class _NonWaitingClock(ManualClock):
     def __init__(self) -> None:
         super().__init__()
         self.waits: list[float] = []
 
     def wakeup(self) -> Wakeup:
-        return _Recorded(self, self.waits)
+        return _RecordingWakeup(self, self.waits)
 
 
 def test_reconnect_delay_doubles_up_to_maximum(backend: ScriptedBackend) -> None:
     """Jitter shortens each delay by up to half, so that clients that were disconnected together do not reconnect together."""
-    clock = _HastyClock()
-    places = parse_failover_urls(
+    clock = _NonWaitingClock()
+    urls = parse_failover_urls(
         f"failover:({backend.url})?initial_reconnect_delay=1&max_reconnect_delay=8&max_reconnect_attempts=6", clock=clock
     )
-    with connect_to(places, start=True, request_timeout=10.0, options=ConnectionOptions()) as connection:
+    with connect_to(urls, start=True, request_timeout=10.0, options=ConnectionOptions()) as connection:
         backend.refuse_connect(ConnectionLostError("nobody listens"))
         backend.lose_link()
         wait_until(lambda: connection._core.failure is not None)
-    for waited, longest in zip(clock.waits[-6:], (1, 2, 4, 8, 8, 8), strict=True):
-        assert longest / 2 <= waited <= longest
+    for waited, limit in zip(clock.waits[-6:], (1, 2, 4, 8, 8, 8), strict=True):
+        assert limit / 2 <= waited <= limit

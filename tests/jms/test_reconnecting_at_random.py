@@ -25,15 +25,15 @@ class Application:
 
     def __init__(self, connection: Connection) -> None:
         self.connection = connection
-        self.over = False
+        self.stopped = False
         self.seen: dict[str, Counter[str | None]] = {queue: Counter() for queue in ("auto", "loop", "client", "in")}
         self.sent: list[str] = []
         self.in_doubt: list[str] = []
-        self.undone = 0
+        self.rollbacks = 0
         self.failures: list[BaseException] = []
         self.sessions: list[Session] = []
         work: list[Callable[[Session], None]] = [self.receive, self.loop, self.forward, self.send]
-        self.threads = [threading.Thread(target=self._run, args=(one,), daemon=True) for one in work]
+        self.threads = [threading.Thread(target=self._run, args=(task,), daemon=True) for task in work]
         session = self._session(AcknowledgeMode.CLIENT)
         session.create_consumer("client", listener=self.listen)
         for thread in self.threads:
@@ -52,7 +52,7 @@ class Application:
 
     def receive(self, session: Session) -> None:
         consumer = session.create_consumer("auto", prefetch=3)
-        while not self.over:
+        while not self.stopped:
             message = consumer.receive(0.05)
             if message is not None:
                 self.seen["auto"][message.text] += 1
@@ -67,7 +67,7 @@ class Application:
 
     def forward(self, session: Session) -> None:
         consumer, producer = session.create_consumer("in"), session.create_producer("out")
-        while not self.over:
+        while not self.stopped:
             message = consumer.receive(0.05)
             if message is None:
                 continue
@@ -76,13 +76,13 @@ class Application:
                 producer.send(message.text)  # type: ignore[arg-type]
                 session.commit()
             except (TransactionRolledBackError, SendError):
-                self.undone += 1
+                self.rollbacks += 1
                 session.rollback()
 
     def send(self, session: Session) -> None:
         producer = session.create_producer("sent")
         number = 0
-        while not self.over:
+        while not self.stopped:
             number += 1
             try:
                 producer.send(f"s{number}")
@@ -94,7 +94,7 @@ class Application:
             threading.Event().wait(0.0005)
 
     def close(self) -> None:
-        self.over = True
+        self.stopped = True
         for session in self.sessions:
             session.close(5.0)
         for thread in self.threads:
@@ -105,23 +105,23 @@ class Application:
 def test_random_connection_losses_neither_lose_nor_wrongly_settle_messages() -> None:
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})?{SETTINGS}", request_timeout=10.0) as connection:
-        link: Any = connection._core.transport
+        transport: Any = connection._core.transport
         application = Application(connection)
         delivered: dict[str, list[str]] = {queue: [] for queue in application.seen}
         for number in range(LOSSES):
             for queue, texts in delivered.items():
-                fresh = [f"{queue}-{number}-{one}" for one in range(chance.randrange(1, 6))]
+                fresh = [f"{queue}-{number}-{index}" for index in range(rng.randrange(1, 6))]
                 texts += fresh
                 backend.deliver(queue, list(fresh))
-            if chance.random() < 0.3:
+            if rng.random() < 0.3:
                 backend.refuse_connect(ConnectionLostError("nobody listens"))
-            progress = sum(map(len, application.seen.values())) + chance.randrange(4)  # at least four messages were just delivered
-            wait_until(lambda progress=progress: sum(map(len, application.seen.values())) >= progress or link.present is None)
+            progress = sum(map(len, application.seen.values())) + rng.randrange(4)  # at least four messages were just delivered
+            wait_until(lambda progress=progress: sum(map(len, application.seen.values())) >= progress or transport.present is None)
             backend.lose_link()
             backend.refuse_connect(None)
-            wait_until(lambda: link.present is not None)
+            wait_until(lambda: transport.present is not None)
         for queue, texts in delivered.items():
             wait_until(
                 lambda queue=queue, texts=texts: set(texts) <= application.seen[queue].keys(),
@@ -135,9 +135,9 @@ def test_random_connection_losses_neither_lose_nor_wrongly_settle_messages() -> 
         application.close()
         assert application.failures == [], seed
         assert connection._core.failure is None
-        out = [one.body() for one in backend.waiting("out")]
+        out = [content.body() for content in backend.waiting("out")]
         assert Counter(out) == Counter(delivered["in"]), f"seed {seed}: a transaction was not done once"
-        stored = {one.body() for one in backend.waiting("sent")}
+        stored = {content.body() for content in backend.waiting("sent")}
         assert set(application.sent) <= stored <= {*application.sent, *application.in_doubt}, seed
         for queue in delivered:  # every queue is empty, and only delivered messages were accepted
             assert backend.waiting(queue) == [], f"seed {seed}: {queue}"
@@ -145,7 +145,7 @@ def test_random_connection_losses_neither_lose_nor_wrongly_settle_messages() -> 
         assert backend.violations == []
         for settled in backend.settlements:
             assert settled.handed_over or settled.verb.name == "RELEASE", f"seed {seed}: {settled}"
-        assert application.undone > 0
+        assert application.rollbacks > 0
 
 
 @pytest.mark.parametrize("moment", ["receive", "send", "commit", "rollback", "recover", "acknowledge", "close"])
@@ -154,10 +154,10 @@ def test_session_recovers_from_connection_loss_during_any_call(moment: str) -> N
     """Cut the connection during the call, 40 times, and check each time that the session still works."""
     seed = random.randrange(1 << 32)
     print(f"seed {seed}")
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     mode = AcknowledgeMode.TRANSACTED if moment in ("commit", "rollback") else AcknowledgeMode.CLIENT
     with ScriptedBackend() as backend, connect(f"failover:({backend.url})?{SETTINGS}", request_timeout=10.0) as connection:
-        link: Any = connection._core.transport
+        transport: Any = connection._core.transport
         session = connection.create_session(mode)
         consumer, producer = session.create_consumer("Q"), session.create_producer("R")
         calls: dict[str, Callable[[], object]] = {
@@ -173,14 +173,14 @@ def test_session_recovers_from_connection_loss_during_any_call(moment: str) -> N
             backend.deliver("Q", ["m"])
             if moment != "receive":
                 assert consumer.receive(5.0) is not None, seed
-            cut = threading.Timer(chance.random() * 0.001, backend.lose_link)
+            cut = threading.Timer(rng.random() * 0.001, backend.lose_link)
             cut.start()
             try:
                 calls[moment]()
             except (SendError, TransactionRolledBackError, ConnectionLostError):
                 pass
             cut.join()
-            wait_until(lambda: link.present is not None)
+            wait_until(lambda: transport.present is not None)
             if moment == "close":
                 consumer = session.create_consumer("Q")
             settle = session.commit if mode is AcknowledgeMode.TRANSACTED else session.acknowledge

@@ -22,7 +22,7 @@ def test_least_recently_used_sender_is_closed():
     cache = sender_cache.SenderCache(Mock(open_sender=lambda *_: Mock()), SYSTEM_CLOCK)
     a, b, a_again, c = (cache.sender(Queue(name)) for name in "abac")
     assert a_again is a
-    assert [one.close.called for one in (a, b, c)] == [False, True, False]
+    assert [sender.close.called for sender in (a, b, c)] == [False, True, False]
 
 
 def test_connection_send_closes_only_the_least_recently_used_producer(jms, monkeypatch):

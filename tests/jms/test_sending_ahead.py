@@ -12,7 +12,7 @@ from jmsclient.message import MessageKind, PlainContent
 from jmsclient.transport.contract import Begun, Receipt
 
 
-class Part(Begun):
+class FakeBatch(Begun):
     """A batch in flight that succeeds or fails with a preset error."""
 
     def __init__(self, ids: Sequence[str], error: JmsClientError | None, size: int) -> None:
@@ -29,124 +29,124 @@ class Part(Begun):
     def finish(self, *, room_deadline: float | None, confirm_timeout: float | None) -> list[Receipt]:
         if self.error is not None:
             raise self.error
-        return [Receipt(one) for one in self.ids]
+        return [Receipt(message_id) for message_id in self.ids]
 
     def stop(self) -> None:
         self.stopped = True
 
 
-class Line:
+class FakeSender:
     """Sends batches of two messages (`a1 a2`, `b1 b2`, …). `errors` maps the letter of a batch to its error."""
 
     def __init__(self, **errors: JmsClientError) -> None:
         self.errors = errors
-        self.parts: dict[str, Part] = {}
+        self.batches: dict[str, FakeBatch] = {}
         self.sent: list[str] = []
-        self.most = 1000
-        self.ahead = PipelinedSend(send=self._send, begin=self._begin, finish=self._finish)
+        self.max_in_flight = 1000
+        self.pipeline = PipelinedSend(send=self._send, begin=self._begin, finish=self._finish)
 
     def send(self, letter: str) -> list[str]:
         contents = [
             PlainContent(kind=MessageKind.TEXT, body="x", message_id=f"{letter}{number}", destination="q") for number in (1, 2)
         ]
-        return self.ahead.send(contents)
+        return self.pipeline.send(contents)
 
-    def _begin(self, part: Sequence[PlainContent], under_way: int) -> Begun | None:
-        ids = [str(one.message_id) for one in part]
+    def _begin(self, part: Sequence[PlainContent], in_flight: int) -> Begun | None:
+        ids = [str(content.message_id) for content in part]
         letter = ids[0][0]
         error = self.errors.get(letter)
         if isinstance(error, IllegalStateError):
             raise error
-        if under_way + 10 > self.most:
+        if in_flight + 10 > self.max_in_flight:
             return None
-        made = self.parts[letter] = Part(ids, error, 10)
-        return made
+        batch = self.batches[letter] = FakeBatch(ids, error, 10)
+        return batch
 
     def _finish(self, part: Begun) -> Sequence[Receipt]:
         return part.finish(room_deadline=None, confirm_timeout=None)
 
     def _send(self, part: Sequence[PlainContent]) -> Sequence[Receipt]:
-        self.sent += [str(one.message_id) for one in part]
-        return [Receipt(str(one.message_id)) for one in part]
+        self.sent += [str(content.message_id) for content in part]
+        return [Receipt(str(content.message_id)) for content in part]
 
 
-def fates(error: SendError) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
+def outcomes(error: SendError) -> tuple[tuple[str, ...], tuple[str, ...], tuple[str, ...]]:
     return error.confirmed, error.in_doubt, error.unsent
 
 
 def test_ids_are_returned_in_order_one_batch_later() -> None:
-    line = Line()
-    assert [line.send(letter) for letter in "abc"] == [[], ["a1", "a2"], ["b1", "b2"]]
-    assert line.ahead.finish() == ["c1", "c2"]
-    assert line.ahead.finish() == []
+    sender = FakeSender()
+    assert [sender.send(letter) for letter in "abc"] == [[], ["a1", "a2"], ["b1", "b2"]]
+    assert sender.pipeline.finish() == ["c1", "c2"]
+    assert sender.pipeline.finish() == []
 
 
 def test_batch_over_in_flight_limit_is_sent_synchronously() -> None:
-    line = Line()
-    line.most = 15
-    assert [line.send(letter) for letter in "ab"] == [[], ["a1", "a2", "b1", "b2"]]
-    assert line.sent == ["b1", "b2"]
+    sender = FakeSender()
+    sender.max_in_flight = 15
+    assert [sender.send(letter) for letter in "ab"] == [[], ["a1", "a2", "b1", "b2"]]
+    assert sender.sent == ["b1", "b2"]
 
 
 def test_batch_after_failed_batch_is_stopped_and_reported() -> None:
     cause = ConnectionLostError("gone")
     failed = SendError("refused", confirmed=["a1"], unsent=["a2"])
     failed.__cause__ = cause
-    line = Line(a=failed)
-    line.send("a")
+    sender = FakeSender(a=failed)
+    sender.send("a")
     with pytest.raises(SendError, match="refused") as caught:
-        line.send("b")
-    assert fates(caught.value) == (("a1", "b1", "b2"), (), ("a2",))
+        sender.send("b")
+    assert outcomes(caught.value) == (("a1", "b1", "b2"), (), ("a2",))
     assert caught.value.__cause__ is cause
-    assert line.parts["b"].stopped
-    assert line.ahead.finish() == [], "nothing is under way any more"
+    assert sender.batches["b"].stopped
+    assert sender.pipeline.finish() == [], "nothing is under way any more"
 
 
 def test_errors_of_two_failed_batches_are_merged() -> None:
-    line = Line(a=SendError("late", in_doubt=["a1", "a2"]), b=SendError("later", confirmed=["b1"], unsent=["b2"]))
-    line.send("a")
+    sender = FakeSender(a=SendError("late", in_doubt=["a1", "a2"]), b=SendError("later", confirmed=["b1"], unsent=["b2"]))
+    sender.send("a")
     with pytest.raises(SendError, match="late") as caught:
-        line.send("b")
-    assert fates(caught.value) == (("b1",), ("a1", "a2"), ("b2",))
+        sender.send("b")
+    assert outcomes(caught.value) == (("b1",), ("a1", "a2"), ("b2",))
 
 
 def test_original_error_is_raised_if_nothing_was_sent() -> None:
-    line = Line(a=ResourceAllocationError("no room"), b=ResourceAllocationError("none either"))
-    line.send("a")
+    sender = FakeSender(a=ResourceAllocationError("no room"), b=ResourceAllocationError("none either"))
+    sender.send("a")
     with pytest.raises(ResourceAllocationError, match="no room"):
-        line.send("b")
+        sender.send("b")
 
 
 def test_error_lists_later_batch_that_was_confirmed() -> None:
-    line = Line(a=ResourceAllocationError("no room"))
-    line.send("a")
+    sender = FakeSender(a=ResourceAllocationError("no room"))
+    sender.send("a")
     with pytest.raises(SendError, match="no room") as caught:
-        line.send("b")
-    assert fates(caught.value) == (("b1", "b2"), (), ("a1", "a2"))
+        sender.send("b")
+    assert outcomes(caught.value) == (("b1", "b2"), (), ("a1", "a2"))
 
 
 def test_no_batch_starts_after_a_known_failure() -> None:
-    line = Line(a=SendError("refused", unsent=["a1", "a2"]))
-    line.send("a")
-    line.parts["a"].known = True
+    sender = FakeSender(a=SendError("refused", unsent=["a1", "a2"]))
+    sender.send("a")
+    sender.batches["a"].known = True
     with pytest.raises(SendError) as caught:
-        line.send("b")
-    assert fates(caught.value) == ((), (), ("a1", "a2", "b1", "b2"))
-    assert "b" not in line.parts
+        sender.send("b")
+    assert outcomes(caught.value) == ((), (), ("a1", "a2", "b1", "b2"))
+    assert "b" not in sender.batches
 
 
 @pytest.mark.parametrize("before", [None, SendError("refused", unsent=["a1", "a2"])], ids=["well", "failed"])
 def test_batch_that_cannot_start_waits_for_in_flight_batch(before: SendError | None) -> None:
-    line = Line(**({} if before is None else {"a": before}), b=IllegalStateError("closed"))
-    line.send("a")
+    sender = FakeSender(**({} if before is None else {"a": before}), b=IllegalStateError("closed"))
+    sender.send("a")
     with pytest.raises(IllegalStateError if before is None else SendError):
-        line.send("b")
-    assert line.ahead.finish() == []
+        sender.send("b")
+    assert sender.pipeline.finish() == []
 
 
 def test_stop_cancels_the_in_flight_batch() -> None:
-    line = Line()
-    line.send("a")
-    line.ahead.stop()
-    assert line.parts["a"].stopped
-    assert line.ahead.finish() == []
+    sender = FakeSender()
+    sender.send("a")
+    sender.pipeline.stop()
+    assert sender.batches["a"].stopped
+    assert sender.pipeline.finish() == []

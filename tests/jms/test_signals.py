@@ -34,7 +34,7 @@ SECONDS = 2.0
 BATCH = 2000
 
 
-class Box:
+class Inbox:
     """Holds a received message, which is assigned without any bytecode at which a signal could interrupt. `post` then counts it."""
 
     def __init__(self) -> None:
@@ -46,28 +46,28 @@ class Box:
             self.seen[self.message.text] += 1
 
 
-def receive_one(session: Session, consumer: Any, box: Box) -> None:
-    box.message = consumer.receive(0.02)
-    box.post()
+def receive_one(session: Session, consumer: Any, inbox: Inbox) -> None:
+    inbox.message = consumer.receive(0.02)
+    inbox.post()
 
 
-def iterate_some(session: Session, consumer: Any, box: Box) -> None:
-    for box.message in consumer:
-        box.post()
-        if len(box.seen) % 20 == 0:
+def iterate_some(session: Session, consumer: Any, inbox: Inbox) -> None:
+    for inbox.message in consumer:
+        inbox.post()
+        if len(inbox.seen) % 20 == 0:
             return
 
 
-def acknowledge_some(session: Session, consumer: Any, box: Box) -> None:
-    receive_one(session, consumer, box)
-    if sum(box.seen.values()) % 7 == 0:
+def acknowledge_some(session: Session, consumer: Any, inbox: Inbox) -> None:
+    receive_one(session, consumer, inbox)
+    if sum(inbox.seen.values()) % 7 == 0:
         session.acknowledge()
 
 
-def acknowledge_one(session: Session, consumer: Any, box: Box) -> None:
-    receive_one(session, consumer, box)
-    if box.message is not None:
-        box.message.acknowledge()
+def acknowledge_one(session: Session, consumer: Any, inbox: Inbox) -> None:
+    receive_one(session, consumer, inbox)
+    if inbox.message is not None:
+        inbox.message.acknowledge()
 
 
 CASES = [
@@ -80,15 +80,15 @@ CASES = [
 ]
 
 
-def one_strike(injector: SignalInjector, work: Any, session: Session, consumer: Any, box: Box) -> None:
+def one_strike(injector: SignalInjector, work: Any, session: Session, consumer: Any, inbox: Inbox) -> None:
     """Repeat `work` until a signal interrupts it."""
 
-    def go_on() -> None:
+    def work_forever() -> None:
         while True:
-            work(session, consumer, box)
+            work(session, consumer, inbox)
 
-    assert injector.interrupts_call(go_on)
-    box.post()
+    assert injector.interrupts_call(work_forever)
+    inbox.post()
 
 
 class Supply:
@@ -113,49 +113,49 @@ def test_interrupts_do_not_strand_messages(url: str, mode: AcknowledgeMode, work
     The event covers a message in AUTO mode that was acknowledged, whose receive was interrupted before it returned, and whose
     consumer was then closed.
     """
-    box = Box()
+    inbox = Inbox()
     struck: set[object] = set()
     unsubscribe = subscribe(lambda event: struck.add(event.fields.get("message_id")) if event.name == "struck" else None)
     with connect(url) as filler:
         supply = Supply(filler)
-        own = connect(url)
-        session = own.create_session(mode)
+        own_connection = connect(url)
+        session = own_connection.create_session(mode)
         consumer = session.create_consumer("Q", prefetch=prefetch)
         interrupts = 0
         period = InjectionPeriod(SECONDS)
         with inject_signals() as injector:
             while period.is_running(interrupts):
-                supply.fill(len(box.seen))
-                one_strike(injector, work, session, consumer, box)
+                supply.fill(len(inbox.seen))
+                one_strike(injector, work, session, consumer, inbox)
                 interrupts += 1
                 if interrupts % 25 == 0:
                     close_struck(injector, consumer)
-                    wait_until(lambda: emptied(consumer))  # noqa: B023  # the background executor may still be releasing messages
+                    wait_until(lambda: is_empty(consumer))  # noqa: B023  # the background executor may still be releasing messages
                     consumer = session.create_consumer("Q", prefetch=prefetch)
             if mode is AcknowledgeMode.CLIENT:
                 session.acknowledge()
-            close_struck(injector, own)
+            close_struck(injector, own_connection)
         assert interrupts > MIN_INTERRUPTS
-        rest: set[str | None] = set()
+        remaining: set[str | None] = set()
         with filler.create_session() as reading, reading.create_consumer("Q") as last:
             while (message := last.receive(0.5)) is not None:
-                rest.add(message.text)
+                remaining.add(message.text)
         unsubscribe()
-        missing = [text for text, name in supply.sent.items() if not (box.seen[text] or text in rest or name in struck)]
+        missing = [text for text, name in supply.sent.items() if not (inbox.seen[text] or text in remaining or name in struck)]
         assert missing == []
 
 
-def emptied(consumer: Any) -> bool:
+def is_empty(consumer: Any) -> bool:
     counters = consumer._core.intake.counters
     return bool(counters.buffered == counters.held == 0)
 
 
 def close_struck(injector: SignalInjector, target: Any) -> None:
     """Repeat an interrupted close until it succeeds. Stop interrupting after 200 attempts, so that a busy machine finishes too."""
-    tries = 0
+    attempts = 0
     while not target.closed:
-        tries += 1
-        if tries < 200:
+        attempts += 1
+        if attempts < 200:
             injector.interrupts_call(target.close)
         else:
             target.close()
@@ -166,43 +166,43 @@ def close_struck(injector: SignalInjector, target: Any) -> None:
 def test_transacted_move_is_all_or_nothing(url: str) -> None:
     """Messages are moved between two queues in transactions. Despite the interrupts, each ends up in exactly one queue."""
     with connect(url) as filler:
-        given = [str(number) for number in range(BATCH)]
-        filler.create_session().create_producer("Q").send_many(given)
-        own = connect(url)
-        session = own.create_session(AcknowledgeMode.TRANSACTED)
-        interrupts = turns = 0
+        texts = [str(number) for number in range(BATCH)]
+        filler.create_session().create_producer("Q").send_many(texts)
+        own_connection = connect(url)
+        session = own_connection.create_session(AcknowledgeMode.TRANSACTED)
+        interrupts = reversals = 0
         period = InjectionPeriod(SECONDS)
         with inject_signals() as injector:
             while period.is_running(interrupts):
-                consumer = session.create_consumer("Q" if turns % 2 == 0 else "R", prefetch=10)
-                producer = session.create_producer("R" if turns % 2 == 0 else "Q")
+                consumer = session.create_consumer("Q" if reversals % 2 == 0 else "R", prefetch=10)
+                producer = session.create_producer("R" if reversals % 2 == 0 else "Q")
                 while move(injector, session, consumer, producer):
                     interrupts += 1
                     if interrupts % 25 == 0:
                         break
                 close_struck(injector, consumer)
-                turns += consumer.read_ahead.fetched == 0  # reverse direction when the source queue is empty
-            close_struck(injector, own)
+                reversals += consumer.read_ahead.fetched == 0  # reverse direction when the source queue is empty
+            close_struck(injector, own_connection)
         assert interrupts > MIN_INTERRUPTS
         # Messages that were interrupted too often are in the DLQ.
-        left, moved, failed = [texts_of(filler, queue) for queue in ("Q", "R", "DLQ")]
-        assert Counter(left + moved + failed) == Counter(given)
-        assert moved or turns
+        unmoved, moved, failed = [texts_of(filler, queue) for queue in ("Q", "R", "DLQ")]
+        assert Counter(unmoved + moved + failed) == Counter(texts)
+        assert moved or reversals
 
 
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
 def test_interrupted_browser_holds_no_messages(url: str) -> None:
     with connect(url) as filler:
-        given = [str(number) for number in range(300)]
-        filler.create_session().create_producer("Q").send_many(given)
-        own = connect(url)
-        session = own.create_session()
+        texts = [str(number) for number in range(300)]
+        filler.create_session().create_producer("Q").send_many(texts)
+        own_connection = connect(url)
+        session = own_connection.create_session()
         interrupts = 0
         period = InjectionPeriod(SECONDS / 2)
 
         def browse() -> None:
-            assert len(list(browser)) == len(given)
+            assert len(list(browser)) == len(texts)
 
         with inject_signals() as injector:
             while period.is_running(interrupts):
@@ -210,32 +210,32 @@ def test_interrupted_browser_holds_no_messages(url: str) -> None:
                 while period.is_running(interrupts) and not injector.interrupts_call(browse):
                     pass
                 interrupts += 1
-            assert [message.text for message in session.create_browser("Q")] == given
-            close_struck(injector, own)
+            assert [message.text for message in session.create_browser("Q")] == texts
+            close_struck(injector, own_connection)
         assert interrupts > MIN_INTERRUPTS
-        assert texts_of(filler, "Q") == given
+        assert texts_of(filler, "Q") == texts
 
 
 def move(injector: SignalInjector, session: Session, consumer: Any, producer: Any) -> bool:
     """Move messages until a signal interrupts, then roll back and return True. Return False if the source queue is empty."""
 
-    def all_of_them() -> None:
+    def move_all() -> None:
         while (message := consumer.receive(0.02)) is not None:
             producer.send(message.text)
             session.commit()
 
-    if not injector.interrupts_call(all_of_them):
+    if not injector.interrupts_call(move_all):
         return False
     session.rollback()
     return True
 
 
 def texts_of(connection: Connection, queue: str) -> list[str | None]:
-    found: list[str | None] = []
+    texts: list[str | None] = []
     with connection.create_session() as reading, reading.create_consumer(queue) as last:
         while (message := last.receive(0.5)) is not None:
-            found.append(message.text)
-    return found
+            texts.append(message.text)
+    return texts
 
 
 @pytest.mark.rule("IF-40")
@@ -260,21 +260,21 @@ def test_interrupted_close_still_withdraws_demand(
             consumer.close()
     connection._core.background.call(lambda: None)
     assert consumer.closed
-    assert emptied(consumer)
+    assert is_empty(consumer)
     put("c")
-    found = [message and message.text for message in map(other.create_session().create_consumer("Q").receive, (10, 10, 0))]
-    assert found == ["b", "c", None]
+    texts = [message and message.text for message in map(other.create_session().create_consumer("Q").receive, (10, 10, 0))]
+    assert texts == ["b", "c", None]
 
 
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
-@pytest.mark.parametrize("what", ["consumer", "session", "connection"])
-def test_close_from_signal_handler_ends_blocked_receive(url: str, what: str) -> None:
+@pytest.mark.parametrize("resource", ["consumer", "session", "connection"])
+def test_close_from_signal_handler_ends_blocked_receive(url: str, resource: str) -> None:
     """The interrupted receive returns None, and the close completes."""
-    own = connect(url)
-    session = own.create_session()
+    own_connection = connect(url)
+    session = own_connection.create_session()
     consumer = session.create_consumer("Q")
-    target: Any = {"consumer": consumer, "session": session, "connection": own}[what]
+    target: Any = {"consumer": consumer, "session": session, "connection": own_connection}[resource]
 
     def close(number: int, frame: Any) -> None:
         if session._core.guard.active_thread and not closed:
@@ -293,7 +293,7 @@ def test_close_from_signal_handler_ends_blocked_receive(url: str, what: str) -> 
     wait_until(lambda: target.closed)
     with pytest.raises(IllegalStateError):
         consumer.receive(0)
-    own.close()
+    own_connection.close()
 
 
 @IGNORE_UNRAISABLE
@@ -308,19 +308,19 @@ def test_ctrl_c_ends_a_receive_without_timeout(connection: Connection) -> None:
 @pytest.mark.rule("IF-40")
 @pytest.mark.filterwarnings("ignore:This process:DeprecationWarning")
 def test_inherited_connection_raises_in_forked_child() -> None:
-    with ScriptedBackend() as backend, connect(backend.url) as own:
-        session = own.create_session()
+    with ScriptedBackend() as backend, connect(backend.url) as own_connection:
+        session = own_connection.create_session()
         consumer = session.create_consumer("Q")
         reader, writer = os.pipe()
         child = os.fork()
         if child == 0:
-            answer = "nothing was raised"
+            error_text = "nothing was raised"
             try:
                 consumer.receive(0)
             except IllegalStateError as error:
-                answer = str(error)
-            own.close()
-            os.write(writer, answer.encode())
+                error_text = str(error)
+            own_connection.close()
+            os.write(writer, error_text.encode())
             os._exit(0)
         os.close(writer)
         assert "fork" in os.read(reader, 1000).decode()

@@ -53,10 +53,10 @@ def publish(other: Connection) -> Callable[..., list[str]]:
 
 
 def texts(consumer: MessageConsumer, wait: float = 0.0) -> list[str | None]:
-    found = []
+    received = []
     while (message := consumer.receive(wait)) is not None:
-        found.append(message.text)
-    return found
+        received.append(message.text)
+    return received
 
 
 # -- topics --------------------------------------------------------------------------------------------------------------
@@ -64,15 +64,15 @@ def texts(consumer: MessageConsumer, wait: float = 0.0) -> list[str | None]:
 
 def test_each_consumer_of_a_topic_gets_each_message(session: Session, publish: Any) -> None:
     publish("before")
-    one, two = session.create_consumer(PRICES), session.create_consumer(Topic("prices"))
+    first, second = session.create_consumer(PRICES), session.create_consumer(Topic("prices"))
     publish("a", "b")
-    assert (texts(one), texts(two)) == (["a", "b"], ["a", "b"])
+    assert (texts(first), texts(second)) == (["a", "b"], ["a", "b"])
 
 
-@pytest.mark.parametrize("make", ["create_consumer", "create_durable_consumer"])
-def test_no_local_skips_messages_published_by_same_connection(session: Session, publish: Any, make: str) -> None:
-    names = () if make == "create_consumer" else ("mine",)
-    consumer = getattr(session, make)(PRICES, *names, no_local=True)
+@pytest.mark.parametrize("factory", ["create_consumer", "create_durable_consumer"])
+def test_no_local_skips_messages_published_by_same_connection(session: Session, publish: Any, factory: str) -> None:
+    names = () if factory == "create_consumer" else ("mine",)
+    consumer = getattr(session, factory)(PRICES, *names, no_local=True)
     session.create_producer(PRICES).send("own")
     publish("theirs")
     assert texts(consumer) == ["theirs"]
@@ -83,17 +83,17 @@ def test_no_local_skips_messages_published_by_same_connection(session: Session, 
 
 def test_durable_subscription_stores_messages_without_consumer(url: str, publish: Any) -> None:
     """The client id and the name identify the subscription, so a new connection with the same client id resumes it."""
-    with connect(url, client_id="desk-2") as own:
-        own.create_session().create_durable_consumer(PRICES, "all").close()
+    with connect(url, client_id="desk-2") as own_connection:
+        own_connection.create_session().create_durable_consumer(PRICES, "all").close()
     publish("a", "b")
-    with connect(url, client_id="desk-2") as own:
-        consumer = own.create_session().create_durable_consumer(PRICES, "all")
+    with connect(url, client_id="desk-2") as own_connection:
+        consumer = own_connection.create_session().create_durable_consumer(PRICES, "all")
         assert texts(consumer) == ["a", "b"]
         consumer.close()
-        own.create_session().unsubscribe("all")
+        own_connection.create_session().unsubscribe("all")
     publish("c")
-    with connect(url, client_id="desk-2") as own:
-        assert texts(own.create_session().create_durable_consumer(PRICES, "all")) == []
+    with connect(url, client_id="desk-2") as own_connection:
+        assert texts(own_connection.create_session().create_durable_consumer(PRICES, "all")) == []
 
 
 def test_unacknowledged_durable_messages_are_redelivered(connection: Connection, publish: Any) -> None:
@@ -103,8 +103,8 @@ def test_unacknowledged_durable_messages_are_redelivered(connection: Connection,
     assert consumer.receive(10) is not None
     session.close()
     again = connection.create_session().create_durable_consumer(PRICES, "all")
-    found = [again.receive(10) for _ in range(2)]
-    assert [(one.text, one.delivery_count) for one in found if one is not None] == [("a", 2), ("b", 1)]
+    received = [again.receive(10) for _ in range(2)]
+    assert [(message.text, message.delivery_count) for message in received if message is not None] == [("a", 2), ("b", 1)]
 
 
 def test_durable_consumer_takes_part_in_transaction(connection: Connection, publish: Any) -> None:
@@ -145,11 +145,11 @@ def test_duplicate_client_id_is_refused(url: str, connection: Connection) -> Non
 
 
 def test_client_id_cannot_be_set_after_connect(connection: Connection, other: Connection) -> None:
-    for one in (connection, other):
-        before = one.client_id
+    for candidate in (connection, other):
+        before = candidate.client_id
         with pytest.raises(IllegalStateError, match=r"'desk-9'.*connect\(client_id=…\)"):
-            one.client_id = "desk-9"
-        assert one.client_id == before
+            candidate.client_id = "desk-9"
+        assert candidate.client_id == before
 
 
 @pytest.mark.parametrize("client_id", ["", "  ", 7])
@@ -166,23 +166,23 @@ def test_unshared_durable_subscription_allows_one_consumer(session: Session) -> 
 # -- shared --------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("make", ["create_shared_consumer", "create_shared_durable_consumer"])
-def test_shared_subscription_delivers_each_message_once(connection: Connection, publish: Any, make: str) -> None:
-    sharers = [getattr(connection.create_session(), make)(PRICES, "work", prefetch=1) for _ in range(2)]
-    whole = connection.create_session().create_consumer(PRICES)
+@pytest.mark.parametrize("factory", ["create_shared_consumer", "create_shared_durable_consumer"])
+def test_shared_subscription_delivers_each_message_once(connection: Connection, publish: Any, factory: str) -> None:
+    consumers = [getattr(connection.create_session(), factory)(PRICES, "work", prefetch=1) for _ in range(2)]
+    unshared = connection.create_session().create_consumer(PRICES)
     publish(*map(str, range(10)))
-    found: list[str | None] = []
-    while messages := [message for sharer in sharers if (message := sharer.receive(0)) is not None]:
-        found += [message.text for message in messages]
-    assert sorted(map(str, found)) == [str(number) for number in range(10)]
-    assert len(texts(whole)) == 10
+    received: list[str | None] = []
+    while messages := [message for consumer in consumers if (message := consumer.receive(0)) is not None]:
+        received += [message.text for message in messages]
+    assert sorted(map(str, received)) == [str(number) for number in range(10)]
+    assert len(texts(unshared)) == 10
 
 
 def test_shared_subscription_ends_with_its_last_consumer(session: Session, publish: Any) -> None:
-    one, two = session.create_shared_consumer(PRICES, "work"), session.create_shared_consumer(PRICES, "work")
-    one.close()
+    first, second = session.create_shared_consumer(PRICES, "work"), session.create_shared_consumer(PRICES, "work")
+    first.close()
     publish("a")
-    two.close()
+    second.close()
     publish("b")
     assert texts(session.create_shared_consumer(PRICES, "work")) == []
 
@@ -207,16 +207,16 @@ def test_shared_consumers_must_use_the_same_selector(session: Session) -> None:
 # -- listeners, unsubscribing, refusals ----------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("make", ["create_durable_consumer", "create_shared_consumer", "create_shared_durable_consumer"])
-def test_subscription_accepts_listener_at_creation(session: Session, publish: Any, make: str) -> None:
-    heard: list[str | None] = []
+@pytest.mark.parametrize("factory", ["create_durable_consumer", "create_shared_consumer", "create_shared_durable_consumer"])
+def test_subscription_accepts_listener_at_creation(session: Session, publish: Any, factory: str) -> None:
+    received: list[str | None] = []
 
     def listen(message: Message) -> None:
-        heard.append(message.text)
+        received.append(message.text)
 
-    getattr(session, make)(PRICES, "work", "JMSPriority = 4", listener=listen, prefetch=3)
+    getattr(session, factory)(PRICES, "work", "JMSPriority = 4", listener=listen, prefetch=3)
     publish("a", "b")
-    wait_until(lambda: heard == ["a", "b"])
+    wait_until(lambda: received == ["a", "b"])
 
 
 def test_unsubscribe_refuses_active_or_unknown_subscription(connection: Connection, publish: Any) -> None:
@@ -246,7 +246,7 @@ def test_unsubscribe_keeps_non_durable_subscription_with_same_name(session: Sess
     assert texts(shared) == ["a"]
 
 
-@pytest.mark.parametrize("make", ["create_durable_consumer", "create_shared_consumer", "create_shared_durable_consumer"])
+@pytest.mark.parametrize("factory", ["create_durable_consumer", "create_shared_consumer", "create_shared_durable_consumer"])
 @pytest.mark.parametrize(
     ("topic", "name", "selector", "error"),
     [
@@ -259,14 +259,14 @@ def test_unsubscribe_keeps_non_durable_subscription_with_same_name(session: Sess
     ],
 )
 def test_invalid_subscription_arguments_are_refused(
-    session: Session, make: str, topic: str, name: str, selector: str | None, error: type[Exception]
+    session: Session, factory: str, topic: str, name: str, selector: str | None, error: type[Exception]
 ) -> None:
     with pytest.raises(error):
-        getattr(session, make)(topic, name, selector)
+        getattr(session, factory)(topic, name, selector)
 
 
 @pytest.mark.parametrize(
-    ("missing", "make"),
+    ("missing", "factory"),
     [
         ("topics", "create_consumer"),
         ("topics", "create_durable_consumer"),
@@ -276,17 +276,21 @@ def test_invalid_subscription_arguments_are_refused(
         ("shared_subscriptions", "create_shared_durable_consumer"),
     ],
 )
-def test_each_subscription_type_requires_broker_support(connection: Connection, missing: str, make: str) -> None:
+def test_each_subscription_type_requires_broker_support(connection: Connection, missing: str, factory: str) -> None:
     connection._core.transport.capabilities = replace(connection.capabilities, **{missing: False})
     session = connection.create_session()
-    names = () if make == "create_consumer" else ("n",)
+    names = () if factory == "create_consumer" else ("n",)
     with pytest.raises(UnsupportedFeatureError, match=missing.replace("_", " ")):
-        getattr(session, make)(PRICES, *names)
+        getattr(session, factory)(PRICES, *names)
 
 
 def test_unsubscribe_needs_durable_subscriptions() -> None:
-    with ScriptedBackend() as backend, connect(backend.url) as own, pytest.raises(UnsupportedFeatureError, match="durable"):
-        own.create_session().unsubscribe("all")
+    with (
+        ScriptedBackend() as backend,
+        connect(backend.url) as own_connection,
+        pytest.raises(UnsupportedFeatureError, match="durable"),
+    ):
+        own_connection.create_session().unsubscribe("all")
 
 
 def test_only_creating_connection_consumes_from_temporary_topic(session: Session, other: Connection) -> None:

@@ -13,7 +13,9 @@ from tests.support.jms import fill
 @pytest.mark.parametrize(
     ("options", "earliest"), [(ConsumerOptions(), 29), (ConsumerOptions(idle_timeout=0, purge_after=30), 30)], ids=["idle", "purge"]
 )
-def test_buffered_message_is_released_or_purged_within_30_second_limit(timed, clock, put, monkeypatch, options, earliest, start):
+def test_buffered_message_is_released_or_purged_within_30_second_limit(
+    clocked_connection, clock, put, monkeypatch, options, earliest, start
+):
     planned = []
 
     def manual_sweep(*arguments):
@@ -28,7 +30,7 @@ def test_buffered_message_is_released_or_purged_within_30_second_limit(timed, cl
                 planned.pop()[1]()
 
     monkeypatch.setattr("jmsclient.jms.receiving.consumer_factory.BufferSweeper", manual_sweep)
-    consumer = timed.create_session().create_consumer("Q", options=options)
+    consumer = clocked_connection.create_session().create_consumer("Q", options=options)
     advance(start)
     put("a", "b")
     fill(consumer, 2)

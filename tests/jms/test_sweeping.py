@@ -18,16 +18,16 @@ from jmsclient.transport.registry import parse_url
 from tests.support.jms import fill
 
 Put = Callable[..., list[str]]
-Rest = Callable[..., list[tuple[str | None, int]]]
+RemainingMessages = Callable[..., list[tuple[str | None, int]]]
 Balanced = Callable[[MessageConsumer], bool]
-TAKES = "queue:///Q?readAheadAllowed=YES"
+READ_AHEAD_QUEUE = "queue:///Q?readAheadAllowed=YES"
 
 
 @pytest.fixture
 def events() -> Iterator[list[Event]]:
-    found: list[Event] = []
-    unsubscribe = subscribe(found.append)
-    yield found
+    recorded: list[Event] = []
+    unsubscribe = subscribe(recorded.append)
+    yield recorded
     unsubscribe()
 
 
@@ -35,7 +35,7 @@ def named(events: list[Event], name: str) -> list[Event]:
     return [event for event in events if event.name == name]
 
 
-def pass_until(clock: ManualClock, condition: Callable[[], object], *, limit: float) -> float:
+def advance_until(clock: ManualClock, condition: Callable[[], object], *, limit: float) -> float:
     """Advance the clock in small steps until the condition is true, and return the elapsed seconds."""
     start = clock.monotonic()
     while not condition():
@@ -45,7 +45,7 @@ def pass_until(clock: ManualClock, condition: Callable[[], object], *, limit: fl
     return clock.monotonic() - start
 
 
-def got(consumer: MessageConsumer) -> Message:
+def receive_message(consumer: MessageConsumer) -> Message:
     message = consumer.receive(5)
     assert message is not None
     return message
@@ -53,19 +53,19 @@ def got(consumer: MessageConsumer) -> Message:
 
 @pytest.mark.rule("RA-13", "IF-21")
 def test_idle_release_does_not_raise_delivery_count(
-    timed: Connection,
+    clocked_connection: Connection,
     clock: ManualClock,
     put: Put,
-    rest: Rest,
+    remaining_messages: RemainingMessages,
     balanced: Balanced,
     events: list[Event],
 ) -> None:
     put("a", "b", "c")
-    session = timed.create_session()
+    session = clocked_connection.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=8))
     fill(consumer, 3)
-    assert got(consumer).text == "a"
-    assert pass_until(clock, lambda: named(events, "idle"), limit=16) >= 8
+    assert receive_message(consumer).text == "a"
+    assert advance_until(clock, lambda: named(events, "idle"), limit=16) >= 8
     assert (consumer.read_ahead.released, consumer.read_ahead.buffered_messages, consumer._core.intake.counters.granted) == (
         2,
         0,
@@ -74,115 +74,129 @@ def test_idle_release_does_not_raise_delivery_count(
     event = named(events, "idle")[0]
     assert (event.fields["released"], "Q" in event.fields["consumer"], "Q" in event.text) == (2, True, True)
     assert balanced(consumer)
-    assert rest() == [("b", 1), ("c", 1)]
+    assert remaining_messages() == [("b", 1), ("c", 1)]
 
 
 @pytest.mark.rule("RA-13")
 def test_receive_after_idle_release_fetches_messages_again(
-    timed: Connection, clock: ManualClock, put: Put, balanced: Balanced
+    clocked_connection: Connection, clock: ManualClock, put: Put, balanced: Balanced
 ) -> None:
     put("a", "b")
-    session = timed.create_session()
+    session = clocked_connection.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=4))
     fill(consumer, 2)
-    pass_until(clock, lambda: consumer.read_ahead.released == 2, limit=16)
-    assert [(message.text, message.delivery_count) for message in (got(consumer), got(consumer))] == [("a", 1), ("b", 1)]
+    advance_until(clock, lambda: consumer.read_ahead.released == 2, limit=16)
+    assert [(message.text, message.delivery_count) for message in (receive_message(consumer), receive_message(consumer))] == [
+        ("a", 1),
+        ("b", 1),
+    ]
     assert balanced(consumer)
 
 
 @pytest.mark.rule("RA-13")
-def test_consumer_that_keeps_receiving_is_not_idle(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
+def test_consumer_that_keeps_receiving_is_not_idle(
+    clocked_connection: Connection, clock: ManualClock, put: Put, balanced: Balanced
+) -> None:
     put(*map(str, range(10)))
-    session = timed.create_session()
+    session = clocked_connection.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=4))
     fill(consumer, 10)
     for _ in range(6):
         clock.advance(2)
         time.sleep(0.02)
-        got(consumer)
+        receive_message(consumer)
     assert (consumer.read_ahead.released, consumer.read_ahead.buffered_messages) == (0, 4)
     assert balanced(consumer)
 
 
 @pytest.mark.rule("RA-13")
 def test_idle_release_runs_on_stopped_connection(
-    timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced
+    clocked_connection: Connection, clock: ManualClock, put: Put, remaining_messages: RemainingMessages, balanced: Balanced
 ) -> None:
     """A stopped connection keeps its buffer (IF-20), so the idle release must still run (RA-13)."""
     put("a", "b")
-    session = timed.create_session()
+    session = clocked_connection.create_session()
     consumer = session.create_consumer("Q", options=ConsumerOptions(idle_timeout=4))
     fill(consumer, 2)
-    timed.stop()
-    pass_until(clock, lambda: consumer.read_ahead.released == 2, limit=16)
-    timed.start()
+    clocked_connection.stop()
+    advance_until(clock, lambda: consumer.read_ahead.released == 2, limit=16)
+    clocked_connection.start()
     assert balanced(consumer)
-    assert rest() == [("a", 1), ("b", 1)]
+    assert remaining_messages() == [("a", 1), ("b", 1)]
 
 
 @pytest.mark.rule("RA-13")
 def test_idle_consumer_keeps_taken_messages_and_reports_backlog(
-    timed: Connection, clock: ManualClock, put: Put, balanced: Balanced, events: list[Event]
+    clocked_connection: Connection, clock: ManualClock, put: Put, balanced: Balanced, events: list[Event]
 ) -> None:
     put("n1", "n2", persistent=False)
     put("p3")
-    session = timed.create_session()
-    consumer = session.create_consumer(TAKES, options=ConsumerOptions(idle_timeout=4))
+    session = clocked_connection.create_session()
+    consumer = session.create_consumer(READ_AHEAD_QUEUE, options=ConsumerOptions(idle_timeout=4))
     fill(consumer, 3)
     assert consumer.read_ahead.status.name == "YES"
-    pass_until(clock, lambda: named(events, "idle"), limit=16)
+    advance_until(clock, lambda: named(events, "idle"), limit=16)
     assert (consumer.read_ahead.status.name, consumer.read_ahead.buffered_taken, consumer.read_ahead.released) == ("BACKLOG", 2, 1)
     assert "BACKLOG" in consumer.read_ahead.explain()
-    assert [got(consumer).text for _ in range(3)] == ["n1", "n2", "p3"]
+    assert [receive_message(consumer).text for _ in range(3)] == ["n1", "n2", "p3"]
     assert consumer.read_ahead.status.name == "YES"
     assert balanced(consumer)
 
 
 @pytest.mark.rule("RA-11")
 def test_purge_discards_taken_and_releases_kept_messages(
-    timed: Connection, clock: ManualClock, put: Put, rest: Rest, balanced: Balanced, events: list[Event]
+    clocked_connection: Connection,
+    clock: ManualClock,
+    put: Put,
+    remaining_messages: RemainingMessages,
+    balanced: Balanced,
+    events: list[Event],
 ) -> None:
     ids = put("n1", persistent=False) + put("p2")
-    session = timed.create_session()
-    consumer = session.create_consumer(TAKES, options=ConsumerOptions(purge_after=4, idle_timeout=0, read_ahead_messages=2))
+    session = clocked_connection.create_session()
+    consumer = session.create_consumer(
+        READ_AHEAD_QUEUE, options=ConsumerOptions(purge_after=4, idle_timeout=0, read_ahead_messages=2)
+    )
     fill(consumer, 2)
-    assert pass_until(clock, lambda: len(named(events, "purged")) == 2, limit=8) >= 4
+    assert advance_until(clock, lambda: len(named(events, "purged")) == 2, limit=8) >= 4
     purged = named(events, "purged")
-    assert [event.fields["message_ids"] for event in purged] == [[one] for one in ids]
+    assert [event.fields["message_ids"] for event in purged] == [[message_id] for message_id in ids]
     assert [event.fields["kept"] for event in purged] == [False, True]
     assert all(event.fields["age"] >= 4 for event in purged)
     assert (consumer.read_ahead.purged, consumer.read_ahead.buffered_messages) == (2, 0)
     assert balanced(consumer)
-    message = got(consumer)  # the kept message was released, so it is redelivered
+    message = receive_message(consumer)  # the kept message was released, so it is redelivered
     assert (message.text, message.delivery_count) == ("p2", 1)
     assert balanced(consumer)
     session.close()
-    assert rest() == []
+    assert remaining_messages() == []
 
 
 @pytest.mark.rule("RA-11")
-def test_without_purge_after_nothing_is_purged(timed: Connection, clock: ManualClock, put: Put, balanced: Balanced) -> None:
+def test_without_purge_after_nothing_is_purged(
+    clocked_connection: Connection, clock: ManualClock, put: Put, balanced: Balanced
+) -> None:
     put("n", persistent=False)
-    session = timed.create_session()
-    consumer = session.create_consumer(TAKES, options=ConsumerOptions(idle_timeout=0))
+    session = clocked_connection.create_session()
+    consumer = session.create_consumer(READ_AHEAD_QUEUE, options=ConsumerOptions(idle_timeout=0))
     fill(consumer, 1)
     clock.advance(3600)
-    assert got(consumer).text == "n"
+    assert receive_message(consumer).text == "n"
     assert (consumer.read_ahead.purged, balanced(consumer)) == (0, True)
 
 
 @pytest.mark.rule("RA-11")
 @pytest.mark.parametrize("persistent", [True, False])
 def test_message_that_expired_in_buffer_is_not_delivered(
-    timed: Connection, clock: ManualClock, balanced: Balanced, persistent: bool
+    clocked_connection: Connection, clock: ManualClock, balanced: Balanced, persistent: bool
 ) -> None:
-    session = timed.create_session()
+    session = clocked_connection.create_session()
     session.create_producer("Q", persistent=persistent, time_to_live=5).send("old")
     session.create_producer("Q", persistent=persistent).send("new")
-    consumer = session.create_consumer(TAKES)
+    consumer = session.create_consumer(READ_AHEAD_QUEUE)
     fill(consumer, 2)
     clock.advance(6)
-    assert got(consumer).text == "new"
+    assert receive_message(consumer).text == "new"
     assert (consumer.read_ahead.expired, balanced(consumer)) == (1, True)
 
 
@@ -192,26 +206,30 @@ def test_kept_message_is_released_at_half_the_hold_limit(clock: ManualClock, eve
     capabilities = replace(DEFAULT_CAPABILITIES, hold_limit=20.0)
     with ScriptedBackend(capabilities) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
-        with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as timed:
+        with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as clocked_connection:
             backend.deliver("Q", "n", persistent=False)
             backend.deliver("Q", ["p", "q"])
-            consumer = timed.create_session().create_consumer(TAKES, options=ConsumerOptions(idle_timeout=0))
+            consumer = clocked_connection.create_session().create_consumer(
+                READ_AHEAD_QUEUE, options=ConsumerOptions(idle_timeout=0)
+            )
             fill(consumer, 3)
-            passed = pass_until(clock, lambda: consumer.read_ahead.released == 2, limit=15)
+            passed = advance_until(clock, lambda: consumer.read_ahead.released == 2, limit=15)
             assert 10 <= passed < 15
             (event,) = named(events, "hold_limit")
             assert event.fields["released"] == 2
             fill(consumer, 3)  # the consumer still has demand, so the released messages arrive again
             assert consumer.read_ahead.buffered_taken == 1
-            found = [got(consumer) for _ in range(3)]
-            assert [(message.text, message.delivery_count) for message in found] == [("n", 1), ("p", 1), ("q", 1)]
+            messages = [receive_message(consumer) for _ in range(3)]
+            assert [(message.text, message.delivery_count) for message in messages] == [("n", 1), ("p", 1), ("q", 1)]
 
 
 @pytest.mark.rule("RA-15")
-def test_nothing_is_released_without_hold_limit_or_idle_timeout(timed: Connection, clock: ManualClock, put: Put) -> None:
+def test_nothing_is_released_without_hold_limit_or_idle_timeout(
+    clocked_connection: Connection, clock: ManualClock, put: Put
+) -> None:
     put("a")
-    consumer = timed.create_session().create_consumer("Q", options=ConsumerOptions(idle_timeout=0))
+    consumer = clocked_connection.create_session().create_consumer("Q", options=ConsumerOptions(idle_timeout=0))
     fill(consumer, 1)
     clock.advance(100_000)
-    assert got(consumer).delivery_count == 1
+    assert receive_message(consumer).delivery_count == 1
     assert consumer.read_ahead.released == 0

@@ -31,28 +31,28 @@ def session(connection: Connection) -> Session:
 
 def test_reply_arrives_on_temporary_queue(session: Session, other: Connection) -> None:
     """The reply goes to the temporary queue that the request names, and carries the id of the request."""
-    answering = other.create_session()
+    server_session = other.create_session()
 
     def answer(message: Message) -> None:
         assert message.reply_to is not None
         producer.send(str(message.text).upper(), destination=message.reply_to, correlation_id=message.message_id)
 
     producer = other.create_session().create_producer()
-    answering.create_consumer("questions", listener=answer)
+    server_session.create_consumer("questions", listener=answer)
 
     replies = session.create_temporary_queue()
-    asked = session.create_producer("questions").send("how much?", reply_to=replies)
+    request_id = session.create_producer("questions").send("how much?", reply_to=replies)
     reply = session.create_consumer(replies).receive(5)
     assert reply is not None
-    assert (reply.text, reply.correlation_id) == ("HOW MUCH?", asked)
+    assert (reply.text, reply.correlation_id) == ("HOW MUCH?", request_id)
 
 
 def test_each_temporary_queue_is_unique(session: Session) -> None:
-    one, two = session.create_temporary_queue(), session.create_temporary_queue()
-    assert isinstance(one, TemporaryQueue)
-    assert isinstance(one, Queue)
-    assert one.address != two.address
-    assert one != two
+    first, second = session.create_temporary_queue(), session.create_temporary_queue()
+    assert isinstance(first, TemporaryQueue)
+    assert isinstance(first, Queue)
+    assert first.address != second.address
+    assert first != second
 
 
 def test_only_creating_connection_consumes_from_temporary_queue(
@@ -60,11 +60,11 @@ def test_only_creating_connection_consumes_from_temporary_queue(
 ) -> None:
     """The restriction applies to both the object and its name. Any connection may send."""
     replies = session.create_temporary_queue()
-    theirs = other.create_session()
+    foreign_session = other.create_session()
     for destination in (replies, str(replies)):
         with pytest.raises(InvalidDestinationError):
-            theirs.create_consumer(destination)
-    theirs.create_producer(replies).send("a")
+            foreign_session.create_consumer(destination)
+    foreign_session.create_producer(replies).send("a")
     sibling = connection.create_session()
     received = sibling.create_consumer(replies).receive(10)
     assert received is not None
@@ -81,12 +81,12 @@ def test_delete_is_refused_until_consumers_close(session: Session) -> None:
 
 
 def test_temporary_queue_is_deleted_with_its_connection(url: str, other: Connection) -> None:
-    with connect(url) as own:
-        session = own.create_session()
+    with connect(url) as connection:
+        session = connection.create_session()
         replies = session.create_temporary_queue()
         session.close()
         other.create_session().create_producer(replies).send("a")
-        with own.create_session() as second:
+        with connection.create_session() as second:
             assert second.create_consumer(replies).receive(10) is not None  # the queue outlives the session that created it
         other.create_session().create_producer(replies).send("b")
     replies.delete()  # has no effect after the connection has closed
@@ -106,5 +106,5 @@ def test_create_temporary_queue_on_busy_session_is_refused(session: Session) -> 
 
 
 def test_temporary_topic_requires_topic_support() -> None:
-    with ScriptedBackend() as backend, connect(backend.url) as own, pytest.raises(UnsupportedFeatureError, match="topics"):
-        own.create_session().create_temporary_topic()
+    with ScriptedBackend() as backend, connect(backend.url) as connection, pytest.raises(UnsupportedFeatureError, match="topics"):
+        connection.create_session().create_temporary_topic()

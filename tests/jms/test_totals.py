@@ -20,17 +20,17 @@ def test_counters_are_summed_per_destination_and_overall(connection: Connection,
     put("a", "b", "c", "d", queue="Q1")
     put("e", queue="Q2")
     session = connection.create_session()
-    one = session.create_consumer("queue:///Q1?readAheadAllowed=YES", prefetch=2)
-    two = session.create_consumer("Q2")
-    other = connection.create_session().create_consumer("Q1", prefetch=2)
-    for consumer in (one, two, other):
+    first = session.create_consumer("queue:///Q1?readAheadAllowed=YES", prefetch=2)
+    second = session.create_consumer("Q2")
+    third = connection.create_session().create_consumer("Q1", prefetch=2)
+    for consumer in (first, second, third):
         consumer._core.intake.request_window()
     wait_until(lambda: connection.read_ahead.total.buffered == 5)
     totals = connection.read_ahead
     assert {address: counters.buffered for address, counters in totals.destinations.items()} == {"queue:///Q1": 4, "queue:///Q2": 1}
-    assert one.receive(10) is not None
-    two.close()  # the totals still include closed consumers
-    del other
+    assert first.receive(10) is not None
+    second.close()  # the totals still include closed consumers
+    del third
     totals = connection.read_ahead
     assert totals.destinations["queue:///Q1"].delivered == 1
     assert totals.destinations["queue:///Q2"].released == 1

@@ -27,7 +27,7 @@ from jmsclient.transport.registry import parse_url
 from tests.support.waiting import wait_until
 
 Put = Callable[..., list[str]]
-Rest = Callable[..., list[tuple[str | None, int]]]
+RemainingMessages = Callable[..., list[tuple[str | None, int]]]
 TRANSACTED = AcknowledgeMode.TRANSACTED
 
 
@@ -37,45 +37,49 @@ def session(connection: Connection) -> Iterator[Session]:
         yield session
 
 
-def got(consumer: MessageConsumer) -> Message:
+def receive_message(consumer: MessageConsumer) -> Message:
     message = consumer.receive(10)
     assert message is not None
     return message
 
 
 def texts(consumer: MessageConsumer, number: int) -> list[tuple[str | None, int]]:
-    return [(message.text, message.delivery_count) for message in (got(consumer) for _ in range(number))]
+    return [(message.text, message.delivery_count) for message in (receive_message(consumer) for _ in range(number))]
 
 
 # -- sends and receives in one transaction --
 
 
-def test_sent_messages_become_visible_on_commit(session: Session, connection: Connection, rest: Rest) -> None:
+def test_sent_messages_become_visible_on_commit(
+    session: Session, connection: Connection, remaining_messages: RemainingMessages
+) -> None:
     producer = session.create_producer("Q")
     producer.send_many(["a", "b"])
     producer.close()  # the sent messages stay in the transaction
-    assert rest() == []
+    assert remaining_messages() == []
     session.commit()
-    assert rest() == [("a", 1), ("b", 1)]
+    assert remaining_messages() == [("a", 1), ("b", 1)]
 
 
-def test_rollback_discards_sent_messages(session: Session, rest: Rest) -> None:
+def test_rollback_discards_sent_messages(session: Session, remaining_messages: RemainingMessages) -> None:
     session.create_producer("Q").send("a")
     session.rollback()
     session.commit()
-    assert rest() == []
+    assert remaining_messages() == []
 
 
-def test_commit_consumes_received_but_not_prefetched_messages(session: Session, put: Put, rest: Rest) -> None:
+def test_commit_consumes_received_but_not_prefetched_messages(
+    session: Session, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a", "b", "c")
     consumer = session.create_consumer("Q")
-    assert got(consumer).text == "a"
+    assert receive_message(consumer).text == "a"
     session.commit()
     session.close()
-    assert rest() == [("b", 1), ("c", 1)]
+    assert remaining_messages() == [("b", 1), ("c", 1)]
 
 
-def test_iterated_message_joins_transaction_on_delivery(session: Session, put: Put, rest: Rest) -> None:
+def test_iterated_message_joins_transaction_on_delivery(session: Session, put: Put, remaining_messages: RemainingMessages) -> None:
     put("a", "b", "c")
     with session.create_consumer("Q") as consumer:
         for message in consumer:
@@ -84,35 +88,37 @@ def test_iterated_message_joins_transaction_on_delivery(session: Session, put: P
         session.rollback()
         assert texts(consumer, 3) == [("a", 2), ("b", 2), ("c", 1)]
         session.commit()
-    assert rest() == []
+    assert remaining_messages() == []
 
 
 def test_message_acknowledge_is_ignored(session: Session, put: Put) -> None:
     put("a")
     consumer = session.create_consumer("Q")
-    got(consumer).acknowledge()
+    receive_message(consumer).acknowledge()
     session.acknowledge()
     session.rollback()
     assert texts(consumer, 1) == [("a", 2)]
 
 
 @pytest.mark.rule("RA-3")
-def test_transacted_session_inhibits_read_ahead(session: Session, put: Put, rest: Rest) -> None:
+def test_transacted_session_inhibits_read_ahead(session: Session, put: Put, remaining_messages: RemainingMessages) -> None:
     put("a", "b", persistent=False)
     consumer = session.create_consumer("queue:///Q?readAheadAllowed=YES")
     assert consumer.read_ahead.status.name == "INHIBITED"
     assert "transacted" in consumer.read_ahead.explain()
-    got(consumer)
+    receive_message(consumer)
     assert consumer.read_ahead.buffered_taken == 0
     session.close()
-    assert rest() == [("a", 2), ("b", 1)]
+    assert remaining_messages() == [("a", 2), ("b", 1)]
 
 
 # -- order ---------------------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize("prefetch", [0, 1, 10, None])
-def test_rollback_redelivers_in_order_with_higher_counts(session: Session, put: Put, rest: Rest, prefetch: int | None) -> None:
+def test_rollback_redelivers_in_order_with_higher_counts(
+    session: Session, put: Put, remaining_messages: RemainingMessages, prefetch: int | None
+) -> None:
     """Rolled-back messages come before prefetched messages, whose delivery counts do not change (IF-28)."""
     put(*map(str, range(1, 13)))
     consumer = session.create_consumer("Q", prefetch=prefetch)
@@ -123,14 +129,14 @@ def test_rollback_redelivers_in_order_with_higher_counts(session: Session, put: 
     assert texts(consumer, 8) == [(str(number), 2 if number < 8 else 1) for number in range(5, 13)]
     session.commit()
     session.close()
-    assert rest() == []
+    assert remaining_messages() == []
 
 
 def test_rollback_covers_every_consumer_of_the_session(session: Session, put: Put) -> None:
     put("a1", "a2", queue="Q1")
     put("b1", "b2", queue="Q2")
     c1, c2 = session.create_consumer("Q1"), session.create_consumer("Q2")
-    got(c1), got(c2), got(c1)
+    receive_message(c1), receive_message(c2), receive_message(c1)
     session.rollback()
     assert (texts(c1, 2), texts(c2, 2)) == ([("a1", 2), ("a2", 2)], [("b1", 2), ("b2", 1)])
 
@@ -138,7 +144,7 @@ def test_rollback_covers_every_consumer_of_the_session(session: Session, put: Pu
 def test_quiesced_consumer_fetches_nothing_after_a_rollback(session: Session, put: Put) -> None:
     put("a", "b")
     consumer = session.create_consumer("Q")
-    got(consumer)
+    receive_message(consumer)
     consumer.quiesce()
     session.rollback()
     assert consumer.receive(0.05) is None
@@ -149,47 +155,51 @@ def test_quiesced_consumer_fetches_nothing_after_a_rollback(session: Session, pu
 
 @pytest.mark.rule("IF-9")
 @pytest.mark.parametrize("end", ["commit", "rollback"])
-def test_closed_consumers_messages_stay_in_the_transaction(session: Session, put: Put, rest: Rest, end: str) -> None:
+def test_closed_consumers_messages_stay_in_the_transaction(
+    session: Session, put: Put, remaining_messages: RemainingMessages, end: str
+) -> None:
     put("a", "b")
     consumer = session.create_consumer("Q")
-    got(consumer)
+    receive_message(consumer)
     consumer.close()
     assert len(session._core.resources.lingering) == 1
     getattr(session, end)()
     assert session._core.resources.lingering == ()
-    assert rest() == ([("b", 1)] if end == "commit" else [("a", 2), ("b", 1)])
+    assert remaining_messages() == ([("b", 1)] if end == "commit" else [("a", 2), ("b", 1)])
 
 
 @pytest.mark.rule("IF-9")
-def test_closed_consumer_without_uncommitted_messages_is_freed_immediately(session: Session, put: Put, rest: Rest) -> None:
+def test_closed_consumer_without_uncommitted_messages_is_freed_immediately(
+    session: Session, put: Put, remaining_messages: RemainingMessages
+) -> None:
     put("a", "b", "c")
     first = session.create_consumer("Q")
-    got(first)
+    receive_message(first)
     session.commit()
     first.close()  # its received message is committed
     session.create_consumer("Q").close()  # this consumer received nothing
     assert session._core.resources.lingering == ()
     second = session.create_consumer("Q")
-    got(second)
+    receive_message(second)
     session.rollback()
     second.close()
     assert session._core.resources.lingering == ()
-    assert rest() == [("b", 2), ("c", 1)]
+    assert remaining_messages() == [("b", 2), ("c", 1)]
 
 
-@pytest.mark.parametrize("what", ["session", "connection"])
-def test_closing_rolls_back(session: Session, connection: Connection, what: str) -> None:
+@pytest.mark.parametrize("target", ["session", "connection"])
+def test_closing_rolls_back(session: Session, connection: Connection, target: str) -> None:
     with connect(url_of(connection)) as other:
         other.create_session().create_producer("Q").send_many(["a", "b"])
         session.create_producer("Q").send("c")
-        got(session.create_consumer("Q"))
-        (session if what == "session" else connection).close()
+        receive_message(session.create_consumer("Q"))
+        (session if target == "session" else connection).close()
         consumer = other.create_session().create_consumer("Q")
         assert texts(consumer, 2) == [("a", 2), ("b", 1)]
         assert consumer.receive(0) is None
 
 
-def test_exception_leaving_the_session_rolls_back(connection: Connection, put: Put, rest: Rest) -> None:
+def test_exception_leaving_the_session_rolls_back(connection: Connection, put: Put, remaining_messages: RemainingMessages) -> None:
     put("a")
 
     def fail(session: Session) -> None:
@@ -200,7 +210,7 @@ def test_exception_leaving_the_session_rolls_back(connection: Connection, put: P
 
     with pytest.raises(LookupError):
         fail(connection.create_session(TRANSACTED))
-    assert rest() == [("a", 2)]
+    assert remaining_messages() == [("a", 2)]
 
 
 # -- the redelivery delay ------------------------------------------------------------------------------------------------
@@ -211,12 +221,12 @@ def test_rollback_applies_the_sessions_delay_and_close_does_not(clock: ManualClo
     """The session reads `redelivery_delay` at the time of the rollback."""
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=True)) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)
-        with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
+        with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as connection:
             backend.deliver("Q", ["a", "b"])
-            session = own.create_session(TRANSACTED, redelivery_delay=60.0)
+            session = connection.create_session(TRANSACTED, redelivery_delay=60.0)
             consumer = session.create_consumer("Q")
             session.redelivery_delay = 2.0
-            got(consumer)
+            receive_message(consumer)
             session.rollback()
             session.redelivery_delay = 60.0  # for later rollbacks only
             assert texts(consumer, 1) == [("b", 1)]
@@ -227,20 +237,20 @@ def test_rollback_applies_the_sessions_delay_and_close_does_not(clock: ManualClo
             assert texts(consumer, 1) == [("a", 2)]
             session.close()
             assert [content.body() for content in backend.waiting("Q")] == ["a"]
-            assert own.create_session().create_consumer("Q").receive(0) is not None
+            assert connection.create_session().create_consumer("Q").receive(0) is not None
         assert backend.violations == []
 
 
 @pytest.mark.rule("IF-14")
 def test_closing_a_client_session_settles_nothing_explicitly() -> None:
     """No redelivery delay applies. The broker requeues the delivered messages itself and raises their delivery counts."""
-    with ScriptedBackend() as backend, connect(backend.url) as own:
+    with ScriptedBackend() as backend, connect(backend.url) as connection:
         backend.deliver("Q", ["a", "b"])
-        session = own.create_session(AcknowledgeMode.CLIENT, redelivery_delay=60.0)
-        got(session.create_consumer("Q"))
+        session = connection.create_session(AcknowledgeMode.CLIENT, redelivery_delay=60.0)
+        receive_message(session.create_consumer("Q"))
         session.close()
-        assert {line.verb for line in backend.settlements} == {Verb.RELEASE}
-        consumer = own.create_session().create_consumer("Q")
+        assert {settlement.verb for settlement in backend.settlements} == {Verb.RELEASE}
+        consumer = connection.create_session().create_consumer("Q")
         assert texts(consumer, 2) == [("a", 2), ("b", 1)]
 
 
@@ -257,30 +267,30 @@ def test_invalid_redelivery_delay_is_refused(session: Session, connection: Conne
 def test_redelivery_delay_does_not_block_other_messages(clock: ManualClock) -> None:
     """Every consumer receives later messages while the first is delayed. Closing a session never delays a message."""
     endpoint = replace(parse_url(f"embedded:test-{secrets.token_hex(8)}"), clock=clock)
-    with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as own:
-        own.create_session().create_producer("Q").send_many(["m1", "m2", "m3"])
-        session = own.create_session(TRANSACTED, redelivery_delay=2.0)
-        consumer, other = session.create_consumer("Q", prefetch=1), own.create_session().create_consumer("Q", prefetch=1)
+    with connect_to(endpoint, start=True, request_timeout=10.0, options=ConnectionOptions()) as connection:
+        connection.create_session().create_producer("Q").send_many(["m1", "m2", "m3"])
+        session = connection.create_session(TRANSACTED, redelivery_delay=2.0)
+        consumer, other = session.create_consumer("Q", prefetch=1), connection.create_session().create_consumer("Q", prefetch=1)
         assert texts(consumer, 1) == [("m1", 1)]
         session.rollback()
-        found = texts(other, 1) + texts(consumer, 1)  # `consumer` has already prefetched one message
+        messages = texts(other, 1) + texts(consumer, 1)  # `consumer` has already prefetched one message
         session.commit()
-        assert sorted(found) == [("m2", 1), ("m3", 1)]
+        assert sorted(messages) == [("m2", 1), ("m3", 1)]
         session.redelivery_delay = 0.0  # does not affect m1, which is already delayed
-        statistics = own.administration.statistics("Q")
+        statistics = connection.administration.statistics("Q")
         assert (statistics.messages_current, statistics.messages_pending) == (0, 1)
         clock.advance(1.9)
         assert (consumer.receive(0), other.receive(0)) == (None, None)
         clock.advance(0.2)
         assert texts(consumer, 1) == [("m1", 2)]
         session.commit()
-        own.create_session().create_producer("Q").send("m4")
-        client = own.create_session(AcknowledgeMode.CLIENT, redelivery_delay=60.0)
+        connection.create_session().create_producer("Q").send("m4")
+        client = connection.create_session(AcknowledgeMode.CLIENT, redelivery_delay=60.0)
         other.close()
         consumer.close()
-        got(client.create_consumer("Q"))
+        receive_message(client.create_consumer("Q"))
         client.close()
-        again = own.create_session().create_consumer("Q").receive(0)
+        again = connection.create_session().create_consumer("Q").receive(0)
         assert again is not None
         assert (again.text, again.delivery_count) == ("m4", 2)
 
@@ -290,39 +300,41 @@ def test_redelivery_delay_does_not_block_other_messages(clock: ManualClock) -> N
 
 def test_listener_commits_and_rolls_back_its_own_message(session: Session, put: Put) -> None:
     put("a", "b", "c")
-    heard: list[tuple[str | None, int]] = []
+    received: list[tuple[str | None, int]] = []
 
     def listen(message: Message) -> None:
-        heard.append((message.text, message.delivery_count))
+        received.append((message.text, message.delivery_count))
         if message.text == "b" and message.delivery_count == 1:
             session.rollback()
         else:
             session.commit()
 
     session.create_consumer("Q", listener=listen)
-    wait_until(lambda: len(heard) == 4)
-    assert heard == [("a", 1), ("b", 1), ("b", 2), ("c", 1)]
+    wait_until(lambda: len(received) == 4)
+    assert received == [("a", 1), ("b", 1), ("b", 2), ("c", 1)]
 
 
-def test_message_whose_listener_raised_is_part_of_the_transaction(session: Session, put: Put, rest: Rest) -> None:
+def test_message_whose_listener_raised_is_part_of_the_transaction(
+    session: Session, put: Put, remaining_messages: RemainingMessages
+) -> None:
     """The next message is delivered, and the application decides whether to commit or roll back (Jakarta Messaging 8.7)."""
     put("a", "b", "c")
-    heard: list[tuple[str | None, int]] = []
+    received: list[tuple[str | None, int]] = []
 
     def listen(message: Message) -> None:
-        heard.append((message.text, message.delivery_count))
+        received.append((message.text, message.delivery_count))
         if message.text == "a":
             raise ValueError("not this one")
-        if len(heard) == 2:
+        if len(received) == 2:
             session.rollback()
         if message.text == "c":
             session.commit()
 
     session.create_consumer("Q", listener=listen)
-    wait_until(lambda: len(heard) == 5)
-    assert heard == [("a", 1), ("b", 1), ("a", 2), ("b", 2), ("c", 1)]
+    wait_until(lambda: len(received) == 5)
+    assert received == [("a", 1), ("b", 1), ("a", 2), ("b", 2), ("c", 1)]
     session.close()
-    assert rest() == []
+    assert remaining_messages() == []
 
 
 def url_of(connection: Connection) -> str:

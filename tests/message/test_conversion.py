@@ -58,21 +58,23 @@ def cells() -> list[Any]:
     ]
 
 
-@pytest.mark.parametrize(("given", "wanted", "allowed"), cells())
-def test_property_conversions_follow_the_jms_table(given: type, wanted: Any, allowed: bool) -> None:
-    message = Message("x", properties={"p": VALUES[given]})
+@pytest.mark.parametrize(("source_type", "target_type", "allowed"), cells())
+def test_property_conversions_follow_the_jms_table(source_type: type, target_type: Any, allowed: bool) -> None:
+    message = Message("x", properties={"p": VALUES[source_type]})
     if allowed:
-        value = message.get_property("p", wanted)
-        assert type(value) is wanted
-        if given is not str:
-            assert value == (to_text(VALUES[given]) if wanted is str else VALUES[given])
+        value = message.get_property("p", target_type)
+        assert type(value) is target_type
+        if source_type is not str:
+            assert value == (to_text(VALUES[source_type]) if target_type is str else VALUES[source_type])
     else:
-        with pytest.raises(MessageFormatError, match=f"'p' was set as {JAVA[given]} and cannot be read as {JAVA[wanted]}"):
-            message.get_property("p", wanted)
+        with pytest.raises(
+            MessageFormatError, match=f"'p' was set as {JAVA[source_type]} and cannot be read as {JAVA[target_type]}"
+        ):
+            message.get_property("p", target_type)
 
 
 @pytest.mark.parametrize(
-    ("text", "wanted", "value"),
+    ("text", "target_type", "value"),
     [
         ("true", bool, True),
         ("TRUE", bool, True),
@@ -90,14 +92,14 @@ def test_property_conversions_follow_the_jms_table(given: type, wanted: Any, all
         ("-Infinity", float, -math.inf),
     ],
 )
-def test_string_converts_to_number_or_boolean(text: str, wanted: Any, value: Any) -> None:
-    found = convert(text, wanted)
-    assert found == value
-    assert type(found) is wanted
+def test_string_converts_to_number_or_boolean(text: str, target_type: Any, value: Any) -> None:
+    converted = convert(text, target_type)
+    assert converted == value
+    assert type(converted) is target_type
 
 
 @pytest.mark.parametrize(
-    ("text", "wanted"),
+    ("text", "target_type"),
     [
         ("128", Byte),
         ("-129", Byte),
@@ -119,9 +121,9 @@ def test_string_converts_to_number_or_boolean(text: str, wanted: Any, value: Any
         ("1e39", Float),
     ],
 )
-def test_invalid_numeric_string_is_refused(text: str, wanted: Any) -> None:
+def test_invalid_numeric_string_is_refused(text: str, target_type: Any) -> None:
     with pytest.raises(MessageFormatError, match="'p'"):
-        Message("x", properties={"p": text}).get_property("p", wanted)
+        Message("x", properties={"p": text}).get_property("p", target_type)
 
 
 @pytest.mark.parametrize(
@@ -187,14 +189,14 @@ def test_sized_number_behaves_as_number_and_keeps_its_type(value: Any) -> None:
 
 @pytest.mark.parametrize("value", [2**63, -(2**63) - 1, 10**5000], ids=["above", "below", "huge"])
 def test_integers_are_limited_to_64_bits(value: int) -> None:
-    for make in (
+    for create in (
         lambda: Message("x", properties={"p": value}),
         lambda: Message("x").set_property("p", value),
         lambda: Message({"p": value}, kind=MessageKind.MAP),
         lambda: Message([1, value], kind=MessageKind.STREAM),
     ):
         with pytest.raises(MessageFormatError, match="64 bits"):
-            make()
+            create()
     Message([2**63 - 1, -(2**63)], kind=MessageKind.STREAM, properties={"p": 2**63 - 1, "q": -(2**63)})
 
 

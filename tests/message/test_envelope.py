@@ -76,13 +76,13 @@ HEADERS = (
 @example(PlainContent(kind=MessageKind.TEXT, body="{}", content_type="application/json"))
 def test_message_round_trips_through_envelope(content: PlainContent) -> None:
     data = encode(content)
-    again = decode(data)
-    assert (again.message_id, again.kind) == (content.message_id, content.kind)
-    assert {name: again.header(name) for name in HEADERS} == {name: content.header(name) for name in HEADERS}
-    assert repr(again.properties()) == repr(dict(content.properties()))  # repr also compares the numeric types
-    assert again.body() == content.body()
-    assert repr(again.body()) == repr(content.body())  # repr distinguishes True, 1 and 1.0
-    assert again.envelope == data == encode(again)
+    decoded = decode(data)
+    assert (decoded.message_id, decoded.kind) == (content.message_id, content.kind)
+    assert {name: decoded.header(name) for name in HEADERS} == {name: content.header(name) for name in HEADERS}
+    assert repr(decoded.properties()) == repr(dict(content.properties()))  # repr also compares the numeric types
+    assert decoded.body() == content.body()
+    assert repr(decoded.body()) == repr(content.body())  # repr distinguishes True, 1 and 1.0
+    assert decoded.envelope == data == encode(decoded)
 
 
 @given(st.binary(max_size=200))
@@ -92,14 +92,14 @@ def test_arbitrary_bytes_raise_message_format_error(data: bytes) -> None:
 
 
 @given(contents(), st.integers(0, 400), st.integers(0, 255))
-def test_damaged_envelope_raises_only_message_format_error(content: PlainContent, place: int, byte: int) -> None:
+def test_damaged_envelope_raises_only_message_format_error(content: PlainContent, index: int, byte: int) -> None:
     data = bytearray(encode(content))
-    data[place % len(data)] = byte
+    data[index % len(data)] = byte
     try:
-        again = decode(bytes(data))
-        again.body()
-        again.properties()
-        assert [again.header(name) for name in HEADERS]
+        decoded = decode(bytes(data))
+        decoded.body()
+        decoded.properties()
+        assert [decoded.header(name) for name in HEADERS]
     except MessageFormatError:
         pass
 

@@ -67,8 +67,8 @@ def test_fast_path_and_general_path_encode_the_same_bytes(
     ids=lambda special: next(iter(special)),
 )
 def test_uncommon_fields_use_the_general_path(special: dict[str, object]) -> None:
-    usual: dict[str, object] = {"kind": MessageKind.TEXT, "body": "x", "message_id": "i", "destination": "d", "timestamp": 1.5}
-    assert _is_common(PlainContent(**usual))  # type: ignore[arg-type]
-    content = PlainContent(**{**usual, **special})  # type: ignore[arg-type]
+    common: dict[str, object] = {"kind": MessageKind.TEXT, "body": "x", "message_id": "i", "destination": "d", "timestamp": 1.5}
+    assert _is_common(PlainContent(**common))  # type: ignore[arg-type]
+    content = PlainContent(**{**common, **special})  # type: ignore[arg-type]
     assert not _is_common(content)
     assert encode(content) == _encode_any(content)

@@ -85,14 +85,14 @@ WHEN = datetime(2026, 1, 31, 10, 20, 30, tzinfo=UTC)
 MODEL = ModelOrder(orderId=1, page=pydantic.AnyUrl("https://shop.example/"), when=WHEN, lines=[ModelLine(article="tea")])
 
 
-@pytest.mark.parametrize("given", [ORDER, StructOrder(1, WHEN, Line("tea")), MODEL], ids=lambda one: type(one).__name__)
-def test_structured_object_round_trips_as_json_text(given: Any) -> None:
-    message = Message(given)
+@pytest.mark.parametrize("value", [ORDER, StructOrder(1, WHEN, Line("tea")), MODEL], ids=lambda value: type(value).__name__)
+def test_structured_object_round_trips_as_json_text(value: Any) -> None:
+    message = Message(value)
     assert message.kind is MessageKind.TEXT
     assert message.body == json.loads(message.text or "")
-    convert = converter(type(given))
+    convert = converter(type(value))
     assert convert is not None
-    assert convert(message.text) == given
+    assert convert(message.text) == value
 
 
 plain: st.SearchStrategy[Any] = st.recursive(
@@ -112,7 +112,7 @@ def test_json_values_round_trip(value: Any) -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "says"),
+    ("body", "expected"),
     [
         ({"a": b"x"}, "field 'a' is bytes"),
         ({"a": {"b": [1, bytearray(b"x")]}}, "field 'a.b[1]' is bytes"),
@@ -129,31 +129,31 @@ def test_json_values_round_trip(value: Any) -> None:
         ({"a": {UUID(int=1): 1}}, "field 'a' has a key of type UUID; expected string keys"),
         ([10**5000], "the body cannot be written as JSON"),
     ],
-    ids=lambda one: one if isinstance(one, str) else "",
+    ids=lambda value: value if isinstance(value, str) else "",
 )
-def test_non_json_value_is_refused_with_field_name(body: Any, says: str) -> None:
+def test_non_json_value_is_refused_with_field_name(body: Any, expected: str) -> None:
     with pytest.raises(MessageFormatError) as caught:
         Message(body)
-    assert says in str(caught.value)
+    assert expected in str(caught.value)
 
 
-def deep() -> list[Any]:
+def deeply_nested_list() -> list[Any]:
     value: list[Any] = []
     for _ in range(100_000):
         value = [value]
     return value
 
 
-def round_and_round() -> dict[str, Any]:
+def circular_dict() -> dict[str, Any]:
     value: dict[str, Any] = {}
     value["a"] = value
     return value
 
 
-@pytest.mark.parametrize("make", [deep, round_and_round])
-def test_circular_or_deeply_nested_body_is_refused(make: Callable[[], Any]) -> None:
+@pytest.mark.parametrize("create_body", [deeply_nested_list, circular_dict])
+def test_circular_or_deeply_nested_body_is_refused(create_body: Callable[[], Any]) -> None:
     with pytest.raises(MessageFormatError, match="nested too deeply"):
-        Message(make())
+        Message(create_body())
 
 
 # -- reading -------------------------------------------------------------------------------------------------------------
@@ -210,7 +210,7 @@ def test_unsent_json_body_can_be_changed_in_place() -> None:
 
 
 @pytest.mark.parametrize(
-    ("given", "found"),
+    ("content_type", "expected"),
     [
         ("application/json", "application/json"),
         ("Application/JSON; charset=utf-8", "application/json"),
@@ -220,5 +220,5 @@ def test_unsent_json_body_can_be_changed_in_place() -> None:
         ("é+json", None),
     ],
 )
-def test_json_content_types_are_recognised(given: str, found: str | None) -> None:
-    assert json_type(given) == found
+def test_json_content_types_are_recognised(content_type: str, expected: str | None) -> None:
+    assert json_type(content_type) == expected

@@ -48,7 +48,7 @@ def test_received_properties_allow_non_jms_names_and_are_read_only() -> None:
 
 
 @pytest.mark.parametrize(
-    ("body", "kind", "kept"),
+    ("body", "kind", "expected"),
     [
         ("text", MessageKind.TEXT, "text"),
         ("", MessageKind.TEXT, ""),
@@ -60,28 +60,28 @@ def test_received_properties_allow_non_jms_names_and_are_read_only() -> None:
         (None, MessageKind.MESSAGE, None),
     ],
 )
-def test_body_type_determines_message_kind(body: Any, kind: MessageKind, kept: Any) -> None:
+def test_body_type_determines_message_kind(body: Any, kind: MessageKind, expected: Any) -> None:
     message = Message(body)
-    assert (message.kind, message.body) == (kind, kept)
-    assert type(message.body) is type(kept)
+    assert (message.kind, message.body) == (kind, expected)
+    assert type(message.body) is type(expected)
 
 
 @pytest.mark.parametrize(
-    ("body", "kind", "kept"),
+    ("body", "kind", "expected"),
     [
         (MappingProxyType({"a": b"x"}), MessageKind.MAP, {"a": b"x"}),
         ([1, "x", None, True, 0.5, b""], MessageKind.STREAM, [1, "x", None, True, 0.5, b""]),
         ((1, 2), MessageKind.STREAM, [1, 2]),
     ],
 )
-def test_map_and_stream_kinds_can_be_set_explicitly(body: Any, kind: MessageKind, kept: Any) -> None:
+def test_map_and_stream_kinds_can_be_set_explicitly(body: Any, kind: MessageKind, expected: Any) -> None:
     message = Message(body, kind=kind)
-    assert (message.kind, message.body, message.content.body()) == (kind, kept, kept)
-    assert type(message.body) is type(kept)
+    assert (message.kind, message.body, message.content.body()) == (kind, expected, expected)
+    assert type(message.body) is type(expected)
 
 
 @pytest.mark.parametrize(
-    ("body", "kind", "what"),
+    ("body", "kind", "error_text"),
     [
         (7, None, "body of type int"),
         ({"a": {"b": 1}}, MessageKind.MAP, "map value of 'a' is a dict"),
@@ -94,8 +94,8 @@ def test_map_and_stream_kinds_can_be_set_explicitly(body: Any, kind: MessageKind
         ("x", MessageKind.OBJECT, "OBJECT message cannot carry"),
     ],
 )
-def test_bodies_without_a_jms_type_are_refused(body: Any, kind: MessageKind | None, what: str) -> None:
-    with pytest.raises(MessageFormatError, match=what):
+def test_bodies_without_a_jms_type_are_refused(body: Any, kind: MessageKind | None, error_text: str) -> None:
+    with pytest.raises(MessageFormatError, match=error_text):
         Message(body, kind=kind)
 
 
@@ -112,9 +112,9 @@ def test_text_attribute_raises_for_bytes_message() -> None:
 
 
 def test_body_is_copied_on_construction_and_on_read() -> None:
-    given = {"a": 1}
-    message = Message(given)
-    given["a"] = 2
+    body = {"a": 1}
+    message = Message(body)
+    body["a"] = 2
     assert message.body == {"a": 1}
     content = PlainContent(kind=MessageKind.STREAM, body=[1])
     first = content.body()
@@ -123,18 +123,18 @@ def test_body_is_copied_on_construction_and_on_read() -> None:
     assert content.body() == [1]
 
 
-@pytest.mark.parametrize("given", [{"a": 1, "b": b"x"}, [1, "x"]], ids=["map", "list"])
-def test_mutating_a_read_body_does_not_change_received_message(given: Any) -> None:
+@pytest.mark.parametrize("body", [{"a": 1, "b": b"x"}, [1, "x"]], ids=["map", "list"])
+def test_mutating_a_read_body_does_not_change_received_message(body: Any) -> None:
     """The body is read-only. Each read returns a new plain container, which the caller can send (Jakarta Messaging 3.10)."""
-    message, _ = received(given)
+    message, _ = received(body)
     read = message.body
-    assert type(read) is type(given)
+    assert type(read) is type(body)
     assert isinstance(read, dict | list)
     read.clear()
-    assert message.body == message.content.body() == given
+    assert message.body == message.content.body() == body
     message.correlation_id = "c"  # the first write makes the message copy its content
     assert message.body is not message.body
-    assert (message.body, Message(message.body, kind=message.kind).body) == (given, given)
+    assert (message.body, Message(message.body, kind=message.kind).body) == (body, body)
 
 
 def test_new_message_has_given_and_default_headers() -> None:
@@ -160,10 +160,10 @@ def test_undecodable_body_raises_on_every_read() -> None:
 
 
 def test_acknowledge_delegates_to_session_callback() -> None:
-    heard: list[Message] = []
-    message = Message.received(PlainContent(kind=MessageKind.TEXT, body="x"), delivery_count=1, acknowledge=heard.append)
+    acknowledged: list[Message] = []
+    message = Message.received(PlainContent(kind=MessageKind.TEXT, body="x"), delivery_count=1, acknowledge=acknowledged.append)
     message.acknowledge()
-    assert heard == [message]
+    assert acknowledged == [message]
 
 
 def test_repr_omits_body_and_property_values() -> None:
@@ -189,9 +189,9 @@ def test_sender_cannot_forge_the_delivery_count(count: int) -> None:
     """The property holds the broker's count, or is absent if the broker does not count (IF-11, Jakarta Messaging 3.5.9)."""
     forged = PlainContent(kind=MessageKind.TEXT, body="x", properties={"JMSXDeliveryCount": 77, "a": 1})
     message = Message.received(forged, delivery_count=count)
-    told = {"JMSXDeliveryCount": 3} if count == 3 else {}
-    assert message.properties == {"a": 1, **told}
-    assert message.get_property("JMSXDeliveryCount", int) == told.get("JMSXDeliveryCount")
+    expected = {"JMSXDeliveryCount": 3} if count == 3 else {}
+    assert message.properties == {"a": 1, **expected}
+    assert message.get_property("JMSXDeliveryCount", int) == expected.get("JMSXDeliveryCount")
 
 
 @pytest.mark.rule("IF-11")

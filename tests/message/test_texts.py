@@ -17,48 +17,48 @@ HEADERS = (
 )
 
 
-def both(bodies: list[Any], **how: Any) -> tuple[Any, list[PlainContent]]:
+def build_both(bodies: list[Any], **options: Any) -> tuple[Any, list[PlainContent]]:
     """Build the messages both as a batch and one by one, with the same ids."""
-    sending = SendOptions(Queue("q"), **how)
+    sending = SendOptions(Queue("q"), **options)
     first, second = MessageIds(), MessageIds()
     second.prefix = first.prefix
     return build_batch(list(bodies), sending, first, 5.0), build_contents(bodies, sending, second, 5.0)
 
 
-def shown(content: PlainContent) -> list[Any]:
+def fields_of(content: PlainContent) -> list[Any]:
     return [content.body(), dict(content.properties()), *(content.header(name) for name in HEADERS)]
 
 
-@pytest.mark.parametrize("how", [{}, {"persistent": False, "priority": 9}], ids=["usual", "set"])
-def test_text_batch_equals_individually_built_messages(how: dict[str, Any]) -> None:
-    made, alone = both(BODIES, **how)
-    assert isinstance(made, Texts)
-    assert [shown(one) for one in made] == [shown(one) for one in alone]
-    assert made.ids == [one.message_id for one in alone]
-    assert made.size == sum(one.size for one in alone)
+@pytest.mark.parametrize("options", [{}, {"persistent": False, "priority": 9}], ids=["usual", "set"])
+def test_text_batch_equals_individually_built_messages(options: dict[str, Any]) -> None:
+    batch, individual = build_both(BODIES, **options)
+    assert isinstance(batch, Texts)
+    assert [fields_of(content) for content in batch] == [fields_of(content) for content in individual]
+    assert batch.ids == [content.message_id for content in individual]
+    assert batch.size == sum(content.size for content in individual)
 
 
 def test_text_batch_returns_same_objects_on_each_access() -> None:
-    made, _ = both(BODIES)
-    assert made.untouched
-    seen = list(made)
-    assert not made.untouched
-    assert all(one is other for one, other in zip(seen, made, strict=True))
-    assert (made[0] is seen[0], made[-2:][1] is seen[-1], len(made)) == (True, True, len(BODIES))
+    batch, _ = build_both(BODIES)
+    assert batch.untouched
+    seen = list(batch)
+    assert not batch.untouched
+    assert all(content is other for content, other in zip(seen, batch, strict=True))
+    assert (batch[0] is seen[0], batch[-2:][1] is seen[-1], len(batch)) == (True, True, len(BODIES))
 
 
 def test_take_returns_each_message_once_with_sequence_number() -> None:
-    made, alone = both(BODIES)
-    made.first = 7
-    taken = [*made.take(2), *made.take(0), *made.take(2), *made.take(9)]
-    assert [one.sequence for one in taken] == [7, 8, 9, 10, 11]
-    assert [one.body() for one in taken] == [one.body() for one in alone]
-    assert (made.remaining, made.take(1), made.untouched) == (0, [], False)
-    assert set(made.bodies) == {""}
+    batch, individual = build_both(BODIES)
+    batch.first = 7
+    taken = [*batch.take(2), *batch.take(0), *batch.take(2), *batch.take(9)]
+    assert [content.sequence for content in taken] == [7, 8, 9, 10, 11]
+    assert [content.body() for content in taken] == [content.body() for content in individual]
+    assert (batch.remaining, batch.take(1), batch.untouched) == (0, [], False)
+    assert set(batch.bodies) == {""}
 
 
 @pytest.mark.parametrize(
-    ("bodies", "how"),
+    ("bodies", "options"),
     [
         (["a", b"b"], {}),
         (["a", Message("b")], {}),
@@ -69,7 +69,7 @@ def test_take_returns_each_message_once_with_sequence_number() -> None:
     ],
     ids=["bytes", "message", "subclass", "expires", "delayed", "none"],
 )
-def test_batch_with_non_text_or_timed_messages_is_built_eagerly(bodies: list[Any], how: dict[str, Any]) -> None:
-    made, alone = both(bodies, **how)
-    assert isinstance(made, list)
-    assert [shown(one) for one in made] == [shown(one) for one in alone]
+def test_batch_with_non_text_or_timed_messages_is_built_eagerly(bodies: list[Any], options: dict[str, Any]) -> None:
+    batch, individual = build_both(bodies, **options)
+    assert isinstance(batch, list)
+    assert [fields_of(content) for content in batch] == [fields_of(content) for content in individual]

@@ -51,9 +51,9 @@ class FakeReceiver(Receiver):
         self.push()
 
     def withdraw(self) -> int:
-        left, self.demand = self.demand, 0
-        self.withdrawn.append(left)
-        return left
+        withdrawn, self.demand = self.demand, 0
+        self.withdrawn.append(withdrawn)
+        return withdrawn
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         fresh = [arrival for arrival in arrivals if not arrival.settled]
@@ -81,7 +81,7 @@ def receiver() -> FakeReceiver:
 
 
 @pytest.fixture
-def attached(receiver: FakeReceiver) -> Callable[..., Intake]:
+def create_intake(receiver: FakeReceiver) -> Callable[..., Intake]:
     """Return a factory that creates an intake and attaches it to the fake receiver."""
 
     def make(*, window: int = 10, clock: Clock = SYSTEM_CLOCK, **settings: Any) -> Intake:

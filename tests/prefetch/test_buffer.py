@@ -21,88 +21,90 @@ def arrival(number: int = 0, *, persistent: bool = True, size: int = 100, expire
     return Arrival(receiver, number, content, delivery_count=1, persistent=persistent, size=size, expires_at=expires_at)
 
 
-def buffer(
+def create_buffer(
     window: int = 10, window_bytes: int = 8 << 20, refill: int | Literal["empty"] = 75, counts_unsettled: bool = False
 ) -> Buffer:
     return Buffer(window=window, window_bytes=window_bytes, refill=refill, counts_unsettled=counts_unsettled)
 
 
 def bodies(arrivals: Any) -> list[Any]:
-    return [one.content.body() for one in arrivals]
+    return [message.content.body() for message in arrivals]
 
 
 @pytest.mark.rule("RA-10")
 def test_buffer_requests_full_window_then_refills_at_threshold() -> None:
     """With a refill of 75 percent, the buffer requests a full window again each time it falls to that level."""
-    one = buffer(window=100)
-    assert one.plan_request() == 100
-    one.add([arrival(number) for number in range(100)], 0.0)
+    buffer = create_buffer(window=100)
+    assert buffer.plan_request() == 100
+    buffer.add([arrival(number) for number in range(100)], 0.0)
     requests = []
     for taken in range(1, 101):
-        one.queue.popleft()
-        if len(one.queue) <= one.refill_mark:
-            requests.append((taken, one.plan_request()))
+        buffer.queue.popleft()
+        if len(buffer.queue) <= buffer.refill_mark:
+            requests.append((taken, buffer.plan_request()))
     assert requests == [(25, 25), (50, 25), (75, 25), (100, 25)]
-    assert one.requests_sent == 5
+    assert buffer.requests_sent == 5
 
 
 @pytest.mark.rule("RA-10")
 def test_refill_empty_requests_only_when_buffer_is_empty() -> None:
-    one = buffer(window=4, refill="empty")
-    assert one.plan_request() == 4
-    one.add([arrival(number) for number in range(4)], 0.0)
-    answers = []
+    buffer = create_buffer(window=4, refill="empty")
+    assert buffer.plan_request() == 4
+    buffer.add([arrival(number) for number in range(4)], 0.0)
+    requests = []
     for _ in range(4):
-        one.queue.popleft()
-        answers.append(one.plan_request())
-    assert answers == [0, 0, 0, 4]
+        buffer.queue.popleft()
+        requests.append(buffer.plan_request())
+    assert requests == [0, 0, 0, 4]
 
 
 @pytest.mark.rule("RA-9")
 def test_message_larger_than_byte_limit_still_arrives() -> None:
     """An empty buffer accepts one message of any size, and requests the next only after that message is consumed."""
-    one = buffer(window=10, window_bytes=1000)
-    assert one.plan_request() == 1
-    one.add([arrival(size=5000)], 0.0)
-    assert one.plan_request() == 0
-    one.queue.popleft()
-    assert one.plan_request() == 1
+    buffer = create_buffer(window=10, window_bytes=1000)
+    assert buffer.plan_request() == 1
+    buffer.add([arrival(size=5000)], 0.0)
+    assert buffer.plan_request() == 0
+    buffer.queue.popleft()
+    assert buffer.plan_request() == 1
 
 
 @pytest.mark.rule("RA-9")
 def test_request_count_adapts_to_recent_message_sizes() -> None:
-    one = buffer(window=100, window_bytes=1000)
-    assert one.plan_request() == 1
-    one.add([arrival(size=100)], 0.0)
-    one.queue.popleft()
-    assert one.plan_request() == 10
-    assert one.granted * 100 <= 1000
+    buffer = create_buffer(window=100, window_bytes=1000)
+    assert buffer.plan_request() == 1
+    buffer.add([arrival(size=100)], 0.0)
+    buffer.queue.popleft()
+    assert buffer.plan_request() == 10
+    assert buffer.granted * 100 <= 1000
 
 
 @pytest.mark.rule("RA-9")
 def test_large_messages_mark_earlier_demand_as_excessive() -> None:
     """Demand that was sized for small messages is withdrawn when large messages arrive, and then requested for the new size."""
-    one = buffer(window=1000, window_bytes=100_000)
-    one.plan_request()
-    one.add([arrival(size=50)], 0.0)
-    one.queue.popleft()
-    one.plan_request()
-    assert one.granted == 1000
-    one.add([arrival(size=190)], 0.0)
-    assert (one.granted, one.over_requested) == (999, False), "up to twice the window in bytes: a small difference costs nothing"
-    one.add([arrival(size=20_000)], 0.0)
-    assert (one.granted, one.over_requested) == (998, True)
-    one.record_withdrawal(998)
-    assert (one.granted, one.over_requested) == (0, False)
-    one.add([arrival(size=20_000)] * 3, 0.0)
-    assert one.granted == 0, "what was on its way was not asked for any more"
-    one.queue.clear()
-    assert one.plan_request() == 5
-    one.add([arrival(size=20_000)] * 7, 0.0)
-    assert one.granted == 0
-    one.queue.clear()
-    assert one.refill_mark >= 0, "nothing is granted, so more is asked for"
-    assert one.plan_request() == 5
+    buffer = create_buffer(window=1000, window_bytes=100_000)
+    buffer.plan_request()
+    buffer.add([arrival(size=50)], 0.0)
+    buffer.queue.popleft()
+    buffer.plan_request()
+    assert buffer.granted == 1000
+    buffer.add([arrival(size=190)], 0.0)
+    assert (buffer.granted, buffer.over_requested) == (999, False), (
+        "up to twice the window in bytes: a small difference costs nothing"
+    )
+    buffer.add([arrival(size=20_000)], 0.0)
+    assert (buffer.granted, buffer.over_requested) == (998, True)
+    buffer.record_withdrawal(998)
+    assert (buffer.granted, buffer.over_requested) == (0, False)
+    buffer.add([arrival(size=20_000)] * 3, 0.0)
+    assert buffer.granted == 0, "what was on its way was not asked for any more"
+    buffer.queue.clear()
+    assert buffer.plan_request() == 5
+    buffer.add([arrival(size=20_000)] * 7, 0.0)
+    assert buffer.granted == 0
+    buffer.queue.clear()
+    assert buffer.refill_mark >= 0, "nothing is granted, so more is asked for"
+    assert buffer.plan_request() == 5
 
 
 @pytest.mark.rule("RA-10")
@@ -111,17 +113,17 @@ def test_byte_total_is_not_recomputed_for_every_message() -> None:
 
     The request is still made at the same message as with a check after every message (RA-9, RA-10).
     """
-    one = buffer(window=1000, window_bytes=8_000_000)
-    one.add([arrival(size=10_000)], 0.0)
-    one.queue.popleft()
-    assert one.plan_request() == 800
-    one.add([arrival(size=10_000) for _ in range(800)], 0.0)
+    buffer = create_buffer(window=1000, window_bytes=8_000_000)
+    buffer.add([arrival(size=10_000)], 0.0)
+    buffer.queue.popleft()
+    assert buffer.plan_request() == 800
+    buffer.add([arrival(size=10_000) for _ in range(800)], 0.0)
     plans, requests = 0, []
     for taken in range(1, 801):
-        one.queue.popleft()
-        if len(one.queue) <= one.refill_mark:
+        buffer.queue.popleft()
+        if len(buffer.queue) <= buffer.refill_mark:
             plans += 1
-            count = one.plan_request()
+            count = buffer.plan_request()
             if count:
                 requests.append((taken, count))
     assert requests == [(200, 200), (400, 200), (600, 200), (800, 200)]
@@ -131,19 +133,19 @@ def test_byte_total_is_not_recomputed_for_every_message() -> None:
 @pytest.mark.rule("RA-9")
 def test_remove_surplus_drops_messages_over_byte_limit() -> None:
     """The surplus starts at the first message over the limit, which preserves order. One message always fits."""
-    one = buffer(window=100, window_bytes=1000)
-    one.add([arrival(number, size=100) for number in range(5)], 0.0)
-    assert (one.may_overflow, one.remove_surplus(5)) == (False, [])
+    buffer = create_buffer(window=100, window_bytes=1000)
+    buffer.add([arrival(number, size=100) for number in range(5)], 0.0)
+    assert (buffer.may_overflow, buffer.remove_surplus(5)) == (False, [])
     later = [arrival(number, size=size) for number, size in ((5, 400), (6, 200), (7, 1), (8, 1))]
-    one.add(later, 1.0)
-    assert one.may_overflow
-    surplus = one.remove_surplus(4)
-    assert (surplus, one.fetched, len(one.queue)) == (later[1:], 6, 6)
-    one.restore(surplus)
-    assert (bodies(one.queue), one.fetched) == ([str(number) for number in range(9)], 9)
-    one.queue.clear()
-    one.add([arrival(size=5000), arrival(size=1)], 2.0)
-    assert len(one.remove_surplus(2)) == 1
+    buffer.add(later, 1.0)
+    assert buffer.may_overflow
+    surplus = buffer.remove_surplus(4)
+    assert (surplus, buffer.fetched, len(buffer.queue)) == (later[1:], 6, 6)
+    buffer.restore(surplus)
+    assert (bodies(buffer.queue), buffer.fetched) == ([str(number) for number in range(9)], 9)
+    buffer.queue.clear()
+    buffer.add([arrival(size=5000), arrival(size=1)], 2.0)
+    assert len(buffer.remove_surplus(2)) == 1
 
 
 @pytest.mark.rule("RA-9")
@@ -155,103 +157,103 @@ def test_remove_surplus_drops_messages_over_byte_limit() -> None:
 )
 def test_demand_never_stalls_for_any_message_sizes(sizes: list[int], steps: list[bool], window: int, refill: Any) -> None:
     """A caller that requests only when the buffer falls to `refill_mark` still gets every message."""
-    one = buffer(window=window, window_bytes=100_000, refill=refill)
-    one.plan_request()
+    buffer = create_buffer(window=window, window_bytes=100_000, refill=refill)
+    buffer.plan_request()
     coming = [arrival(number, size=size) for number, size in enumerate(sizes)]
-    turns = iter(steps)
+    choices = iter(steps)
     while coming:
-        assert one.granted or one.queue, "neither asked for nor here: it would wait for ever"
-        if one.granted and (not one.queue or next(turns, True)):
-            count = min(one.granted, 3, len(coming))
-            one.add(coming[:count], 0.0)
+        assert buffer.granted or buffer.queue, "neither asked for nor here: it would wait for ever"
+        if buffer.granted and (not buffer.queue or next(choices, True)):
+            count = min(buffer.granted, 3, len(coming))
+            buffer.add(coming[:count], 0.0)
             del coming[:count]
         else:
-            one.queue.popleft()
-        if len(one.queue) <= one.refill_mark:
-            one.plan_request()
+            buffer.queue.popleft()
+        if len(buffer.queue) <= buffer.refill_mark:
+            buffer.plan_request()
 
 
 @pytest.mark.rule("IF-17")
 def test_unsettled_messages_count_toward_trigger_window() -> None:
-    one = buffer(window=4, refill=100, counts_unsettled=True)
-    assert one.plan_request() == 4
-    one.add([arrival(number) for number in range(4)], 0.0)
-    taken, _ = one.take(3, wall=0.0)
-    assert one.plan_request() == 0
-    assert one.forget(taken) == (3, 3)
-    assert one.plan_request() == 3
+    buffer = create_buffer(window=4, refill=100, counts_unsettled=True)
+    assert buffer.plan_request() == 4
+    buffer.add([arrival(number) for number in range(4)], 0.0)
+    taken, _ = buffer.take(3, wall=0.0)
+    assert buffer.plan_request() == 0
+    assert buffer.forget(taken) == (3, 3)
+    assert buffer.plan_request() == 3
 
 
 @pytest.mark.rule("IF-16")
 def test_zero_window_requests_one_message_at_a_time() -> None:
-    one = buffer(window=0)
-    assert one.plan_request() == 0
-    assert one.plan_single_request()
-    assert not one.plan_single_request()
-    one.add([arrival()], 0.0)
-    assert not one.plan_single_request()
-    one.queue.popleft()
-    assert one.plan_single_request()
+    buffer = create_buffer(window=0)
+    assert buffer.plan_request() == 0
+    assert buffer.plan_single_request()
+    assert not buffer.plan_single_request()
+    buffer.add([arrival()], 0.0)
+    assert not buffer.plan_single_request()
+    buffer.queue.popleft()
+    assert buffer.plan_single_request()
 
 
 @pytest.mark.rule("RA-11")
 def test_expired_messages_are_not_taken() -> None:
-    one = buffer()
-    one.add([arrival(1, expires_at=5.0), arrival(2), arrival(3, expires_at=50.0)], 0.0)
-    taken, expired = one.take(5, wall=10.0)
-    assert (bodies(taken), bodies(expired), one.expired) == (["2", "3"], ["1"], 1)
+    buffer = create_buffer()
+    buffer.add([arrival(1, expires_at=5.0), arrival(2), arrival(3, expires_at=50.0)], 0.0)
+    taken, expired = buffer.take(5, wall=10.0)
+    assert (bodies(taken), bodies(expired), buffer.expired) == (["2", "3"], ["1"], 1)
 
 
 def test_put_back_keeps_the_order() -> None:
-    one = buffer()
-    one.add([arrival(number) for number in range(5)], 0.0)
-    taken, _ = one.take(3, wall=0.0)
-    one.put_back(taken)
-    assert bodies(one.queue) == ["0", "1", "2", "3", "4"]
-    assert not one.checked_out
+    buffer = create_buffer()
+    buffer.add([arrival(number) for number in range(5)], 0.0)
+    taken, _ = buffer.take(3, wall=0.0)
+    buffer.put_back(taken)
+    assert bodies(buffer.queue) == ["0", "1", "2", "3", "4"]
+    assert not buffer.checked_out
 
 
 def test_oldest_age_is_the_age_of_the_first_message() -> None:
-    one = buffer()
-    assert one.oldest_age(9.0) == 0.0
-    one.add([arrival(1), arrival(2)], 10.0)
-    one.add([arrival(3)], 12.0)
-    assert one.oldest_age(15.0) == 5.0
-    one.queue.popleft()
-    one.queue.popleft()
-    assert one.oldest_age(15.0) == 3.0
+    buffer = create_buffer()
+    assert buffer.oldest_age(9.0) == 0.0
+    buffer.add([arrival(1), arrival(2)], 10.0)
+    buffer.add([arrival(3)], 12.0)
+    assert buffer.oldest_age(15.0) == 5.0
+    buffer.queue.popleft()
+    buffer.queue.popleft()
+    assert buffer.oldest_age(15.0) == 3.0
 
 
 def test_add_returns_whether_buffer_was_empty() -> None:
-    one = buffer()
-    assert one.add([arrival(1), arrival(2)], 0.0)
-    assert not one.add([arrival(3)], 0.0)
+    buffer = create_buffer()
+    assert buffer.add([arrival(1), arrival(2)], 0.0)
+    assert not buffer.add([arrival(3)], 0.0)
 
 
 @pytest.mark.rule("RA-6")
 @given(st.lists(st.booleans(), max_size=30))
 def test_remove_keeps_order_of_removed_and_remaining_messages(kept: list[bool]) -> None:
-    one = buffer()
+    buffer = create_buffer()
     if kept:
-        one.add([arrival(number, persistent=persistent) for number, persistent in enumerate(kept)], 0.0)
-    gone = one.remove(lambda candidate: candidate.persistent)
-    assert [candidate.tag for candidate in gone] == [number for number, persistent in enumerate(kept) if persistent]
-    assert [candidate.tag for candidate in one.queue] == [number for number, persistent in enumerate(kept) if not persistent]
+        buffer.add([arrival(number, persistent=persistent) for number, persistent in enumerate(kept)], 0.0)
+    removed = buffer.remove(lambda candidate: candidate.persistent)
+    assert [candidate.tag for candidate in removed] == [number for number, persistent in enumerate(kept) if persistent]
+    assert [candidate.tag for candidate in buffer.queue] == [number for number, persistent in enumerate(kept) if not persistent]
 
 
 @pytest.mark.rule("IF-17")
 @pytest.mark.parametrize("refill", [1, 50, 75, 100, "empty"])
 @given(steps=st.lists(st.tuples(st.sampled_from(["arrive", "pop", "plan"]), st.integers(1, 20)), max_size=60))
 def test_granted_and_buffered_never_exceed_the_window(refill: Any, steps: list[tuple[str, int]]) -> None:
-    one = buffer(window=12, refill=refill)
+    buffer = create_buffer(window=12, refill=refill)
     for step, count in steps:
         if step == "plan":
-            one.plan_request()
-        elif step == "arrive" and (batch := min(count, one.granted)):
-            one.add([arrival() for _ in range(batch)], 0.0)
-        elif step == "pop" and one.queue:
-            one.queue.popleft()
-        assert 0 <= one.granted + len(one.queue) <= 12
+            buffer.plan_request()
+        elif step == "arrive" and (batch := min(count, buffer.granted)):
+            buffer.add([arrival() for _ in range(batch)], 0.0)
+        elif step == "pop" and buffer.queue:
+            buffer.queue.popleft()
+        assert 0 <= buffer.granted + len(buffer.queue) <= 12
 
 
 class BufferMachine(RuleBasedStateMachine):
@@ -259,7 +261,7 @@ class BufferMachine(RuleBasedStateMachine):
 
     def __init__(self) -> None:
         super().__init__()
-        self.buffer = buffer(window=20, refill=50, counts_unsettled=True)
+        self.buffer = create_buffer(window=20, refill=50, counts_unsettled=True)
         self.model: list[int] = []
         self.checked_out: list[Arrival] = []
         self.next = 0
@@ -272,19 +274,19 @@ class BufferMachine(RuleBasedStateMachine):
         if batch:
             self.buffer.add(batch, 0.0)
             self.next += len(batch)
-            self.model += [one.tag for one in batch]
+            self.model += [message.tag for message in batch]
 
     @rule(limit=st.integers(1, 5))
     def take(self, limit: int) -> None:
         taken, _ = self.buffer.take(limit, wall=0.0)
-        assert [one.tag for one in taken] == self.model[:limit]
+        assert [message.tag for message in taken] == self.model[:limit]
         del self.model[:limit]
         self.checked_out += taken
 
     @rule()
     def put_back(self) -> None:
         self.buffer.put_back(self.checked_out)
-        self.model = [one.tag for one in self.checked_out] + self.model
+        self.model = [message.tag for message in self.checked_out] + self.model
         self.checked_out = []
 
     @rule(count=st.integers(1, 5))
@@ -296,14 +298,14 @@ class BufferMachine(RuleBasedStateMachine):
 
     @rule(parity=st.integers(0, 1))
     def remove(self, parity: int) -> None:
-        gone = self.buffer.remove(lambda one: one.tag % 2 == parity)
-        assert [one.tag for one in gone] == [tag for tag in self.model if tag % 2 == parity]
+        removed = self.buffer.remove(lambda message: message.tag % 2 == parity)
+        assert [message.tag for message in removed] == [tag for tag in self.model if tag % 2 == parity]
         self.model = [tag for tag in self.model if tag % 2 != parity]
-        self.released += len(gone)
+        self.released += len(removed)
 
     @invariant()
-    def everything_is_somewhere(self) -> None:
-        assert [one.tag for one in self.buffer.queue] == self.model
+    def counters_match_model(self) -> None:
+        assert [message.tag for message in self.buffer.queue] == self.model
         counters = self.buffer.counters()
         assert counters.fetched == self.settled + self.released + counters.buffered + counters.held
         assert counters.granted + counters.buffered + counters.held <= 20
@@ -315,23 +317,23 @@ TestBufferMachine = BufferMachine.TestCase
 @pytest.mark.rule("RA-11")
 def test_older_than_returns_old_messages_with_their_ages() -> None:
     """Ages are tracked per batch. Removing a message from the middle must not make another message appear older."""
-    one = buffer()
-    one.plan_request()
+    buffer = create_buffer()
+    buffer.plan_request()
     first, second, third = [[arrival(number), arrival(number + 1)] for number in (1, 3, 5)]
     for at, batch in ((10.0, first), (20.0, second), (30.0, third)):
-        one.add(batch, at)
-    assert one.older_than(40.0, 31.0) == {}
-    assert one.older_than(40.0, 20.0) == {id(each): 30.0 for each in first} | {id(each): 20.0 for each in second}
-    one.queue.popleft()
-    assert one.older_than(40.0, 30.0) == {id(first[1]): 30.0}
-    one.remove(lambda each: each is second[0])
-    assert set(one.older_than(40.0, 20.0)) <= {id(first[1]), id(second[1])}
-    assert len(one.older_than(40.0, 10.0)) == 4
+        buffer.add(batch, at)
+    assert buffer.older_than(40.0, 31.0) == {}
+    assert buffer.older_than(40.0, 20.0) == {id(message): 30.0 for message in first} | {id(message): 20.0 for message in second}
+    buffer.queue.popleft()
+    assert buffer.older_than(40.0, 30.0) == {id(first[1]): 30.0}
+    buffer.remove(lambda message: message is second[0])
+    assert set(buffer.older_than(40.0, 20.0)) <= {id(first[1]), id(second[1])}
+    assert len(buffer.older_than(40.0, 10.0)) == 4
 
 
 def test_buffer_can_be_read_while_another_thread_pops() -> None:
     """Without the GIL, iterating over the deque itself raises RuntimeError."""
-    shared = buffer(window=500)
+    shared = create_buffer(window=500)
     shared.add([arrival(number) for number in range(500)], 0.0)
     done = threading.Event()
 

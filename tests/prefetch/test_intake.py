@@ -13,26 +13,36 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival
 
-Attached = Callable[..., Intake]
+IntakeFactory = Callable[..., Intake]
 
 
 def bodies(arrivals: list[Arrival]) -> list[Any]:
     return [arrival.content.body() for arrival in arrivals]
 
 
-def no_answer(*_: Any) -> None:
+def time_out(*_: Any) -> None:
     raise RequestTimeoutError("no answer")
 
 
 def balanced(intake: Intake) -> bool:
     """Return whether the counters account for every fetched message (RA-26)."""
-    c = intake.counters
-    return c.fetched == c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
+    counters = intake.counters
+    return (
+        counters.fetched
+        == counters.delivered
+        + counters.buffered
+        + counters.held
+        + counters.released
+        + counters.purged
+        + counters.expired
+        + counters.discarded
+        + counters.refused
+    )
 
 
 @pytest.mark.rule("RA-12")
-def test_no_demand_before_start_and_after_stop(receiver: Any, attached: Attached) -> None:
-    intake = attached(window=4)
+def test_no_demand_before_start_and_after_stop(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake(window=4)
     receiver.put()
     assert receiver.requests == []
     intake.start()
@@ -43,8 +53,8 @@ def test_no_demand_before_start_and_after_stop(receiver: Any, attached: Attached
 
 
 @pytest.mark.rule("RA-10")
-def test_one_request_is_sent_per_refill_threshold(receiver: Any, attached: Attached) -> None:
-    intake = attached(window=8)
+def test_one_request_is_sent_per_refill_threshold(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake(window=8)
     intake.start()
     for _ in range(16):
         receiver.put()
@@ -55,9 +65,9 @@ def test_one_request_is_sent_per_refill_threshold(receiver: Any, attached: Attac
 
 
 @pytest.mark.rule("RA-9")
-def test_demand_is_withdrawn_when_messages_become_large(receiver: Any, attached: Attached) -> None:
+def test_demand_is_withdrawn_when_messages_become_large(receiver: Any, create_intake: IntakeFactory) -> None:
     """The first demand is sized for small messages. After a large message arrives, the intake requests by the new size."""
-    intake = attached(window=1000, window_bytes=100_000)
+    intake = create_intake(window=1000, window_bytes=100_000)
     intake.start()
     receiver.put(size=50)
     intake.take(1)
@@ -77,9 +87,9 @@ def test_demand_is_withdrawn_when_messages_become_large(receiver: Any, attached:
 
 
 @pytest.mark.rule("RA-9")
-def test_surplus_that_cannot_be_refused_stays_buffered_unless_closed(receiver: Any, attached: Attached) -> None:
+def test_surplus_that_cannot_be_refused_stays_buffered_unless_closed(receiver: Any, create_intake: IntakeFactory) -> None:
     wakes: list[int] = []
-    intake = attached(window=1000, window_bytes=100_000, on_arrival=lambda: wakes.append(1))
+    intake = create_intake(window=1000, window_bytes=100_000, on_arrival=lambda: wakes.append(1))
     receiver.demand = 10
     receiver.put(size=50)
     receiver.put(size=60_000)
@@ -99,8 +109,8 @@ def test_surplus_that_cannot_be_refused_stays_buffered_unless_closed(receiver: A
 
 
 @pytest.mark.rule("RA-5")
-def test_only_non_persistent_messages_are_taken_in_one_call(receiver: Any, attached: Attached) -> None:
-    intake = attached(window=10, take_on_arrival=True)
+def test_only_non_persistent_messages_are_taken_in_one_call(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake(window=10, take_on_arrival=True)
     for persistent in (False, False, True, False):
         receiver.put(persistent=persistent)
     intake.start()
@@ -110,8 +120,8 @@ def test_only_non_persistent_messages_are_taken_in_one_call(receiver: Any, attac
 
 
 @pytest.mark.rule("IF-17")
-def test_unsettled_messages_count_toward_trigger_window(receiver: Any, attached: Attached) -> None:
-    intake = attached(window=4, counts_unsettled=True)
+def test_unsettled_messages_count_toward_trigger_window(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake(window=4, counts_unsettled=True)
     intake.start()
     for _ in range(8):
         receiver.put()
@@ -121,8 +131,8 @@ def test_unsettled_messages_count_toward_trigger_window(receiver: Any, attached:
     assert (receiver.requests, intake.buffered) == ([4, 4], 4)
 
 
-def test_settling_twice_counts_once(receiver: Any, attached: Attached) -> None:
-    intake = attached()
+def test_settling_twice_counts_once(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake()
     intake.start()
     receiver.put()
     taken = intake.take(1)
@@ -132,12 +142,12 @@ def test_settling_twice_counts_once(receiver: Any, attached: Attached) -> None:
     assert balanced(intake)
 
 
-def test_trigger_counters_track_delivered_released_and_held(receiver: Any, attached: Attached) -> None:
+def test_trigger_counters_track_delivered_released_and_held(receiver: Any, create_intake: IntakeFactory) -> None:
     """A message counts as delivered once it reaches the handler, whatever its outcome.
 
     So does an acknowledged duplicate (RA-26).
     """
-    intake = attached(counts_unsettled=True)
+    intake = create_intake(counts_unsettled=True)
     intake.start()
     for _ in range(5):
         receiver.put()
@@ -154,8 +164,8 @@ def test_trigger_counters_track_delivered_released_and_held(receiver: Any, attac
     assert balanced(intake)
 
 
-def test_put_back_undoes_the_delivered_count(receiver: Any, attached: Attached) -> None:
-    intake = attached()
+def test_put_back_undoes_the_delivered_count(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake()
     intake.start()
     receiver.put()
     taken = intake.take(1)
@@ -167,8 +177,10 @@ def test_put_back_undoes_the_delivered_count(receiver: Any, attached: Attached) 
 
 @pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("records", [True, False])
-def test_delivery_of_persistent_messages_is_recorded_if_backend_requires(receiver: Any, attached: Attached, records: bool) -> None:
-    intake = attached(records_hand_over=records)
+def test_delivery_of_persistent_messages_is_recorded_if_backend_requires(
+    receiver: Any, create_intake: IntakeFactory, records: bool
+) -> None:
+    intake = create_intake(records_hand_over=records)
     intake.start()
     receiver.put()
     receiver.put(persistent=False)
@@ -179,9 +191,9 @@ def test_delivery_of_persistent_messages_is_recorded_if_backend_requires(receive
 
 
 @pytest.mark.rule("RA-11")
-def test_expired_messages_are_settled_and_counted_but_not_delivered(receiver: Any, attached: Attached) -> None:
+def test_expired_messages_are_settled_and_counted_but_not_delivered(receiver: Any, create_intake: IntakeFactory) -> None:
     clock = ManualClock()
-    intake = attached(clock=clock)
+    intake = create_intake(clock=clock)
     intake.start()
     receiver.put(expires_at=clock.wall() + 5)
     receiver.put()
@@ -192,8 +204,8 @@ def test_expired_messages_are_settled_and_counted_but_not_delivered(receiver: An
 
 
 @pytest.mark.rule("RA-14")
-def test_release_buffered_releases_kept_but_not_taken_messages(receiver: Any, attached: Attached) -> None:
-    intake = attached(take_on_arrival=True)
+def test_release_buffered_releases_kept_but_not_taken_messages(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake(take_on_arrival=True)
     intake.start()
     for persistent in (False, True, False, True):
         receiver.put(persistent=persistent)
@@ -203,23 +215,23 @@ def test_release_buffered_releases_kept_but_not_taken_messages(receiver: Any, at
 
 
 @pytest.mark.rule("RA-16")
-@pytest.mark.parametrize(("discard", "left", "report"), [(True, 0, CloseReport(0, 1, 2)), (False, 2, CloseReport(0, 1, 0))])
+@pytest.mark.parametrize(("discard", "remaining", "report"), [(True, 0, CloseReport(0, 1, 2)), (False, 2, CloseReport(0, 1, 0))])
 def test_close_releases_kept_and_optionally_discards_taken_messages(
-    receiver: Any, attached: Attached, discard: bool, left: int, report: CloseReport
+    receiver: Any, create_intake: IntakeFactory, discard: bool, remaining: int, report: CloseReport
 ) -> None:
-    intake = attached(take_on_arrival=True)
+    intake = create_intake(take_on_arrival=True)
     intake.start()
     for persistent in (False, True, False):
         receiver.put(persistent=persistent)
     assert intake.close(None, discard_taken=discard) == report
-    assert (intake.buffered, receiver.closed, receiver.demand) == (left, True, 0)
+    assert (intake.buffered, receiver.closed, receiver.demand) == (remaining, True, 0)
     assert balanced(intake)
     assert intake.close(None, discard_taken=discard) == CloseReport()
 
 
 @pytest.mark.rule("IF-27")
-def test_close_can_keep_receiver_open_for_unsettled_messages(receiver: Any, attached: Attached) -> None:
-    intake = attached()
+def test_close_can_keep_receiver_open_for_unsettled_messages(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake()
     intake.start()
     receiver.put()
     taken = intake.take(1)
@@ -230,18 +242,18 @@ def test_close_can_keep_receiver_open_for_unsettled_messages(receiver: Any, atta
     assert receiver.closed
 
 
-def test_close_completes_when_broker_does_not_respond(receiver: Any, attached: Attached) -> None:
-    intake = attached()
+def test_close_completes_when_broker_does_not_respond(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake()
     intake.start()
     receiver.put()
-    receiver.drain = no_answer
+    receiver.drain = time_out
     assert intake.close(0.0) == CloseReport(released=1)
     assert receiver.closed
 
 
 @pytest.mark.rule("IF-9")
-def test_message_arriving_after_close_is_released(receiver: Any, attached: Attached) -> None:
-    intake = attached()
+def test_message_arriving_after_close_is_released(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake()
     intake.start()
     intake.close(None)
     receiver.demand = 1
@@ -251,8 +263,8 @@ def test_message_arriving_after_close_is_released(receiver: Any, attached: Attac
 
 
 @pytest.mark.rule("IF-18")
-def test_drain_withdraws_demand_and_requests_window_again(receiver: Any, attached: Attached) -> None:
-    intake = attached(window=5)
+def test_drain_withdraws_demand_and_requests_window_again(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake(window=5)
     intake.start()
     assert intake.drain(None)
     assert receiver.requests == [5, 5]
@@ -265,29 +277,29 @@ def test_timed_out_drain_requests_window_on_new_connection(receiver: Any) -> Non
     kind = type(receiver)
     old, new = kind(), kind()
 
-    class Lasting(kind):  # type: ignore[misc, valid-type]
+    class Reconnecting(kind):  # type: ignore[misc, valid-type]
         present: Any = old
 
-    lasting = Lasting()
+    reconnecting = Reconnecting()
     intake = Intake(window=5, clock=ManualClock(), on_arrival=lambda: None)
-    intake.attach(lasting)
+    intake.attach(reconnecting)
     intake.start()
 
-    def outlive(deadline: float | None) -> None:
-        lasting.present = new
+    def reconnect_and_time_out(deadline: float | None) -> None:
+        reconnecting.present = new
         intake.renewed()
         assert new.requests == []
-        no_answer()
+        time_out()
 
-    old.drain = outlive
+    old.drain = reconnect_and_time_out
     with pytest.raises(RequestTimeoutError):
         intake.drain(None)
     assert (old.requests, new.requests, intake.counters.granted, intake.demand_unknown) == ([5], [5], 5, False)
 
 
 @pytest.mark.rule("IF-18")
-def test_timed_out_drain_replaces_messages_consumed_during_drain(receiver: Any, attached: Attached) -> None:
-    intake = attached(window=4)
+def test_timed_out_drain_replaces_messages_consumed_during_drain(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake(window=4)
     intake.start()
     for _ in range(4):
         receiver.put()
@@ -295,7 +307,7 @@ def test_timed_out_drain_replaces_messages_consumed_during_drain(receiver: Any, 
     def slow(deadline: float | None) -> None:
         intake.take(4)
         assert receiver.requests == [4]
-        no_answer()
+        time_out()
 
     receiver.drain = slow
     with pytest.raises(RequestTimeoutError):
@@ -304,8 +316,8 @@ def test_timed_out_drain_replaces_messages_consumed_during_drain(receiver: Any, 
 
 
 @pytest.mark.rule("IF-16")
-def test_zero_window_has_demand_only_after_request_one(receiver: Any, attached: Attached) -> None:
-    intake = attached(window=0)
+def test_zero_window_has_demand_only_after_request_one(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake(window=0)
     intake.start()
     assert receiver.requests == []
     intake.request_one()
@@ -316,9 +328,9 @@ def test_zero_window_has_demand_only_after_request_one(receiver: Any, attached: 
 
 
 @pytest.mark.rule("RA-13")
-def test_request_one_restores_demand_after_idle_release(receiver: Any, attached: Attached) -> None:
+def test_request_one_restores_demand_after_idle_release(receiver: Any, create_intake: IntakeFactory) -> None:
     """Otherwise a listener would never get a message that arrives after the idle release."""
-    intake = attached(window=0)
+    intake = create_intake(window=0)
     intake.start()
     intake.request_one()
     receiver.put()
@@ -328,25 +340,25 @@ def test_request_one_restores_demand_after_idle_release(receiver: Any, attached:
     assert bodies(intake.take(5)) == ["2"]
 
 
-def test_provider_that_cannot_drain_keeps_its_demand(receiver: Any, attached: Attached) -> None:
+def test_provider_that_cannot_drain_keeps_its_demand(receiver: Any, create_intake: IntakeFactory) -> None:
     receiver.can_drain = False
-    intake = attached(window=3)
+    intake = create_intake(window=3)
     intake.start()
     assert not intake.drain(None)
     assert intake.counters.granted == 3
 
 
 @pytest.mark.rule("IF-40")
-def test_interrupted_request_leaves_demand_unknown_until_drain(receiver: Any, attached: Attached) -> None:
+def test_interrupted_request_leaves_demand_unknown_until_drain(receiver: Any, create_intake: IntakeFactory) -> None:
     """After the interrupt, the outstanding demand is unknown. A drain resets it, and the intake requests the window once."""
-    intake = attached(window=3)
+    intake = create_intake(window=3)
     request = receiver.request
 
-    def struck(count: int) -> None:
+    def interrupted_request(count: int) -> None:
         receiver.request = request
         raise KeyboardInterrupt
 
-    receiver.request = struck
+    receiver.request = interrupted_request
     with pytest.raises(KeyboardInterrupt):
         intake.start()
     assert intake.demand_unknown
@@ -354,9 +366,9 @@ def test_interrupted_request_leaves_demand_unknown_until_drain(receiver: Any, at
     assert (receiver.demand, intake.counters.granted, intake.demand_unknown) == (3, 3, False)
 
 
-def test_on_arrival_is_called_only_when_buffer_was_empty(receiver: Any, attached: Attached) -> None:
+def test_on_arrival_is_called_only_when_buffer_was_empty(receiver: Any, create_intake: IntakeFactory) -> None:
     wakes: list[int] = []
-    intake = attached(on_arrival=lambda: wakes.append(1))
+    intake = create_intake(on_arrival=lambda: wakes.append(1))
     receiver.supply = []
     intake.start()
     for _ in range(3):
@@ -367,27 +379,27 @@ def test_on_arrival_is_called_only_when_buffer_was_empty(receiver: Any, attached
     assert len(wakes) == 2
 
 
-def test_close_by_broker_drops_kept_messages_and_calls_on_closed(receiver: Any, attached: Attached) -> None:
-    heard: list[Exception | None] = []
-    intake = attached(take_on_arrival=True, on_closed=heard.append)
+def test_close_by_broker_drops_kept_messages_and_calls_on_closed(receiver: Any, create_intake: IntakeFactory) -> None:
+    errors: list[Exception | None] = []
+    intake = create_intake(take_on_arrival=True, on_closed=errors.append)
     intake.start()
     receiver.put()
     receiver.put(persistent=False)
     error = ConnectionLostError("gone")
     intake.closed(error)
-    assert (heard, intake.closed_error, intake.ended) == ([error], error, True)
+    assert (errors, intake.closed_error, intake.ended) == ([error], error, True)
     assert bodies(intake.take(3)) == ["2"]
     assert balanced(intake)
 
 
 @pytest.mark.rule("RA-16")
-def test_presettled_message_arriving_after_close_is_reported_discarded(receiver: Any, attached: Attached) -> None:
+def test_presettled_message_arriving_after_close_is_reported_discarded(receiver: Any, create_intake: IntakeFactory) -> None:
     """A broker that settles messages as it sends them cannot take them back."""
-    gone: list[tuple[str, Sequence[str | None]]] = []
-    intake = attached(on_discard=lambda name, ids: gone.append((name, ids)))
+    discarded: list[tuple[str, Sequence[str | None]]] = []
+    intake = create_intake(on_discard=lambda name, ids: discarded.append((name, ids)))
     intake.closed(None)
     late = [receiver.put(), receiver.put()]
     late[0].settled = True
     intake.delivered(late)
-    assert gone == [("unread", ["ID:1"])]
+    assert discarded == [("unread", ["ID:1"])]
     assert receiver.settled == [(["2"], "release")]

@@ -9,11 +9,11 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[2]
 SOURCES = [path for folder in ("jmsclient", "backends") for path in (ROOT / folder).rglob("*.py")]
-BY_DECISION = "in_flight"
+EXEMPT_ATTRIBUTE = "in_flight"
 """The attribute whose `settle` takes no arguments, because a trigger has already recorded the outcome of each message there."""
 
 
-def without_an_outcome(source: str) -> list[str]:
+def calls_without_outcome(source: str) -> list[str]:
     """Return the `settle` calls with fewer than two arguments (the messages and the outcome)."""
     calls = [node for node in ast.walk(ast.parse(source)) if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute)]
     return [
@@ -22,19 +22,21 @@ def without_an_outcome(source: str) -> list[str]:
         if isinstance(call.func, ast.Attribute)
         and call.func.attr == "settle"
         and len(call.args) + len(call.keywords) < 2
-        and not ast.unparse(call.func.value).endswith(BY_DECISION)
+        and not ast.unparse(call.func.value).endswith(EXEMPT_ATTRIBUTE)
     ]
 
 
 @pytest.mark.rule("IF-22")
 def test_every_settlement_names_its_outcome() -> None:
-    found = {str(path.relative_to(ROOT)): calls for path in SOURCES if (calls := without_an_outcome(path.read_text("utf-8")))}
-    assert found == {"jmsclient/trigger/state/in_flight.py": ["self.settle()"]}  # the exempt method, called from its own class
+    violations = {
+        str(path.relative_to(ROOT)): calls for path in SOURCES if (calls := calls_without_outcome(path.read_text("utf-8")))
+    }
+    assert violations == {"jmsclient/trigger/state/in_flight.py": ["self.settle()"]}  # the exempt method, called from its own class
 
 
 @pytest.mark.rule("IF-22")
 def test_checker_detects_settle_calls_without_outcome() -> None:
-    assert without_an_outcome("receiver.settle(arrivals)\ndelivery.settle()\nreceiver.settle(arrivals, ACCEPT)") == [
+    assert calls_without_outcome("receiver.settle(arrivals)\ndelivery.settle()\nreceiver.settle(arrivals, ACCEPT)") == [
         "receiver.settle(arrivals)",
         "delivery.settle()",
     ]

@@ -11,19 +11,29 @@ from jmsclient.errors import RequestTimeoutError
 from jmsclient.prefetch.intake import Intake
 from jmsclient.testing import ManualClock
 
-Attached = Callable[..., Intake]
+IntakeFactory = Callable[..., Intake]
 
 
 def balanced(intake: Intake) -> bool:
     """Return whether the counters account for every fetched message (RA-26)."""
-    c = intake.counters
-    return c.fetched == c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
+    counters = intake.counters
+    return (
+        counters.fetched
+        == counters.delivered
+        + counters.buffered
+        + counters.held
+        + counters.released
+        + counters.purged
+        + counters.expired
+        + counters.discarded
+        + counters.refused
+    )
 
 
 @pytest.mark.rule("RA-13")
-def test_idle_release_withdraws_demand_until_next_request(receiver: Any, attached: Attached) -> None:
+def test_idle_release_withdraws_demand_until_next_request(receiver: Any, create_intake: IntakeFactory) -> None:
     wakes: list[int] = []
-    intake = attached(window=4, on_arrival=lambda: wakes.append(1))
+    intake = create_intake(window=4, on_arrival=lambda: wakes.append(1))
     intake.start()
     receiver.put()
     receiver.put()
@@ -38,28 +48,28 @@ def test_idle_release_withdraws_demand_until_next_request(receiver: Any, attache
 
 
 @pytest.mark.rule("RA-13")
-def test_request_during_drain_is_granted_after_the_drain(receiver: Any, attached: Attached) -> None:
+def test_request_during_drain_is_granted_after_the_drain(receiver: Any, create_intake: IntakeFactory) -> None:
     """Nothing is requested while a drain runs, and no demand is forgotten (IF-17, IF-18)."""
-    intake = attached(window=4)
+    intake = create_intake(window=4)
     intake.start()
     receiver.put()
     drain = receiver.drain
 
-    def ask_meanwhile(deadline: float | None) -> None:
+    def request_during_drain(deadline: float | None) -> None:
         before = list(receiver.requests)
         intake.request_window()
         assert receiver.requests == before
         drain(deadline)
 
-    receiver.drain = ask_meanwhile
+    receiver.drain = request_during_drain
     assert intake.release_idle(None) == 1
     counters = intake.counters
     assert (counters.granted + counters.buffered, receiver.demand, balanced(intake)) == (4, 4, True)
 
 
 @pytest.mark.rule("RA-13")
-def test_idle_release_releases_messages_even_if_drain_fails(receiver: Any, attached: Attached) -> None:
-    intake = attached(window=4)
+def test_idle_release_releases_messages_even_if_drain_fails(receiver: Any, create_intake: IntakeFactory) -> None:
+    intake = create_intake(window=4)
     intake.start()
     receiver.put()
 
@@ -74,10 +84,12 @@ def test_idle_release_releases_messages_even_if_drain_fails(receiver: Any, attac
 
 @pytest.mark.rule("RA-11")
 @pytest.mark.parametrize("releasable", [True, False])
-def test_purge_discards_taken_and_releases_kept_messages_if_possible(receiver: Any, attached: Attached, releasable: bool) -> None:
+def test_purge_discards_taken_and_releases_kept_messages_if_possible(
+    receiver: Any, create_intake: IntakeFactory, releasable: bool
+) -> None:
     """Taken messages are discarded. A kept message is released if the broker supports that, and otherwise stays buffered."""
     clock = ManualClock()
-    intake = attached(window=4, take_on_arrival=True, clock=clock)
+    intake = create_intake(window=4, take_on_arrival=True, clock=clock)
     intake.start()
     taken, kept = receiver.put(persistent=False), receiver.put()
     clock.advance(10)

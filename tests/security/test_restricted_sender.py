@@ -70,7 +70,7 @@ def test_rejected_message_is_not_trusted_as_worker_dead_letter_on_classic(classi
     with connect(classic_url) as connection:
         session, arrivals = connection.create_session(), []
         genuine = connection.send(dead, "genuine", properties=properties)
-        (raw,) = (one.content.encoded() for one in session.create_browser(dead) if one.message_id == genuine)
+        (raw,) = (message.content.encoded() for message in session.create_browser(dead) if message.message_id == genuine)
         forged = "ID:" + "f" * (len(genuine) - 3)
         link = connection._core.transport.open_session(transacted=False, deadline=None)
         _, sender = link.open_sender(Queue(inbox), None).open(
@@ -82,7 +82,7 @@ def test_rejected_message_is_not_trusted_as_worker_dead_letter_on_classic(classi
         receiver.request(1)
         wait_until(lambda: arrivals)
         receiver.settle(arrivals, Outcome(verb=Verb.DEAD_LETTER, reason="rejected"))
-        wait_until(lambda: forged in [one.message_id for one in session.create_browser(dead)])
+        wait_until(lambda: forged in [message.message_id for message in session.create_browser(dead)])
         output = CliRunner().invoke(retry, ["--url", classic_url, genuine, forged]).output
         assert f"{genuine} was requeued" in output
         assert f"{forged} remains a dead letter" in output

@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
-OWN = {
+EXEMPT_FILES = {
     "jmsclient/cli/demo.py",  # reads the journal that its own workers write
     "jmsclient/history/sql/marks.py",  # reads marks that this library wrote
     "jmsclient/history/sql/rows.py",  # reads rows that this library wrote
@@ -24,7 +24,7 @@ def calls(node: ast.AST, guarded: bool = False) -> Iterator[tuple[str, int, bool
     """Yield the name and line of each attribute call, and whether a RecursionError from that call is caught."""
     if isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute):
         yield ast.unparse(node.func), node.lineno, guarded
-    caught = isinstance(node, ast.Try) and any("RecursionError" in ast.unparse(one.type or node) for one in node.handlers)
+    caught = isinstance(node, ast.Try) and any("RecursionError" in ast.unparse(handler.type or node) for handler in node.handlers)
     caught |= isinstance(node, ast.With) and any("RecursionError" in ast.unparse(item) for item in node.items)  # suppress(...)
     for name, value in ast.iter_fields(node):
         for child in value if isinstance(value, list) else [value]:
@@ -32,7 +32,7 @@ def calls(node: ast.AST, guarded: bool = False) -> Iterator[tuple[str, int, bool
                 yield from calls(child, guarded or (caught and name == "body"))
 
 
-def found(source: str) -> list[str]:
+def unsafe_calls(source: str) -> list[str]:
     if "json.load" not in source and "select.select" not in source:
         return []
     return [
@@ -46,14 +46,16 @@ def test_source_guards_json_recursion_and_avoids_select() -> None:
     sources = {
         path.relative_to(ROOT).as_posix(): path for folder in ("jmsclient", "backends") for path in (ROOT / folder).rglob("*.py")
     }
-    wrong = {name: found(path.read_text(encoding="utf-8")) for name, path in sources.items() if name not in OWN}
-    assert {name: lines for name, lines in wrong.items() if lines} == {}
+    violations = {
+        name: unsafe_calls(path.read_text(encoding="utf-8")) for name, path in sources.items() if name not in EXEMPT_FILES
+    }
+    assert {name: lines for name, lines in violations.items() if lines} == {}
 
 
 def test_checker_detects_unguarded_json_and_select_calls() -> None:
-    assert found("import json\ntry:\n    json.loads(a)\nexcept ValueError:\n    json.loads(b)\n") == [
+    assert unsafe_calls("import json\ntry:\n    json.loads(a)\nexcept ValueError:\n    json.loads(b)\n") == [
         "3: json.loads",
         "5: json.loads",
     ]
-    assert found("try:\n    json.loads(a)\nexcept (ValueError, RecursionError):\n    pass\n") == []
-    assert found("select.select([], [], [])") == ["1: select.select"]
+    assert unsafe_calls("try:\n    json.loads(a)\nexcept (ValueError, RecursionError):\n    pass\n") == []
+    assert unsafe_calls("select.select([], [], [])") == ["1: select.select"]

@@ -32,12 +32,12 @@ from jmsclient.transport.origin import FAILED_AT, ORIGINAL_DESTINATION, TRIGGER,
 BY_WORKER = {ORIGINAL_DESTINATION: "queue:///pay", FAILED_AT: 1.0}
 
 
-def letter(properties, annotations=None, to="queue:///DLQ", **headers):
+def dead_letter(properties, annotations=None, to="queue:///DLQ", **headers):
     wire = WireDetails(annotations=annotations or {})
     return PlainContent(kind=MessageKind.TEXT, body="x", properties=properties, destination=to, wire=wire, **headers)
 
 
-def artemis(queue, address=None, routing_type=1):
+def artemis_annotations(queue, address=None, routing_type=1):
     return {"x-opt-ORIG-QUEUE": queue, "x-opt-ORIG-ADDRESS": address or queue, "x-opt-ORIG-ROUTING-TYPE": routing_type}
 
 
@@ -77,18 +77,18 @@ def test_only_a_reply_keeps_its_queue_manager():
 @pytest.mark.parametrize(
     ("content", "expected"),
     [
-        (letter(BY_WORKER), ("pay", True)),
-        (letter(BY_WORKER, artemis("DLQ")), ("pay", True)),
-        (letter(BY_WORKER, artemis("pay")), ("pay", False)),
-        (letter({ORIGINAL_DESTINATION: "queue:///pay"}, artemis("inbox")), ("inbox", False)),
-        (letter({}, artemis("q", "a")), ("a::q", False)),
-        (letter({}, {"x-last-death-queue": "inbox"}), ("inbox", False)),
-        (letter(BY_WORKER, artemis("inbox")), None),
-        (letter({}, artemis("subscription", "prices", 0)), None),
-        (letter({"x-last-death-queue": "pay"}, artemis("inbox")), None),
-        (letter(BY_WORKER | {"dlqDeliveryFailureCause": "expired"}), None),
-        (letter(BY_WORKER, to="queue:///inbox"), None),
-        (letter(BY_WORKER, expiration=1.0), None),
+        (dead_letter(BY_WORKER), ("pay", True)),
+        (dead_letter(BY_WORKER, artemis_annotations("DLQ")), ("pay", True)),
+        (dead_letter(BY_WORKER, artemis_annotations("pay")), ("pay", False)),
+        (dead_letter({ORIGINAL_DESTINATION: "queue:///pay"}, artemis_annotations("inbox")), ("inbox", False)),
+        (dead_letter({}, artemis_annotations("q", "a")), ("a::q", False)),
+        (dead_letter({}, {"x-last-death-queue": "inbox"}), ("inbox", False)),
+        (dead_letter(BY_WORKER, artemis_annotations("inbox")), None),
+        (dead_letter({}, artemis_annotations("subscription", "prices", 0)), None),
+        (dead_letter({"x-last-death-queue": "pay"}, artemis_annotations("inbox")), None),
+        (dead_letter(BY_WORKER | {"dlqDeliveryFailureCause": "expired"}), None),
+        (dead_letter(BY_WORKER, to="queue:///inbox"), None),
+        (dead_letter(BY_WORKER, expiration=1.0), None),
     ],
 )
 def test_origin_is_trusted_if_all_records_agree(content, expected):
@@ -106,14 +106,14 @@ def test_malformed_dead_letter_does_not_stop_the_others():
             connection.send("DLQ", str(origin), properties={ORIGINAL_DESTINATION: origin})
         with DeadLetterQueue(connection, Queue("DLQ")) as letters:
             results = list(DeadLetterRetry(letters=letters, to_trigger=str).run(letters.find(lambda _: True, None)))
-        assert [one.message.body for one in results if one.problem is None] == ["queue:///a"]
+        assert [result.message.body for result in results if result.problem is None] == ["queue:///a"]
         assert len(list(connection.create_session().create_browser("DLQ"))) == 4
 
 
 def test_retry_does_not_decide_a_parked_message_with_the_same_id():
     history, key = MemoryHistory(), {"trigger": "pay", "id": "17", "source": "uuid", "token": "t"}
     history.exchange([Claim(**key), Park(**key, envelope=b"payment", reason="abandoned")])
-    message = Message.received(letter(BY_WORKER | {TRIGGER: "pay", "uuid": "17"}), 1)
+    message = Message.received(dead_letter(BY_WORKER | {TRIGGER: "pay", "uuid": "17"}), 1)
     assert "another run" in park_for_trigger(history, message, "operator")
     entry = history.lookup("pay", "17", source="uuid")
     assert (entry.decision, entry.copies) == (None, 0)
@@ -131,7 +131,7 @@ def test_join_member_returns_to_the_queue_that_it_was_consumed_from(jms, monkeyp
     jms.run(worker)
     for queue in "ab":
         jms.send(queue, "x", properties={"order": "1"})
-    assert sorted(one.properties[ORIGINAL_DESTINATION] for one in jms.dead_letters) == ["queue:///a", "queue:///b"]
+    assert sorted(message.properties[ORIGINAL_DESTINATION] for message in jms.dead_letters) == ["queue:///a", "queue:///b"]
 
 
 def test_origin_of_a_topic_keeps_its_first_level(jms):
@@ -148,7 +148,9 @@ def test_origin_of_a_topic_keeps_its_first_level(jms):
 
 
 def test_dead_letter_is_found_by_original_message_id():
-    assert DeadLetterFilter(ids=("ID:1",))(Message.received(letter({"JMS_jmsclient_original_id": "ID:1"}, message_id="ID:2"), 1))
+    assert DeadLetterFilter(ids=("ID:1",))(
+        Message.received(dead_letter({"JMS_jmsclient_original_id": "ID:1"}, message_id="ID:2"), 1)
+    )
 
 
 @pytest.mark.parametrize("text", ["a b", "'; echo x; '", 'a" & echo x & "', "%PATH%", "a\\", 'a\\"b', "a^b|c>d", "é", ""])

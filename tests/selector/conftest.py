@@ -17,9 +17,9 @@ Selects = Callable[..., bool]
 def selects() -> Selects:
     """Return `selects(text, properties, **headers)`, which returns whether the selector matches such a message."""
 
-    def ask(text: str, properties: dict[str, Any] | None = None, **headers: Any) -> bool:
+    def matches(text: str, properties: dict[str, Any] | None = None, **headers: Any) -> bool:
         selector = compile_selector(text)
         assert selector is not None
         return selector(PlainContent(kind=MessageKind.TEXT, body="", properties=properties, **headers))
 
-    return ask
+    return matches

@@ -46,7 +46,7 @@ class Case:
                 parts.append(f"{name}={'l' if isinstance(value, int) else 'd'}:{value!r}")
         return " ".join(parts)
 
-    def ours(self) -> str:
+    def evaluate(self) -> str:
         """Return jmsclient's result: T for a match, F for no match, or E for an invalid selector."""
         try:
             selector = compile_selector(self.selector)
@@ -61,22 +61,22 @@ def _encoded(text: str) -> str:
 
 
 @pytest.fixture(scope="module")
-def artemis_says(java: None, tmp_path_factory: pytest.TempPathFactory) -> Verdicts:
+def evaluate_with_artemis(java: None, tmp_path_factory: pytest.TempPathFactory) -> Verdicts:
     """Compile SelectorPeer.java and return a function that evaluates a list of cases with Artemis in one process."""
     folder = tmp_path_factory.mktemp("artemis-selector")
     _run("mvn", "-q", "-B", "-f", str(JAVA / "pom.xml"), "dependency:copy-dependencies", f"-DoutputDirectory={folder / 'lib'}")
     classes = f"{folder / 'lib'}/*"
     _run("javac", "-cp", classes, "-d", str(folder), str(JAVA / "SelectorPeer.java"))
 
-    def ask(cases: list[Case]) -> list[str]:
+    def evaluate_all(cases: list[Case]) -> list[str]:
         lines = "".join(case.line() + "\n" for case in cases)
-        return _run("java", "-cp", f"{folder}:{classes}", "SelectorPeer", given=lines).split()
+        return _run("java", "-cp", f"{folder}:{classes}", "SelectorPeer", stdin=lines).split()
 
-    return ask
+    return evaluate_all
 
 
-def _run(*command: str, given: str = "") -> str:
-    done = subprocess.run(command, input=given, capture_output=True, text=True, timeout=110, check=False)
+def _run(*command: str, stdin: str = "") -> str:
+    done = subprocess.run(command, input=stdin, capture_output=True, text=True, timeout=110, check=False)
     assert done.returncode == 0, f"{command[0]} failed:\n{done.stdout[-2000:]}{done.stderr[-2000:]}"
     return done.stdout
 
@@ -92,29 +92,29 @@ WORDS = ("", "a", "A", "ab", "a.c", "100%", "_key", "it's", "x\ny", "größe")
 PATTERNS = (("a%", None), ("_", None), ("%", None), ("a.c", None), ("100\\%", "\\"), ("$_%", "$"), ("%b%", None), ("it's", None))
 
 
-class Maker:
+class CaseGenerator:
     """Generates random selectors and properties from a seed."""
 
     def __init__(self, seed: int) -> None:
-        self.chance = random.Random(seed)
+        self.rng = random.Random(seed)
 
     def case(self) -> Case:
-        return Case(self.condition(self.chance.randint(0, 3)), self.properties())
+        return Case(self.condition(self.rng.randint(0, 3)), self.properties())
 
     def properties(self) -> dict[str, Any]:
-        pick = self.chance
+        rng = self.rng
         values: dict[str, Any] = {}
         for names, pool in ((NUMBERS, (*LONGS, *DOUBLES)), (TEXTS, WORDS), (FLAGS, (True, False))):
             for name in names:
-                if pick.random() < 0.75:
-                    values[name] = pick.choice(pool)
+                if rng.random() < 0.75:
+                    values[name] = rng.choice(pool)
         return values
 
     def condition(self, depth: int) -> str:
-        pick = self.chance
+        rng = self.rng
         if depth == 0:
-            return pick.choice((self.comparison, self.equality, self.between, self.among, self.like, self.null, self.flag))()
-        shape = pick.choice(("and", "or", "not", "bare"))
+            return rng.choice((self.comparison, self.equality, self.between, self.in_list, self.like, self.null, self.flag))()
+        shape = rng.choice(("and", "or", "not", "bare"))
         if shape == "not":
             return f"NOT ({self.condition(depth - 1)})"
         if shape == "bare":
@@ -122,58 +122,58 @@ class Maker:
         return f"({self.condition(depth - 1)}) {shape.upper()} ({self.condition(depth - 1)})"
 
     def number(self, depth: int = 1) -> str:
-        pick = self.chance
-        if depth and pick.random() < 0.4:
-            return f"({self.number(depth - 1)} {pick.choice('+-*')} {self.number(depth - 1)})"
-        return pick.choice((*NUMBERS, self.literal()))
+        rng = self.rng
+        if depth and rng.random() < 0.4:
+            return f"({self.number(depth - 1)} {rng.choice('+-*')} {self.number(depth - 1)})"
+        return rng.choice((*NUMBERS, self.literal()))
 
     def literal(self) -> str:
-        return self.chance.choice((str(self.chance.choice(LONGS[1:-1])), repr(self.chance.choice(DOUBLES[1:5]))))
+        return self.rng.choice((str(self.rng.choice(LONGS[1:-1])), repr(self.rng.choice(DOUBLES[1:5]))))
 
     def text(self) -> str:
-        return "'" + self.chance.choice(WORDS).replace("'", "''") + "'"
+        return "'" + self.rng.choice(WORDS).replace("'", "''") + "'"
 
     def negated(self) -> str:
-        return self.chance.choice(("", "NOT "))
+        return self.rng.choice(("", "NOT "))
 
     def comparison(self) -> str:
-        return f"{self.number()} {self.chance.choice(('<', '<=', '>', '>='))} {self.number()}"
+        return f"{self.number()} {self.rng.choice(('<', '<=', '>', '>='))} {self.number()}"
 
     def equality(self) -> str:
-        operator = self.chance.choice(("=", "<>"))
-        kind = self.chance.choice(("number", "text", "flag"))
+        operator = self.rng.choice(("=", "<>"))
+        kind = self.rng.choice(("number", "text", "flag"))
         if kind == "number":
             return f"{self.number()} {operator} {self.literal()}"  # Artemis differs if the right operand is NULL (see DIFFERENCES)
         if kind == "text":
-            return f"{self.chance.choice(TEXTS)} {operator} {self.text()}"
-        return f"{self.chance.choice(FLAGS)} {operator} {self.chance.choice(('TRUE', 'FALSE'))}"
+            return f"{self.rng.choice(TEXTS)} {operator} {self.text()}"
+        return f"{self.rng.choice(FLAGS)} {operator} {self.rng.choice(('TRUE', 'FALSE'))}"
 
     def between(self) -> str:
-        return f"{self.chance.choice(NUMBERS)} {self.negated()}BETWEEN {self.number(0)} AND {self.number(0)}"
+        return f"{self.rng.choice(NUMBERS)} {self.negated()}BETWEEN {self.number(0)} AND {self.number(0)}"
 
-    def among(self) -> str:
-        words = ", ".join(self.text() for _ in range(self.chance.randint(1, 3)))
-        return f"{self.chance.choice(TEXTS)} {self.negated()}IN ({words})"
+    def in_list(self) -> str:
+        words = ", ".join(self.text() for _ in range(self.rng.randint(1, 3)))
+        return f"{self.rng.choice(TEXTS)} {self.negated()}IN ({words})"
 
     def like(self) -> str:
-        pattern, escape = self.chance.choice(PATTERNS)
+        pattern, escape = self.rng.choice(PATTERNS)
         quoted = "'" + pattern.replace("'", "''") + "'"
-        return f"{self.chance.choice(TEXTS)} {self.negated()}LIKE {quoted}" + (f" ESCAPE '{escape}'" if escape else "")
+        return f"{self.rng.choice(TEXTS)} {self.negated()}LIKE {quoted}" + (f" ESCAPE '{escape}'" if escape else "")
 
     def null(self) -> str:
-        return f"{self.chance.choice((*NUMBERS, *TEXTS, *FLAGS))} IS {self.negated()}NULL"
+        return f"{self.rng.choice((*NUMBERS, *TEXTS, *FLAGS))} IS {self.negated()}NULL"
 
     def flag(self) -> str:
-        return self.chance.choice(FLAGS)
+        return self.rng.choice(FLAGS)
 
 
-def test_generated_selectors_evaluate_as_in_artemis(artemis_says: Verdicts) -> None:
-    maker = Maker(SEED)
-    cases = [maker.case() for _ in range(CASES)]
+def test_generated_selectors_evaluate_as_in_artemis(evaluate_with_artemis: Verdicts) -> None:
+    generator = CaseGenerator(SEED)
+    cases = [generator.case() for _ in range(CASES)]
     differing = [
-        f"{case.selector!r} on {case.properties}: Artemis {theirs}, ours {case.ours()}"
-        for case, theirs in zip(cases, artemis_says(cases), strict=True)
-        if theirs != case.ours()
+        f"{case.selector!r} on {case.properties}: Artemis {artemis_result}, ours {case.evaluate()}"
+        for case, artemis_result in zip(cases, evaluate_with_artemis(cases), strict=True)
+        if artemis_result != case.evaluate()
     ]
     assert not differing, f"seed {SEED}: {len(differing)} of {CASES} differ:\n" + "\n".join(differing[:20])
 
@@ -216,12 +216,15 @@ AGREED = (
 )
 
 
-def test_edge_case_selectors_evaluate_as_in_artemis(artemis_says: Verdicts) -> None:
+def test_edge_case_selectors_evaluate_as_in_artemis(evaluate_with_artemis: Verdicts) -> None:
     cases = [Case(text, MESSAGE) for text in AGREED]
-    assert {case.selector: case.ours() for case in cases} == dict(zip(AGREED, artemis_says(cases), strict=True))
+    assert {case.selector: case.evaluate() for case in cases} == dict(zip(AGREED, evaluate_with_artemis(cases), strict=True))
 
 
-def test_documented_differences_from_artemis_still_hold(artemis_says: Verdicts) -> None:
+def test_documented_differences_from_artemis_still_hold(evaluate_with_artemis: Verdicts) -> None:
     cases = [Case(text, MESSAGE) for text in DIFFERENCES]
-    found = {case.selector: (theirs, case.ours()) for case, theirs in zip(cases, artemis_says(cases), strict=True)}
-    assert found == {text: (theirs, ours) for text, (theirs, ours, _) in DIFFERENCES.items()}
+    actual = {
+        case.selector: (artemis_result, case.evaluate())
+        for case, artemis_result in zip(cases, evaluate_with_artemis(cases), strict=True)
+    }
+    assert actual == {text: (artemis_result, ours) for text, (artemis_result, ours, _) in DIFFERENCES.items()}

@@ -85,7 +85,7 @@ def test_long_flat_selector_compiles() -> None:
         assert compile_selector(text) is not None
 
 
-@pytest.mark.parametrize("given", [5, b"a = 1", ["a = 1"], True])
-def test_non_string_selector_is_refused(given: object) -> None:
+@pytest.mark.parametrize("value", [5, b"a = 1", ["a = 1"], True])
+def test_non_string_selector_is_refused(value: object) -> None:
     with pytest.raises(InvalidSelectorError, match="expected a string or None"):
-        compile_selector(given)  # type: ignore[arg-type]
+        compile_selector(value)  # type: ignore[arg-type]

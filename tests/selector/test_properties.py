@@ -77,30 +77,30 @@ def quoted(text: str) -> str:
     return "'" + text.replace("'", "''") + "'"
 
 
-def written(tree: Any) -> str:
+def render(tree: Any) -> str:
     """Return the tree as a fully parenthesised selector."""
-    what = tree[0]
-    negated = " NOT" if tree[-1] is True and what in ("between", "in", "like") else ""
-    if what == "name":
+    node_type = tree[0]
+    negated = " NOT" if tree[-1] is True and node_type in ("between", "in", "like") else ""
+    if node_type == "name":
         return str(tree[1])
-    if what == "literal":
+    if node_type == "literal":
         value = tree[1]
         return quoted(value) if isinstance(value, str) else str(value).upper()
-    if what in ("minus", "plus"):
-        return f"{'-' if what == 'minus' else '+'}({written(tree[1])})"
-    if what == "not":
-        return f"NOT ({written(tree[1])})"
-    if what == "between":
-        operand, low, high = (written(one) for one in tree[1:4])
+    if node_type in ("minus", "plus"):
+        return f"{'-' if node_type == 'minus' else '+'}({render(tree[1])})"
+    if node_type == "not":
+        return f"NOT ({render(tree[1])})"
+    if node_type == "between":
+        operand, low, high = (render(child) for child in tree[1:4])
         return f"({operand}){negated} BETWEEN ({low}) AND ({high})"
-    if what == "in":
+    if node_type == "in":
         return f"{tree[1][1]}{negated} IN ({', '.join(quoted(text) for text in tree[2])})"
-    if what == "like":
+    if node_type == "like":
         pattern, escape = tree[2]
         return f"{tree[1][1]}{negated} LIKE {quoted(pattern)}{'' if escape is None else ' ESCAPE ' + quoted(escape)}"
-    if what == "null":
+    if node_type == "null":
         return f"{tree[1][1]} IS {'NOT ' if tree[2] else ''}NULL"
-    return f"({written(tree[1])}) {what.upper()} ({written(tree[2])})"
+    return f"({render(tree[1])}) {node_type.upper()} ({render(tree[2])})"
 
 
 # -- evaluating a tree --
@@ -114,7 +114,7 @@ def as_long(value: int) -> int:
     return (value + 2**63) % 2**64 - 2**63
 
 
-def calculated(symbol: str, left: Any, right: Any) -> Any:
+def calculate(symbol: str, left: Any, right: Any) -> Any:
     if not is_number(left) or not is_number(right):
         return None
     if symbol == "/" and right == 0:
@@ -129,7 +129,7 @@ def calculated(symbol: str, left: Any, right: Any) -> Any:
     return as_long({"+": left + right, "-": left - right, "*": left * right}[symbol])
 
 
-def compared(symbol: str, left: Any, right: Any) -> bool | None:
+def compare(symbol: str, left: Any, right: Any) -> bool | None:
     if left is None or right is None:
         return None
     if is_number(left) and is_number(right):
@@ -143,15 +143,15 @@ def compared(symbol: str, left: Any, right: Any) -> bool | None:
     return results[symbol]
 
 
-def alike(value: str, pattern: str, escape: str | None) -> bool:
+def like_matches(value: str, pattern: str, escape: str | None) -> bool:
     """Return whether the value matches the LIKE pattern, by brute force."""
     if not pattern:
         return not value
     if pattern[0] == escape:
-        return value[:1] == pattern[1] and alike(value[1:], pattern[2:], escape)
+        return value[:1] == pattern[1] and like_matches(value[1:], pattern[2:], escape)
     if pattern[0] == "%":
-        return any(alike(value[start:], pattern[1:], escape) for start in range(len(value) + 1))
-    return bool(value) and pattern[0] in ("_", value[0]) and alike(value[1:], pattern[1:], escape)
+        return any(like_matches(value[start:], pattern[1:], escape) for start in range(len(value) + 1))
+    return bool(value) and pattern[0] in ("_", value[0]) and like_matches(value[1:], pattern[1:], escape)
 
 
 def three_valued_not(value: bool | None) -> bool | None:
@@ -172,41 +172,41 @@ def as_condition(value: Any) -> bool | None:
     return value if value is None or isinstance(value, bool) else False
 
 
-def worth(tree: Any, properties: dict[str, Any]) -> Any:
+def evaluate(tree: Any, properties: dict[str, Any]) -> Any:
     """Evaluate the tree to a value, or to True, False or None (unknown)."""
-    what = tree[0]
-    if what == "name":
+    node_type = tree[0]
+    if node_type == "name":
         return properties.get(tree[1])
-    if what == "literal":
+    if node_type == "literal":
         return tree[1]
-    if what in ("and", "or", "not"):
-        conditions = [as_condition(worth(one, properties)) for one in tree[1:]]
-        return {"and": three_valued_and, "or": three_valued_or, "not": three_valued_not}[what](*conditions)
-    if what == "null":
+    if node_type in ("and", "or", "not"):
+        conditions = [as_condition(evaluate(child, properties)) for child in tree[1:]]
+        return {"and": three_valued_and, "or": three_valued_or, "not": three_valued_not}[node_type](*conditions)
+    if node_type == "null":
         return (properties.get(tree[1][1]) is None) != tree[2]
-    if what == "in":
+    if node_type == "in":
         value = properties.get(tree[1][1])
         return (value in tree[2]) != tree[3] if isinstance(value, str) else None
-    if what == "like":
+    if node_type == "like":
         value = properties.get(tree[1][1])
-        return None if value is None else (isinstance(value, str) and alike(value, *tree[2])) != tree[3]
-    operands = [worth(one, properties) for one in tree[1:] if isinstance(one, tuple)]
-    if what == "minus":
-        return calculated("-", 0, operands[0]) if isinstance(operands[0], int) else calculated("*", -1.0, operands[0])
-    if what == "plus":
+        return None if value is None else (isinstance(value, str) and like_matches(value, *tree[2])) != tree[3]
+    operands = [evaluate(child, properties) for child in tree[1:] if isinstance(child, tuple)]
+    if node_type == "minus":
+        return calculate("-", 0, operands[0]) if isinstance(operands[0], int) else calculate("*", -1.0, operands[0])
+    if node_type == "plus":
         return operands[0] if is_number(operands[0]) else None
-    if what == "between":
+    if node_type == "between":
         value, low, high = operands
         if tree[4]:
-            return three_valued_or(compared("<", value, low), compared(">", value, high))
-        return three_valued_and(compared(">=", value, low), compared("<=", value, high))
-    return (calculated if what in ("+", "-", "*", "/") else compared)(what, *operands)
+            return three_valued_or(compare("<", value, low), compare(">", value, high))
+        return three_valued_and(compare(">=", value, low), compare("<=", value, high))
+    return (calculate if node_type in ("+", "-", "*", "/") else compare)(node_type, *operands)
 
 
 @given(CONDITIONS, PROPERTIES)
 def test_compiled_selector_agrees_with_the_interpreter(tree: Any, properties: dict[str, Any]) -> None:
     content = PlainContent(kind=MessageKind.TEXT, body="", properties=properties)
-    text, expected = written(tree), as_condition(worth(tree, properties))
+    text, expected = render(tree), as_condition(evaluate(tree, properties))
     selector, unless, opposite = compile_selector(text), compile_selector(f"NOT ({text})"), compile_selector(f"({text}) OR TRUE")
     assert selector is not None
     assert unless is not None
@@ -216,12 +216,12 @@ def test_compiled_selector_agrees_with_the_interpreter(tree: Any, properties: di
 
 
 @given(st.text("ab\n", max_size=12), patterns())
-def test_like_agrees_with_brute_force_matcher(value: str, how: tuple[str, str | None]) -> None:
-    pattern, escape = how
-    selector = compile_selector(written(("like", ("name", "s"), how, False)))
+def test_like_agrees_with_brute_force_matcher(value: str, like_arguments: tuple[str, str | None]) -> None:
+    pattern, escape = like_arguments
+    selector = compile_selector(render(("like", ("name", "s"), like_arguments, False)))
     assert selector is not None
     content = PlainContent(kind=MessageKind.TEXT, body="", properties={"s": value})
-    assert selector(content) is alike(value, pattern, escape)
+    assert selector(content) is like_matches(value, pattern, escape)
 
 
 WORDS = "a and OR not ( ) = <> < >= + - * / , 'x' 'it''s' ' \" 1 2.5 .5 1E3 0x1f 09 99999999999999999999 like in IS null between"
@@ -251,5 +251,5 @@ def test_reference_interpreter_yields_true_false_and_unknown(special: str) -> No
         "a = 1": ("=", ("name", "a"), ("literal", 1)),
         "a BETWEEN 1 AND 2": ("between", ("name", "a"), ("literal", 1), ("literal", 2), False),
     }
-    seen = {worth(trees[special], {"a": value}) for value in (None, 1, 5, "x")}
+    seen = {evaluate(trees[special], {"a": value}) for value in (None, 1, 5, "x")}
     assert seen == {True, False, None}

@@ -221,8 +221,8 @@ def test_parser_is_imported_lazily() -> None:
         "import sys; from jmsclient.selector import compile_selector; compile_selector(None); compile_selector(' ');"
         "before = 'lark' in sys.modules; compile_selector('a = 1'); print(before, 'lark' in sys.modules)"
     )
-    answer = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
-    assert answer.stdout.split() == ["False", "True"]
+    result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=60, check=True)
+    assert result.stdout.split() == ["False", "True"]
 
 
 def test_error_can_be_pickled() -> None:

@@ -15,9 +15,9 @@ def fill(consumer: MessageConsumer, count: int, *, taken: bool = False) -> None:
 
     With `taken`, count only taken messages.
     """
-    shown = consumer.read_ahead
+    status = consumer.read_ahead
     consumer._core.intake.request_window()
-    wait_until(lambda: (shown.buffered_taken if taken else shown.buffered_messages) == count)
+    wait_until(lambda: (status.buffered_taken if taken else status.buffered_messages) == count)
 
 
 def when(condition: Callable[[], object], call: Callable[[], object]) -> threading.Thread:
@@ -27,8 +27,17 @@ def when(condition: Callable[[], object], call: Callable[[], object]) -> threadi
     return thread
 
 
-def balance(intake: Intake) -> str:
+def counter_mismatch(intake: Intake) -> str:
     """Return a description of the mismatch if the counters do not account for every fetched message, or else "" (RA-26)."""
-    c = intake.counters
-    sums = c.delivered + c.buffered + c.held + c.released + c.purged + c.expired + c.discarded + c.refused
-    return "" if c.fetched == sums else f"{c.fetched} fetched, but {sums} in all: {c}"
+    counters = intake.counters
+    total = (
+        counters.delivered
+        + counters.buffered
+        + counters.held
+        + counters.released
+        + counters.purged
+        + counters.expired
+        + counters.discarded
+        + counters.refused
+    )
+    return "" if counters.fetched == total else f"{counters.fetched} fetched, but {total} in all: {counters}"

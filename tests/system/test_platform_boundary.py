@@ -9,6 +9,6 @@ PLATFORM_CODE = re.compile(r"""fcntl|AF_UNIX|register_at_fork|CLOCK_BOOTTIME|sel
 
 def test_only_the_system_package_has_platform_code():
     sources = [*ROOT.glob("jmsclient/**/*.py"), *ROOT.glob("backends/**/*.py")]
-    found = [path for path in sources if PLATFORM_CODE.search(path.read_text(encoding="utf-8"))]
-    assert found
-    assert [path for path in found if not path.is_relative_to(ROOT / "jmsclient/system")] == []
+    matching = [path for path in sources if PLATFORM_CODE.search(path.read_text(encoding="utf-8"))]
+    assert matching
+    assert [path for path in matching if not path.is_relative_to(ROOT / "jmsclient/system")] == []

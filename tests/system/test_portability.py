@@ -148,8 +148,8 @@ def test_delivery_journal_rotates_without_replacing_an_open_file(tmp_path, monke
 
 def test_log_file_supports_shared_append_and_rename_while_open(tmp_path):
     log = tmp_path / "log"
-    with open(open_for_append(log), "wb", 0) as one, open(open_for_append(log), "wb", 0) as other:
-        for file in (one, other, one):
+    with open(open_for_append(log), "wb", 0) as first, open(open_for_append(log), "wb", 0) as second:
+        for file in (first, second, first):
             file.write(b"x\n")
         rotated = log.rename(tmp_path / "log.1")
     assert rotated.read_bytes() == b"x\n" * 3

@@ -74,9 +74,9 @@ def test_world_readable_file_keeps_its_mode_and_warns_once(tmp_path: Path, kind:
     file.chmod(0o660)  # group access causes no warning
     kind(file)()
     unsubscribe()
-    (told,) = [event for event in events if event.name == "file_open_to_all"]
-    assert "mode 664" in told.text
-    command = told.text.partition("restrict it with: ")[2].partition(" (if")[0]
+    (warning,) = [event for event in events if event.name == "file_open_to_all"]
+    assert "mode 664" in warning.text
+    command = warning.text.partition("restrict it with: ")[2].partition(" (if")[0]
     subprocess.run(command, shell=True, check=True)  # run the suggested command exactly as a user would paste it
     assert stat.S_IMODE(file.stat().st_mode) == 0o600
 

@@ -30,14 +30,14 @@ def listen(path: Path) -> Iterator[Callable[..., list[Exception]]]:
     """Return a function that starts a listener thread and returns the list of errors that the listener reports."""
     running: list[tuple[PrivateListener, threading.Thread]] = []
 
-    def listen(ears: Callable[[socket.socket], Any] = lambda ears: ears) -> list[Exception]:
-        troubles: list[Exception] = []
-        listener = PrivateListener(path, 8, troubles.append)
-        listener._acceptor = ears(listener._acceptor)
-        thread = threading.Thread(target=listener.run, args=(answer,))
+    def listen(wrap: Callable[[socket.socket], Any] = lambda acceptor: acceptor) -> list[Exception]:
+        errors: list[Exception] = []
+        listener = PrivateListener(path, 8, errors.append)
+        listener._acceptor = wrap(listener._acceptor)
+        thread = threading.Thread(target=listener.run, args=(send_greeting,))
         thread.start()
         running.append((listener, thread))
-        return troubles
+        return errors
 
     yield listen
     for listener, thread in running:
@@ -47,12 +47,12 @@ def listen(path: Path) -> Iterator[Callable[..., list[Exception]]]:
     assert not path.exists()
 
 
-def answer(connected: socket.socket) -> None:
+def send_greeting(connected: socket.socket) -> None:
     with connected:
         connected.sendall(b"here")
 
 
-def ask(path: Path) -> bytes:
+def read_greeting(path: Path) -> bytes:
     with closing(connect_privately(path, TIMEOUT)) as connected:
         return connected.recv(4)
 
@@ -73,23 +73,23 @@ def a_thousand_files() -> Iterator[None]:
 @pytest.mark.usefixtures("a_thousand_files")
 def test_listener_works_with_more_than_1024_open_files(path: Path, listen: Callable[..., list[Exception]]) -> None:
     assert listen() == []
-    assert ask(path) == b"here"
+    assert read_greeting(path) == b"here"
 
 
-class NoDescriptors:
+class ExhaustedAcceptor:
     """Wraps an acceptor so that its first `times` accepts fail with EMFILE."""
 
-    def __init__(self, ears: socket.socket, times: int) -> None:
-        self._ears, self._times = ears, times
+    def __init__(self, acceptor: socket.socket, times: int) -> None:
+        self._acceptor, self._times = acceptor, times
 
     def accept(self) -> Any:
         self._times -= 1
         if self._times >= 0:
             raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
-        return self._ears.accept()
+        return self._acceptor.accept()
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._ears, name)
+        return getattr(self._acceptor, name)
 
 
 def test_listener_backs_off_and_reports_once_when_out_of_descriptors(
@@ -104,9 +104,9 @@ def test_listener_backs_off_and_reports_once_when_out_of_descriptors(
 
     monkeypatch.setattr(private_socket, "_readable", recorded)
     monkeypatch.setattr(private_socket, "ACCEPT_RETRY_DELAY", 0.01)
-    troubles = listen(lambda ears: NoDescriptors(ears, 3))
-    assert ask(path) == b"here"
-    assert len(troubles) == 1
+    errors = listen(lambda acceptor: ExhaustedAcceptor(acceptor, 3))
+    assert read_greeting(path) == b"here"
+    assert len(errors) == 1
     assert waits[:7] == [(None, 2), (0.01, 1)] * 3 + [(None, 2)]  # during the delay, the listener polls only its stop socket
 
 
@@ -114,16 +114,16 @@ def test_listener_backs_off_and_reports_once_when_out_of_descriptors(
 def test_forked_child_does_not_keep_parents_socket_listening(path: Path) -> None:
     """Otherwise a killed worker could not restart while a child process of one of its handlers is alive."""
     listener = PrivateListener(path, 8, lambda _: None)
-    ours, childs = socket.socketpair()
+    parent_end, child_end = socket.socketpair()
     child = os.fork()
     if not child:
-        ours.close()
-        childs.send(b"I live")
-        childs.recv(1)  # wait until the parent has finished its check
+        parent_end.close()
+        child_end.send(b"I live")
+        child_end.recv(1)  # wait until the parent has finished its check
         os._exit(0)
-    childs.close()
-    with ours:
-        assert ours.recv(6) == b"I live"
+    child_end.close()
+    with parent_end:
+        assert parent_end.recv(6) == b"I live"
         listener.disown()  # simulates the exit of the parent process
         with pytest.raises(ConnectionRefusedError):
             connect_privately(path, TIMEOUT)
@@ -135,16 +135,16 @@ def test_socket_of_another_user_is_not_trusted(
 ) -> None:
     listen()
     monkeypatch.setattr(os, "geteuid", lambda: 12345)
-    monkeypatch.setattr(unix_sockets, "_CREDENTIALS", Someone)
+    monkeypatch.setattr(unix_sockets, "_CREDENTIALS", ForeignCredentials)
     with pytest.raises(PermissionError, match=r"user \(4711\) is listening on"):
         connect_privately(path, TIMEOUT)
 
 
-class Someone:
+class ForeignCredentials:
     """Fake peer credentials of a listener that runs as neither this user nor root."""
 
     size = unix_sockets._CREDENTIALS.size
 
     @staticmethod
-    def unpack(said: bytes) -> tuple[int, int, int]:
+    def unpack(raw: bytes) -> tuple[int, int, int]:
         return 1, 4711, 1

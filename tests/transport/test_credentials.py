@@ -2,7 +2,6 @@
 
 import asyncio
 import threading
-import time
 
 import pytest
 
@@ -11,13 +10,14 @@ from jmsclient.errors import ConfigurationError, ConnectionLostError, RequestTim
 from jmsclient.transport.reconnect import failures
 from jmsclient.web.health_source import WorkerHealthSource
 from tests.support.brokers.proxy import Proxy
+from tests.support.waiting import wait_until
 
 
 def wait_for_readiness(worker, text):
-    deadline = time.monotonic() + 60
-    while text not in (found := asyncio.run(WorkerHealthSource(worker).readiness())):
-        assert time.monotonic() < deadline, found
-        time.sleep(0.02)
+    def readiness():
+        return asyncio.run(WorkerHealthSource(worker).readiness())
+
+    wait_until(lambda: text in readiness(), message=readiness)
 
 
 @pytest.mark.parametrize(
@@ -72,5 +72,5 @@ def test_worker_reconnects_with_rotated_password(source, artemis, tmp_path, monk
             wait_for_readiness(worker, "password")
             file.write_text(artemis.password)
             wait_for_readiness(worker, "ready")
-    assert any("password" in one.getMessage() for one in caplog.records if getattr(one, "event", "") == "reconnect_failed")
+    assert any("password" in record.getMessage() for record in caplog.records if getattr(record, "event", "") == "reconnect_failed")
     assert "outdated" not in caplog.text

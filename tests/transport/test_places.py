@@ -15,21 +15,21 @@ SECRET = "p%40s%3As%2Fw%23r%25d%2B%20x%2541"
 
 def test_failover_url_parses_two_endpoints_and_hides_passwords() -> None:
     url = f"failover:(amqp://us%3Aer:{SECRET}@[::1]:5672,amqps://us%3Aer:{SECRET}@two/topic://t)?max_reconnect_attempts=3"
-    places = parse_failover_urls(url, client_id="me")
-    one, two = places.endpoints
-    assert (one.username, one.password) == (two.username, two.password) == ("us:er", "p@s:s/w#r%d+ x%41")
-    assert one.address == "//[::1]:5672"
-    assert two.address == "//two/topic://t"
-    assert places.client_id == two.client_id == "me"
-    assert str(places) == "failover:(amqp://[::1]:5672,amqps://two/topic://t)"
-    for text in (str(places), repr(places)):
+    urls = parse_failover_urls(url, client_id="me")
+    first, second = urls.endpoints
+    assert (first.username, first.password) == (second.username, second.password) == ("us:er", "p@s:s/w#r%d+ x%41")
+    assert first.address == "//[::1]:5672"
+    assert second.address == "//two/topic://t"
+    assert urls.client_id == second.client_id == "me"
+    assert str(urls) == "failover:(amqp://[::1]:5672,amqps://two/topic://t)"
+    for text in (str(urls), repr(urls)):
         assert SECRET not in text
         assert "p@s:s" not in text
-    assert places.policy == ReconnectPolicy(attempts=3)
+    assert urls.policy == ReconnectPolicy(attempts=3)
 
 
 @pytest.mark.parametrize(
-    ("url", "tries"),
+    ("url", "policy"),
     [
         ("amqp://h", ReconnectPolicy()),
         ("amqp://h?reconnect=no", None),
@@ -43,15 +43,15 @@ def test_failover_url_parses_two_endpoints_and_hides_passwords() -> None:
         ("failover://(amqp://h, amqp://i)?initial_reconnect_delay=9", ReconnectPolicy(initial_delay=9.0, max_delay=9.0)),
     ],
 )
-def test_url_parameters_set_reconnect_policy(url: str, tries: ReconnectPolicy | None) -> None:
-    places = parse_failover_urls(url)
-    assert places.policy == tries
-    for endpoint in places.endpoints:
+def test_url_parameters_set_reconnect_policy(url: str, policy: ReconnectPolicy | None) -> None:
+    urls = parse_failover_urls(url)
+    assert urls.policy == policy
+    for endpoint in urls.endpoints:
         assert not {"reconnect", "max_reconnect_attempts", "initial_reconnect_delay"} & set(endpoint.parameters)
 
 
 @pytest.mark.parametrize(
-    ("url", "says"),
+    ("url", "error_text"),
     [
         ("failover:amqp://u:hush@a", "failover:\\("),
         ("failover:(amqp://u:hush@a", "failover:\\("),
@@ -70,8 +70,8 @@ def test_url_parameters_set_reconnect_policy(url: str, tries: ReconnectPolicy | 
         ("amqp://u:hush@a?initial_reconnect_delay=nan", "seconds"),
     ],
 )
-def test_invalid_failover_url_is_refused_without_revealing_password(url: str, says: str) -> None:
-    with pytest.raises(ConfigurationError, match=says) as raised:
+def test_invalid_failover_url_is_refused_without_revealing_password(url: str, error_text: str) -> None:
+    with pytest.raises(ConfigurationError, match=error_text) as raised:
         parse_failover_urls(url)
     assert "hush" not in "".join(traceback.format_exception(raised.value))
 
@@ -81,9 +81,9 @@ def test_split_failover_returns_urls_and_query() -> None:
 
 
 def test_delays_double_up_to_maximum_with_jitter() -> None:
-    tries = ReconnectPolicy(attempts=6, initial_delay=1.0, max_delay=10.0)
-    assert list(tries.delays(lambda: 1.0)) == [1.0, 2.0, 4.0, 8.0, 10.0, 10.0]
-    assert list(tries.delays(lambda: 0.0)) == [0.5, 1.0, 2.0, 4.0, 5.0, 5.0]
+    policy = ReconnectPolicy(attempts=6, initial_delay=1.0, max_delay=10.0)
+    assert list(policy.delays(lambda: 1.0)) == [1.0, 2.0, 4.0, 8.0, 10.0, 10.0]
+    assert list(policy.delays(lambda: 0.0)) == [0.5, 1.0, 2.0, 4.0, 5.0, 5.0]
 
 
 def test_default_policy_retries_for_up_to_an_hour() -> None:

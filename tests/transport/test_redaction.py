@@ -44,8 +44,12 @@ def output_of(call, *arguments):
 
 
 def describe_broker(url):
-    places = parse_failover_urls(url)
-    return str(places), places, [output_of(parse_endpoint, one) for one in places.endpoints if one.scheme.startswith("amqp")]
+    urls = parse_failover_urls(url)
+    return (
+        str(urls),
+        urls,
+        [output_of(parse_endpoint, endpoint) for endpoint in urls.endpoints if endpoint.scheme.startswith("amqp")],
+    )
 
 
 def describe_history(url):

@@ -42,7 +42,7 @@ def test_unencoded_password_is_refused_without_being_revealed(user: str, secret:
 def test_wrong_parameter_does_not_show_its_value() -> None:
     with pytest.raises(ConfigurationError) as caught:
         parse_url("embedded:?store=x&hush")
-    assert "hush" not in "".join(str(one) for one in (caught.value, caught.value.__cause__, caught.value.__context__))
+    assert "hush" not in "".join(str(error) for error in (caught.value, caught.value.__cause__, caught.value.__context__))
     assert "hush" not in repr(parse_url("amqps://h?keyPassword=hush"))
 
 
@@ -76,7 +76,7 @@ def test_url_is_split_into_scheme_address_and_parameters(url: str, scheme: str, 
 
 
 @pytest.mark.parametrize(
-    ("url", "what"),
+    ("url", "error_text"),
     [
         ("", "must begin with a scheme"),
         ("broker", "must begin with a scheme"),
@@ -90,8 +90,8 @@ def test_url_is_split_into_scheme_address_and_parameters(url: str, scheme: str, 
         ("embedded:?store=a&store=b", "'store' twice"),
     ],
 )
-def test_malformed_url_error_explains_expected_form(url: Any, what: str) -> None:
-    with pytest.raises(ConfigurationError, match=what) as caught:
+def test_malformed_url_error_explains_expected_form(url: Any, error_text: str) -> None:
+    with pytest.raises(ConfigurationError, match=error_text) as caught:
         parse_url(url)
     assert "hush" not in str(caught.value)
 
