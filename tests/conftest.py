@@ -70,7 +70,7 @@ def pytest_collection() -> Generator[None, object, object]:
 
 
 @pytest.fixture(autouse=True, scope="module")
-def _brokers_in_memory_end() -> Iterator[None]:
+def _close_in_memory_brokers() -> Iterator[None]:
     """Close the in-memory brokers that a test file leaves open.
 
     Each has a thread that may poll a manual clock every millisecond.
@@ -84,9 +84,9 @@ def _brokers_in_memory_end() -> Iterator[None]:
 @pytest.fixture(scope="session")
 def redis_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     """Yield the URL of a Redis that tests may modify: JMSCLIENT_TEST_REDIS_URL, or a server started for this run."""
-    given = os.environ.get(REDIS_URL)
-    if given:
-        yield given
+    configured_url = os.environ.get(REDIS_URL)
+    if configured_url:
+        yield configured_url
         return
     server = shutil.which("redis-server")
     if server is None:
@@ -98,7 +98,7 @@ def redis_url(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
     with (folder / "log.txt").open("wb") as log:
         process = subprocess.Popen([*die_with_parent(), server, *options], stdout=log, stderr=log)
     try:
-        wait_until_it_answers(process, port, folder / "log.txt")
+        wait_for_redis(process, port, folder / "log.txt")
         yield f"redis://127.0.0.1:{port}/0"
     finally:
         process.terminate()
@@ -113,12 +113,12 @@ def java() -> None:
         unavailable(f"{', '.join(missing)} is not installed (Java 17 and Maven)")
 
 
-def wait_until_it_answers(process: subprocess.Popen[bytes], port: int, log: Path) -> None:
+def wait_for_redis(process: subprocess.Popen[bytes], port: int, log: Path) -> None:
     end = time.monotonic() + 20
     while process.poll() is None and time.monotonic() < end:
-        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1) as one:
-            one.sendall(b"PING\r\n")
-            if one.recv(16).startswith(b"+PONG"):
+        with contextlib.suppress(OSError), socket.create_connection(("127.0.0.1", port), timeout=1) as connection:
+            connection.sendall(b"PING\r\n")
+            if connection.recv(16).startswith(b"+PONG"):
                 return
         time.sleep(0.02)
     pytest.fail(f"redis-server does not answer on port {port}:\n{log.read_text(errors='replace')}", pytrace=False)

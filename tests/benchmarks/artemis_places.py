@@ -16,7 +16,7 @@ from contextlib import contextmanager
 from functools import lru_cache
 from pathlib import Path
 
-from bench_pairs import LeftOut
+from bench_pairs import BenchmarkSkipped
 
 from tests.support.brokers.artemis import Artemis
 from tests.support.brokers.launching import NotAvailable, compiled
@@ -28,7 +28,7 @@ _numbers = itertools.count(1)
 
 
 @contextmanager
-def on(cores: Sequence[int]) -> Iterator[None]:
+def pinned_to(cores: Sequence[int]) -> Iterator[None]:
     """Pin this thread, and the threads and processes that it starts, to `cores`. Do nothing on a single-core machine."""
     if len(CORES) < 2:
         yield
@@ -76,9 +76,9 @@ class BenchArtemis(Artemis):
         file.write_text(text, encoding="utf-8")
 
     def command(self) -> Sequence[str]:
-        words = super().command()
-        ours = ("-Xms1G", "-Xmx4G")
-        return [words[0], *ours, *(word for word in words[1:] if not word.startswith(("-Xm", "-XX:")))]
+        arguments = super().command()
+        heap_options = ("-Xms1G", "-Xmx4G")
+        return [arguments[0], *heap_options, *(word for word in arguments[1:] if not word.startswith(("-Xm", "-XX:")))]
 
 
 _running: dict[bool, BenchArtemis] = {}
@@ -89,24 +89,24 @@ def broker(*, persistent: bool = False) -> BenchArtemis:
     if persistent in _running:
         return _running[persistent]
     _stop()
-    found = BenchArtemis(Path(tempfile.mkdtemp(prefix="jmsclient-bench-")), persistent=persistent)
-    _running[persistent] = found
+    server = BenchArtemis(Path(tempfile.mkdtemp(prefix="jmsclient-bench-")), persistent=persistent)
+    _running[persistent] = server
     try:
-        found.prepare()
-        with on(BROKER):
-            found.start()
+        server.prepare()
+        with pinned_to(BROKER):
+            server.start()
     except NotAvailable as reason:
         _stop()
-        raise LeftOut(f"Artemis cannot be started here: {reason}") from reason
-    return found
+        raise BenchmarkSkipped(f"Artemis cannot be started here: {reason}") from reason
+    return server
 
 
 @atexit.register
 def _stop() -> None:
     while _running:
-        _, one = _running.popitem()
-        one.kill()
-        shutil.rmtree(one.folder, ignore_errors=True)
+        _, server = _running.popitem()
+        server.kill()
+        shutil.rmtree(server.folder, ignore_errors=True)
 
 
 def new_queue() -> str:
@@ -119,20 +119,20 @@ class JavaPeer:
 
     def __init__(self) -> None:
         classpath = compiled(_JAVA / "pom-bench.xml", _JAVA / "BenchPeer.java", "bench-peer-2.10.0-2.40.0")
-        words = ["java", "-Xms1G", "-Xmx1G", "-cp", classpath, "BenchPeer"]
-        with on(CLIENT):
-            self._process = subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        arguments = ["java", "-Xms1G", "-Xmx1G", "-cp", classpath, "BenchPeer"]
+        with pinned_to(CLIENT):
+            self._process = subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         atexit.register(self._end)
 
-    def run(self, *words: object) -> tuple[float, float]:
+    def run(self, *arguments: object) -> tuple[float, float]:
         """Run a task of BenchPeer.java, and return its elapsed seconds and CPU seconds."""
         assert self._process.stdin is not None
         assert self._process.stdout is not None
-        self._process.stdin.write(" ".join(map(str, words)) + "\n")
+        self._process.stdin.write(" ".join(map(str, arguments)) + "\n")
         self._process.stdin.flush()
-        answer = self._process.stdout.readline().split()
-        assert len(answer) == 2, f"the Java client ended: {' '.join(map(str, words))}"
-        return float(answer[0]), float(answer[1])
+        response = self._process.stdout.readline().split()
+        assert len(response) == 2, f"the Java client ended: {' '.join(map(str, arguments))}"
+        return float(response[0]), float(response[1])
 
     def _end(self) -> None:
         self._process.kill()
@@ -145,4 +145,4 @@ def java() -> JavaPeer:
     try:
         return JavaPeer()
     except NotAvailable as reason:
-        raise LeftOut(f"there is no Java client to measure against: {reason}") from reason
+        raise BenchmarkSkipped(f"there is no Java client to measure against: {reason}") from reason

@@ -28,7 +28,7 @@ import bench_testing
 import bench_trigger
 import bench_waiting
 import bench_workers
-from bench_pairs import PAIRS, QUICK, LeftOut, Ratio, Size, measure
+from bench_pairs import PAIRS, QUICK, BenchmarkSkipped, Ratio, Size, measure
 from rich.console import Console
 from rich.table import Table
 
@@ -54,13 +54,13 @@ RATIOS = (
 
 def table(lines: list[dict[str, Any]]) -> Table:
     """Format the results as a table."""
-    shown = Table(title="medians of interleaved pairs")
-    shown.add_column("ratio", min_width=56)
+    result_table = Table(title="medians of interleaved pairs")
+    result_table.add_column("ratio", min_width=56)
     for heading in ("median", "low", "high", "target", ""):
-        shown.add_column(heading, justify="right")
+        result_table.add_column(heading, justify="right")
     for line in lines:
         target, sign = line["target"], "≥" if line["better"] == "higher" else "≤"
-        shown.add_row(
+        result_table.add_row(
             line["name"],
             f"{line['ratio']:.2f}",
             f"{line['low']:.2f}",
@@ -68,10 +68,10 @@ def table(lines: list[dict[str, Any]]) -> Table:
             "" if target is None else f"{sign} {target:g}",
             "" if target is None else "reached" if line["passed"] else "missed",
         )
-    return shown
+    return result_table
 
 
-def chosen(only: list[str], without: list[str]) -> list[Ratio]:
+def select_ratios(only: list[str], without: list[str]) -> list[Ratio]:
     """Return the ratios whose name contains a string from `only` and none from `without`. An empty `only` matches all names."""
     wanted = [ratio for ratio in RATIOS if not only or any(word in ratio.name for word in only)]
     return [ratio for ratio in wanted if not any(word in ratio.name for word in without)]
@@ -85,11 +85,11 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("--messages", type=int, help="messages a measurement")
     parser.add_argument("--quick", action="store_true", help="one small pair each, to see that it runs")
     parser.add_argument("--output", type=Path, default=Path("bench.jsonl"))
-    given = parser.parse_args(arguments)
-    ratios = chosen(given.only, given.without)
+    options = parser.parse_args(arguments)
+    ratios = select_ratios(options.only, options.without)
     if not ratios:
-        parser.error(f"no ratio has {' or '.join(given.only)} in its name")
-    size = QUICK if given.quick else Size() if given.messages is None else Size(messages=given.messages)
+        parser.error(f"no ratio has {' or '.join(options.only)} in its name")
+    size = QUICK if options.quick else Size() if options.messages is None else Size(messages=options.messages)
     # Closing a consumer would log the ids of thousands of discarded messages.
     logging.getLogger("jmsclient").setLevel(logging.ERROR)
     progress = Console(stderr=True, width=120)
@@ -97,10 +97,10 @@ def main(arguments: list[str] | None = None) -> int:
     for ratio in ratios:
         progress.print(ratio.name, style="dim")
         try:
-            lines.append(measure(ratio, size, 1 if given.quick else given.pairs))
-        except LeftOut as reason:
+            lines.append(measure(ratio, size, 1 if options.quick else options.pairs))
+        except BenchmarkSkipped as reason:
             progress.print(f"left out: {ratio.name}: {reason}")
-        given.output.write_text("".join(json.dumps(line) + "\n" for line in lines), encoding="utf-8")
+        options.output.write_text("".join(json.dumps(line) + "\n" for line in lines), encoding="utf-8")
     Console(width=120).print(table(lines))
     return 0
 

@@ -12,23 +12,23 @@ from itertools import islice
 
 import artemis_clients as clients
 import bench_embedded
-from artemis_clients import WINDOW, Clock, Measured
-from artemis_places import CLIENT, new_queue, on
-from bench_pairs import Measurement, Ratio, Size, on_a_thread
+from artemis_clients import WINDOW, Stopwatch, ThroughputMeasurement
+from artemis_places import CLIENT, new_queue, pinned_to
+from bench_pairs import Measurement, Ratio, Size, run_in_thread
 
 import jmsclient
 from jmsclient import aio
 
 BYTES = 100
-TOGETHER = 1000
+BATCH_SIZE = 1000
 Sends = Callable[[aio.MessageProducer, list[bytes]], Awaitable[object]]
 
 
-def _rate(clock: Clock, count: int) -> float:
-    return 1e6 / clock.figures(count).cpu
+def _rate(stopwatch: Stopwatch, count: int) -> float:
+    return 1e6 / stopwatch.throughput(count).cpu
 
 
-def by_cpu(measured: Measured) -> Measurement:
+def by_cpu(measured: ThroughputMeasurement) -> Measurement:
     return lambda size: 1e6 / measured(size).cpu
 
 
@@ -37,17 +37,17 @@ def by_cpu(measured: Measured) -> Measurement:
 
 async def iterate(url: str, queue: str, count: int, prefetch: int | None = None) -> float:
     """Measure `async for`, reading each id and body. Timing starts after the first message."""
-    clock, left = Clock(), count - 1
+    stopwatch, remaining = Stopwatch(), count - 1
     async with aio.connect(url) as connection:
         consumer = await (await connection.create_session()).create_consumer(queue, prefetch=prefetch)
         await consumer.receive()
-        clock.start()
+        stopwatch.start()
         async for message in consumer:
             message.message_id, message.body  # noqa: B018  # the reads are being measured
-            left -= 1
-            if not left:
+            remaining -= 1
+            if not remaining:
                 break
-        return _rate(clock, count - 1)
+        return _rate(stopwatch, count - 1)
 
 
 def iterate_embedded(size: Size, *, awaited: bool) -> float:
@@ -57,45 +57,45 @@ def iterate_embedded(size: Size, *, awaited: bool) -> float:
         bench_embedded.fill(connection, [bench_embedded.BODY] * size.messages)
         if awaited:
             return asyncio.run(iterate(url, "bench", size.messages))
-        clock, consumer = Clock(), connection.create_session().create_consumer("bench")
-        clock.start()
+        stopwatch, consumer = Stopwatch(), connection.create_session().create_consumer("bench")
+        stopwatch.start()
         for message in islice(consumer, size.messages):
             message.message_id, message.body  # noqa: B018
-        return _rate(clock, size.messages)
+        return _rate(stopwatch, size.messages)
 
 
 def iterate_artemis(size: Size) -> float:
     url, queue = clients.ready(size).url, new_queue()
     clients.fill(queue, size.messages, BYTES)
-    with on(CLIENT):
-        return on_a_thread(lambda: asyncio.run(iterate(url, queue, size.messages, WINDOW)))
+    with pinned_to(CLIENT):
+        return run_in_thread(lambda: asyncio.run(iterate(url, queue, size.messages, WINDOW)))
 
 
 # -- sending ------------------------------------------------------------------------------------------------------------
 
 
-def gathered(producer: aio.MessageProducer, bodies: list[bytes]) -> Awaitable[object]:
+def send_with_gather(producer: aio.MessageProducer, bodies: list[bytes]) -> Awaitable[object]:
     return asyncio.gather(*map(producer.send, bodies))
 
 
 def send_artemis(sends: Sends, size: Size) -> float:
     """Measure sending in batches of 1,000. Each batch is confirmed before the next begins."""
-    place, queue = clients.ready(size), new_queue()
-    rounds, bodies = max(1, size.messages // TOGETHER), [b"x" * BYTES] * TOGETHER
+    server, queue = clients.ready(size), new_queue()
+    rounds, bodies = max(1, size.messages // BATCH_SIZE), [b"x" * BYTES] * BATCH_SIZE
 
     async def send() -> float:
-        clock = Clock()
-        async with aio.connect(place.url) as connection:
+        stopwatch = Stopwatch()
+        async with aio.connect(server.url) as connection:
             producer = await (await connection.create_session()).create_producer(queue, persistent=False)
             await producer.send(bodies[0])  # attaches the link before timing starts
-            clock.start()
+            stopwatch.start()
             for _ in range(rounds):
                 await sends(producer, bodies)
-            return _rate(clock, rounds * TOGETHER)
+            return _rate(stopwatch, rounds * BATCH_SIZE)
 
-    with on(CLIENT):
-        rate = on_a_thread(lambda: asyncio.run(send()))
-    clients.empty(place, queue, rounds * TOGETHER + 1)
+    with pinned_to(CLIENT):
+        rate = run_in_thread(lambda: asyncio.run(send()))
+    clients.empty(server, queue, rounds * BATCH_SIZE + 1)
     return rate
 
 
@@ -108,6 +108,6 @@ RATIOS = (
     _ratio("embedded: async for, to for", partial(iterate_embedded, awaited=True), partial(iterate_embedded, awaited=False), 0.7),
     _ratio("Artemis: async for, to for", iterate_artemis, by_cpu(clients.ours(BYTES)), 0.7),
     _ratio("Artemis: async for, to proton's BlockingReceiver", iterate_artemis, by_cpu(clients.blocking_receiver(BYTES)), 5.0),
-    _ratio("Artemis: 1,000 sends gathered, to send_many", partial(send_artemis, gathered), _send_many, 0.5),
+    _ratio("Artemis: 1,000 sends gathered, to send_many", partial(send_artemis, send_with_gather), _send_many, 0.5),
     _ratio("Artemis: await send_many, to send_many", partial(send_artemis, aio.MessageProducer.send_many), _send_many, None),
 )

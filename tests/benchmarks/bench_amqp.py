@@ -15,7 +15,7 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from bench_pairs import Ratio, Size, on_a_thread, with_peers
+from bench_pairs import Ratio, Size, require_proton, run_in_thread
 
 import jmsclient
 from jmsclient_amqp.codec.content import AmqpContent
@@ -55,7 +55,7 @@ def _rate(count: int, read: Callable[[int], None]) -> float:
         read(count)
         return count / (time.process_time() - started)
 
-    return on_a_thread(timed)
+    return run_in_thread(timed)
 
 
 def ours(bytes_: int, *, taken: bool) -> Callable[[Size], float]:
@@ -96,8 +96,8 @@ def bare(bytes_: int) -> Callable[[Size], float]:
                 engine.sent(connection.send(data))
 
         def read(count: int) -> None:
-            found = owed = 0
-            while found < count:
+            received = credit_due = 0
+            while received < count:
                 write()
                 engine.feed(connection.recv_into(engine.incoming))
                 for first, messages, _ in link.take().runs:
@@ -106,12 +106,12 @@ def bare(bytes_: int) -> Callable[[Size], float]:
                         content = AmqpContent(raw, at, headers.header_at(raw, at.header), GENERIC, False, None)
                         content.message_id  # noqa: B018
                         content.body()
-                    found += len(messages)
-                    owed += len(messages)
+                    received += len(messages)
+                    credit_due += len(messages)
                     link.settle(list(range(first, first + len(messages))), ACCEPT)
-                if owed >= WINDOW // 4:
-                    link.grant(owed)
-                    owed = 0
+                if credit_due >= WINDOW // 4:
+                    link.grant(credit_due)
+                    credit_due = 0
 
         try:
             return _rate(size.messages, read)
@@ -125,16 +125,16 @@ def handler(bytes_: int) -> Callable[[Size], float]:
     """Measure proton's MessagingHandler with the same prefetch window, reading each id and body."""
 
     def measured(size: Size) -> float:
-        with_peers()
+        require_proton()
         from proton.handlers import MessagingHandler
         from proton.reactor import Container
 
         count = min(size.messages, 10_000)
 
-        class Taking(MessagingHandler):  # type: ignore[misc]
+        class CountingHandler(MessagingHandler):  # type: ignore[misc]
             def __init__(self) -> None:
                 super().__init__(prefetch=WINDOW)
-                self.found = 0
+                self.received = 0
 
             def on_start(self, event: Any) -> None:
                 connection = event.container.connect(firehose(bytes_).partition("?")[0], reconnect=False)
@@ -143,11 +143,11 @@ def handler(bytes_: int) -> Callable[[Size], float]:
             def on_message(self, event: Any) -> None:
                 event.message.id  # noqa: B018
                 event.message.body  # noqa: B018
-                self.found += 1
-                if self.found == count:
+                self.received += 1
+                if self.received == count:
                     event.connection.close()
 
-        return _rate(count, lambda _: Container(Taking()).run())
+        return _rate(count, lambda _: Container(CountingHandler()).run())
 
     return measured
 
@@ -155,7 +155,7 @@ def handler(bytes_: int) -> Callable[[Size], float]:
 def _ratios() -> tuple[Ratio, ...]:
     unit = "messages/s of CPU"
     handlers = {100: 8.0, 1024: 8.0, 10240: 15.0}
-    found: list[Ratio] = []
+    ratios: list[Ratio] = []
     for size in SIZES:
         about = {"bytes": size, "window": WINDOW, "acknowledge": "AUTO"}
         kept = ours(size, taken=False)
@@ -163,11 +163,11 @@ def _ratios() -> tuple[Ratio, ...]:
             (bare(size), "the engine driven bare", 0.5),
             (handler(size), "proton's MessagingHandler", handlers[size]),
         ):
-            named = f"AMQP {size} B, kept, to {name}"
-            found.append(Ratio(name=named, ours=kept, theirs=theirs, target=target, unit=unit, about=about))
+            full_name = f"AMQP {size} B, kept, to {name}"
+            ratios.append(Ratio(name=full_name, ours=kept, theirs=theirs, target=target, unit=unit, about=about))
     taken = ours(100, taken=True)
-    found.append(Ratio(name="AMQP 100 B, taken, to kept", ours=taken, theirs=ours(100, taken=False), target=1.0, unit=unit))
-    return tuple(found)
+    ratios.append(Ratio(name="AMQP 100 B, taken, to kept", ours=taken, theirs=ours(100, taken=False), target=1.0, unit=unit))
+    return tuple(ratios)
 
 
 RATIOS = _ratios()

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Literal
 
 import artemis_clients as clients
-from artemis_clients import DUPS_OK, SHARES, TAKEN, WINDOW, Measured, Side
+from artemis_clients import DUPS_OK, SHARES, TAKEN, WINDOW, CachedMeasurement, ThroughputMeasurement
 from bench_pairs import Ratio
 
 CPU = "µs of CPU a message"
@@ -19,21 +19,31 @@ _KB10 = 10240
 def pair(
     name: str,
     bytes_: int,
-    ours: Measured,
-    theirs: Measured,
+    ours: ThroughputMeasurement,
+    theirs: ThroughputMeasurement,
     target: float | None,
     *,
     cpu: float | Literal[False] | None = False,
     mode: str = "AUTO",
 ) -> list[Ratio]:
     """Return the throughput ratio and, unless `cpu` is False, the CPU ratio of the same runs with `cpu` as its target."""
-    one, other = Side(ours), Side(theirs)
+    our_side, their_side = CachedMeasurement(ours), CachedMeasurement(theirs)
     about = {"bytes": bytes_, "window": WINDOW, "acknowledge": mode}
-    named = f"Artemis {bytes_} B, {name}"
-    found = [Ratio(name=named, ours=one.rate, theirs=other.rate, target=target, about=about)]
+    full_name = f"Artemis {bytes_} B, {name}"
+    ratios = [Ratio(name=full_name, ours=our_side.rate, theirs=their_side.rate, target=target, about=about)]
     if cpu is not False:
-        found.append(Ratio(name=f"{named}, CPU", ours=one.cpu, theirs=other.cpu, target=cpu, better="lower", unit=CPU, about=about))
-    return found
+        ratios.append(
+            Ratio(
+                name=f"{full_name}, CPU",
+                ours=our_side.cpu,
+                theirs=their_side.cpu,
+                target=cpu,
+                better="lower",
+                unit=CPU,
+                about=about,
+            )
+        )
+    return ratios
 
 
 def _receiving(size: int) -> list[Ratio]:
@@ -57,10 +67,10 @@ def _sending(size: int) -> list[Ratio]:
 
 
 def _ratios() -> list[Ratio]:
-    found = [ratio for size in SHARES for ratio in _receiving(size)]
-    pull = clients.ours(100, prefetch=0, most=2000)
-    found += pair("kept, a window of 1,000, to prefetch=0", 100, clients.ours(100), pull, 10.0)
-    return found + [ratio for size in SHARES for ratio in _sending(size)]
+    ratios = [ratio for size in SHARES for ratio in _receiving(size)]
+    pull = clients.ours(100, prefetch=0, max_count=2000)
+    ratios += pair("kept, a window of 1,000, to prefetch=0", 100, clients.ours(100), pull, 10.0)
+    return ratios + [ratio for size in SHARES for ratio in _sending(size)]
 
 
 RATIOS = tuple(_ratios())

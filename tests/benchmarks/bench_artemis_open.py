@@ -13,17 +13,17 @@ from collections import deque
 from collections.abc import Callable
 
 import artemis_clients as clients
-from artemis_clients import WINDOW, Measured, Side
-from artemis_places import CLIENT, new_queue, on
+from artemis_clients import WINDOW, CachedMeasurement, ThroughputMeasurement
+from artemis_places import CLIENT, new_queue, pinned_to
 from bench_artemis import pair
-from bench_pairs import Ratio, Size, on_a_thread
+from bench_pairs import Ratio, Size, run_in_thread
 
 import jmsclient
 
-PACE = 0.001
+SEND_INTERVAL = 0.001
 """Seconds between sends while latency is measured."""
-_SILENCE = 0.5
-_FEW = 3
+_RECEIVE_TIMEOUT = 0.5
+_PAIRS = 3
 
 
 def consumers(number: int) -> Callable[[Size], float]:
@@ -31,7 +31,7 @@ def consumers(number: int) -> Callable[[Size], float]:
 
     def measured(size: Size) -> float:
         count, queue = clients.messages(size, 100, 1_000_000), new_queue()
-        place = clients.ready(size)
+        server = clients.ready(size)
         clients.fill(queue, count, 100)
         spans: list[tuple[float, float]] = []
 
@@ -39,7 +39,7 @@ def consumers(number: int) -> Callable[[Size], float]:
             consumer = connection.create_session().create_consumer(f"queue:///{queue}", prefetch=WINDOW)
             ready.wait()
             first = last = 0.0
-            while (message := consumer.receive(_SILENCE)) is not None:
+            while (message := consumer.receive(_RECEIVE_TIMEOUT)) is not None:
                 message.message_id  # noqa: B018
                 message.body  # noqa: B018
                 last = time.perf_counter()
@@ -48,8 +48,8 @@ def consumers(number: int) -> Callable[[Size], float]:
                 spans.append((first, last))
 
         ready = threading.Barrier(number)
-        with on(CLIENT), jmsclient.connect(place.url) as connection:
-            threads = [threading.Thread(target=consume, name=f"bench-consumer-{one}") for one in range(number)]
+        with pinned_to(CLIENT), jmsclient.connect(server.url) as connection:
+            threads = [threading.Thread(target=consume, name=f"bench-consumer-{index}") for index in range(number)]
             for thread in threads:
                 thread.start()
             for thread in threads:
@@ -66,21 +66,21 @@ class Latency:
     """
 
     def __init__(self) -> None:
-        self._found: deque[list[float]] = deque()
+        self._samples: deque[list[float]] = deque()
 
     def median(self, size: Size) -> float:
-        found = self._measured(size)
-        self._found.append(found)
-        return statistics.median(found) * 1e3
+        latencies = self._measured(size)
+        self._samples.append(latencies)
+        return statistics.median(latencies) * 1e3
 
     def tail(self, size: Size) -> float:
-        found = self._found.popleft() if self._found else self._measured(size)
-        return statistics.quantiles(found, n=100)[-1] * 1e3
+        latencies = self._samples.popleft() if self._samples else self._measured(size)
+        return statistics.quantiles(latencies, n=100)[-1] * 1e3
 
     def _measured(self, size: Size) -> list[float]:
         count, queue = max(50, size.messages // 10), f"queue:///{new_queue()}"
-        place = clients.ready(size)
-        sent, found = [0.0] * count, [0.0] * count
+        server = clients.ready(size)
+        sent, latencies = [0.0] * count, [0.0] * count
         ready = threading.Event()
 
         def receive() -> None:
@@ -89,7 +89,7 @@ class Latency:
             next(consumer)
             for number in range(count):
                 next(consumer)
-                found[number] = time.perf_counter() - sent[number]
+                latencies[number] = time.perf_counter() - sent[number]
 
         def send() -> float:
             producer = sending.create_session().create_producer(queue, persistent=False)
@@ -97,35 +97,35 @@ class Latency:
             ready.wait()
             began = time.perf_counter()
             for number in range(count):
-                time.sleep(max(0.0, began + number * PACE - time.perf_counter()))
+                time.sleep(max(0.0, began + number * SEND_INTERVAL - time.perf_counter()))
                 sent[number] = time.perf_counter()
                 producer.send(b"x" * 100)
             return 0.0
 
-        with on(CLIENT), jmsclient.connect(place.url) as sending, jmsclient.connect(place.url) as receiving:
+        with pinned_to(CLIENT), jmsclient.connect(server.url) as sending, jmsclient.connect(server.url) as receiving:
             thread = threading.Thread(target=receive, name="bench-consumer")
             thread.start()
-            on_a_thread(send)
+            run_in_thread(send)
             thread.join()
-        return found
+        return latencies
 
 
-def _open(name: str, measured: Measured) -> Ratio:
+def _untargeted(name: str, measured: ThroughputMeasurement) -> Ratio:
     about = {"bytes": 100, "window": WINDOW, "acknowledge": "AUTO"}
-    return Ratio(name=f"Artemis 100 B, {name}", ours=Side(measured).rate, pairs=_FEW, about=about)
+    return Ratio(name=f"Artemis 100 B, {name}", ours=CachedMeasurement(measured).rate, pairs=_PAIRS, about=about)
 
 
 def _ratios() -> tuple[Ratio, ...]:
     latency = Latency()
-    millis = {"unit": "ms", "better": "lower", "pairs": _FEW}
+    millis = {"unit": "ms", "better": "lower", "pairs": _PAIRS}
     return (
         *pair("kept, over TLS, to without", 100, clients.ours(100, tls=True), clients.ours(100), None),
         *pair("send_many, over TLS, to without", 100, clients.our_sending(100, tls=True), clients.our_sending(100), None),
         Ratio(name="Artemis 100 B, four consumers, to one", ours=consumers(4), theirs=consumers(1)),
         Ratio(name="Artemis 100 B, latency at 1,000 a second, median", ours=latency.median, **millis),
         Ratio(name="Artemis 100 B, latency at 1,000 a second, 99th percentile", ours=latency.tail, **millis),
-        _open("persistent, kept", clients.ours(100, persistent=True)),
-        _open("persistent, send_many", clients.our_sending(100, persistent=True)),
+        _untargeted("persistent, kept", clients.ours(100, persistent=True)),
+        _untargeted("persistent, send_many", clients.our_sending(100, persistent=True)),
     )
 
 

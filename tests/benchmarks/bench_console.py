@@ -14,7 +14,7 @@ from functools import cache, partial
 from importlib.util import find_spec
 
 from artemis_places import broker
-from bench_pairs import LeftOut, Ratio, Size
+from bench_pairs import BenchmarkSkipped, Ratio, Size
 from bench_trigger import flushed, redis_port
 
 from jmsclient import Connection, Worker, WorkerOptions, connect, console
@@ -36,7 +36,7 @@ while True:
 
 
 @contextmanager
-def shop(*, with_console: bool, servers: bool = False) -> Iterator[tuple[Connection, str, threading.Event]]:
+def running_worker(*, with_console: bool, servers: bool = False) -> Iterator[tuple[Connection, str, threading.Event]]:
     """Run a worker, and yield a connection, the console's URL and an event that is set when the order `last` is handled.
 
     With `servers`, the worker uses an Artemis that has a full page of other queues, and claims each order in Redis.
@@ -73,7 +73,7 @@ def shop(*, with_console: bool, servers: bool = False) -> Iterator[tuple[Connect
 
 def rate(page: str | None, size: Size, *, servers: bool = False) -> float:
     """Return messages per second. `page` is "open", "closed", or None for a worker without console and heartbeat."""
-    with shop(with_console=page is not None, servers=servers) as (connection, address, done), ExitStack() as stack:
+    with running_worker(with_console=page is not None, servers=servers) as (connection, address, done), ExitStack() as stack:
         connection.administration.pause_consumption("orders")
         connection.create_session().create_producer("orders").send_many(["x"] * size.messages + ["last"])
         if page == "open":
@@ -92,11 +92,11 @@ def rate(page: str | None, size: Size, *, servers: bool = False) -> float:
 def crowded_page(size: Size) -> tuple[float, float]:
     """Return the seconds until the first dead letters appear, and the number of browser tasks over 50 ms with 2,000 rows open."""
     if shutil.which("chromium") is None or find_spec("playwright") is None:
-        raise LeftOut("chromium or the package playwright is not installed")
+        raise BenchmarkSkipped("chromium or the package playwright is not installed")
     from playwright.sync_api import sync_playwright
 
     count = size.many // 10
-    with shop(with_console=True) as (connection, address, _), sync_playwright() as playwright:
+    with running_worker(with_console=True) as (connection, address, _), sync_playwright() as playwright:
         for number in range(size.few):
             connection.administration.create_queue(f"airport-{number}")
         connection.create_session().create_producer("DLQ").send_many(["x"] * count)
@@ -104,11 +104,11 @@ def crowded_page(size: Size) -> tuple[float, float]:
         page = playwright.chromium.launch(executable_path=shutil.which("chromium"), args=flags).new_page()
         page.goto(f"{address}/#token={TOKEN}")
         page.get_by_text("See why").wait_for()
-        found = page.evaluate(USING_THE_PAGE, min(count, 2000))
-    return found[0], found[1]
+        result = page.evaluate(PAGE_SCRIPT, min(count, 2000))
+    return result[0], result[1]
 
 
-USING_THE_PAGE = """async (wanted) => {
+PAGE_SCRIPT = """async (wanted) => {
     const pause = (time) => new Promise((resolve) => setTimeout(resolve, time));
     const rows = () => document.querySelectorAll("article .rows li");
     const until = async (condition) => { while (!condition()) await pause(10); };

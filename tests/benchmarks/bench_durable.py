@@ -8,25 +8,25 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from bench_embedded import BATCH, BODY, connection
-from bench_pairs import Ratio, Size, on_a_thread
+from bench_pairs import Ratio, Size, run_in_thread
 
 from jmsclient import AcknowledgeMode
 
-SHARE = 5  # These benchmarks use fewer messages, because each batch waits for the disk.
+MESSAGE_DIVISOR = 5  # These benchmarks use fewer messages, because each batch waits for the disk.
 
 
 def _messages(size: Size) -> int:
-    return max(BATCH, size.messages // SHARE // BATCH * BATCH)
+    return max(BATCH, size.messages // MESSAGE_DIVISOR // BATCH * BATCH)
 
 
 def durable(size: Size) -> float:
     """Measure sending all messages in batches of 64, then receiving and acknowledging them in batches of 64."""
     messages = _messages(size)
-    with TemporaryDirectory() as folder, connection(f"?store={Path(folder) / 'bench.db'}") as made:
+    with TemporaryDirectory() as folder, connection(f"?store={Path(folder) / 'bench.db'}") as conn:
 
         def run() -> float:
-            producer = made.create_session().create_producer("queue:///bench")
-            session = made.create_session(AcknowledgeMode.CLIENT)
+            producer = conn.create_session().create_producer("queue:///bench")
+            session = conn.create_session(AcknowledgeMode.CLIENT)
             consumer = session.create_consumer("queue:///bench", prefetch=4 * BATCH)
             started = time.perf_counter()
             for _ in range(0, messages, BATCH):
@@ -39,7 +39,7 @@ def durable(size: Size) -> float:
                 session.acknowledge()
             return time.perf_counter() - started
 
-        return messages / on_a_thread(run)
+        return messages / run_in_thread(run)
 
 
 def bare_sqlite(size: Size, synchronous: str = "FULL") -> float:
@@ -67,7 +67,7 @@ def bare_sqlite(size: Size, synchronous: str = "FULL") -> float:
             store.close()
             return took
 
-        return messages / on_a_thread(run)
+        return messages / run_in_thread(run)
 
 
 RATIOS = (

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from itertools import count, islice
 
-from bench_pairs import Measurement, Ratio, Size, Timer, between_threads, on_a_thread
+from bench_pairs import Measurement, Ratio, Size, Timer, between_threads, run_in_thread
 
 import jmsclient
 from jmsclient import Connection, MessageConsumer, Queue
@@ -27,18 +27,18 @@ _brokers = count(1)
 @contextmanager
 def connection(parameters: str = "") -> Iterator[Connection]:
     """Yield a connection to a new embedded broker."""
-    with jmsclient.connect(f"embedded:bench-{next(_brokers)}{parameters}") as made:
-        yield made
+    with jmsclient.connect(f"embedded:bench-{next(_brokers)}{parameters}") as conn:
+        yield conn
 
 
-def fill(made: Connection, bodies: Iterable[str]) -> None:
+def fill(conn: Connection, bodies: Iterable[str]) -> None:
     """Send the bodies and return once they are queued. This uses another thread, because main-thread sends may return earlier."""
 
     def send() -> float:
-        made.create_session().create_producer("queue:///bench", persistent=False).send_many(bodies)
+        conn.create_session().create_producer("queue:///bench", persistent=False).send_many(bodies)
         return 0.0
 
-    on_a_thread(send)
+    run_in_thread(send)
 
 
 # -- between two threads ----------------------------------------------------------------------------------------------------------
@@ -46,24 +46,24 @@ def fill(made: Connection, bodies: Iterable[str]) -> None:
 
 def standard_queue(size: Size, timer: Timer = time.perf_counter) -> float:
     """Measure `queue.Queue` with one `put` and one `get` per message."""
-    line: queue.Queue[str] = queue.Queue()
+    fifo: queue.Queue[str] = queue.Queue()
 
     def produce() -> None:
         for _ in range(size.messages):
-            line.put(BODY)
+            fifo.put(BODY)
 
     def consume() -> None:
         for _ in range(size.messages):
-            assert line.get() == BODY
+            assert fifo.get() == BODY
 
     return size.messages / between_threads(produce, consume, timer)
 
 
 def send_one_receive_one(size: Size, timer: Timer = time.perf_counter) -> float:
     """Measure one `send` and one `receive` per message. Producer and consumer each have a session and a thread."""
-    with connection() as made:
-        producer = made.create_session().create_producer("queue:///bench", persistent=False)
-        consumer = made.create_session().create_consumer("queue:///bench")
+    with connection() as conn:
+        producer = conn.create_session().create_producer("queue:///bench", persistent=False)
+        consumer = conn.create_session().create_consumer("queue:///bench")
 
         def produce() -> None:
             for _ in range(size.messages):
@@ -80,9 +80,9 @@ def send_one_receive_one(size: Size, timer: Timer = time.perf_counter) -> float:
 
 def send_many_iterate(size: Size, timer: Timer = time.perf_counter) -> float:
     """Measure `send_many` in batches of 64 on one thread and `for message in consumer` on another."""
-    with connection() as made:
-        producer = made.create_session().create_producer("queue:///bench", persistent=False)
-        consumer = made.create_session().create_consumer("queue:///bench")
+    with connection() as conn:
+        producer = conn.create_session().create_producer("queue:///bench", persistent=False)
+        consumer = conn.create_session().create_consumer("queue:///bench")
 
         def produce() -> None:
             for start in range(0, size.messages, BATCH):
@@ -105,11 +105,11 @@ def by_cpu(measured: Callable[[Size, Timer], float]) -> Measurement:
 
 def _receive_all(size: Size, open_consumer: Callable[[Connection], MessageConsumer]) -> float:
     """Return the messages per second that a consumer receives from a full queue."""
-    with connection() as made:
-        fill(made, [BODY] * size.messages)
+    with connection() as conn:
+        fill(conn, [BODY] * size.messages)
 
         def receive() -> float:
-            consumer = open_consumer(made)
+            consumer = open_consumer(conn)
             started = time.thread_time()
             for _ in range(size.messages):
                 received = consumer.receive(30.0)
@@ -117,24 +117,24 @@ def _receive_all(size: Size, open_consumer: Callable[[Connection], MessageConsum
                 assert received.body == BODY
             return time.thread_time() - started
 
-        return size.messages / on_a_thread(receive)
+        return size.messages / run_in_thread(receive)
 
 
 def taken(size: Size) -> float:
     """Measure receiving with read ahead, which settles non-persistent messages on arrival."""
-    where = Queue("bench", read_ahead_allowed="yes")
-    return _receive_all(size, lambda made: made.create_session().create_consumer(where))
+    destination = Queue("bench", read_ahead_allowed="yes")
+    return _receive_all(size, lambda conn: conn.create_session().create_consumer(destination))
 
 
 def kept(size: Size) -> float:
     """Measure receiving with the same window but without read ahead, which settles each message on delivery."""
-    where = Queue("bench", read_ahead_allowed="no")
-    return _receive_all(size, lambda made: made.create_session().create_consumer(where, prefetch=WINDOW))
+    destination = Queue("bench", read_ahead_allowed="no")
+    return _receive_all(size, lambda conn: conn.create_session().create_consumer(destination, prefetch=WINDOW))
 
 
 def pull(size: Size) -> float:
     """Measure receiving without prefetch, which requests each message separately."""
-    return _receive_all(size, lambda made: made.create_session().create_consumer("queue:///bench", prefetch=0))
+    return _receive_all(size, lambda conn: conn.create_session().create_consumer("queue:///bench", prefetch=0))
 
 
 # -- iterating --------------------------------------------------------------------------------------------------------------------
@@ -142,40 +142,40 @@ def pull(size: Size) -> float:
 
 def iterate_consumer(size: Size) -> float:
     """Return the seconds per message of `for message in consumer: message.body` on a full queue."""
-    with connection() as made:
-        fill(made, [BODY] * size.messages)
+    with connection() as conn:
+        fill(conn, [BODY] * size.messages)
 
         def iterate() -> float:
-            messages = islice(made.create_session().create_consumer("queue:///bench"), size.messages)
+            messages = islice(conn.create_session().create_consumer("queue:///bench"), size.messages)
             started = time.thread_time()
             for message in messages:
                 message.body  # noqa: B018  # the read is being measured
             return time.thread_time() - started
 
-        return on_a_thread(iterate) / size.messages
+        return run_in_thread(iterate) / size.messages
 
 
 def iterate_deque(size: Size) -> float:
     """Return the seconds per message of a loop that reads the bodies of unread messages in a deque."""
-    with connection() as made:
-        fill(made, [BODY] * size.messages)
+    with connection() as conn:
+        fill(conn, [BODY] * size.messages)
 
         def iterate() -> float:
-            messages = deque(islice(made.create_session().create_consumer("queue:///bench"), size.messages))
+            messages = deque(islice(conn.create_session().create_consumer("queue:///bench"), size.messages))
             started = time.thread_time()
             for message in messages:
                 message.body  # noqa: B018
             return time.thread_time() - started
 
-        return on_a_thread(iterate) / size.messages
+        return run_in_thread(iterate) / size.messages
 
 
 # -- the main thread --------------------------------------------------------------------------------------------------------------
 
 
 def _send_all(size: Size, run: Callable[[Callable[[], float]], float]) -> float:
-    with connection() as made:
-        producer = made.create_session().create_producer("queue:///bench", persistent=False)
+    with connection() as conn:
+        producer = conn.create_session().create_producer("queue:///bench", persistent=False)
 
         def send() -> float:
             started = time.perf_counter()
@@ -193,7 +193,7 @@ def send_on_main_thread(size: Size) -> float:
 
 def send_on_a_thread(size: Size) -> float:
     """Measure single sends on a thread other than the main thread."""
-    return _send_all(size, on_a_thread)
+    return _send_all(size, run_in_thread)
 
 
 def _ratio(name: str, ours: Measurement, theirs: Measurement, target: float | None, **more: object) -> Ratio:

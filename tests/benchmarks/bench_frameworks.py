@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import NamedTuple
 from urllib.parse import urlsplit
 
-from bench_pairs import LeftOut, Ratio, Size
+from bench_pairs import BenchmarkSkipped, Ratio, Size
 from bench_trigger import flushed, redis_port
 
 import jmsclient
@@ -79,7 +79,7 @@ def program(name, *arguments, **streams):
 @cache
 def broker_url():
     if sys.platform != "linux" or not all(map(find_spec, ("faststream", "dramatiq", "celery", "gevent", "pika", "uvloop"))):
-        raise LeftOut("needs Linux and the other frameworks: .venv/bin/pip install -e '.[bench]'")
+        raise BenchmarkSkipped("needs Linux and the other frameworks: .venv/bin/pip install -e '.[bench]'")
     if url := os.environ.get("JMSCLIENT_TEST_RABBITMQ42_URL"):
         return url
     from tests.support.brokers.launching import NotAvailable
@@ -89,7 +89,7 @@ def broker_url():
     try:
         broker.prepare()
     except NotAvailable as reason:
-        raise LeftOut(f"RabbitMQ cannot be started here: {reason}") from reason
+        raise BenchmarkSkipped(f"RabbitMQ cannot be started here: {reason}") from reason
     _resources.callback(broker.stop)
     broker.start()
     return broker.url
@@ -184,7 +184,7 @@ def run(contender: Contender, workload: Workload, size: Size) -> Result:
         wait(lambda: handled() > 0.85 * count, WINDOW)
         done, seconds = progress() - before, time.monotonic() - started
         if not done:
-            raise LeftOut(f"{contender} made no progress after {before} of {count} messages: {log.read_text()[-1000:]}")
+            raise BenchmarkSkipped(f"{contender} made no progress after {before} of {count} messages: {log.read_text()[-1000:]}")
         pages = int(Path(f"/proc/{worker.pid}/statm").read_text().split()[1])
         return Result(done / seconds, pages * mmap.PAGESIZE / 2**20)
 

@@ -14,8 +14,8 @@ import time
 from functools import cache, partial
 from pathlib import Path
 
-from artemis_places import CLIENT, broker, java, new_queue, on
-from bench_pairs import LeftOut, Ratio, Size, on_a_thread
+from artemis_places import CLIENT, broker, java, new_queue, pinned_to
+from bench_pairs import BenchmarkSkipped, Ratio, Size, run_in_thread
 
 import jmsclient
 from tests.support.brokers.jms_providers import ARTEMIS_CLIENT, fetch
@@ -40,8 +40,8 @@ def client(port: int) -> subprocess.Popen[str]:
     try:
         command = [sys.executable, __file__, f"artemis://127.0.0.1:{port}?classpath={fetch(ARTEMIS_CLIENT)}"]
     except NotAvailable as reason:
-        raise LeftOut(str(reason)) from reason
-    with on(CLIENT):
+        raise BenchmarkSkipped(str(reason)) from reason
+    with pinned_to(CLIENT):
         process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     atexit.register(process.kill)
     return process
@@ -171,7 +171,7 @@ def serve(url: str) -> None:
             sys.setswitchinterval(float(interval) or default_interval)
             if float(interval):
                 threading.Thread(target=compute, args=(done,), daemon=True).start()
-            print(on_a_thread(partial(receive, connection, mode, queue, int(count))), flush=True)
+            print(run_in_thread(partial(receive, connection, mode, queue, int(count))), flush=True)
             done.set()
 
 

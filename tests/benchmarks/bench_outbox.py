@@ -14,7 +14,7 @@ from pathlib import Path
 from uuid import uuid4
 
 import psycopg
-from bench_pairs import QUICK, LeftOut, Ratio, Size
+from bench_pairs import QUICK, BenchmarkSkipped, Ratio, Size
 
 from jmsclient import Connection, Message, Queue, connect
 from jmsclient.history.outbox import BATCH_MESSAGES
@@ -30,7 +30,7 @@ ROWS = 10_000
 @cache
 def _database() -> str:
     if (programs := postgresql_programs()) is None:
-        raise LeftOut("PostgreSQL is not installed")
+        raise BenchmarkSkipped("PostgreSQL is not installed")
     server = PostgresqlServer(programs)
     atexit.register(server.stop)
     return server.url
@@ -48,7 +48,7 @@ def _rabbitmq() -> str:
         atexit.register(broker.stop)
         broker.start()
     except NotAvailable as error:
-        raise LeftOut(f"RabbitMQ cannot be started: {error}") from error
+        raise BenchmarkSkipped(f"RabbitMQ cannot be started: {error}") from error
     return broker.url
 
 

@@ -15,17 +15,17 @@ from importlib.util import find_spec
 from typing import Any
 
 PAIRS = 9
-ENOUGH_PAIRS = 6  # out of PAIRS
+MIN_PASSING_PAIRS = 6  # out of PAIRS
 
 
-class LeftOut(Exception):  # noqa: N818  # a skip is not an error
+class BenchmarkSkipped(Exception):  # noqa: N818  # a skip is not an error
     """Raised if a ratio cannot be measured on this machine. The message gives the reason."""
 
 
-def with_peers() -> None:
+def require_proton() -> None:
     """Raise BenchmarkSkipped if python-qpid-proton is not installed."""
     if find_spec("proton") is None:
-        raise LeftOut("python-qpid-proton is not installed; it is compiled by: .venv/bin/pip install -e '.[peers]'")
+        raise BenchmarkSkipped("python-qpid-proton is not installed; it is compiled by: .venv/bin/pip install -e '.[peers]'")
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -75,26 +75,26 @@ def measure(ratio: Ratio, size: Size, pairs: int) -> dict[str, Any]:
     for side in (ratio.ours, theirs):
         if side is not None and ratio.pairs == PAIRS:
             side(size)  # warm-up run, not counted
-    found: list[tuple[float, float]] = []
+    results: list[tuple[float, float]] = []
     for number in range(pairs if ratio.pairs == PAIRS else min(pairs, ratio.pairs)):
         if theirs is None:
-            found.append((ratio.ours(size), 1.0))
+            results.append((ratio.ours(size), 1.0))
         elif number % 2:
             second = theirs(size)
-            found.append((ratio.ours(size), second))
+            results.append((ratio.ours(size), second))
         else:
-            found.append((ratio.ours(size), theirs(size)))
-    ratios = [ours / other for ours, other in found]
+            results.append((ratio.ours(size), theirs(size)))
+    ratios = [ours / other for ours, other in results]
     median = statistics.median(ratios)
     return {
         "name": ratio.name,
         "ratio": round(median, 3),
         "target": ratio.target,
         "better": ratio.better,
-        "passed": ratio.reaches(median) and sum(map(ratio.reaches, ratios)) >= ENOUGH_PAIRS / PAIRS * len(ratios),
+        "passed": ratio.reaches(median) and sum(map(ratio.reaches, ratios)) >= MIN_PASSING_PAIRS / PAIRS * len(ratios),
         "low": round(min(ratios), 3),
         "high": round(max(ratios), 3),
-        "pairs": [[float(f"{value:.4g}") for value in pair] for pair in found],
+        "pairs": [[float(f"{value:.4g}") for value in pair] for pair in results],
         "unit": ratio.unit,
         "messages": size.messages,
         **ratio.about,
@@ -116,11 +116,11 @@ def between_threads(produce: Callable[[], None], consume: Callable[[], None], ti
     return timer() - started
 
 
-def on_a_thread(call: Callable[[], float]) -> float:
+def run_in_thread(call: Callable[[], float]) -> float:
     """Run `call` on a new thread and return its result."""
-    found: list[float] = []
-    thread = threading.Thread(target=lambda: found.append(call()), name="bench-thread")
+    results: list[float] = []
+    thread = threading.Thread(target=lambda: results.append(call()), name="bench-thread")
     gc.collect()
     thread.start()
     thread.join()
-    return found[0]
+    return results[0]

@@ -33,7 +33,7 @@ def compiled(size: Size) -> float:
 
 def by_hand(size: Size) -> float:
     """Return the seconds per evaluation of an equivalent lambda."""
-    select: Callable[[Mapping[str, Any]], bool] = lambda one: one.get("region") == "EU" and one.get("amount", 0) > 100  # noqa: E731
+    select: Callable[[Mapping[str, Any]], bool] = lambda row: row.get("region") == "EU" and row.get("amount", 0) > 100  # noqa: E731
     rounds = range(max(1, size.messages // len(CONTENTS)))
     started = time.thread_time()
     for _ in rounds:

@@ -20,7 +20,7 @@ from typing import Any
 from uuid import uuid4
 
 import psycopg
-from bench_pairs import LeftOut, Ratio, Size
+from bench_pairs import BenchmarkSkipped, Ratio, Size
 from bench_trigger import Q, flushed, messages, redis_port
 
 import jmsclient
@@ -35,7 +35,7 @@ PLACEHOLDER = {"PostgreSQL": "%s", "SQLite": "?"}
 @cache
 def _server(fsync: str) -> str:
     if (programs := postgresql_programs()) is None:
-        raise LeftOut("PostgreSQL is not installed")
+        raise BenchmarkSkipped("PostgreSQL is not installed")
     server = PostgresqlServer(programs, fsync=fsync)
     atexit.register(server.stop)
     return server.url
@@ -73,7 +73,7 @@ def _worker_rate(history: DocumentHistory, number: int, concurrency: int, insert
 
     with history, jmsclient.connect(url) as broker:
         producer = broker.create_session().create_producer(Q, persistent=False)
-        producer.send_many([Message(BODY, properties={"uuid": str(one)}) for one in range(number)])
+        producer.send_many([Message(BODY, properties={"uuid": str(index)}) for index in range(number)])
         worker = Worker(url, history=history)
         worker.trigger(Q, prefetch=1000, concurrency=concurrency)(book if insert else handle)
         with worker:
@@ -107,8 +107,8 @@ def by_hand(engine: str, concurrency: int, size: Size) -> float:
 
     def loop(first: int) -> float:
         with closing(connect()) as connection:
-            for one in range(first, number, concurrency):
-                if connection.execute(f"INSERT INTO inbox VALUES ({value}) ON CONFLICT DO NOTHING", (str(one),)).rowcount:
+            for index in range(first, number, concurrency):
+                if connection.execute(f"INSERT INTO inbox VALUES ({value}) ON CONFLICT DO NOTHING", (str(index),)).rowcount:
                     connection.execute(f"INSERT INTO orders VALUES ({value})", (BODY,))
                 connection.commit()
             return time.perf_counter()

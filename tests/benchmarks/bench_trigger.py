@@ -18,7 +18,7 @@ from itertools import count
 from typing import Any
 
 import redis
-from bench_pairs import Ratio, Size, on_a_thread
+from bench_pairs import Ratio, Size, run_in_thread
 
 import jmsclient
 from jmsclient import Message, Worker
@@ -28,7 +28,7 @@ from jmsclient.history.redis.encoding import escaped
 from jmsclient.history.redis.scripts import SCRIPT, SHA
 
 Q = "queue:///bench"
-SHARE = 10  # These benchmarks use fewer messages, because the baselines make round trips for each.
+MESSAGE_DIVISOR = 10  # These benchmarks use fewer messages, because the baselines make round trips for each.
 GROUP = 32
 _names = count(1)
 
@@ -64,13 +64,13 @@ def client() -> redis.Redis:
 
 
 def flushed() -> redis.Redis:
-    made = client()
-    made.flushall()
-    return made
+    conn = client()
+    conn.flushall()
+    return conn
 
 
 def messages(size: Size) -> int:
-    return max(100, size.messages // SHARE)
+    return max(100, size.messages // MESSAGE_DIVISOR)
 
 
 # -- jmsclient -------------------------------------------------------------------------------------------------------
@@ -79,39 +79,41 @@ def messages(size: Size) -> int:
 class Run:
     """Times a trigger on `number` queued messages, from the first handler call to the last completion."""
 
-    def __init__(self, number: int, *, history: bool = True, copies: int = 1, look: float = 0.001, **settings: Any) -> None:
+    def __init__(
+        self, number: int, *, history: bool = True, copies: int = 1, poll_interval: float = 0.001, **settings: Any
+    ) -> None:
         """Run the trigger. `poll_interval` is the seconds between checks for completion, each of which costs CPU time."""
         flushed().close()
         url = f"redis://127.0.0.1:{redis_port()}/0"
         name = f"bench-{next(_names)}"
-        place = f"embedded:{name}"
-        with jmsclient.connect(place) as made, open_history(url, namespace=name) as store:
-            producer = made.create_session().create_producer(Q, persistent=False)
+        broker_url = f"embedded:{name}"
+        with jmsclient.connect(broker_url) as conn, open_history(url, namespace=name) as store:
+            producer = conn.create_session().create_producer(Q, persistent=False)
             for _ in range(copies):
-                producer.send_many([Message("x" * 100, properties={"uuid": str(one)}) for one in range(number)])
-            worker = Worker(place, name=name, history=store if history else None)
+                producer.send_many([Message("x" * 100, properties={"uuid": str(index)}) for index in range(number)])
+            worker = Worker(broker_url, name=name, history=store if history else None)
 
-            begun: list[tuple[float, float]] = []
+            start_times: list[tuple[float, float]] = []
 
             @worker.trigger(Q, prefetch=1000, **settings)
             def handle(message: Message) -> None:
-                if not begun:
-                    begun.append((time.perf_counter(), time.process_time()))
+                if not start_times:
+                    start_times.append((time.perf_counter(), time.process_time()))
 
             worker.start()
             counters = worker.triggers[Q].pipeline.counters
-            self._until(lambda: counters.completed >= number, look)
-            started, cpu = begun[0]
+            self._poll_until(lambda: counters.completed >= number, poll_interval)
+            started, cpu = start_times[0]
             self.seconds_of_new = time.perf_counter() - started
             self.cpu = time.process_time() - cpu
-            self._until(lambda: counters.completed + counters.duplicate >= number * copies, look)
+            self._poll_until(lambda: counters.completed + counters.duplicate >= number * copies, poll_interval)
             self.seconds = time.perf_counter() - started
             worker.stop()
 
     @staticmethod
-    def _until(done: Callable[[], bool], look: float) -> None:
+    def _poll_until(done: Callable[[], bool], poll_interval: float) -> None:
         while not done():
-            time.sleep(look)
+            time.sleep(poll_interval)
 
 
 def trigger(**settings: Any) -> Callable[[Size], float]:
@@ -121,7 +123,7 @@ def trigger(**settings: Any) -> Callable[[Size], float]:
 
 def trigger_cpu(**settings: Any) -> Callable[[Size], float]:
     """Return a measurement of this process's CPU seconds per message."""
-    return lambda size: Run(messages(size), look=0.02, **settings).cpu / messages(size)
+    return lambda size: Run(messages(size), poll_interval=0.02, **settings).cpu / messages(size)
 
 
 def duplicate_cost(size: Size) -> float:
@@ -141,15 +143,15 @@ def set_and_set(size: Size) -> float:
     """Measure the usual hand-written loop: SET NX before the work and SET after it."""
 
     def loop() -> float:
-        made, number = flushed(), messages(size)
+        conn, number = flushed(), messages(size)
         started = time.perf_counter()
-        for one in range(number):
-            key = f"h:{one}"
-            if made.set(key, "P", nx=True, ex=600):
-                made.set(key, "C", ex=600)
+        for index in range(number):
+            key = f"h:{index}"
+            if conn.set(key, "P", nx=True, ex=600):
+                conn.set(key, "C", ex=600)
         return number / (time.perf_counter() - started)
 
-    return on_a_thread(loop)
+    return run_in_thread(loop)
 
 
 CLAIM = """local now = redis.call('TIME')
@@ -164,16 +166,16 @@ def with_token(size: Size) -> float:
     """Measure a correct hand-written loop, with an owner token, server time and two TTLs. It runs two scripts per message."""
 
     def loop() -> float:
-        made, number = flushed(), messages(size)
-        claim, complete = made.register_script(CLAIM), made.register_script(COMPLETE)
+        conn, number = flushed(), messages(size)
+        claim, complete = conn.register_script(CLAIM), conn.register_script(COMPLETE)
         started = time.perf_counter()
-        for one in range(number):
-            key, token = f"h:{one}", new_token()
+        for index in range(number):
+            key, token = f"h:{index}", new_token()
             if claim(keys=[key], args=[token, 60, 86400]) == 1:
                 complete(keys=[key], args=[token, 86400])
         return number / (time.perf_counter() - started)
 
-    return on_a_thread(loop)
+    return run_in_thread(loop)
 
 
 def bare_script(group: int, measure: Callable[[], float]) -> Callable[[Size], float]:
@@ -183,14 +185,14 @@ def bare_script(group: int, measure: Callable[[], float]) -> Callable[[Size], fl
     """
 
     def loop(size: Size) -> float:
-        made, number = flushed(), messages(size)
-        made.script_load(SCRIPT)
-        run_id = made.info("server")["run_id"]
+        conn, number = flushed(), messages(size)
+        conn.script_load(SCRIPT)
+        run_id = conn.info("server")["run_id"]
         prefix = f"jmsclient:entry:{{bench:{escaped(Q)}}}:uuid:"
         started = measure()
         before: list[tuple[str, str]] = []
         for start in range(0, number + group, group):
-            claims = [(str(one), new_token()) for one in range(start, min(number, start + group))]
+            claims = [(str(index), new_token()) for index in range(start, min(number, start + group))]
             keys = [prefix + id_ for id_, _ in (*before, *claims)]
             done = (4, "complete", 1, 86400000, "done")
             claim = (10, "claim", 1, 86400000, 60000000, 0, "=host:1", "", 0, 1, 1)
@@ -200,11 +202,11 @@ def bare_script(group: int, measure: Callable[[], float]) -> Callable[[Size], fl
                     arguments += (setting, len(run), *(token for _, token in run))
             if keys:
                 fixed = ("jmsclient:triggers:bench", "jmsclient:mark:bench", "jmsclient:parked:{bench}")
-                made.execute_command("EVALSHA", SHA, 3 + len(keys), *fixed, *keys, 1, run_id, 0, *arguments)
+                conn.execute_command("EVALSHA", SHA, 3 + len(keys), *fixed, *keys, 1, run_id, 0, *arguments)
             before = claims
         return (measure() - started) / number
 
-    return lambda size: on_a_thread(lambda: loop(size))
+    return lambda size: run_in_thread(lambda: loop(size))
 
 
 def rate(cost: Callable[[Size], float]) -> Callable[[Size], float]:

@@ -16,17 +16,17 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from bench_embedded import BODY, connection, fill
-from bench_pairs import Ratio, Size, on_a_thread
+from bench_pairs import Ratio, Size, run_in_thread
 
 from jmsclient import Connection
 
-PAIRS_OF_GROWTH = 3  # each fills a queue with a million messages
+GROWTH_PAIRS = 3  # each fills a queue with a million messages
 CYCLES = 20_000
 ONE_DAY = 86_400.0
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
-class Beside:
+class BackgroundLoad:
     """The additional load on the broker while growth is measured."""
 
     delayed: int = 0
@@ -34,7 +34,7 @@ class Beside:
     consumers: int = 0
 
 
-class Like:
+class MessageStub:
     """An object with as many references as a message has in the broker."""
 
     __slots__ = ("body", "message_id", "priority", "state")
@@ -51,47 +51,47 @@ def _body(number: int) -> str:
 
 
 @contextmanager
-def _beside(made: Connection, beside: Beside) -> Iterator[None]:
-    session = made.create_session()
-    if beside.delayed:
+def _background_load(conn: Connection, load: BackgroundLoad) -> Iterator[None]:
+    session = conn.create_session()
+    if load.delayed:
         producer = session.create_producer("queue:///bench", persistent=False, delivery_delay=ONE_DAY)
-        producer.send_many([BODY] * beside.delayed)
-    for number in range(beside.destinations):
+        producer.send_many([BODY] * load.delayed)
+    for number in range(load.destinations):
         session.create_producer(f"queue:///other-{number}", persistent=False).send(BODY)
-    waiting = [made.create_session().create_consumer("queue:///empty") for _ in range(beside.consumers)]
+    waiting = [conn.create_session().create_consumer("queue:///empty") for _ in range(load.consumers)]
     yield
     for consumer in waiting:
         consumer.close()
 
 
-def _cost(waiting: int, cycles: int, beside: Beside) -> float:
+def _cost(waiting: int, cycles: int, load: BackgroundLoad) -> float:
     """Return the seconds to send and receive one message with a backlog of `waiting` messages."""
-    with connection() as made, _beside(made, beside):
-        producer = made.create_session().create_producer("queue:///bench", persistent=False)
-        fill(made, map(_body, range(waiting)))
+    with connection() as conn, _background_load(conn, load):
+        producer = conn.create_session().create_producer("queue:///bench", persistent=False)
+        fill(conn, map(_body, range(waiting)))
 
         def cycle() -> float:
-            consumer = made.create_session().create_consumer("queue:///bench")
+            consumer = conn.create_session().create_consumer("queue:///bench")
             started = time.thread_time()
             for number in range(cycles):
                 producer.send(_body(number))
                 assert consumer.receive(30.0) is not None
             return time.thread_time() - started
 
-        return on_a_thread(cycle) / cycles
+        return run_in_thread(cycle) / cycles
 
 
 def _cost_of_deque(waiting: int, cycles: int) -> float:
-    line = deque(Like(_body(number), f"ID:{number}") for number in range(waiting))
+    line = deque(MessageStub(_body(number), f"ID:{number}") for number in range(waiting))
 
     def cycle() -> float:
         started = time.thread_time()
         for number in range(cycles):
-            line.append(Like(_body(number), f"ID:{number}"))
+            line.append(MessageStub(_body(number), f"ID:{number}"))
             line.popleft()
         return time.thread_time() - started
 
-    return on_a_thread(cycle) / cycles
+    return run_in_thread(cycle) / cycles
 
 
 def _cycles(size: Size) -> int:
@@ -103,9 +103,9 @@ def growth_of_deque(size: Size) -> float:
     return _cost_of_deque(size.many, _cycles(size)) / _cost_of_deque(size.few, _cycles(size))
 
 
-def _growth(name: str, beside: Beside) -> Ratio:
+def _growth(name: str, load: BackgroundLoad) -> Ratio:
     def growth(size: Size) -> float:
-        return _cost(size.many, _cycles(size), beside) / _cost(size.few, _cycles(size), beside)
+        return _cost(size.many, _cycles(size), load) / _cost(size.few, _cycles(size), load)
 
     return Ratio(
         name=f"waiting: growth of cost, {name}, to a deque",
@@ -114,7 +114,7 @@ def _growth(name: str, beside: Beside) -> Ratio:
         target=1.25,
         better="lower",
         unit="times",
-        pairs=PAIRS_OF_GROWTH,
+        pairs=GROWTH_PAIRS,
         about={"acknowledge": "AUTO", "persistent": False, "threads": 1},
     )
 
@@ -130,20 +130,20 @@ def _resident() -> int:
     raise RuntimeError("/proc/self/status has no VmRSS")
 
 
-def _fill_and_tell(waiting: int) -> None:
+def _print_bytes_per_message(waiting: int) -> None:
     """Print the bytes per queued message, excluding its body. This runs in a separate process."""
-    with connection() as made:
-        fill(made, [BODY] * 100)
+    with connection() as conn:
+        fill(conn, [BODY] * 100)
         before = _resident()
-        fill(made, map(_body, range(waiting)))
+        fill(conn, map(_body, range(waiting)))
         print((_resident() - before) / waiting - sys.getsizeof(BODY))
 
 
 def bytes_beyond_body(size: Size) -> float:
     """Return the resident bytes per queued message, excluding its body, measured in a new process."""
     command = [sys.executable, __file__, str(size.many)]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True)
-    return max(float(done.stdout), 1.0)
+    result = subprocess.run(command, capture_output=True, text=True, timeout=300, check=True)
+    return max(float(result.stdout), 1.0)
 
 
 RATIOS = (
@@ -156,13 +156,13 @@ RATIOS = (
         pairs=1,
         about={"persistent": False},
     ),
-    _growth("alone", Beside()),
-    _growth("1 delayed", Beside(delayed=1)),
-    _growth("100 delayed", Beside(delayed=100)),
-    _growth("10,000 delayed", Beside(delayed=10_000)),
-    _growth("1,000 destinations", Beside(destinations=1_000)),
-    _growth("100 waiting consumers", Beside(consumers=100)),
+    _growth("alone", BackgroundLoad()),
+    _growth("1 delayed", BackgroundLoad(delayed=1)),
+    _growth("100 delayed", BackgroundLoad(delayed=100)),
+    _growth("10,000 delayed", BackgroundLoad(delayed=10_000)),
+    _growth("1,000 destinations", BackgroundLoad(destinations=1_000)),
+    _growth("100 waiting consumers", BackgroundLoad(consumers=100)),
 )
 
 if __name__ == "__main__":
-    _fill_and_tell(int(sys.argv[1]))
+    _print_bytes_per_message(int(sys.argv[1]))

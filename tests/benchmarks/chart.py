@@ -10,7 +10,7 @@ COLOURS = {"plain": "#4c86c6", "async": "#e39a3b"}
 
 
 def draw(lines):
-    bars = [(*found.groups(), line) for line in lines if (found := re.match(r"frameworks: (\w+) handlers (.*), to", line["name"]))]
+    bars = [(*match.groups(), line) for line in lines if (match := re.match(r"frameworks: (\w+) handlers (.*), to", line["name"]))]
     scale, bottom = WIDTH / max(line["high"] for *_, line in bars), 44 + ROW * len(bars)
     yield f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 720 {bottom + 28}" font-family="sans-serif" font-size="13">'
     yield '<rect width="100%" height="100%" fill="white"/>'

@@ -12,7 +12,7 @@ DELAY = 0.0009  # the proxy itself adds the rest
 
 def serve(ports):
     listeners = {socket.create_server(("127.0.0.1", 0), backlog=512): port for port in ports}
-    print(*(one.getsockname()[1] for one in listeners), flush=True)
+    print(*(listener.getsockname()[1] for listener in listeners), flush=True)
     routes, delayed = {}, deque()
     while True:
         timeout = max(0, delayed[0][0] - time.monotonic()) if delayed else None

@@ -55,23 +55,23 @@ class Link:
     sent: int = 0
     block: bytearray = field(default_factory=bytearray)
     length: int = 0
-    places: tuple[int, int, int] = (0, 0, 0)
+    offsets: tuple[int, int, int] = (0, 0, 0)
     count: int = 0
 
-    def make(self, raw: bytes, digits: int) -> None:
+    def build_block(self, raw: bytes, digits: int) -> None:
         settled = b"\x41" if self.settled else b"\x42"
         fields = encode_list([uint(self.handle), b"\x70\0\0\0\0", binary(b"\0\0\0\0"), b"\x43", settled])
         start = described(0x14, fields)
-        one = frame(0, self.channel, start + raw)
-        identity = len(one) - len(raw) - len(fields) + fields.index(b"\x70") + 1
-        self.length, self.places = len(one), (identity, identity + 6, len(one) - len(raw) + digits)
-        self.count = max(16, min(256, BLOCK_BYTES // len(one)))
-        self.block = bytearray(one * self.count)
+        encoded = frame(0, self.channel, start + raw)
+        identity = len(encoded) - len(raw) - len(fields) + fields.index(b"\x70") + 1
+        self.length, self.offsets = len(encoded), (identity, identity + 6, len(encoded) - len(raw) + digits)
+        self.count = max(16, min(256, BLOCK_BYTES // len(encoded)))
+        self.block = bytearray(encoded * self.count)
 
     def fill(self) -> memoryview:
         """Return the next frames, up to the available credit."""
         count = min(self.count, self.credit)
-        identity, tag, digits = self.places
+        identity, tag, digits = self.offsets
         pack, block, start = struct.Struct(">I").pack_into, self.block, 0
         for number in range(self.sent, self.sent + count):
             pack(block, start + identity, number)
@@ -87,7 +87,7 @@ def frame(kind: int, channel: int, body: bytes) -> bytes:
     return struct.pack(">IBBH", len(body) + 8, 2, kind, channel) + body
 
 
-class Conversation:
+class FirehoseConnection:
     """Serves one client connection."""
 
     def __init__(self, connection: socket.socket, size: int) -> None:
@@ -95,25 +95,25 @@ class Conversation:
         self._raw, self._digits = message(size)
         self._data = bytearray()
         self._links: dict[tuple[int, int], Link] = {}
-        self._over = False
+        self._closed = False
 
     def run(self) -> None:
-        self._shake_hands()
-        while not self._over:
-            while self._answer_one():
+        self._handshake()
+        while not self._closed:
+            while self._handle_next_frame():
                 pass
-            willing = [link for link in self._links.values() if link.credit > 0]
-            ready, _, _ = select.select([self._connection], [], [], 0 if willing else None)
+            links_with_credit = [link for link in self._links.values() if link.credit > 0]
+            ready, _, _ = select.select([self._connection], [], [], 0 if links_with_credit else None)
             if ready:
                 received = self._connection.recv(1 << 18)
                 if not received:
                     return
                 self._data += received
             else:
-                for link in willing:
+                for link in links_with_credit:
                     self._connection.sendall(link.fill())
 
-    def _shake_hands(self) -> None:
+    def _handshake(self) -> None:
         if self._take(8) == SASL:
             self._connection.sendall(SASL + frame(1, 0, described(0x40, encode_list([symbols(["ANONYMOUS"])]))))
             self._take(struct.unpack(">I", self._take(4))[0] - 4)
@@ -131,23 +131,23 @@ class Conversation:
         del self._data[:count]
         return taken
 
-    def _answer_one(self) -> bool:
+    def _handle_next_frame(self) -> bool:
         data = self._data
         size = int.from_bytes(data[:4], "big") if len(data) >= 4 else 0
-        if self._over or size == 0 or len(data) < size:
+        if self._closed or size == 0 or len(data) < size:
             return False
         channel, body = int.from_bytes(data[6:8], "big"), bytes(data[8:size])
         del data[:size]
         if body:
             value = read(body)[0]
             fields = [*value.value, *[None] * 14]
-            self._answer(channel, int(value.descriptor), fields)
+            self._respond(channel, int(value.descriptor), fields)
         return True
 
     def _send(self, channel: int, code: int, *fields: bytes) -> None:
         self._connection.sendall(frame(0, channel, described(code, encode_list(list(fields)))))
 
-    def _answer(self, channel: int, code: int, fields: list[Any]) -> None:
+    def _respond(self, channel: int, code: int, fields: list[Any]) -> None:
         if code == OPEN:
             product = encode_map([symbol("product"), text("apache-activemq-artemis"), symbol("version"), text("0")])
             self._send(0, OPEN, text("firehose"), NULL, uint(65536), b"\x60\x00\xff", NULL, NULL, NULL, NULL, NULL, product)
@@ -155,7 +155,7 @@ class Conversation:
             self._send(channel, BEGIN, b"\x60" + channel.to_bytes(2, "big"), uint(0), WINDOW, WINDOW, uint(255))
         elif code == ATTACH:
             link = Link(channel, fields[1], 0, fields[3] == 1)
-            link.make(self._raw, self._digits)
+            link.build_block(self._raw, self._digits)
             self._links[channel, fields[1]] = link
             source, target = described(0x28, encode_list([text("firehose")])), described(0x29, encode_list([text("client")]))
             mode = bytes((0x50, fields[3] or 0))
@@ -168,8 +168,18 @@ class Conversation:
             if fields[8]:
                 link.sent += link.credit
                 link.credit = 0
-                given = [uint(0), WINDOW, uint(link.sent), WINDOW, uint(link.handle), uint(link.sent), uint(0), uint(0), b"\x41"]
-                self._send(channel, FLOW, *given)
+                flow_fields = [
+                    uint(0),
+                    WINDOW,
+                    uint(link.sent),
+                    WINDOW,
+                    uint(link.handle),
+                    uint(link.sent),
+                    uint(0),
+                    uint(0),
+                    b"\x41",
+                ]
+                self._send(channel, FLOW, *flow_fields)
         elif code == DETACH:
             self._links.pop((channel, fields[0]), None)
             self._send(channel, DETACH, uint(fields[0]), b"\x41")
@@ -177,19 +187,19 @@ class Conversation:
             self._links = {key: link for key, link in self._links.items() if link.channel != channel}
             self._send(channel, END)
         elif code == CLOSE:
-            self._over = True
+            self._closed = True
             self._send(0, CLOSE)
 
 
 def serve(size: int) -> None:
-    with socket.create_server(("127.0.0.1", 0)) as listening:
-        print(listening.getsockname()[1], flush=True)
+    with socket.create_server(("127.0.0.1", 0)) as server:
+        print(server.getsockname()[1], flush=True)
         while True:
-            connection, _ = listening.accept()
+            connection, _ = server.accept()
             with connection:
                 connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 try:
-                    Conversation(connection, size).run()
+                    FirehoseConnection(connection, size).run()
                 except (OSError, EOFError):
                     pass  # the client disconnected without closing
 

@@ -16,44 +16,44 @@ pytestmark = pytest.mark.slow
 BENCH = Path(__file__).with_name("bench.py")
 
 
-def run(folder: Path, *arguments: str, patience: float = 110) -> tuple[str, list[dict[str, Any]]]:
+def run(folder: Path, *arguments: str, timeout: float = 110) -> tuple[str, list[dict[str, Any]]]:
     command = [sys.executable, "-W", "error", str(BENCH), "--quick", *arguments]
-    done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=patience, check=False)
-    assert done.returncode == 0, done.stdout + done.stderr
+    result = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=timeout, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
     lines = (folder / "bench.jsonl").read_text(encoding="utf-8").splitlines()
-    return done.stdout + done.stderr, [json.loads(line) for line in lines]
+    return result.stdout + result.stderr, [json.loads(line) for line in lines]
 
 
-def test_bench_prints_a_table_and_writes_a_line_a_ratio(tmp_path: Path) -> None:
-    shown, lines = run(tmp_path, "--without", "frameworks", "--without", "Artemis")  # these start brokers
+def test_bench_prints_table_and_writes_one_line_per_ratio(tmp_path: Path) -> None:
+    output, lines = run(tmp_path, "--without", "frameworks", "--without", "Artemis")  # these start brokers
     assert len(lines) >= 15
     for line in lines:
         assert line["ratio"] >= 0  # rounding can give 0
         assert line["target"] is None or line["target"] > 0
         assert line["better"] in ("higher", "lower")
         assert len(line["pairs"]) == 1
-        assert line["name"].split()[0] in shown
+        assert line["name"].split()[0] in output
 
 
-def test_bench_measures_what_is_asked_for(tmp_path: Path) -> None:
+def test_bench_runs_only_selected_ratios(tmp_path: Path) -> None:
     _, lines = run(tmp_path, "--only", "selector", "--only", "read ahead", "--without", "JVM")
     assert [line["name"].split(":")[0] for line in lines] == ["embedded", "selector"]
 
 
 @pytest.mark.real
 @pytest.mark.timeout(300)  # the first run fetches the Java clients
-def test_bench_starts_an_artemis_and_a_java_client(tmp_path: Path) -> None:
-    shown, lines = run(tmp_path, "--only", "kept, to qpid-jms", "--without", "1024", "--without", "10240", patience=280)
-    if "left out" in shown and os.environ.get("JMSCLIENT_REQUIRE_REAL") != "1":
-        pytest.skip(shown)
+def test_bench_starts_artemis_and_java_client(tmp_path: Path) -> None:
+    output, lines = run(tmp_path, "--only", "kept, to qpid-jms", "--without", "1024", "--without", "10240", timeout=280)
+    if "left out" in output and os.environ.get("JMSCLIENT_REQUIRE_REAL") != "1":
+        pytest.skip(output)
     assert [line["name"] for line in lines] == ["Artemis 100 B, kept, to qpid-jms", "Artemis 100 B, kept, to qpid-jms, CPU"]
     assert all(line["ratio"] > 0 for line in lines)
 
 
-def test_bench_leaves_out_what_needs_java_where_there_is_none(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bench_skips_java_ratios_without_java(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", str(tmp_path))
-    shown, lines = run(tmp_path, "--only", "Artemis 100 B, taken")
+    output, lines = run(tmp_path, "--only", "Artemis 100 B, taken")
     assert "left out: Artemis 100 B, taken, to kept: Artemis cannot be started here: java is not installed" in " ".join(
-        shown.split()
+        output.split()
     )
     assert lines == []

@@ -23,7 +23,7 @@ from functools import cache
 from pathlib import Path
 from types import ModuleType
 
-IMPORTED = (
+PRELOADED_MODULES = (
     "jmsclient.cli.main",
     "jmsclient.history.sql.sqlite",
     "jmsclient.selector.parsing",
@@ -34,7 +34,7 @@ IMPORTED = (
 )
 PYTHON = (sys.executable, "-W", "error", "-W", "ignore:jmsclient needs the GIL")
 """Warnings are errors, except the one that would keep every test from running on free-threaded Python."""
-PATIENCE = 100
+TIMEOUT = 100
 """Seconds that a program may take before it is killed."""
 
 
@@ -44,20 +44,20 @@ def run_python(
     """Run a program until it exits. `arguments` are `-m MODULE`, `-c TEXT` or a file, followed by the program's own arguments."""
     if sys.platform != "linux":  # Windows cannot fork, and the system libraries of macOS are not fork-safe.
         command = [*PYTHON, *arguments]
-        done = subprocess.run(command, cwd=folder, env=environment, input=stdin, capture_output=True, timeout=PATIENCE)
+        done = subprocess.run(command, cwd=folder, env=environment, input=stdin, capture_output=True, timeout=TIMEOUT)
         output = (data.decode().replace("\r\n", "\n") for data in (done.stdout, done.stderr))
         return subprocess.CompletedProcess(arguments, done.returncode, *output)
     with tempfile.TemporaryDirectory(prefix="forked-") as scratch:
         files = [Path(scratch, name) for name in ("stdin", "stdout", "stderr")]
         for file, content in zip(files, (stdin, b"", b""), strict=True):
             file.write_bytes(content)
-        code = _forking().ask(
+        code = _fork_server().run(
             [arguments, str(folder or Path.cwd()), environment or dict(os.environ), [str(file) for file in files]]
         )
         return subprocess.CompletedProcess(arguments, code, *(file.read_text(encoding="utf-8") for file in files[1:]))
 
 
-class _Forking:
+class _ForkServer:
     """Starts the fork server and sends programs to it."""
 
     def __init__(self) -> None:
@@ -66,17 +66,17 @@ class _Forking:
         self._process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
         atexit.register(self._process.communicate)
 
-    def ask(self, what: object) -> int:
+    def run(self, program: object) -> int:
         assert self._process.stdin is not None
         assert self._process.stdout is not None
         with self._lock:
-            print(json.dumps(what), file=self._process.stdin, flush=True)
+            print(json.dumps(program), file=self._process.stdin, flush=True)
             return int(self._process.stdout.readline())
 
 
 @cache
-def _forking() -> _Forking:
-    return _Forking()
+def _fork_server() -> _ForkServer:
+    return _ForkServer()
 
 
 def _next_program() -> tuple[list[str], str, dict[str, str], list[str]] | None:
@@ -86,7 +86,7 @@ def _next_program() -> tuple[list[str], str, dict[str, str], list[str]] | None:
         if not child:
             return tuple(json.loads(line))
         signal.signal(signal.SIGALRM, lambda *_, child=child: os.kill(child, signal.SIGKILL))
-        signal.alarm(PATIENCE)
+        signal.alarm(TIMEOUT)
         status = os.waitpid(child, 0)[1]
         signal.alarm(0)
         signal.signal(signal.SIGALRM, signal.SIG_DFL)
@@ -94,7 +94,7 @@ def _next_program() -> tuple[list[str], str, dict[str, str], list[str]] | None:
     return None
 
 
-def _become(arguments: list[str], folder: str, environment: dict[str, str], files: list[str]) -> None:
+def _run_program(arguments: list[str], folder: str, environment: dict[str, str], files: list[str]) -> None:
     """Run a program in this process as if Python had been started for it."""
     os.chdir(folder)
     os.environ.clear()
@@ -118,7 +118,7 @@ def _become(arguments: list[str], folder: str, environment: dict[str, str], file
     exec(compile(text, file, "exec"), main.__dict__)
 
 
-def _end_at_once(codes: list[int]) -> None:
+def _exit_immediately(codes: list[int]) -> None:
     """Exit immediately if the program has set an exit code. Interpreter shutdown takes longer than most programs do."""
     if codes:
         gc.collect()  # unclosed resources must still cause warnings
@@ -129,18 +129,18 @@ def _end_at_once(codes: list[int]) -> None:
 
 if __name__ == "__main__":
     exit_codes: list[int] = []
-    atexit.register(_end_at_once, exit_codes)  # Register this before the library registers its handlers, so that it runs last.
-    for name in IMPORTED:
+    atexit.register(_exit_immediately, exit_codes)  # Register this before the library registers its handlers, so that it runs last.
+    for name in PRELOADED_MODULES:
         importlib.import_module(name)
     from jmsclient.cli.main import COMMANDS
 
-    for place in COMMANDS.values():
-        importlib.import_module(place.partition(":")[0])
+    for target in COMMANDS.values():
+        importlib.import_module(target.partition(":")[0])
     gc.freeze()  # Otherwise each child copies the memory pages that its garbage collector scans.
     program = _next_program()
     if program is not None:
         try:
-            _become(*program)
+            _run_program(*program)
             sys.exit(0)
         except SystemExit as end:
             if isinstance(end.code, int):

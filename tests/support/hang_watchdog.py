@@ -52,9 +52,11 @@ def pytest_timeout_set_timer(item: pytest.Item, settings: Any) -> bool | None:
         return None
     item.stash[_LIMIT] = settings
     item.stash[_ENDED] = False
-    alone = settings.method == "thread"
-    faulthandler.dump_traceback_later(settings.timeout + (0.0 if alone else GRACE), file=item.config.stash[_STDERR], exit=True)
-    return True if alone else None
+    replaces_timer = settings.method == "thread"
+    faulthandler.dump_traceback_later(
+        settings.timeout + (0.0 if replaces_timer else GRACE), file=item.config.stash[_STDERR], exit=True
+    )
+    return True if replaces_timer else None
 
 
 @pytest.hookimpl(tryfirst=True, optionalhook=True)

@@ -14,4 +14,4 @@ def verbs(backend: ScriptedBackend) -> list[Verb]:
 
 def named(events: list[Event], name: str) -> list[Event]:
     """Return the events with this name, in order."""
-    return [one for one in events if one.name == name]
+    return [event for event in events if event.name == name]

@@ -21,25 +21,27 @@ BROKERS = {"RabbitMQ": re.compile("(?i)rabbitmq"), "Broker-J and Classic": re.co
 """The test groups other than Artemis. Their tests mostly wait, so all three groups run in parallel."""
 
 
-class BrokersTogether(LoadFileScheduling):
+class BrokerGroupScheduling(LoadFileScheduling):
     """Groups tests by file. Files that need a broker are grouped by the broker name in each test's id instead."""
 
     def __init__(self, config: pytest.Config, log: object = None) -> None:
         super().__init__(config, log)  # type: ignore[arg-type]
         self._with_brokers: dict[str, bool] = {}
         self._root = config.rootpath
-        self._apart = "not real" not in config.option.markexpr  # with "not real", no test needs a server
+        self._group_by_broker = "not real" not in config.option.markexpr  # with "not real", no test needs a server
 
     def remove_node(self, node: WorkerController) -> str | None:
         """Remove a worker, requeue its remaining tests, and return the test that it crashed in."""
-        left = {scope: unit for scope, tests in self.assigned_work.pop(node).items() if (unit := _not_run(tests))}
-        if not left:
+        remaining = {scope: unit for scope, tests in self.assigned_work.pop(node).items() if (unit := _not_run(tests))}
+        if not remaining:
             return None
-        died_of = next(iter(next(iter(left.values()))))
-        self.workqueue.update({scope: unit for scope, tests in left.items() if (unit := _not_run(tests, without=died_of))})
+        crashed_test = next(iter(next(iter(remaining.values()))))
+        self.workqueue.update(
+            {scope: unit for scope, tests in remaining.items() if (unit := _not_run(tests, without=crashed_test))}
+        )
         for other in self.assigned_work:
             self._reschedule(other)
-        return died_of
+        return crashed_test
 
     def _reschedule(self, node: WorkerController) -> None:
         """Assign work until the worker has two tests. A worker starts a test only when it has the next test or is shutting down."""
@@ -52,10 +54,10 @@ class BrokersTogether(LoadFileScheduling):
     def _split_scope(self, nodeid: str) -> str:
         path = nodeid.split("::", 1)[0]
         if path not in self._with_brokers:
-            self._with_brokers[path] = self._apart and self._needs_a_broker(path)
+            self._with_brokers[path] = self._group_by_broker and self._needs_a_broker(path)
         if not self._with_brokers[path]:
             return path
-        return next((group for group, named in BROKERS.items() if named.search(nodeid)), "Artemis")
+        return next((group for group, pattern in BROKERS.items() if pattern.search(nodeid)), "Artemis")
 
     def _needs_a_broker(self, path: str) -> bool:
         text = Path(self._root, path).read_text(encoding="utf-8")
@@ -69,4 +71,4 @@ def _not_run(tests: dict[str, bool], without: str | None = None) -> dict[str, bo
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> Scheduling:
-    return BrokersTogether(config, log)
+    return BrokerGroupScheduling(config, log)

@@ -7,7 +7,7 @@ import sys
 import tempfile
 from pathlib import Path
 
-from tests.scenarios.chaos.scenes import CLUSTERS, SCENES, play, running
+from tests.scenarios.chaos.scenes import CLUSTERS, SCENES, run_scene, running
 
 RESUME_LIMITS = dict.fromkeys(SCENES, 5.0) | {"postgresql": 10.0}
 HEADER = "| Scene | Orders | Lost | Run twice | In Doubt | Dead-lettered | Paused | Resumed after |"
@@ -32,7 +32,7 @@ def main() -> int:
             continue
         with running(CLUSTERS[kind](root / kind)) as cluster:
             for name in chosen:
-                result = play(scenes[name], cluster, root / kind, workers=3, warm_up=5)
+                result = run_scene(scenes[name], cluster, root / kind, workers=3, warm_up=5)
                 counts = f"{result.orders:,} | {result.lost} | {result.run_twice} | {result.in_doubt} | {result.dead_lettered}"
                 print(f"| {kind}:{name} | {counts} | {result.paused:.1f} s | {result.resumed:.1f} s |", flush=True)
                 if not result.clean or result.resumed > RESUME_LIMITS[kind]:

@@ -214,7 +214,7 @@ class Chain:
             numbers = [*range(self._confirmed, self._confirmed + self.BATCH), max(0, self._confirmed - 100)]
             if self._confirmed % 2:  # With a fixed order, the broker would deliver only repeated orders to one worker.
                 numbers.reverse()
-            producer.send_many(jmsclient.Message({"number": one}, properties={"uuid": str(one)}) for one in numbers)
+            producer.send_many(jmsclient.Message({"number": number}, properties={"uuid": str(number)}) for number in numbers)
             self._confirmed += self.BATCH
 
     def _stop_sending(self) -> None:

@@ -68,7 +68,7 @@ def silence_each_statement(chain, pair):
         assert f"INSERT INTO {table} " in report.read_text(), f"no write to {table} fell silent"
 
 
-def reach_standby(chain, pair):
+def route_to_standby(chain, pair):
     """Route the workers to the read-only standby. Each must report the standstill and its cause, and log it once per trigger."""
     start = [len(log) for log in chain.logs()]
     pair.proxy.switch(pair.standby.port)

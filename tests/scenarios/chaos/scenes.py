@@ -123,7 +123,7 @@ SCENES = {
         "crash": postgresql.crash,
         "outage": postgresql.outage,
         "silence": postgresql.silence_each_statement,
-        "read-only": postgresql.reach_standby,
+        "read-only": postgresql.route_to_standby,
         "promotion": postgresql.promote_standby,
     },
 }
@@ -139,7 +139,7 @@ def running(server) -> Iterator:
         server.stop()
 
 
-def play(scene, cluster, folder: Path, *, workers: int, warm_up: float) -> Result:
+def run_scene(scene, cluster, folder: Path, *, workers: int, warm_up: float) -> Result:
     """Run the chain through one scene. A single server supplies the part that the cluster does not: the broker or the history."""
     with ExitStack() as stack:
         chain_class = Chain

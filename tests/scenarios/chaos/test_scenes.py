@@ -3,7 +3,7 @@
 import pytest
 
 from tests.scenarios.chaos import postgresql
-from tests.scenarios.chaos.scenes import CLUSTERS, play, running, switch_master
+from tests.scenarios.chaos.scenes import CLUSTERS, run_scene, running, switch_master
 from tests.support.brokers.launching import NotAvailable
 from tests.support.environment import unavailable
 
@@ -22,14 +22,14 @@ def lose_first_node(chain, cluster):
         ("rabbitmq", lose_first_node),
         ("artemis", lose_first_node),
         ("redis", switch_master),
-        ("postgresql", postgresql.reach_standby),
+        ("postgresql", postgresql.route_to_standby),
         ("postgresql", postgresql.promote_standby),
     ],
 )
 def test_every_order_runs_once(tmp_path, kind, scene):
     try:
         with running(CLUSTERS[kind](tmp_path)) as cluster:
-            result = play(scene, cluster, tmp_path, workers=2, warm_up=0)
+            result = run_scene(scene, cluster, tmp_path, workers=2, warm_up=0)
     except NotAvailable as reason:
         unavailable(str(reason))
     assert result.clean, result

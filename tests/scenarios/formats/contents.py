@@ -40,4 +40,4 @@ def check_history(history):
     content = envelope.decode(parked.envelope)
     assert (content.body(), content.properties()) == ("grüße", PROPERTIES)
     history.decide("orders", "parked", "new", "operator")
-    assert "parked" in [one.id for one in history.decided("orders")]
+    assert "parked" in [entry.id for entry in history.decided("orders")]

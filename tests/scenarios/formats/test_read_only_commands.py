@@ -29,7 +29,7 @@ def history_schema():
         ("trace order-1", "visible"),
     ],
 )
-def test_store_is_unchanged(unpack, capsys, version, command, output):
+def test_read_only_command_leaves_store_unchanged(unpack, capsys, version, command, output):
     unpack(f"store-{version}")
     before = Path("store.db").read_bytes()
     assert main([*command.split(), "--url", STORE]) == 0
@@ -48,7 +48,7 @@ def test_store_is_unchanged(unpack, capsys, version, command, output):
         ("trace parked", "crashed"),
     ],
 )
-def test_history_keeps_its_schema(unpack, capsys, version, command, output):
+def test_read_only_command_keeps_history_schema(unpack, capsys, version, command, output):
     unpack(f"history-{version}")
     before = history_schema()
     assert main([*command.split(), "--history", HISTORY]) == 0
@@ -57,25 +57,25 @@ def test_history_keeps_its_schema(unpack, capsys, version, command, output):
 
 
 @pytest.mark.slow
-def test_config_keeps_the_schema_of_the_applications_history(unpack):
+def test_config_command_keeps_application_history_schema(unpack):
     unpack("history-1")
     before = history_schema()
     Path("shop.py").write_text(
         "from jmsclient import Worker\nfrom jmsclient.history import open_history\n"
         f"worker = Worker('embedded:', history=open_history({HISTORY!r}))"
     )
-    done = run_python("-m", "jmsclient", "config", "shop:worker")
-    assert done.returncode == 0, done.stderr
+    result = run_python("-m", "jmsclient", "config", "shop:worker")
+    assert result.returncode == 0, result.stderr
     assert history_schema() == before
 
 
-def test_no_process_can_attach_to_a_snapshot(unpack):
+def test_store_snapshot_creates_no_attach_socket(unpack):
     unpack("store-3")
     with without_migration("store"), connect(STORE):
         assert not Path("store.db.sock").exists()
 
 
-def test_reader_follows_a_migration_by_a_worker(unpack):
+def test_history_reader_sees_migration_by_worker(unpack):
     unpack("history-1")
     with without_migration("history"):
         reader = open_history(HISTORY)
@@ -84,5 +84,5 @@ def test_reader_follows_a_migration_by_a_worker(unpack):
         with open_history(HISTORY) as writer:
             writer.notices.post("subject", "name", "text", 600)
             writer.decide("orders", "parked", "new", "operator")
-        assert [one.text for one in reader.notices.read("subject")] == ["text"]
-        assert [one.id for one in reader.decided()] == ["parked"]
+        assert [entry.text for entry in reader.notices.read("subject")] == ["text"]
+        assert [entry.id for entry in reader.decided()] == ["parked"]

@@ -24,11 +24,11 @@ from tests.scenarios.formats.contents import BODIES, HISTORY, PROPERTIES, STORE,
 
 
 @pytest.mark.parametrize("version", [1, 2, 3, 4])
-def test_store(unpack, version):
+def test_released_store_format_is_readable(unpack, version):
     unpack(f"store-{version}")
     assert query("store.db", "PRAGMA user_version") == [(version,)]
     messages = drain()
-    assert [(one.body, one.delivery_count) for one in messages] == [(body, 1) for body in BODIES]
+    assert [(message.body, message.delivery_count) for message in messages] == [(body, 1) for body in BODIES]
     assert {name: messages[2].properties[name] for name in PROPERTIES} == PROPERTIES
     assert messages[2].correlation_id == "c"
     assert drain() == []
@@ -36,18 +36,18 @@ def test_store(unpack, version):
 
 @pytest.mark.parametrize("browsed_first", [False, True])
 @pytest.mark.parametrize("version", [1, 2])
-def test_hand_over_file(unpack, version, browsed_first):
+def test_released_delivery_journal_restores_delivery_counts(unpack, version, browsed_first):
     unpack(f"hand-over-{version}")
     if browsed_first:
         assert main(["browse", "orders", "--url", STORE]) == 0
     assert Path("store.db.handed-over").read_bytes()[:8] == b"JMHO" + version.to_bytes(4)
-    assert [(one.body, one.delivery_count) for one in drain()] == list(zip(BODIES, [2, 1, 1], strict=True))
+    assert [(message.body, message.delivery_count) for message in drain()] == list(zip(BODIES, [2, 1, 1], strict=True))
 
 
 @pytest.mark.parametrize(
     ("kind", "body"), [("TEXT", "grüße"), ("BYTES", b"\0\xff"), ("MAP", {"a": 1, "b": b"\xff"}), ("STREAM", [1, "a", None])]
 )
-def test_envelope(unpack, kind, body):
+def test_released_envelope_format_is_readable(unpack, kind, body):
     unpack("envelopes")
     content = envelope.decode(Path(kind).read_bytes())
     assert (content.kind.name, content.body(), content.message_id, content.properties()) == (kind, body, "ID:1", PROPERTIES)
@@ -56,33 +56,33 @@ def test_envelope(unpack, kind, body):
 
 
 @pytest.mark.parametrize(("version", "decided"), [(1, []), (2, [("decided", "operator")])])
-def test_sqlite_history(unpack, version, decided):
+def test_released_sqlite_history_is_readable(unpack, version, decided):
     unpack(f"history-{version}")
     assert query("history.db", "PRAGMA user_version") == [(version,)]
     with open_history(HISTORY) as history:
-        assert [(one.id, one.decided_by) for one in history.decided()] == decided
+        assert [(parked.id, parked.decided_by) for parked in history.decided()] == decided
         check_history(history)
 
 
-def test_sql_tables(unpack):
+def test_released_sql_history_tables_are_readable(unpack):
     unpack("sql")
     with SqlHistory(lambda: sqlite3.connect("shop.db")) as history:
-        assert [one.id for one in history.decided()] == ["decided"]
+        assert [parked.id for parked in history.decided()] == ["decided"]
         check_history(history)
 
 
-def test_redis_history(unpack):
+def test_released_redis_history_is_readable(unpack):
     unpack("redis")
     client = fakeredis.FakeRedis()
     for command, *arguments in json.loads(Path("commands.json").read_bytes()):
         if arguments[1] == "l":  # Make the lease expired, regardless of this machine's date.
             arguments[2] = "1"
-        client.execute_command(command, *[one.encode("latin-1") for one in arguments])
+        client.execute_command(command, *[argument.encode("latin-1") for argument in arguments])
     with RedisHistory(client) as history:
         check_history(history)
 
 
-def test_heartbeat(unpack):
+def test_released_heartbeat_format_is_readable(unpack):
     unpack("heartbeat")
     ((posted_at,),) = query("history.db", "SELECT posted_at FROM jmsclient_notices")
     clock = SimpleNamespace(boot_id="another", now=lambda: 0.0, wall=lambda: posted_at)
@@ -91,14 +91,14 @@ def test_heartbeat(unpack):
     assert process.runs("queue:///orders")
 
 
-def test_probe_file(unpack):
+def test_released_probe_file_is_readable(unpack):
     unpack("probe")
     written, measured = json.loads(Path("capabilities.json").read_bytes()), read_measurements("capabilities.json")
     assert (measured.broker.version, measured.capabilities["selectors"]) == ("2.40.0", True)
     assert (measured.capabilities, measured.quirks) == (written["capabilities"], written["habits"])
 
 
-def test_journal(unpack):
+def test_released_journal_format_is_readable(unpack):
     unpack("journal")
     check = JournalCheck()
     check.read(Path("journal.jsonl").read_text(encoding="utf-8").splitlines())
@@ -106,7 +106,7 @@ def test_journal(unpack):
     assert (report.ids, report.runs, report.unreadable, report.unfinished, report.findings) == (2, 1, 0, 0, [])
 
 
-def test_dead_letter_is_found_by_its_reason_and_runs_again(unpack):
+def test_released_dead_letter_can_be_retried_by_reason(unpack):
     unpack("dead-letter")
     assert main(["dead-letters", "retry", "--reason", "KeyError", "--url", STORE]) == 0
     worker, handled = Worker(STORE, history=HISTORY), queue.Queue()

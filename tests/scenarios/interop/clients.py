@@ -52,10 +52,10 @@ class Pika(Client):
 
     def receive(self, name):
         deadline = time.monotonic() + TIMEOUT
-        while (found := self.channel.basic_get(name, auto_ack=True))[0] is None:  # a consumer would take the next message too
+        while (response := self.channel.basic_get(name, auto_ack=True))[0] is None:  # a consumer would take the next message too
             assert time.monotonic() < deadline, f"no message on {name}"
             time.sleep(0.005)
-        _, properties, body = found
+        _, properties, body = response
         fields = dict(vars(properties))
         return {**(fields.pop("headers") or {}), **fields, "body": body}
 

@@ -37,7 +37,7 @@ READABLE = {
 
 
 @pytest.mark.parametrize(("body", "parameters", "encoding"), READABLE.values(), ids=READABLE)
-def test_text_is_decoded(body, parameters, encoding):
+def test_foreign_charsets_and_compressions_are_decoded(body, parameters, encoding):
     message = receive(fields(JSON + parameters, encoding) + data(body))
     assert (message.body, message.content_type, message.content_encoding) == (PERSON, JSON + parameters, encoding)
     assert receive(send(message)).body == PERSON
@@ -64,7 +64,7 @@ UNDECODABLE = {
 
 
 @pytest.mark.parametrize(("body", "encoding", "error"), UNDECODABLE.values(), ids=UNDECODABLE)
-def test_an_undecodable_body_is_reported_and_copied_unchanged(monkeypatch, body, encoding, error):
+def test_undecodable_body_is_reported_and_copied_unchanged(monkeypatch, body, encoding, error):
     monkeypatch.setattr(text_codec, "MAX_DECOMPRESSED_BYTES", 1000)
     content = receive(fields(JSON, encoding) + data(body)).content
     with pytest.raises(MessageFormatError, match=error):
@@ -89,7 +89,7 @@ VALUES = {
 
 
 @pytest.mark.parametrize(("encoded", "expected"), VALUES.values(), ids=VALUES)
-def test_an_odd_value_hides_no_other_and_keeps_its_type_in_copies(encoded, expected):
+def test_unusual_property_value_is_readable_and_copied_unchanged(encoded, expected):
     annotations = section(0x72, {"x-odd": encoded, "x-tenant": text("north")})
     tail = data(b"a") + data(b"b") + section(0x78, {"x-checksum": long(7)})
     message = receive(annotations + section(0x74, {"odd": encoded, "uuid": text("u")}) + tail)
@@ -100,27 +100,27 @@ def test_an_odd_value_hides_no_other_and_keeps_its_type_in_copies(encoded, expec
         assert raw.endswith(tail)
 
 
-def test_a_nested_body_can_be_read_parked_and_forwarded():
+def test_nested_body_can_be_read_parked_and_forwarded():
     inner = encode_map([text("$bytes"), binary(b"\xff"), long(1), described(7, timestamp(5))])
     message = receive(section(0x74, {"not-java": long(1)}) + described(0x77, encode_map([text("items"), encode_list([inner])])))
     message.body["items"].clear()
-    sent_on = receive(send(with_overrides(message, {"step": 2}, None, None, None)))
-    assert message.body == park(message.content).body() == sent_on.body == {"items": [{"$bytes": b"\xff", "1": 5}]}
-    assert (sent_on.properties["not-java"], sent_on.properties["step"]) == (1, 2)
+    forwarded = receive(send(with_overrides(message, {"step": 2}, None, None, None)))
+    assert message.body == park(message.content).body() == forwarded.body == {"items": [{"$bytes": b"\xff", "1": 5}]}
+    assert (forwarded.properties["not-java"], forwarded.properties["step"]) == (1, 2)
 
 
-def test_a_copy_drops_what_would_make_the_broker_discard_or_misroute_it():
+def test_copy_drops_expiry_and_routing_headers():
     header = described(0x70, encode_list([b"\x41", NULL, uint(1000), NULL, uint(3)]))
     route = {"x-exchange": text("shop"), "x-routing-key": text("order.paid"), "x-cc": encode_list([text("audit")]), "x-null": NULL}
     properties = section(0x74, {"_AMQ_DUPL_ID": text("17"), "AMQ_SCHEDULED_REPEAT": long(5), "region": text("eu")})
     original = receive(header + section(0x72, route) + fields(user=binary(b"ada")) + properties + data(b"x"))
     letter = receive(copy(original.content, rabbitmq=True))
     assert (letter.message_id, letter.persistent, letter.expiration, letter.annotations) == ("ID:1", True, None, {})
-    ours = {"reason": "test", "exchange": "shop", "routing_key": "order.paid", "user_id": "ada"}
-    assert letter.content.properties() == {"region": "eu", **{f"JMS_jmsclient_{name}": value for name, value in ours.items()}}
+    added = {"reason": "test", "exchange": "shop", "routing_key": "order.paid", "user_id": "ada"}
+    assert letter.content.properties() == {"region": "eu", **{f"JMS_jmsclient_{name}": value for name, value in added.items()}}
 
 
-def test_an_edited_dead_letter_keeps_its_headers_and_encoding():
+def test_edited_dead_letter_keeps_headers_and_encoding():
     message = receive(section(0x72, {"x-tenant": text("north")}) + fields(JSON, "gzip") + data(gzip.compress(b"{}")))
     message.clear_body()
     message.body = DOCUMENT
@@ -137,7 +137,7 @@ def test_an_edited_dead_letter_keeps_its_headers_and_encoding():
         (b"\xff", "image/png", "br"),
     ],
 )
-def test_every_way_of_sending_takes_content_headers(tmp_path, body, content_type, encoding):
+def test_every_send_method_accepts_content_headers(tmp_path, body, content_type, encoding):
     headers = {"content_type": content_type, "content_encoding": encoding}
     url = f"embedded:{tmp_path.name}?store={tmp_path}/store.db"
 
@@ -156,10 +156,12 @@ def test_every_way_of_sending_takes_content_headers(tmp_path, body, content_type
         producer, consumer = session.create_producer("q"), session.create_consumer("q")
         producer.send(body, **headers)
         producer.send_many([body, Message(body)], **headers)
-        producer.send_many(one.message for one in delivery.sent)
+        producer.send_many(message.message for message in delivery.sent)
         messages = [consumer.receive(10) for _ in range(7)]
     messages += [receive(send(messages[0], rabbitmq)) for rabbitmq in (False, True)]
-    assert [(one.body, one.content_type, one.content_encoding) for one in messages] == [(body, content_type, encoding)] * 9
+    assert [(message.body, message.content_type, message.content_encoding) for message in messages] == [
+        (body, content_type, encoding)
+    ] * 9
 
 
 @pytest.mark.parametrize(

@@ -71,7 +71,7 @@ JMS = [
 ]
 OBJECT = Form("object", b"\xac\xed\x00\x05t\x00\x03tea", kind=MessageKind.OBJECT)
 OPENWIRE_OBJECT = Form("object", OBJECT.value + b"\x79", kind=MessageKind.OBJECT)  # this client appends a stream reset
-TABLE = [
+CLIENT_FORMS = [
     ("rabbitmq_with_plugins", clients.Pika, BASIC + TYPED + ENCODED),
     ("rabbitmq_with_plugins", clients.Stomp, BASIC + TYPED + ENCODED),
     ("rabbitmq_with_plugins", clients.Paho, BASIC + TYPED),  # MQTT has no content encoding
@@ -81,11 +81,11 @@ TABLE = [
     ("artemis", clients.artemis_core, [*JMS, OBJECT, Form("xml", XML)]),
     ("classic_with_openwire", clients.openwire, [*JMS, OPENWIRE_OBJECT]),
 ]
-PER_DELIVERY = {"message_id", "to", "destination", "subscription", "redelivered", "JMSXDeliveryCount"}
+PER_DELIVERY_HEADERS = {"message_id", "to", "destination", "subscription", "redelivered", "JMSXDeliveryCount"}
 """Headers that differ between any two deliveries."""
-PER_JOURNEY = {"__AMQ_CID", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE"}
+BROKER_HEADERS = {"__AMQ_CID", "_AMQ_LARGE_SIZE", "_AMQ_ROUTING_TYPE"}
 """Headers that a client library adds for the broker, and that no copy keeps."""
-PER_SEND = {"timestamp", "priority", "delivery_mode", "persistent", "JMSXUserID"}
+PER_SEND_HEADERS = {"timestamp", "priority", "delivery_mode", "persistent", "JMSXUserID"}
 """Headers that every send sets, so a forwarded message has new values."""
 DELAY = 0.2
 
@@ -126,31 +126,33 @@ def connect(request):
 def requeue_one_of_two(url, failed, target, topic):
     """Requeue the first dead letter, and publish the second to `topic` if there is one."""
     with jmsclient.connect(url) as connection, DeadLetterQueue(connection, parse_destination(failed)) as letters:
-        found, deadline = [], time.monotonic() + TIMEOUT
-        while len(found) < 2:
-            assert time.monotonic() < deadline, f"{len(found)} of 2 dead letters arrived"
-            found += letters.find(lambda _: True, 2 - len(found))
-        letters.requeue(found[:1], parse_destination(target))
+        dead_letters, deadline = [], time.monotonic() + TIMEOUT
+        while len(dead_letters) < 2:
+            assert time.monotonic() < deadline, f"{len(dead_letters)} of 2 dead letters arrived"
+            dead_letters += letters.find(lambda _: True, 2 - len(dead_letters))
+        letters.requeue(dead_letters[:1], parse_destination(target))
         if topic:
-            letters.publish(found[1:], parse_destination(topic))
+            letters.publish(dead_letters[1:], parse_destination(topic))
 
 
 @pytest.mark.parametrize(
     ("broker_name", "client_type", "form"),
     [
         pytest.param(broker, client, form, id=f"{broker}-{client.__name__}-{form.name}")
-        for broker, client, forms in TABLE
+        for broker, client, forms in CLIENT_FORMS
         for form in forms
     ],
 )
-def test_exchange(connect, broker_name, client_type, form):
+def test_body_and_headers_survive_exchange_with_real_client(connect, broker_name, client_type, form):
     broker, client = connect(broker_name, client_type)
     control, orders, replies, failed, forwards = (
         name + uuid4().hex[:8] for name in ("control", "orders", "replies", "failed", "forwards")
     )
     client.inbox(control)
     client.send(control, form)
-    reference = {name: value for name, value in client.receive(control).items() if name not in PER_DELIVERY | PER_JOURNEY}
+    reference = {
+        name: value for name, value in client.receive(control).items() if name not in PER_DELIVERY_HEADERS | BROKER_HEADERS
+    }
     client.declare(orders)
     reply_destination, failed_destination = client.inbox(replies), client.inbox(failed)
     forward_destination, has_delays = client.inbox(forwards), not isinstance(client, clients.Pika)
@@ -185,7 +187,7 @@ def test_exchange(connect, broker_name, client_type, form):
     def check_forwards(count):
         client.send(orders, form)
         check_next_run()
-        expected = {name: value for name, value in reference.items() if name not in PER_SEND}
+        expected = {name: value for name, value in reference.items() if name not in PER_SEND_HEADERS}
         for _ in range(count):
             forward = client.receive(forwards)
             assert {name: forward.get(name) for name in expected} == expected

@@ -19,9 +19,9 @@ from jmsclient import ConsumerOptions, Message, MessageConsumer, QueueBrowser, S
 from jmsclient.destination import Destination
 from tests.scenarios.semantics.model import Delivery
 from tests.scenarios.semantics.providers import Provider
-from tests.scenarios.semantics.table import Case, Mode, Place, Way, Window
+from tests.scenarios.semantics.table import Case, Mode, ReceiveStyle, SourceKind, Window
 
-IDLE = 30.0
+IDLE_TIMEOUT = 30.0
 """Seconds after which an idle consumer releases its buffered messages."""
 
 _subscriptions = count(1)
@@ -48,19 +48,19 @@ class Application:
     def _open(self) -> None:
         """Open a session and its consumer."""
         self._session: Session = self._provider.connection.create_session(
-            self._case.mode, redelivery_delay=self._delay * self._provider.pace
+            self._case.mode, redelivery_delay=self._delay * self._provider.time_scale
         )
-        self._consumer = self._opened()
+        self._consumer = self._create_source()
 
-    def _opened(self) -> MessageConsumer | QueueBrowser:
+    def _create_source(self) -> MessageConsumer | QueueBrowser:
         """Create the consumer or browser for the case."""
-        if self._case.place is Place.BROWSER:
+        if self._case.source_kind is SourceKind.BROWSER:
             return self._session.create_browser(self._destination.address, self._selector)
-        return self._consuming(self._session, self._selector, PREFETCH[self._case.window])
+        return self._create_consumer(self._session, self._selector, PREFETCH[self._case.window])
 
-    def _consuming(self, session: Session, selector: str | None, prefetch: int | None) -> MessageConsumer:
-        options = ConsumerOptions(idle_timeout=IDLE * self._provider.pace)
-        if self._case.place is Place.DURABLE:
+    def _create_consumer(self, session: Session, selector: str | None, prefetch: int | None) -> MessageConsumer:
+        options = ConsumerOptions(idle_timeout=IDLE_TIMEOUT * self._provider.time_scale)
+        if self._case.source_kind is SourceKind.DURABLE:
             assert isinstance(self._destination, Topic)
             name, selector = self._subscription, self._selector  # A different selector would replace the subscription.
             return session.create_durable_consumer(self._destination, name, selector, prefetch=prefetch, options=options)
@@ -77,22 +77,22 @@ class Application:
     def take(self) -> Delivery | None:
         """Wait for the next message and return it, or return None if none arrives."""
         self._reopen()
-        with self._provider.watching(self._consumer):
+        with self._provider.close_on_timeout(self._consumer):
             self._message = self._next()
-        return None if self._message is None else seen(self._message)
+        return None if self._message is None else to_delivery(self._message)
 
     def _next(self) -> Message | None:
         return self._consumer.receive()
 
-    def surplus(self) -> Delivery | None:
+    def poll_unexpected(self) -> Delivery | None:
         """Return a message that is available although none is expected, or None. Do not wait."""
         self._reopen()
         message = self._consumer.receive(0)
-        return None if message is None else seen(message)
+        return None if message is None else to_delivery(message)
 
     # -- operations on the current message -------------------------------------------------------------------------------
 
-    def _do(self, call: Callable[[], object]) -> None:
+    def _run(self, call: Callable[[], object]) -> None:
         """Run `call` on the thread that is processing the current message."""
         call()
 
@@ -102,11 +102,11 @@ class Application:
     def acknowledge(self) -> None:
         """Acknowledge the current message, or commit in a transacted session."""
         assert self._message is not None
-        self._do(self._session.commit if self._case.mode is Mode.TRANSACTED else self._message.acknowledge)
+        self._run(self._session.commit if self._case.mode is Mode.TRANSACTED else self._message.acknowledge)
 
     def recover(self) -> None:
         """Recover the session, or roll back in a transacted session."""
-        self._do(self._session.rollback if self._case.mode is Mode.TRANSACTED else self._session.recover)
+        self._run(self._session.rollback if self._case.mode is Mode.TRANSACTED else self._session.recover)
 
     def fail(self) -> None:
         """Raise an exception out of the session's `with` block, and open a new session."""
@@ -116,48 +116,48 @@ class Application:
 
     def close(self) -> None:
         """Close the consumer. Its session is closed later, after the buffered messages are released or delivered."""
-        self._do(self._consumer.close)
+        self._run(self._consumer.close)
 
     def stop_and_start(self) -> None:
         """Stop and restart the connection."""
-        self._do(self._provider.connection.stop)
-        self._do(self._provider.connection.start)
+        self._run(self._provider.connection.stop)
+        self._run(self._provider.connection.start)
 
     def idle(self) -> None:
         """Stay idle until the consumer releases its buffered messages (RA-13)."""
-        if self._case.place is not Place.BROWSER and not self._case.taken:
+        if self._case.source_kind is not SourceKind.BROWSER and not self._case.taken:
             intake = self._consumer._core.intake
-            self._provider.until(lambda: not intake.holds_messages, IDLE / 4)
+            self._provider.advance_until(lambda: not intake.holds_messages, IDLE_TIMEOUT / 4)
         else:
-            self._provider.wait(IDLE)
+            self._provider.wait(IDLE_TIMEOUT)
 
     # -- cleanup ---------------------------------------------------------------------------------------------------------
 
     def end(self) -> None:
         """Close the session, whatever state it is in."""
-        self._session.close(self._provider.patience)
+        self._session.close(self._provider.timeout)
 
     @contextmanager
-    def another(self, selector: str | None) -> Iterator[Callable[[float | None], Delivery | None]]:
+    def second_consumer(self, selector: str | None) -> Iterator[Callable[[float | None], Delivery | None]]:
         """Open a second consumer of the same source, without prefetch, and yield its `receive` function."""
         with self._provider.connection.create_session() as session:
-            consumer = self._consuming(session, selector, prefetch=0)
+            consumer = self._create_consumer(session, selector, prefetch=0)
 
             def receive(timeout: float | None) -> Delivery | None:
-                with self._provider.watching(consumer):
+                with self._provider.close_on_timeout(consumer):
                     message = consumer.receive(timeout)
-                return None if message is None else seen(message)
+                return None if message is None else to_delivery(message)
 
             yield receive
 
     def unsubscribe(self) -> None:
         """Delete the durable subscription, if the case has one."""
-        if self._case.place is Place.DURABLE:
+        if self._case.source_kind is SourceKind.DURABLE:
             with self._provider.connection.create_session() as session:
                 session.unsubscribe(self._subscription)
 
 
-class Looping(Application):
+class IteratingApplication(Application):
     """Iterates over a consumer or a browser."""
 
     def _open(self) -> None:
@@ -169,18 +169,18 @@ class Looping(Application):
             self._loop = iter(self._consumer)
         return next(self._loop, None)
 
-    def surplus(self) -> Delivery | None:
+    def poll_unexpected(self) -> Delivery | None:
         """Return a browser's next message. Return None for a consumer, because its iterator would block."""
-        return self.take() if self._case.place is Place.BROWSER else None
+        return self.take() if self._case.source_kind is SourceKind.BROWSER else None
 
 
-class Listening(Application):
+class ListenerApplication(Application):
     """An application whose listener runs commands from the test thread: make a call, raise an exception, or return."""
 
     def __init__(self, *arguments: Any) -> None:
-        self._calls: SimpleQueue[Message] = SimpleQueue()
-        self._orders: SimpleQueue[tuple[Callable[[], object], Future[Any]] | ApplicationError | None] = SimpleQueue()
-        self._over = False
+        self._received: SimpleQueue[Message] = SimpleQueue()
+        self._commands: SimpleQueue[tuple[Callable[[], object], Future[Any]] | ApplicationError | None] = SimpleQueue()
+        self._ended = False
         super().__init__(*arguments)
 
     def _open(self) -> None:
@@ -189,11 +189,11 @@ class Listening(Application):
         self._consumer.listener = self._listen
 
     def _listen(self, message: Message) -> None:
-        self._calls.put(message)
-        while not self._over and (order := self._orders.get()) is not None:
-            if isinstance(order, ApplicationError):
-                raise order
-            call, done = order
+        self._received.put(message)
+        while not self._ended and (command := self._commands.get()) is not None:
+            if isinstance(command, ApplicationError):
+                raise command
+            call, done = command
             try:
                 done.set_result(call())
             except BaseException as error:
@@ -201,45 +201,49 @@ class Listening(Application):
 
     def take(self) -> Delivery | None:
         """Wait for the listener's next message. A closed consumer may still deliver buffered messages to it (RA-18)."""
-        for _ in range(int(self._provider.patience / 0.01)):
+        for _ in range(int(self._provider.timeout / 0.01)):
             with suppress(Empty):
-                self._message = self._calls.get(timeout=0 if self._consumer.closed else 0.01)
-                return seen(self._message)
+                self._message = self._received.get(timeout=0 if self._consumer.closed else 0.01)
+                return to_delivery(self._message)
             self._reopen()
         return None
 
-    def surplus(self) -> Delivery | None:
+    def poll_unexpected(self) -> Delivery | None:
         """Return a message that the listener has already received, or None."""
-        return None if self._calls.empty() else self.take()
+        return None if self._received.empty() else self.take()
 
-    def _do(self, call: Callable[[], object]) -> None:
+    def _run(self, call: Callable[[], object]) -> None:
         done: Future[Any] = Future()
-        self._orders.put((call, done))
-        done.result(self._provider.patience)
+        self._commands.put((call, done))
+        done.result(self._provider.timeout)
 
     def finish(self) -> None:
-        self._orders.put(None)
+        self._commands.put(None)
         self._await_return()
 
     def fail(self) -> None:
-        self._orders.put(ApplicationError())
+        self._commands.put(ApplicationError())
         self._await_return()
 
     def _await_return(self) -> None:
         """Wait until the session has handled the listener's result, or has called the listener with the next message."""
-        while self._session._core.guard.serving is not None and self._calls.empty():
+        while self._session._core.guard.serving is not None and self._received.empty():
             time.sleep(0.0001)
 
     def end(self) -> None:
-        self._over = True  # The test sends no commands for later listener calls.
-        self._orders.put(None)
+        self._ended = True  # The test sends no commands for later listener calls.
+        self._commands.put(None)
         super().end()
 
 
-APPLICATIONS = {Way.RECEIVE: Application, Way.ITERATE: Looping, Way.LISTEN: Listening}
+APPLICATIONS = {
+    ReceiveStyle.RECEIVE: Application,
+    ReceiveStyle.ITERATE: IteratingApplication,
+    ReceiveStyle.LISTEN: ListenerApplication,
+}
 
 
-def seen(message: Message) -> Delivery:
+def to_delivery(message: Message) -> Delivery:
     """Convert a received message to the model's `Delivery`."""
     assert message.redelivered == (message.delivery_count > 1)
     return Delivery(str(message.text), message.delivery_count)

@@ -22,19 +22,19 @@ def covering(possible: Iterable[Row], strength: int = 2) -> list[Row]:
     bits: dict[tuple[int, ...], int] = {}
     """The bit number of each combination of values. For speed, a row's combinations are stored as the bits of one integer."""
 
-    def combined(row: Row) -> int:
-        found = 0
+    def mask_of(row: Row) -> int:
+        mask = 0
         numbers = [values.setdefault(cell, len(values)) for cell in enumerate(row)]
         for combination in combinations(numbers, strength):
-            found |= 1 << bits.setdefault(combination, len(bits))
-        return found
+            mask |= 1 << bits.setdefault(combination, len(bits))
+        return mask
 
-    masks = [combined(row) for row in rows]
+    masks = [mask_of(row) for row in rows]
     missing = (1 << len(bits)) - 1
     kept: list[Row] = []
-    for least in range(max(map(int.bit_count, masks)), 0, -1):
+    for min_new in range(max(map(int.bit_count, masks)), 0, -1):
         for row, mask in zip(rows, masks, strict=True):
-            if (mask & missing).bit_count() >= least:
+            if (mask & missing).bit_count() >= min_new:
                 kept.append(row)
                 missing &= ~mask
     return kept

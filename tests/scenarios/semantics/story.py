@@ -10,12 +10,12 @@ from typing import Any
 
 from tests.scenarios.semantics.model import Delivery
 from tests.scenarios.semantics.providers import Provider
-from tests.scenarios.semantics.stage import Stage
-from tests.scenarios.semantics.table import Case, Event, Feature, Place, Way
+from tests.scenarios.semantics.stage import ModelHarness
+from tests.scenarios.semantics.table import Case, Event, Feature, ReceiveStyle, SourceKind
 
 SHORT, LONG = 10.0, 150.0
 """Seconds. SHORT is a delay, and LONG is a time to live that ends while the application processes the message."""
-SPECIAL: dict[Feature, dict[str, dict[str, Any]]] = {
+SEND_OPTIONS: dict[Feature, dict[str, dict[str, Any]]] = {
     Feature.EXPIRY: {"b": {"time_to_live": SHORT / 2}, "c": {"time_to_live": LONG}},
     Feature.DELAY: {"b": {"delay": SHORT}},
     Feature.SELECTOR: {"b": {"selected": False}},
@@ -23,9 +23,9 @@ SPECIAL: dict[Feature, dict[str, dict[str, Any]]] = {
 """The send options for each feature, by message text."""
 
 
-def play(case: Case, provider: Provider) -> None:
+def run_scenario(case: Case, provider: Provider) -> None:
     """Run one case. An AssertionError lists the steps that succeeded and the step that broke the rules."""
-    stage = Stage(
+    harness = ModelHarness(
         case,
         provider,
         delay=SHORT if case.feature is Feature.REDELIVERY_DELAY else 0.0,
@@ -34,57 +34,57 @@ def play(case: Case, provider: Provider) -> None:
     )
     try:
         for text in "abcde":
-            stage.send(text, **SPECIAL.get(case.feature, {}).get(text, {}))
+            harness.send(text, **SEND_OPTIONS.get(case.feature, {}).get(text, {}))
         happened = False
-        while (delivery := stage.next()) is not None:
-            _let_expire(stage, delivery)
-            if delivery.text == "c" and (not happened or _again(case)):
+        while (delivery := harness.next()) is not None:
+            _let_expire(harness, delivery)
+            if delivery.text == "c" and (not happened or _event_repeats(case)):
                 happened = True
-                _event(stage)
+                _perform_event(harness)
             elif delivery.text == "b" and not happened:
-                stage.finish()
+                harness.finish()
             else:
-                stage.acknowledge()
-                stage.finish()
-        stage.nothing_comes()
-        if case.place is Place.QUEUE and case.way is Way.RECEIVE:
-            stage.send("f")
-            stage.others_take()  # An empty receive must leave no outstanding demand (RA-13).
+                harness.acknowledge()
+                harness.finish()
+        harness.check_nothing_arrives()
+        if case.source_kind is SourceKind.QUEUE and case.style is ReceiveStyle.RECEIVE:
+            harness.send("f")
+            harness.check_other_consumer()  # An empty receive must leave no outstanding demand (RA-13).
     except BaseException:
-        stage.application.end()
+        harness.application.end()
         raise
-    stage.leave()
+    harness.shut_down()
 
 
-def _let_expire(stage: Stage, delivery: Delivery) -> None:
+def _let_expire(harness: ModelHarness, delivery: Delivery) -> None:
     """Let b expire in the buffer while the application processes a, and let c expire while it is being processed."""
-    if stage.case.feature is Feature.EXPIRY and delivery.count == 1:
-        stage.provider.wait({"a": 4 * SHORT, "c": LONG}.get(delivery.text, 0.0))
+    if harness.case.feature is Feature.EXPIRY and delivery.count == 1:
+        harness.provider.wait({"a": 4 * SHORT, "c": LONG}.get(delivery.text, 0.0))
 
 
-def _again(case: Case) -> bool:
+def _event_repeats(case: Case) -> bool:
     """Return whether the event happens at every delivery of c, until the redelivery limit is reached."""
-    return case.feature is Feature.LIMIT and case.place is not Place.BROWSER and not case.taken
+    return case.feature is Feature.LIMIT and case.source_kind is not SourceKind.BROWSER and not case.taken
 
 
-def _event(stage: Stage) -> None:
+def _perform_event(harness: ModelHarness) -> None:
     """Perform the event of the case, and finish the current message."""
-    match stage.case.event:
+    match harness.case.event:
         case Event.STOP:
-            stage.stop_and_start()
+            harness.stop_and_start()
         case Event.TIME_OUT:
-            stage.idle()
-            if stage.case.place is Place.QUEUE and not stage.case.taken and not stage.provider.shares_late:
-                stage.others_take()
+            harness.idle()
+            if harness.case.source_kind is SourceKind.QUEUE and not harness.case.taken and not harness.provider.defers_release:
+                harness.check_other_consumer()
         case Event.RECOVER | Event.ROLL_BACK:
-            stage.recover()
-            stage.finish()
+            harness.recover()
+            harness.finish()
             return
         case Event.RAISE:
-            stage.fail()
+            harness.fail()
             return
         case Event.CLOSE:
-            stage.close()
+            harness.close()
             return
-    stage.acknowledge()
-    stage.finish()
+    harness.acknowledge()
+    harness.finish()

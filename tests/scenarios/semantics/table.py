@@ -17,7 +17,7 @@ from tests.scenarios.semantics.covering import covering
 Mode = AcknowledgeMode
 
 
-class Way(Enum):
+class ReceiveStyle(Enum):
     """How the application gets its messages."""
 
     RECEIVE = "receive"
@@ -25,14 +25,14 @@ class Way(Enum):
     LISTEN = "listen"
 
 
-class Held(Enum):
+class Buffering(Enum):
     """Whether buffered messages are kept or taken (see the first table of docs/rules/read-ahead.md)."""
 
     KEPT = "kept"
     TAKEN = "taken"
 
 
-class Place(Enum):
+class SourceKind(Enum):
     """The kind of destination and consumer."""
 
     QUEUE = "queue"
@@ -75,9 +75,9 @@ class Case(NamedTuple):
     """One combination of settings."""
 
     mode: Mode
-    way: Way
-    held: Held
-    place: Place
+    style: ReceiveStyle
+    buffering: Buffering
+    source_kind: SourceKind
     event: Event
     feature: Feature
     window: Window
@@ -88,14 +88,14 @@ class Case(NamedTuple):
     @property
     def taken(self) -> bool:
         """Whether messages are really taken. That requires a buffer, and automatic acknowledgement in AUTO or DUPS_OK (RA-3)."""
-        by_itself = self.mode in (Mode.AUTO, Mode.DUPS_OK) and self.place is not Place.BROWSER
-        return self.held is Held.TAKEN and by_itself and self.window is not Window.NONE
+        is_automatic = self.mode in (Mode.AUTO, Mode.DUPS_OK) and self.source_kind is not SourceKind.BROWSER
+        return self.buffering is Buffering.TAKEN and is_automatic and self.window is not Window.NONE
 
 
-NEEDS: dict[object, str] = {
+REQUIRED_FEATURES: dict[object, str] = {
     Mode.TRANSACTED: "TRANSACTED",
-    Place.DURABLE: "durable subscriptions",
-    Place.BROWSER: "browse",
+    SourceKind.DURABLE: "durable subscriptions",
+    SourceKind.BROWSER: "browse",
     Feature.DELAY: "delivery_delay",
     Feature.LIMIT: "administration",
     Feature.SELECTOR: "selector",
@@ -103,16 +103,16 @@ NEEDS: dict[object, str] = {
 """The provider feature that each setting requires, named as in its UnsupportedFeatureError."""
 
 
-def needs(case: Case) -> set[str]:
+def required_features(case: Case) -> set[str]:
     """Return the provider features that a case requires.
 
     In a transacted session the provider implements the redelivery delay (IF-14). Not every broker can limit the redeliveries of a
     topic subscription.
     """
-    needed = {NEEDS[value] for value in case if value in NEEDS}
+    needed = {REQUIRED_FEATURES[value] for value in case if value in REQUIRED_FEATURES}
     if case.feature is Feature.REDELIVERY_DELAY and case.mode is Mode.TRANSACTED:
         needed.add("redelivery_delay")
-    if case.feature is Feature.LIMIT and case.place in (Place.TOPIC, Place.DURABLE):
+    if case.feature is Feature.LIMIT and case.source_kind in (SourceKind.TOPIC, SourceKind.DURABLE):
         needed.add("redelivery_limit")
     return needed
 
@@ -124,14 +124,16 @@ def possible(case: Case) -> bool:
     """
     if (case.event is Event.ROLL_BACK) != (case.mode is Mode.TRANSACTED) and case.event in (Event.ROLL_BACK, Event.RECOVER):
         return False
-    return case.place is not Place.BROWSER or (case.way is Way.ITERATE and case.window is Window.MANY)
+    return case.source_kind is not SourceKind.BROWSER or (case.style is ReceiveStyle.ITERATE and case.window is Window.MANY)
 
 
-EVERY = [case for case in map(Case._make, product(Mode, Way, Held, Place, Event, Feature, Window)) if possible(case)]
-PAIRS = covering(EVERY)
+ALL_CASES = [
+    case for case in map(Case._make, product(Mode, ReceiveStyle, Buffering, SourceKind, Event, Feature, Window)) if possible(case)
+]
+PAIRS = covering(ALL_CASES)
 """Cases that cover every compatible pair of values, for real brokers."""
-TRIPLES = covering(EVERY, strength=3)
+TRIPLES = covering(ALL_CASES, strength=3)
 """Cases that cover every compatible triple of values, for the embedded broker."""
-AWAITED = [case for case in EVERY if case.way is not Way.LISTEN]
+ASYNCIO_CASES = [case for case in ALL_CASES if case.style is not ReceiveStyle.LISTEN]
 """The cases for the asyncio API, which has no listeners."""
-AWAITED_PAIRS = covering(AWAITED)
+ASYNCIO_PAIRS = covering(ASYNCIO_CASES)

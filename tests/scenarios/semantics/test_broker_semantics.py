@@ -9,47 +9,47 @@ import pytest
 
 from jmsclient import UnsupportedFeatureError
 from tests.scenarios.semantics.faces import asynchronous
-from tests.scenarios.semantics.providers import BROKERS, Broker, Row
-from tests.scenarios.semantics.story import play
-from tests.scenarios.semantics.table import AWAITED_PAIRS, PAIRS, Case, needs
+from tests.scenarios.semantics.providers import BROKERS, Broker, BrokerProfile
+from tests.scenarios.semantics.story import run_scenario
+from tests.scenarios.semantics.table import ASYNCIO_PAIRS, PAIRS, Case, required_features
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # a broker's first test may download it
 
 
 @pytest.fixture(scope="module", params=BROKERS)
-def place(request: pytest.FixtureRequest) -> tuple[Row, str]:
-    row = BROKERS[request.param]
-    return row, request.getfixturevalue(row.fixture)
+def profile_and_url(request: pytest.FixtureRequest) -> tuple[BrokerProfile, str]:
+    profile = BROKERS[request.param]
+    return profile, request.getfixturevalue(profile.fixture)
 
 
 @pytest.fixture(scope="module")
-def broker(place: tuple[Row, str]) -> Iterator[Broker]:
-    with closing(Broker(*place)) as provider:
+def broker(profile_and_url: tuple[BrokerProfile, str]) -> Iterator[Broker]:
+    with closing(Broker(*profile_and_url)) as provider:
         yield provider
 
 
 @pytest.fixture(scope="module")
-def awaited_broker(place: tuple[Row, str]) -> Iterator[Broker]:
-    with closing(Broker(*place, asynchronous)) as provider:
+def asyncio_broker(profile_and_url: tuple[BrokerProfile, str]) -> Iterator[Broker]:
+    with closing(Broker(*profile_and_url, asynchronous)) as provider:
         yield provider
 
 
 @pytest.mark.parametrize("case", PAIRS, ids=str)
-def test_pairs(broker: Broker, case: Case) -> None:
-    play_unless_refused(case, broker)
+def test_broker_matches_model_for_setting_pairs(broker: Broker, case: Case) -> None:
+    run_or_expect_refusal(case, broker)
 
 
 @pytest.mark.rule("IF-41")
-@pytest.mark.parametrize("case", AWAITED_PAIRS, ids=str)
-def test_asyncio_pairs(awaited_broker: Broker, case: Case) -> None:
-    play_unless_refused(case, awaited_broker)
+@pytest.mark.parametrize("case", ASYNCIO_PAIRS, ids=str)
+def test_asyncio_broker_matches_model_for_setting_pairs(asyncio_broker: Broker, case: Case) -> None:
+    run_or_expect_refusal(case, asyncio_broker)
 
 
-def play_unless_refused(case: Case, broker: Broker) -> None:
-    missing = needs(case) & broker.lacks
+def run_or_expect_refusal(case: Case, broker: Broker) -> None:
+    missing = required_features(case) & broker.unsupported
     if missing:
         with pytest.raises(UnsupportedFeatureError) as refused:
-            play(case, broker)
+            run_scenario(case, broker)
         assert any(name in str(refused.value) for name in missing)
         return
-    play(case, broker)
+    run_scenario(case, broker)

@@ -7,14 +7,14 @@ from itertools import combinations
 import pytest
 
 from tests.scenarios.semantics.covering import covering
-from tests.scenarios.semantics.table import EVERY, Case
+from tests.scenarios.semantics.table import ALL_CASES, Case
 
 
 @pytest.mark.parametrize("strength", [2, 3])
-def test_every_combination_is_met(strength: int) -> None:
-    def met(cases: list[Case]) -> set[object]:
-        return {one for case in cases for one in combinations(enumerate(case), strength)}
+def test_covering_includes_every_combination(strength: int) -> None:
+    def combinations_in(cases: list[Case]) -> set[object]:
+        return {combination for case in cases for combination in combinations(enumerate(case), strength)}
 
-    kept = covering(EVERY, strength)
-    assert met(kept) == met(EVERY)
-    assert len(kept) < len(EVERY) / 10
+    kept = covering(ALL_CASES, strength)
+    assert combinations_in(kept) == combinations_in(ALL_CASES)
+    assert len(kept) < len(ALL_CASES) / 10

@@ -13,16 +13,16 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, pr
 
 from tests.scenarios.semantics.faces import asynchronous
 from tests.scenarios.semantics.providers import BROKERS, Broker, Provider, embedded
-from tests.scenarios.semantics.stage import Stage
-from tests.scenarios.semantics.table import EVERY, Case, Event, Feature, Held, Place, Way, Window
+from tests.scenarios.semantics.stage import ModelHarness
+from tests.scenarios.semantics.table import ALL_CASES, Buffering, Case, Event, Feature, ReceiveStyle, SourceKind, Window
 
 CASES = [
     case
-    for case in EVERY
-    if (case.held, case.event, case.feature) == (Held.KEPT, Event.STOP, Feature.PLAIN)
-    and case.place in (Place.QUEUE, Place.DURABLE)
+    for case in ALL_CASES
+    if (case.buffering, case.event, case.feature) == (Buffering.KEPT, Event.STOP, Feature.PLAIN)
+    and case.source_kind in (SourceKind.QUEUE, SourceKind.DURABLE)
     # RA-13: a listener that was idle for long may never receive a message.
-    and not (case.way is Way.LISTEN and case.window is Window.NONE)
+    and not (case.style is ReceiveStyle.LISTEN and case.window is Window.NONE)
 ]
 """The consumer configurations. Events are drawn at each step instead of coming from the case."""
 SECONDS = st.sampled_from([5.0, 20.0, 60.0])
@@ -33,40 +33,47 @@ class Walk(RuleBasedStateMachine):
 
     provider: Provider
     cases: list[Case]
-    stage: Stage | None = None
+    harness: ModelHarness | None = None
     busy = False
     """Whether the application is processing a message."""
 
     @initialize(case=st.runner().flatmap(lambda self: st.sampled_from(self.cases)), delay=st.sampled_from([0.0, 20.0]))
     def begin(self, case: Case, delay: float) -> None:
         self.texts = map(str, count())
-        self.stage = Stage(case, self.provider, delay=delay if self.provider.stands_still else 0.0, limited=True)
+        self.harness = ModelHarness(case, self.provider, delay=delay if self.provider.has_manual_clock else 0.0, limited=True)
 
-    def at(self) -> Stage:
-        assert self.stage is not None
-        return self.stage
+    def require_harness(self) -> ModelHarness:
+        assert self.harness is not None
+        return self.harness
 
     @property
     def due(self) -> bool:
         """Whether the application can receive a message, now or after time has passed."""
-        return not self.busy and self.at().model.due is not None
+        return not self.busy and self.require_harness().model.due is not None
 
     @invariant()
-    def a_listener_waits_for_nobody(self) -> None:
+    def listener_receives_immediately(self) -> None:
         """Receive the next message as soon as it is available, as a listener does."""
-        if self.stage is not None and self.stage.case.way is Way.LISTEN and self.due and self.stage.model.possible():
+        if (
+            self.harness is not None
+            and self.harness.case.style is ReceiveStyle.LISTEN
+            and self.due
+            and self.harness.model.possible()
+        ):
             self.take()
 
     @rule(delay=st.just(0.0) | SECONDS)
     def send(self, delay: float) -> None:
-        self.at().send(next(self.texts), delay=delay)
-        if not self.provider.stands_still and self.at().case.way is Way.LISTEN:
+        self.require_harness().send(next(self.texts), delay=delay)
+        if not self.provider.has_manual_clock and self.require_harness().case.style is ReceiveStyle.LISTEN:
             self.provider.wait(delay)  # in real time, the listener would otherwise get it during an arbitrary later step
 
-    @precondition(lambda self: self.provider.stands_still)  # A real broker's expiry time cannot be predicted to the millisecond.
+    @precondition(
+        lambda self: self.provider.has_manual_clock
+    )  # A real broker's expiry time cannot be predicted to the millisecond.
     @rule(time_to_live=SECONDS, delay=st.just(0.0) | SECONDS)
-    def send_for_a_while(self, time_to_live: float, delay: float) -> None:
-        self.at().send(next(self.texts), time_to_live=time_to_live, delay=delay)
+    def send_with_time_to_live(self, time_to_live: float, delay: float) -> None:
+        self.require_harness().send(next(self.texts), time_to_live=time_to_live, delay=delay)
 
     @rule(seconds=SECONDS)
     def wait(self, seconds: float) -> None:
@@ -75,31 +82,31 @@ class Walk(RuleBasedStateMachine):
     @precondition(lambda self: self.due)
     @rule()
     def take(self) -> None:
-        self.busy = self.at().next() is not None
+        self.busy = self.require_harness().next() is not None
 
     @precondition(lambda self: self.busy)
-    @rule(what=st.sampled_from([Stage.acknowledge, Stage.recover, Stage.stop_and_start]))
-    def go_on_with_it(self, what: Callable[[Stage], None]) -> None:
-        what(self.at())
+    @rule(operation=st.sampled_from([ModelHarness.acknowledge, ModelHarness.recover, ModelHarness.stop_and_start]))
+    def operate_on_message(self, operation: Callable[[ModelHarness], None]) -> None:
+        operation(self.require_harness())
 
     @precondition(lambda self: self.busy)
-    @rule(what=st.sampled_from([Stage.finish, Stage.fail, Stage.close]))
-    def be_done_with_it(self, what: Callable[[Stage], None]) -> None:
+    @rule(operation=st.sampled_from([ModelHarness.finish, ModelHarness.fail, ModelHarness.close]))
+    def finish_message(self, operation: Callable[[ModelHarness], None]) -> None:
         self.busy = False
-        what(self.at())
+        operation(self.require_harness())
 
     def teardown(self) -> None:
         """Check the remaining messages, unless a step has failed."""
-        if self.stage is None:
+        if self.harness is None:
             return
         if sys.exc_info()[0] is not None:
-            self.stage.application.end()
+            self.harness.application.end()
             return
         while self.busy:
             self.busy = False
-            self.stage.finish()
-            self.a_listener_waits_for_nobody()
-        self.stage.leave()
+            self.harness.finish()
+            self.listener_receives_immediately()
+        self.harness.shut_down()
 
 
 def walk(provider: Provider, *, examples: int, cases: list[Case] = CASES) -> None:
@@ -108,21 +115,21 @@ def walk(provider: Provider, *, examples: int, cases: list[Case] = CASES) -> Non
     run_state_machine_as_test(machine, settings=settings(max_examples=examples, stateful_step_count=20))
 
 
-def test_on_the_embedded_broker() -> None:
+def test_random_walk_matches_model_on_embedded_broker() -> None:
     with embedded() as provider:
         walk(provider, examples=40)
 
 
 @pytest.mark.rule("IF-41")
 @pytest.mark.slow
-def test_asyncio_on_the_embedded_broker() -> None:
-    with embedded(face=asynchronous) as provider:
-        walk(provider, examples=100, cases=[case for case in CASES if case.way is not Way.LISTEN])
+def test_asyncio_random_walk_matches_model_on_embedded_broker() -> None:
+    with embedded(adapter=asynchronous) as provider:
+        walk(provider, examples=100, cases=[case for case in CASES if case.style is not ReceiveStyle.LISTEN])
 
 
 @pytest.mark.real
-def test_on_artemis(artemis_url: str) -> None:
+def test_random_walk_matches_model_on_artemis(artemis_url: str) -> None:
     provider = Broker(BROKERS["artemis"], artemis_url)
-    provider.pace = 0.002
+    provider.time_scale = 0.002
     walk(provider, examples=20)
     provider.close()

@@ -40,23 +40,23 @@ def parse_arguments() -> argparse.Namespace:
     return arguments
 
 
-def play(arguments: argparse.Namespace, seed: int) -> list[str]:
+def run_schedule(arguments: argparse.Namespace, seed: int) -> list[str]:
     fixed = PLANTED[arguments.near].circumstances if arguments.near else {}
     if arguments.outbox:
         fixed = {**fixed, "outbox": True, "transacted": False, "outputs": 2}
     schedule = Schedule(seed, fixed)
     if arguments.trace:
         print(*schedule.trace, sep="\n")
-    return [f"seed {seed}: {breach}" for breach in schedule.breaches]
+    return [f"seed {seed}: {violation}" for violation in schedule.violations]
 
 
-def play_all(arguments: argparse.Namespace) -> Iterator[list[str]]:
+def run_schedules(arguments: argparse.Namespace) -> Iterator[list[str]]:
     seeds = range(arguments.first, arguments.first + arguments.schedules)
     if arguments.processes == 1 or arguments.trace:
-        yield from (play(arguments, seed) for seed in seeds)
+        yield from (run_schedule(arguments, seed) for seed in seeds)
     else:
         with multiprocessing.get_context("fork").Pool(arguments.processes or None) as pool:
-            yield from pool.imap(partial(play, arguments), seeds, chunksize=100)
+            yield from pool.imap(partial(run_schedule, arguments), seeds, chunksize=100)
 
 
 def report_unraisable(unraisable) -> None:
@@ -74,16 +74,16 @@ def main() -> int:
     gc.set_threshold(50_000, 2, 2)  # A schedule's objects live until it ends, so earlier collections would free nothing.
     if planted := PLANTED.get(arguments.plant):
         planted.plant()
-    played, failed, began = 0, 0, time.monotonic()
-    for breaches in play_all(arguments):
-        played += 1
-        if breaches:
+    total, failed, started = 0, 0, time.monotonic()
+    for violations in run_schedules(arguments):
+        total += 1
+        if violations:
             failed += 1
-            print(*breaches, sep="\n", flush=True)
-        if planted and any(planted.found_by in breach for breach in breaches):
+            print(*violations, sep="\n", flush=True)
+        if planted and any(planted.found_by in violation for violation in violations):
             break
-    again = "; add --seed N to see what happened" if failed and not arguments.trace else ""
-    print(f"{failed} of {played} schedules failed, in {time.monotonic() - began:.0f} s{again}", file=sys.stderr)
+    hint = "; add --seed N to see what happened" if failed and not arguments.trace else ""
+    print(f"{failed} of {total} schedules failed, in {time.monotonic() - started:.0f} s{hint}", file=sys.stderr)
     return 1 if failed else 0
 
 

@@ -48,7 +48,7 @@ class SimulatedBroker(contract.Backend):
     """
 
     def __init__(self, world: World, capabilities: dict[str, Any], redelivery_limit: int) -> None:
-        self.away_until = 0.0
+        self.unavailable_until = 0.0
         self.connections: dict[Process, SimulatedTransport] = {}
         """The latest connection of each worker."""
         self.deliveries: Counter[str] = Counter()
@@ -57,17 +57,17 @@ class SimulatedBroker(contract.Backend):
         """The time until which a queue accepts only the first message of each batch that a worker sends."""
         self._world = world
         self._broker = Broker("broker", QueueSettings(redelivery_limit=redelivery_limit), BrokerClock())
-        own = self._accept()
-        self._session = own.open_session(transacted=False, deadline=None)
-        self._capabilities = replace(own.capabilities, **capabilities)
-        self.administration = own.administration()
+        transport = self._accept()
+        self._session = transport.open_session(transacted=False, deadline=None)
+        self._capabilities = replace(transport.capabilities, **capabilities)
+        self.administration = transport.administration()
 
     def connect(self, endpoint: contract.Endpoint, listener: TransportListener, *, deadline: float | None) -> SimulatedTransport:
-        if self._world.scheduler.now < self.away_until:
+        if self._world.scheduler.now < self.unavailable_until:
             raise ConnectionLostError("connection refused")
-        there = self._accept()
-        transport = SimulatedTransport(self, Link(self._world, listener.lost, there.lose), there)
-        transport.peer, transport.capabilities = there.peer, self._capabilities
+        remote = self._accept()
+        transport = SimulatedTransport(self, Link(self._world, listener.lost, remote.lose), remote)
+        transport.peer, transport.capabilities = remote.peer, self._capabilities
         self.connections[transport.link.worker] = transport
         return transport
 
@@ -81,13 +81,13 @@ class SimulatedBroker(contract.Backend):
     def unconsumed(self, ignored: Sequence[Queue]) -> list[str]:
         """Describe the queues and subscriptions that have messages, whether visible, delayed or delivered."""
         broker, names = self._broker, [queue.name for queue in ignored]
-        lines = broker.dispatcher.queues
+        queues = broker.dispatcher.queues
         sizes = broker.executor.call(
-            lambda: {name: line.queue.stats.current + line.queue.stats.pending for name, line in lines.items()}
+            lambda: {name: dispatch.queue.stats.current + dispatch.queue.stats.pending for name, dispatch in queues.items()}
         )
         return [f"{name} has {size} messages" for name, size in sizes.items() if size and name not in names]
 
-    def room_for(self, messages: Sequence[PlainContent]) -> int:
+    def capacity_for(self, messages: Sequence[PlainContent]) -> int:
         return 1 if self._world.scheduler.now < self.full_until else len(messages)
 
     def check(self) -> None:
@@ -98,80 +98,86 @@ class SimulatedBroker(contract.Backend):
 
 
 class SimulatedTransport(contract.Transport):
-    def __init__(self, broker: SimulatedBroker, link: Link, there: contract.Transport) -> None:
+    def __init__(self, broker: SimulatedBroker, link: Link, remote: contract.Transport) -> None:
         self._broker = broker
         self.link = link
-        self._there = there
+        self._remote = remote
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> SimulatedSession:
-        there = self.link.ask("open session", lambda: self._there.open_session(transacted=transacted, deadline=None), deadline)
-        return SimulatedSession(self._broker, self.link, there)
+        remote = self.link.request(
+            "open session", lambda: self._remote.open_session(transacted=transacted, deadline=None), deadline
+        )
+        return SimulatedSession(self._broker, self.link, remote)
 
     def close(self, deadline: float | None) -> None:
         with suppress(ConnectionLostError, RequestTimeoutError):
-            self.link.ask("close", lambda: self._there.close(None), deadline)
+            self.link.request("close", lambda: self._remote.close(None), deadline)
         self.link.close()
 
 
 class SimulatedSession(contract.TransportSession):
-    def __init__(self, broker: SimulatedBroker, link: Link, there: contract.TransportSession) -> None:
+    def __init__(self, broker: SimulatedBroker, link: Link, remote: contract.TransportSession) -> None:
         self.broker = broker
         self._link = link
-        self._there = there
+        self._remote = remote
         self._closed = False
 
-    def ask(self, what: str, call: Callable[[], Any], deadline: float | None, *words: object) -> Any:
+    def request(self, operation: str, call: Callable[[], Any], deadline: float | None, *details: object) -> Any:
         if self._closed:
             raise IllegalStateError("this session is closed")
-        return self._link.ask(what, call, deadline, *words)
+        return self._link.request(operation, call, deadline, *details)
 
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> SimulatedReceiver:
-        return self.ask("open receiver", lambda: SimulatedReceiver(self.broker, self._link, self._there, spec, sink), deadline)
+        return self.request("open receiver", lambda: SimulatedReceiver(self.broker, self._link, self._remote, spec, sink), deadline)
 
     def open_sender(self, destination: Destination, deadline: float | None) -> SimulatedSender:
-        return SimulatedSender(self, self.ask("open sender", lambda: self._there.open_sender(destination, None), deadline))
+        return SimulatedSender(self, self.request("open sender", lambda: self._remote.open_sender(destination, None), deadline))
 
     def flush(self, deadline: float | None) -> None:
-        self.ask("flush", lambda: self._there.flush(None), deadline)
+        self.request("flush", lambda: self._remote.flush(None), deadline)
 
     def commit(self, deadline: float | None) -> None:
         try:
-            self.ask("commit", lambda: self._there.commit(None), deadline)
+            self.request("commit", lambda: self._remote.commit(None), deadline)
         except (UnansweredError, RequestTimeoutError) as error:
             raise TransactionInDoubtError(str(error)) from error
         except ConnectionLostError as error:
             raise TransactionRolledBackError(str(error)) from error
 
     def rollback(self, *, redelivery_delay: float, deadline: float | None) -> None:
-        self.ask("rollback", lambda: self._there.rollback(redelivery_delay=redelivery_delay, deadline=None), deadline)
+        self.request("rollback", lambda: self._remote.rollback(redelivery_delay=redelivery_delay, deadline=None), deadline)
 
     def close(self, deadline: float | None) -> None:
         closed, self._closed = self._closed, True
         if not closed:
             with suppress(ConnectionLostError):
-                self._link.ask("close session", lambda: self._there.close(None), deadline)
+                self._link.request("close session", lambda: self._remote.close(None), deadline)
 
 
 class SimulatedSender(contract.Sender):
-    def __init__(self, session: SimulatedSession, there: contract.Sender) -> None:
+    def __init__(self, session: SimulatedSession, remote: contract.Sender) -> None:
         self._session = session
-        self._there = there
+        self._remote = remote
 
     def send(self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None) -> Any:
         def send() -> object:
-            if any(one.properties().get(OVERSIZED) for one in messages):
-                raise SendError("refused", unsent=[one.message_id for one in messages]) from MessageTooLargeError("too large")
-            ids, room = [one.message_id for one in messages], self._session.broker.room_for(messages)
-            receipts = self._there.send(messages[:room], room_deadline=None, confirm_timeout=None)
-            if ids[room:]:
-                raise SendError("the queue is full", confirmed=ids[:room], unsent=ids[room:]) from ResourceAllocationError("full")
+            if any(message.properties().get(OVERSIZED) for message in messages):
+                raise SendError("refused", unsent=[message.message_id for message in messages]) from MessageTooLargeError(
+                    "too large"
+                )
+            ids, capacity = [message.message_id for message in messages], self._session.broker.capacity_for(messages)
+            receipts = self._remote.send(messages[:capacity], room_deadline=None, confirm_timeout=None)
+            if ids[capacity:]:
+                raise SendError("the queue is full", confirmed=ids[:capacity], unsent=ids[capacity:]) from ResourceAllocationError(
+                    "full"
+                )
             return receipts
 
-        what = messages[0].destination, *(one.body() for one in messages)
+        details = messages[0].destination, *(message.body() for message in messages)
         try:
-            return self._session.ask("send", send, SYSTEM_CLOCK.deadline(confirm_timeout), *what)
+            return self._session.request("send", send, SYSTEM_CLOCK.deadline(confirm_timeout), *details)
         except (UnansweredError, RequestTimeoutError) as error:
-            raise SendError(str(error), in_doubt=[one.message_id for one in messages]) from error
+            raise SendError(str(error), in_doubt=[message.message_id for message in messages]) from error
 
 
 class SimulatedReceiver(contract.Receiver):
@@ -183,39 +189,46 @@ class SimulatedReceiver(contract.Receiver):
         self._deliveries = broker.deliveries
         self._link = link
         self._sink = sink
-        self._there = session.open_receiver(spec, self, None)
-        self.error_destination = self._there.error_destination
+        self._remote = session.open_receiver(spec, self, None)
+        self.error_destination = self._remote.error_destination
 
     def request(self, count: int) -> None:
-        self._link.tell("request", lambda: self._there.request(count), count)
+        self._link.post("request", lambda: self._remote.request(count), count)
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        fresh = [one.tag for one in arrivals if not one.settled]
-        if fresh:
-            self._link.tell("settle", lambda: self._there.settle(fresh, outcome), outcome.verb.value, *_named(fresh))
-        for one in arrivals:
-            one.settled = True
+        unsettled = [arrival.tag for arrival in arrivals if not arrival.settled]
+        if unsettled:
+            self._link.post("settle", lambda: self._remote.settle(unsettled, outcome), outcome.verb.value, *_labels(unsettled))
+        for arrival in arrivals:
+            arrival.settled = True
 
     def drain(self, deadline: float | None) -> None:
-        self._link.ask("drain", lambda: self._there.drain(None), deadline)
+        self._link.request("drain", lambda: self._remote.drain(None), deadline)
 
     def close(self, deadline: float | None) -> None:
         with suppress(ConnectionLostError):
-            self._link.ask("close receiver", lambda: self._there.close(None), deadline)
+            self._link.request("close receiver", lambda: self._remote.close(None), deadline)
 
     def delivered(self, batch: list[Arrival]) -> None:
-        for one in batch:
-            one.handed_over = True
-            self._deliveries[one.content.body()] = max(self._deliveries[one.content.body()], one.delivery_count)
-        here = [
-            Arrival(self, one, one.content, delivery_count=one.delivery_count, persistent=one.persistent, size=one.size)
-            for one in batch
+        for arrival in batch:
+            arrival.handed_over = True
+            self._deliveries[arrival.content.body()] = max(self._deliveries[arrival.content.body()], arrival.delivery_count)
+        worker_arrivals = [
+            Arrival(
+                self,
+                arrival,
+                arrival.content,
+                delivery_count=arrival.delivery_count,
+                persistent=arrival.persistent,
+                size=arrival.size,
+            )
+            for arrival in batch
         ]
-        self._link.push("delivery", lambda: self._sink.delivered(here), *_named(batch))
+        self._link.push("delivery", lambda: self._sink.delivered(worker_arrivals), *_labels(batch))
 
     def recall(self) -> None:
         self._link.push("recall", self._sink.recall)
 
 
-def _named(arrivals: Sequence[Arrival]) -> list[str]:
-    return [f"{one.content.body()}#{one.delivery_count}" for one in arrivals]
+def _labels(arrivals: Sequence[Arrival]) -> list[str]:
+    return [f"{arrival.content.body()}#{arrival.delivery_count}" for arrival in arrivals]

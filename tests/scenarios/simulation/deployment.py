@@ -35,7 +35,7 @@ class Deployment:
         self.world = world
         self.application = application = Application(world)
         self.history = HistoryServer(world)
-        self.broker = SimulatedBroker(world, capabilities, 8 if application.drawn.in_doubt == "redeliver" else -1)
+        self.broker = SimulatedBroker(world, capabilities, 8 if application.config.in_doubt == "redeliver" else -1)
         register(SCHEME, self.broker)
         self.dead_letter_queues = list(dict.fromkeys((application.dead_letters, DEAD_LETTERS)))
         for queue in (ORDERS, PAYMENTS, *OUTPUTS, *self.dead_letter_queues):
@@ -50,27 +50,27 @@ class Deployment:
         self.sent_again: Counter[str] = Counter()
         self.events: list[Event] = []
         self._ids = MessageIds()
-        world.note("the broker has", capabilities, "and the trigger", application)
+        world.log("the broker has", capabilities, "and the trigger", application)
 
-    def hear(self, event: Event) -> None:
+    def record_event(self, event: Event) -> None:
         self.events.append(event)
-        self.world.note(f"event {event.name}:", event.text)
+        self.world.log(f"event {event.name}:", event.text)
 
     def send(self, orders: Sequence[Order]) -> None:
-        self.world.note("sends", *(order.name for order in orders))
+        self.world.log("sends", *(order.name for order in orders))
         sources, contents = self.application.sources, defaultdict(list)
         for order in orders:
             order.sent += 1
-            for source in sources if self.application.drawn.gathers else [sources[int(order.name[1:]) % len(sources)]]:
+            for source in sources if self.application.config.is_set_join else [sources[int(order.name[1:]) % len(sources)]]:
                 contents[source].append(self._content(order, source))
         for source, messages in contents.items():
             self.broker.send(source, messages)
 
     def _content(self, order: Order, source: Destination) -> PlainContent:
         """Build the message for an order. With `id_from`, only the business key identifies a repeated order."""
-        uuid = f"{order.name} {source.name}" if self.application.drawn.gathers else order.name
+        uuid = f"{order.name} {source.name}" if self.application.config.is_set_join else order.name
         properties = {"order": order.name, "source": source.name, "customer": order.customer, "JMSXGroupID": order.customer}
-        message = Message(order.name, properties=properties if self.application.drawn.id_from else {**properties, "uuid": uuid})
+        message = Message(order.name, properties=properties if self.application.config.id_from else {**properties, "uuid": uuid})
         now = self.world.servers.wall_ahead
         return build_content(message, destination=source, message_id=self._ids.next(), now=now, persistent=order.persistent)
 
@@ -78,7 +78,7 @@ class Deployment:
         """Resolve every parked In Doubt message, as an operator would (TR-34)."""
         for parked in self.history.store.in_doubt():
             if parked.reason == "send_in_doubt" and (stored := outgoing_of(parked)) is not None and self.world.chance(0.7):
-                self.world.note("has the messages of", parked.id, "sent again")
+                self.world.log("has the messages of", parked.id, "sent again")
                 self.sent_again.update(content.body() for _, content in stored)
                 send_again(self.history.store, parked, "operator")
                 continue
@@ -86,22 +86,22 @@ class Deployment:
             with suppress(IllegalStateError):  # a late `complete` has settled it
                 self.history.store.decide(TRIGGER, parked.id, status, "operator", source=parked.source)
 
-    def put_back_dead_letters(self) -> None:
+    def requeue_dead_letters(self) -> None:
         """Requeue the dead letters, as an operator would. Requeueing an In Doubt letter permits one more run (TR-70)."""
-        if self.application.drawn.source == "topic":
+        if self.application.config.source == "topic":
             return
         for queue in self.dead_letter_queues:
             for letter in self.broker.waiting(queue):
                 order, properties = self.application.orders[letter.body()], letter.properties()
                 order.sent += 1
                 order.permits += properties.get(REASON, "").startswith("in_doubt")
-                self.world.note("puts back", order.name)
+                self.world.log("puts back", order.name)
                 with suppress(IllegalStateError):  # a queue that refuses sends also refuses moves
                     self.broker.administration.move(queue, Queue(properties["source"]), message_ids=[letter.message_id])
 
     def unfinished(self) -> list[str]:
         """Describe the work that the workers have not finished."""
-        left = [f"{host.process.name} is busy" for host in self.hosts if host.busy]
-        left = left or self.broker.unconsumed(ignored=(*OUTPUTS, *self.dead_letter_queues))
-        left = left or [f"the outbox has {one}" for one in self.history.store.outbox.backlog(TRIGGER)]
-        return left or [f"{name} is decided and not done" for name in self.history.decided]
+        remaining = [f"{host.process.name} is busy" for host in self.hosts if host.busy]
+        remaining = remaining or self.broker.unconsumed(ignored=(*OUTPUTS, *self.dead_letter_queues))
+        remaining = remaining or [f"the outbox has {entry}" for entry in self.history.store.outbox.backlog(TRIGGER)]
+        return remaining or [f"{name} is decided and not done" for name in self.history.decided]

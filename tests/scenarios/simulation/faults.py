@@ -58,7 +58,7 @@ def stall_link(deployment: Deployment, host: Host, seconds: float) -> None:
 
 
 def lose_broker(deployment: Deployment, host: Host, seconds: float) -> None:
-    deployment.broker.away_until = deployment.world.scheduler.now + seconds
+    deployment.broker.unavailable_until = deployment.world.scheduler.now + seconds
     for connection in tuple(deployment.broker.connections.values()):
         deployment.world.after(0, connection.link.cut)
 
@@ -83,7 +83,7 @@ def recall(deployment: Deployment, host: Host, seconds: float) -> None:
 
 def lose_history(deployment: Deployment, host: Host, seconds: float) -> None:
     """Make the history unreachable. If a command has just been executed, its reply is lost."""
-    host.history.away_until = deployment.world.scheduler.now + seconds
+    host.history.unavailable_until = deployment.world.scheduler.now + seconds
 
 
 def stall_history(deployment: Deployment, host: Host, seconds: float) -> None:
@@ -91,12 +91,12 @@ def stall_history(deployment: Deployment, host: Host, seconds: float) -> None:
 
 
 def overtake_request(deployment: Deployment, host: Host, seconds: float) -> None:
-    host.history.detour = deployment.world.random.uniform(2.0, 8.0)
+    host.history.next_request_delay = deployment.world.random.uniform(2.0, 8.0)
 
 
 def wipe_history(deployment: Deployment, host: Host, seconds: float) -> None:
     """Erase the history, unless it shares a database with the handler's data, because both would then be lost together."""
-    if deployment.application.drawn.parameter != "transaction":
+    if deployment.application.config.parameter != "transaction":
         deployment.history.requests.write(deployment.history.forget)
 
 
@@ -113,7 +113,7 @@ FAULTS = (
 )
 
 
-class Nemesis:
+class FaultInjector:
     """Injects faults, often at three randomly chosen fault points and rarely at the other points."""
 
     def __init__(self, deployment: Deployment) -> None:
@@ -121,15 +121,15 @@ class Nemesis:
         self._deployment = deployment
         self._faults = draw("faults", random.sample(FAULTS, random.randint(1, 4)))
         self._points = tuple(draw("points", random.sample(POINTS, 3)))
-        self._left = random.randint(1, 6)
+        self._remaining = random.randint(1, 6)
 
     def __call__(self, point: str, worker: Process) -> None:
         deployment, world = self._deployment, self._deployment.world
-        if not self._left or worker.dead or not world.chance(0.2 if point.startswith(self._points) else 0.01):
+        if not self._remaining or worker.dead or not world.chance(0.2 if point.startswith(self._points) else 0.01):
             return
-        self._left -= 1
+        self._remaining -= 1
         fault, seconds = world.random.choice(self._faults), world.draw("seconds", *DURATIONS)
-        world.note("FAULT", fault.__name__, worker.name, f"({seconds:g} s)")
+        world.log("FAULT", fault.__name__, worker.name, f"({seconds:g} s)")
         deployment.faults[fault.__name__] += 1
         fault(deployment, next(host for host in deployment.hosts if host.process is worker), seconds)
         world.scheduler.sleep(0)  # a killed or frozen thread stops here

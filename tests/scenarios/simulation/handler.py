@@ -24,12 +24,12 @@ OVERSIZED = "oversized"
 
 
 class Handler:
-    def __init__(self, world: World, drawn: SimpleNamespace, orders: dict[str, Order]) -> None:
+    def __init__(self, world: World, config: SimpleNamespace, orders: dict[str, Order]) -> None:
         self.runs: list[Run] = []
         self._world = world
-        self._drawn = drawn
+        self._config = config
         self._orders = orders
-        self._failing = world.draw("failing", 0.0, 0.15, 0.4)
+        self._failure_probability = world.draw("failing", 0.0, 0.15, 0.4)
         self._durations = world.draw("durations", (0,), (0, 0, 0, 0, 0, 0.05), (0, 0.003, 0.05), (0, 0.05, 1, 12))
 
     def function(self) -> Callable[..., Any]:
@@ -39,85 +39,87 @@ class Handler:
         def plain(*values: object) -> None:
             self._book(SimpleNamespace(**dict(zip(annotations, values, strict=True))))
 
-        async def awaited(*values: object) -> None:
+        async def asynchronous(*values: object) -> None:
             await self._book_async(SimpleNamespace(**dict(zip(annotations, values, strict=True))))
 
-        book = plain if self._drawn.handler == "plain" else awaited
+        book = plain if self._config.handler == "plain" else asynchronous
         book.__annotations__ = annotations
         book.__signature__ = inspect.Signature(
             [inspect.Parameter(name, inspect.Parameter.POSITIONAL_OR_KEYWORD) for name in annotations]
         )
-        if self._drawn.handler != "decorated":
+        if self._config.handler != "decorated":
             return book
         decorated = functools.wraps(book)(lambda *values: book(*values))
         decorated.__annotations__ = annotations  # since Python 3.14, `wraps` does not copy assigned annotations
         return decorated
 
     def _parameters(self) -> dict[str, Any]:
-        drawn = self._drawn
+        config = self._config
 
         def each(kind: type) -> Any:
-            return list[kind] if drawn.batch > 1 else kind
+            return list[kind] if config.batch > 1 else kind
 
-        if drawn.parameter == "message only":
+        if config.parameter == "message only":
             return {"message": each(Message)}
         extra = {
             "body": {"body": each(str)},
-            "session": {"session": Session if drawn.handler == "plain" else aio.Session},
+            "session": {"session": Session if config.handler == "plain" else aio.Session},
             "transaction": {"transaction": HistoryTransaction},
         }
-        members = {"members": list[Message]} if drawn.source == "and" else {}
-        return {**members, "delivery": each(Delivery), **extra.get(drawn.parameter, {})}
+        members = {"members": list[Message]} if config.source == "and" else {}
+        return {**members, "delivery": each(Delivery), **extra.get(config.parameter, {})}
 
-    def _book(self, given: SimpleNamespace) -> None:
-        with self._running(given) as call:
-            for queue, message in self._outgoing(call.runs) if hasattr(given, "session") else ():
-                given.session.create_producer(queue).send(message)
+    def _book(self, arguments: SimpleNamespace) -> None:
+        with self._running(arguments) as call:
+            for queue, message in self._outgoing(call.runs) if hasattr(arguments, "session") else ():
+                arguments.session.create_producer(queue).send(message)
             if seconds := self._duration():
                 self._world.scheduler.sleep(seconds)
 
-    async def _book_async(self, given: SimpleNamespace) -> None:
-        with self._running(given) as call:
-            for queue, message in self._outgoing(call.runs) if hasattr(given, "session") else ():
-                await (await given.session.create_producer(queue)).send(message)
+    async def _book_async(self, arguments: SimpleNamespace) -> None:
+        with self._running(arguments) as call:
+            for queue, message in self._outgoing(call.runs) if hasattr(arguments, "session") else ():
+                await (await arguments.session.create_producer(queue)).send(message)
             if seconds := self._duration():
                 await asyncio.sleep(seconds)
 
     def _duration(self) -> float:
-        return 0 if self._world.calm else self._world.random.choice(self._durations)
+        return 0 if self._world.faults_stopped else self._world.random.choice(self._durations)
 
     def _outgoing(self, runs: list[Run]) -> Iterator[tuple[Queue, Message]]:
         """Yield the outgoing messages. The same object is reused, to check that each send copies it."""
         message = Message("")
         for run in runs:
-            for number in range(self._drawn.sends):
+            for number in range(self._config.sends):
                 message.body = run.name
                 message.set_property(NUMBER, number)
                 message.set_property(OVERSIZED, run.oversized)
-                yield from ((queue, message) for queue in OUTPUTS[: self._drawn.outputs])
+                yield from ((queue, message) for queue in OUTPUTS[: self._config.outputs])
 
     @contextmanager
-    def _running(self, given: SimpleNamespace) -> Iterator[Call]:
+    def _running(self, arguments: SimpleNamespace) -> Iterator[Call]:
         """Record the runs of one handler call around the `with` block, and decide their outcome."""
         world, worker = self._world, self._world.scheduler.current.process
-        deliveries = _listed(getattr(given, "delivery", []))
-        messages = getattr(given, "members", [])[:1] or [one.message for one in deliveries] or _listed(given.message)
+        deliveries = _as_list(getattr(arguments, "delivery", []))
+        messages = (
+            getattr(arguments, "members", [])[:1] or [delivery.message for delivery in deliveries] or _as_list(arguments.message)
+        )
         orders = [self._orders[message.properties["order"] if message.properties else message.body[0]] for message in messages]
         call = Call(orders, [self._begin(order) for order in orders])
         for run in call.runs:
             run.call = call.runs
-            run.oversized = bool(self._drawn.oversized) and not world.calm and world.chance(self._drawn.oversized)
-        if self._drawn.middleware:
+            run.oversized = bool(self._config.oversized) and not world.faults_stopped and world.chance(self._config.oversized)
+        if self._config.middleware:
             current_call.get().runs = call.runs
-        if hasattr(given, "transaction"):
-            given.transaction.connection.append(call)
-        if self._drawn.on_commit:
+        if hasattr(arguments, "transaction"):
+            arguments.transaction.connection.append(call)
+        if self._config.on_commit:
             call.on_commit = functools.partial(self._send_after_commit, deliveries[0], call.runs[0])
-        elif not hasattr(given, "session"):
+        elif not hasattr(arguments, "session"):
             for delivery, run in zip(deliveries, call.runs, strict=False):
                 for queue, message in self._outgoing([run]):
                     delivery.send(queue, message)
-        world.reach("handler", worker, *(run.name for run in call.runs))
+        world.fault_point("handler", worker, *(run.name for run in call.runs))
         try:
             yield call
         except asyncio.CancelledError:
@@ -130,7 +132,7 @@ class Handler:
         finally:
             for run in call.runs:
                 run.ended = world.scheduler.now
-        self._end(call, deliveries, given)
+        self._end(call, deliveries, arguments)
 
     def _send_after_commit(self, delivery: Delivery, run: Run) -> None:
         for count, (queue, message) in enumerate(self._outgoing([run])):
@@ -149,31 +151,37 @@ class Handler:
 
     def _may_have_timed_out(self, run: Run) -> bool:
         """Return whether the run may have timed out. The timer starts before the handler, and the process may freeze in between."""
-        timeout, began = self._drawn.timeout, run.began - 0.2
-        return timeout is not None and (self._world.scheduler.now - began >= timeout or run.worker.frozen_until > began)
+        timeout, started = self._config.timeout, run.started - 0.2
+        return timeout is not None and (self._world.scheduler.now - started >= timeout or run.worker.frozen_until > started)
 
-    def _end(self, call: Call, deliveries: list[Delivery], given: SimpleNamespace) -> None:
+    def _end(self, call: Call, deliveries: list[Delivery], arguments: SimpleNamespace) -> None:
         world, random = self._world, self._world.random
         for run in call.runs:
             run.outcome = "returned"
             if run.oversized:
                 Call([run.order], [run]).fail()
-        how = random.choice(("raise", "raise", "alone")) if not world.calm and world.chance(self._failing) else None
+        failure_mode = (
+            random.choice(("raise", "raise", "alone"))
+            if not world.faults_stopped and world.chance(self._failure_probability)
+            else None
+        )
         error = random.choice((TransientError, ValueError))("the handler fails")
-        if how == "alone" and deliveries and not hasattr(given, "session"):
+        if failure_mode == "alone" and deliveries and not hasattr(arguments, "session"):
             failed = random.randrange(len(deliveries))
             Call([call.orders[failed]], [call.runs[failed]]).fail()
             deliveries[failed].fail(error)
-        elif how == "alone" and isinstance(getattr(given, "session", None), Session):
+        elif failure_mode == "alone" and isinstance(getattr(arguments, "session", None), Session):
             call.fail()
-            given.session.rollback()
-        elif how is not None:
-            how = "raise"
+            arguments.session.rollback()
+        elif failure_mode is not None:
+            failure_mode = "raise"
             call.fail()
-        world.reach("handler done", call.runs[0].worker, *(f"{run.name} {run.outcome}" for run in call.runs), how or "")
-        if how == "raise":
+        world.fault_point(
+            "handler done", call.runs[0].worker, *(f"{run.name} {run.outcome}" for run in call.runs), failure_mode or ""
+        )
+        if failure_mode == "raise":
             raise ExceptionGroup("tasks fail", [error]) if world.chance(0.2) else error
 
 
-def _listed(value: Any) -> list[Any]:
+def _as_list(value: Any) -> list[Any]:
     return value if isinstance(value, list) else [value]

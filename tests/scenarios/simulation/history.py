@@ -45,20 +45,20 @@ class HistoryServer:
     @property
     def parked(self) -> set[str]:
         """The orders that wait for an operator."""
-        return {order_in(one.id) for one in self.store.in_doubt()}
+        return {order_in(parked.id) for parked in self.store.in_doubt()}
 
     @property
     def decided(self) -> list[str]:
         """The ids of the stored copies that a worker still has to finish, excluding incomplete join sets."""
-        undecided = {(one.source, one.id) for one in self.store.in_doubt()}
-        copies = [one for one in self.store._parked_records(None) if one.stored.decision != "join"]
-        return [one.copy.id for one in copies if (one.copy.source, one.copy.id) not in undecided]
+        undecided = {(record.source, record.id) for record in self.store.in_doubt()}
+        copies = [record for record in self.store._parked_records(None) if record.stored.decision != "join"]
+        return [record.copy.id for record in copies if (record.copy.source, record.copy.id) not in undecided]
 
     def forget(self) -> None:
         """Lose all entries, and mark all later claim replies as cautious."""
         records = [record for queue in self.store.outbox._queues.values() for record in queue.waiting.values()]
         self.forgotten |= {order_in(decode(record.envelope).body()) for record in records}
-        self.forgotten |= {order_in(one.copy.id) for one in self.store._parked_records(None)}
+        self.forgotten |= {order_in(stored.copy.id) for stored in self.store._parked_records(None)}
         positions = self.store.outbox._positions  # on Redis they follow the clock
         self.store = MemoryHistory()
         self.store.outbox._positions = positions
@@ -89,25 +89,25 @@ class SimulatedHistory(DocumentHistory):
     transactional = True
 
     def __init__(self, world: World, server: HistoryServer) -> None:
-        self.away_until = 0.0
-        self.detour = 0.0
+        self.unavailable_until = 0.0
+        self.next_request_delay = 0.0
         """The delay of the next request in seconds. Its client times out, and requests on a new connection overtake it."""
         self._world = world
         self._server = server
         self._losses = 0
-        self.outbox = SimpleNamespace(**{name: partial(self._ask_outbox, name) for name in OUTBOX_CALLS})
+        self.outbox = SimpleNamespace(**{name: partial(self._request_outbox, name) for name in OUTBOX_CALLS})
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         world, worker = self._world, self._world.scheduler.current.process
         point = type(commands[0]).__name__.lower()
 
-        def carry_out() -> list[Reply]:
-            replies = [self._server.apply(one) for one in commands]
-            world.reach(f"{point} done", worker, *map(_told, commands, replies))
+        def execute() -> list[Reply]:
+            replies = [self._server.apply(command) for command in commands]
+            world.fault_point(f"{point} done", worker, *map(_describe, commands, replies))
             return replies
 
-        world.reach(point, worker, *(one.id for one in commands))
-        return self._ask(carry_out)
+        world.fault_point(point, worker, *(command.id for command in commands))
+        return self._request(execute)
 
     @contextmanager
     def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
@@ -121,36 +121,36 @@ class SimulatedHistory(DocumentHistory):
             done = completion is None or self._server.apply(completion).done
             for run in (run for call in calls for run in call.runs):
                 run.committed, run.committed_at = done, world.scheduler.now
-            world.reach("commit done", worker, "in the database:", "yes" if done else "no")
+            world.fault_point("commit done", worker, "in the database:", "yes" if done else "no")
             return done
 
-        self._ask(lambda: None)
+        self._request(lambda: None)
         yield HistoryTransaction(calls)
-        world.reach("commit", worker, "in the database")
-        if not world.calm and world.chance(0.15):
-            world.note("a deferred constraint fails")
+        world.fault_point("commit", worker, "in the database")
+        if not world.faults_stopped and world.chance(0.15):
+            world.log("a deferred constraint fails")
             for call in calls:
                 Call(call.orders).fail()
             raise ConstraintError
-        if not self._ask(commit, locks_entry=True):
+        if not self._request(commit, locks_entry=True):
             raise LeaseLostError("another owner holds the entry")
         for call in calls:
             call.on_commit()
 
     def lookup_many(self, trigger: str, ids: Iterable[tuple[str, str]]) -> list[Entry | None]:
-        return self._ask(lambda: self._server.store.lookup_many(trigger, ids))
+        return self._request(lambda: self._server.store.lookup_many(trigger, ids))
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        return self._ask(lambda: self._server.store.in_doubt(trigger))
+        return self._request(lambda: self._server.store.in_doubt(trigger))
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        return self._ask(lambda: self._server.store.decided(trigger, limit=limit))
+        return self._request(lambda: self._server.store.decided(trigger, limit=limit))
 
     def purge_expired(self) -> int:
-        return self._ask(self._server.store.purge_expired)
+        return self._request(self._server.store.purge_expired)
 
     def statistics(self) -> dict[str, int]:
-        return self._ask(self._server.store.statistics)
+        return self._request(self._server.store.statistics)
 
     def lost_at(self, trigger: str) -> int:
         return self._losses
@@ -158,37 +158,37 @@ class SimulatedHistory(DocumentHistory):
     def close(self) -> None:
         """Do nothing, because there is no real connection."""
 
-    def _ask_outbox(self, name: str, *arguments: Any) -> Any:
+    def _request_outbox(self, name: str, *arguments: Any) -> Any:
         if name in ("take", "settle"):
-            self._world.reach("send", self._world.scheduler.current.process, "outbox", name)
-        return self._ask(lambda: getattr(self._server.store.outbox, name)(*arguments))
+            self._world.fault_point("send", self._world.scheduler.current.process, "outbox", name)
+        return self._request(lambda: getattr(self._server.store.outbox, name)(*arguments))
 
-    def _ask(self, call: Callable[[], Any], *, locks_entry: bool = False) -> Any:
+    def _request(self, call: Callable[[], Any], *, locks_entry: bool = False) -> Any:
         """Run `call` on the server and wait for its result.
 
         A commit sets `locks_entry`. It holds the lock on its entry, so no later request can overtake it.
         """
         scheduler = self._world.scheduler
-        answer = SimpleQueue(scheduler)
+        response = SimpleQueue(scheduler)
 
         def serve() -> None:
             result = call()
-            if scheduler.now >= self.away_until:
-                answer.put((result, self._server.losses))
+            if scheduler.now >= self.unavailable_until:
+                response.put((result, self._server.losses))
 
-        if self.detour and not locks_entry:
-            detour, self.detour = self.detour, 0.0
-            self._world.after(detour, lambda: self._world.calm or self._server.requests.write(serve))
-        elif scheduler.now >= self.away_until:
+        if self.next_request_delay and not locks_entry:
+            detour, self.next_request_delay = self.next_request_delay, 0.0
+            self._world.after(detour, lambda: self._world.faults_stopped or self._server.requests.write(serve))
+        elif scheduler.now >= self.unavailable_until:
             self._server.requests.write(serve)
         try:
-            result, self._losses = answer.get(OPERATION_TIMEOUT)
+            result, self._losses = response.get(OPERATION_TIMEOUT)
         except queue.Empty:
-            self._world.note("has no answer from the history")
+            self._world.log("has no answer from the history")
             raise HistoryUnavailableError("no answer in time") from None
         return result
 
 
-def _told(command: Command, reply: Reply) -> str:
+def _describe(command: Command, reply: Reply) -> str:
     over = "" if reply.entry is None else f" over {reply.entry.state.value}"
     return f"[{type(command).__name__} {command.id} by {command.token[-6:]}{over}: {'yes' if reply.done else 'no'}]"

@@ -27,7 +27,7 @@ class Halt:
     call: str
     worker: Process
     grace: float
-    began: float
+    started: float
     ended: float
 
 
@@ -56,11 +56,11 @@ class Host:
 
     @property
     def busy(self) -> bool:
-        return bool(self.commands_left or self.trigger.active_messages or self.trigger.calls)
+        return bool(self.pending_commands or self.trigger.active_messages or self.trigger.calls)
 
     def command(self, call: Callable[[], object]) -> None:
         """Queue a call for the worker's main thread."""
-        self.commands_left += 1
+        self.pending_commands += 1
         self._commands.put(call)
 
     def kill(self) -> None:
@@ -84,7 +84,7 @@ class Host:
     def disable(self, grace: float, seconds: float) -> None:
         self._halt("disable", grace, lambda: self.trigger.disable(grace))
         self._world.scheduler.sleep(seconds)
-        self._persist("enable", self.trigger.enable)
+        self._retry_until_connected("enable", self.trigger.enable)
 
     def suspend(self, seconds: float) -> None:
         self.trigger.suspend()
@@ -103,7 +103,7 @@ class Host:
         self.process = Process(f"{self.name}:{self._starts}", monotonic_ahead=world.random.uniform(10, 1e5))
         self.process.wall_ahead += world.random.uniform(-1200, 1200)
         self.process.frozen_until = world.scheduler.now + after
-        self.commands_left = 1  # starting counts as a command
+        self.pending_commands = 1  # starting counts as a command
         self._commands = SimpleQueue(world.scheduler)
         self._worker: Worker | None = None
         world.scheduler.spawn(self.process, "main", self._main)
@@ -112,21 +112,21 @@ class Host:
         process = self.process
         self._worker = Worker(f"{SCHEME}:?reconnect=yes", history=self.history)
         self._application.declare(self._worker)
-        self._persist("start", self._worker.start)
+        self._retry_until_connected("start", self._worker.start)
         while not process.dead:
-            self.commands_left -= 1
+            self.pending_commands -= 1
             self._commands.get()()
 
-    def _persist(self, name: str, call: Callable[[], None]) -> None:
+    def _retry_until_connected(self, name: str, call: Callable[[], None]) -> None:
         while True:
-            self._world.note(name)
+            self._world.log(name)
             with suppress(ConnectionLostError, RequestTimeoutError):
                 return call()
             self._world.scheduler.sleep(3.0)
 
     def _halt(self, name: str, grace: float, call: Callable[[], object]) -> None:
-        began = self._world.scheduler.now
-        self._world.note(name, "with a grace of", grace)
+        started = self._world.scheduler.now
+        self._world.log(name, "with a grace of", grace)
         call()
-        self._world.note(name, "returns")
-        self.halts.append(Halt(name, self.process, grace, began, self._world.scheduler.now))
+        self._world.log(name, "returns")
+        self.halts.append(Halt(name, self.process, grace, started, self._world.scheduler.now))

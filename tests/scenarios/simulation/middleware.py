@@ -35,7 +35,7 @@ class Call:
 current_call: ContextVar[Call] = ContextVar("call")
 
 
-class Recording(Middleware):
+class RecordingMiddleware(Middleware):
     """The outermost middleware. It stores the current call for the other middleware and the handler."""
 
     def __init__(self, orders: dict[str, Order]) -> None:
@@ -47,42 +47,42 @@ class Recording(Middleware):
         yield
 
 
-class Drawn(Middleware):
-    def __init__(self, world: World, drawn: SimpleNamespace) -> None:
+class SimulatedMiddleware(Middleware):
+    def __init__(self, world: World, config: SimpleNamespace) -> None:
         self._world = world
-        self._drawn = drawn
+        self._config = config
 
 
-class Changing(Drawn):
+class StampingMiddleware(SimulatedMiddleware):
     @contextmanager
     def around_send(self, outgoing: PendingMessage) -> Iterator[None]:
         outgoing.message.set_property(STAMP, True)
         yield
 
 
-class Raising(Drawn):
+class RaisingMiddleware(SimulatedMiddleware):
     @contextmanager
     def around_handler(self, call: HandlerCall) -> Iterator[None]:
-        self._may_raise("before the handler", 0.1)
+        self._maybe_raise("before the handler", 0.1)
         yield
-        self._may_raise("after the handler", 0.2, fails=not self._drawn.commits)
+        self._maybe_raise("after the handler", 0.2, fails=not self._config.commits)
 
     @contextmanager
     def around_send(self, outgoing: PendingMessage) -> Iterator[None]:
-        self._may_raise("before a send", 0.04, fails=not self._drawn.on_commit)
+        self._maybe_raise("before a send", 0.04, fails=not self._config.on_commit)
         yield
-        self._may_raise("after a send", 0.04, fails=not self._drawn.on_commit)
+        self._maybe_raise("after a send", 0.04, fails=not self._config.on_commit)
 
-    def _may_raise(self, when: str, probability: float, *, fails: bool = True) -> None:
+    def _maybe_raise(self, when: str, probability: float, *, fails: bool = True) -> None:
         """Raise an error with this probability. Pass `fails=False` if the call has already committed."""
-        if not self._world.calm and self._world.chance(probability):
-            self._world.note("middleware raises", when)
+        if not self._world.faults_stopped and self._world.chance(probability):
+            self._world.log("middleware raises", when)
             call = current_call.get()
             (call if fails else Call(call.orders)).fail()
             raise self._world.random.choice((TransientError, ValueError))("the middleware fails")
 
 
-class Suppressing(Drawn):
+class SuppressingMiddleware(SimulatedMiddleware):
     """Suppresses every exception. Only a suppressed application error may complete a message."""
 
     @contextmanager
@@ -90,22 +90,22 @@ class Suppressing(Drawn):
         try:
             yield
         except Exception as error:
-            self._world.note("middleware suppresses", repr(error))
+            self._world.log("middleware suppresses", repr(error))
             for order in current_call.get().orders:
                 order.suppressed |= order.has_failed
 
 
-class Replacing(Drawn):
+class ErrorReplacingMiddleware(SimulatedMiddleware):
     @contextmanager
     def around_handler(self, call: HandlerCall) -> Iterator[None]:
         try:
             yield
         except Exception as error:
-            self._world.note("middleware replaces", repr(error))
+            self._world.log("middleware replaces", repr(error))
             raise self._world.random.choice((TransientError, ValueError))("the middleware replaces an error") from error
 
 
-class Awaiting(Drawn):
+class AsyncMiddleware(SimulatedMiddleware):
     @asynccontextmanager
     async def around_handler(self, call: HandlerCall) -> AsyncIterator[None]:
         await asyncio.sleep(self._world.latency())
@@ -113,7 +113,12 @@ class Awaiting(Drawn):
         await asyncio.sleep(self._world.latency())
 
 
-def middleware_of(world: World, drawn: SimpleNamespace, orders: dict[str, Order]) -> list[Middleware]:
-    kinds = {"change": Changing, "raise": Raising, "suppress": Suppressing, "replace": Replacing}
-    chosen = [kinds[name] for name in drawn.middleware] + [Awaiting] * (drawn.handler == "async middleware")
-    return [Recording(orders), *(kind(world, drawn) for kind in chosen)] if chosen else []
+def middleware_of(world: World, config: SimpleNamespace, orders: dict[str, Order]) -> list[Middleware]:
+    kinds = {
+        "change": StampingMiddleware,
+        "raise": RaisingMiddleware,
+        "suppress": SuppressingMiddleware,
+        "replace": ErrorReplacingMiddleware,
+    }
+    chosen = [kinds[name] for name in config.middleware] + [AsyncMiddleware] * (config.handler == "async middleware")
+    return [RecordingMiddleware(orders), *(kind(world, config) for kind in chosen)] if chosen else []

@@ -39,8 +39,8 @@ class Pipe:
         scheduler = self._world.scheduler
         while self._end is None:
             due, call = self._calls.get()
-            while (left := max(due, self.stalled_until) - scheduler.now) > 0:
-                scheduler.sleep(left)
+            while (remaining := max(due, self.stalled_until) - scheduler.now) > 0:
+                scheduler.sleep(remaining)
             if self._end is None:
                 call()
         seconds, notice = self._end
@@ -60,42 +60,42 @@ class Link:
         self._world = world
         self._at_worker = at_worker
         self._at_broker = at_broker
-        self._unanswered: list[SimpleQueue] = []
+        self._pending: list[SimpleQueue] = []
 
-    def tell(self, what: str, call: Callable[[], object], *words: object) -> None:
+    def post(self, operation: str, call: Callable[[], object], *details: object) -> None:
         """Send a call to the broker without waiting for its result."""
 
-        def carry_out() -> None:
+        def execute() -> None:
             call()
-            self._world.reach(f"{what} done", self.worker, *words)
+            self._world.fault_point(f"{operation} done", self.worker, *details)
 
         if not self.lost:
-            self.up.write(carry_out)
-            self._world.reach(what, self.worker, *words)
+            self.up.write(execute)
+            self._world.fault_point(operation, self.worker, *details)
 
-    def ask(self, what: str, call: Callable[[], Any], deadline: float | None, *words: object) -> Any:
+    def request(self, operation: str, call: Callable[[], Any], deadline: float | None, *details: object) -> Any:
         """Run a call on the broker, and return its result or raise its error."""
         if self.lost:
             raise ConnectionLostError("the link is lost")
-        answer = SimpleQueue(self._world.scheduler)
-        self._unanswered.append(answer)
-        self.tell(what, lambda: self._answer(call, answer), *words)
+        response = SimpleQueue(self._world.scheduler)
+        self._pending.append(response)
+        self.post(operation, lambda: self._respond(call, response), *details)
         try:
-            result = answer.get(SYSTEM_CLOCK.remaining(deadline))
+            result = response.get(SYSTEM_CLOCK.remaining(deadline))
         except queue.Empty:
-            result = RequestTimeoutError(f"no answer to {what}")
-        self._unanswered.remove(answer)
+            result = RequestTimeoutError(f"no answer to {operation}")
+        self._pending.remove(response)
         if isinstance(result, JmsClientError):
-            self._world.note(what, "raises", repr(result))
+            self._world.log(operation, "raises", repr(result))
             raise result
         return result
 
-    def push(self, what: str, call: Callable[[], object], *words: object) -> None:
+    def push(self, operation: str, call: Callable[[], object], *details: object) -> None:
         """Send a call from the broker to the worker."""
 
         def arrive() -> None:
             call()
-            self._world.reach(what, self.worker, *words)
+            self._world.fault_point(operation, self.worker, *details)
 
         self.down.write(arrive)
 
@@ -107,17 +107,17 @@ class Link:
         self.lost = True
         self.cut()
 
-    def _answer(self, call: Callable[[], Any], answer: SimpleQueue) -> None:
+    def _respond(self, call: Callable[[], Any], response: SimpleQueue) -> None:
         try:
             result = call()
         except JmsClientError as error:
             result = error
-        self.down.write(lambda: answer.put(result))
+        self.down.write(lambda: response.put(result))
 
     def _notice_loss(self) -> None:
         closed, self.lost = self.lost, True
-        for answer in tuple(self._unanswered):
-            answer.put(UnansweredError("the link was lost"))
+        for response in tuple(self._pending):
+            response.put(UnansweredError("the link was lost"))
         if not closed:
-            self._world.note("finds its link lost")
+            self._world.log("finds its link lost")
             self._at_worker(ConnectionLostError("the link was lost"))

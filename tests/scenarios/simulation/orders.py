@@ -16,7 +16,7 @@ class Run:
     name: str
     order: Order
     worker: Process
-    began: float
+    started: float
     ended: float = math.inf
     outcome: str = "cut off"
     """The result: "cut off", "returned" or "failed".

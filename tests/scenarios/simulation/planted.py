@@ -32,11 +32,11 @@ class PlantedFault:
     thousands. No seed is stored, because any change to the library changes the schedule that a seed produces.
     """
 
-    def __init__(self, function: str, mended: str, faulty: str, found_by: str, circumstances: dict[str, object]) -> None:
+    def __init__(self, function: str, fixed: str, faulty: str, found_by: str, circumstances: dict[str, object]) -> None:
         self.found_by = found_by
         self.circumstances = circumstances
         self._function = f"jmsclient.{function}"
-        self._mended = mended
+        self._fixed = fixed
         self._faulty = faulty
 
     def plant(self) -> None:
@@ -48,10 +48,10 @@ class PlantedFault:
 
     def faulty_source(self) -> str:
         source = inspect.getsource(pkgutil.resolve_name(self._function))
-        assert self._mended in source, (
-            f"{self._function} no longer says {self._mended!r}: update tests/scenarios/simulation/planted.py"
+        assert self._fixed in source, (
+            f"{self._function} no longer says {self._fixed!r}: update tests/scenarios/simulation/planted.py"
         )
-        return source.replace(self._mended, self._faulty).lstrip()
+        return source.replace(self._fixed, self._faulty).lstrip()
 
 
 SENDING = {"outputs": 2, "failing": 0.0, "on_error": "dead_letter"}

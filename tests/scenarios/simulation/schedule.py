@@ -10,61 +10,61 @@ from typing import Any
 from jmsclient.events import subscribe
 from tests.scenarios.simulation import substitutes
 from tests.scenarios.simulation.deployment import Deployment
-from tests.scenarios.simulation.faults import Nemesis
-from tests.scenarios.simulation.invariants import breaches
+from tests.scenarios.simulation.faults import FaultInjector
+from tests.scenarios.simulation.invariants import violations
 from tests.scenarios.simulation.scheduler import StuckError
 from tests.scenarios.simulation.world import World
 
-PATIENCE = 1000.0
+FINISH_TIMEOUT = 1000.0
 """Simulated seconds within which all faults must end and the workers must finish the remaining work."""
 
 
 class Schedule:
-    """One simulation run, executed by the constructor. `breaches` lists the violated invariants, and `trace` the steps."""
+    """One simulation run, executed by the constructor. `violations` lists the violated invariants, and `trace` the steps."""
 
     def __init__(self, seed: int, fixed: Mapping[str, Any]) -> None:
-        self.breaches: list[str] = []
+        self.violations: list[str] = []
         self._world = world = World(seed, fixed)
         substitutes.use(world.scheduler, seed)
-        with ExitStack() as self._at_end:
-            self._at_end.callback(world.scheduler.close)
+        with ExitStack() as self._cleanup:
+            self._cleanup.callback(world.scheduler.close)
             try:
-                world.scheduler.run(world.servers, self._play)
+                world.scheduler.run(world.servers, self._run)
             except StuckError as error:
-                self.breaches = [f"nothing_is_stuck: {error}"]
+                self.violations = [f"nothing_is_stuck: {error}"]
             except Exception as error:
-                world.note(traceback.format_exc())
-                self.breaches = [f"no_thread_raises: {error!r} in {world.scheduler.current}"]
+                world.log(traceback.format_exc())
+                self.violations = [f"no_thread_raises: {error!r} in {world.scheduler.current}"]
             self.trace = world.trace()
 
-    def _play(self) -> None:
+    def _run(self) -> None:
         world = self._world
         self._deployment = deployment = Deployment(world)
-        world.strike = Nemesis(deployment)
+        world.inject_fault = FaultInjector(deployment)
         if world.draw("listening", False, False, True):  # The pipeline uses fast paths if there are no event listeners.
-            self._at_end.callback(subscribe(deployment.hear))
-        while deployment.application.drawn.source == "topic" and any(host.commands_left for host in deployment.hosts):
+            self._cleanup.callback(subscribe(deployment.record_event))
+        while deployment.application.config.source == "topic" and any(host.pending_commands for host in deployment.hosts):
             world.scheduler.sleep(0.1)  # a topic keeps nothing for a worker that has not subscribed
         for _ in range(world.random.randint(1, 3)):
             deployment.send([deployment.application.new_order() for _ in range(world.random.choice((1, 2, 3, 6)))])
             world.scheduler.sleep(world.random.choice((0.02, 1.0, 8.0)))
             self._operate()
         world.scheduler.sleep(world.random.choice((1.0, 8.0)))
-        world.calm = True
-        world.note("all is calm")
-        self._wait_for(self._work_left)
+        world.faults_stopped = True
+        world.log("all is calm")
+        self._wait_for(self._remaining_work)
         for host in deployment.hosts:
             host.command(lambda host=host: host.stop(30.0))
-        self._wait_for(self._threads_left)
-        self.breaches = breaches(deployment)
+        self._wait_for(self._remaining_threads)
+        self.violations = violations(deployment)
 
     def _operate(self) -> None:
         if self._world.chance(0.5):
             self._deployment.decide_parked()
         if self._world.chance(0.3):
-            self._deployment.put_back_dead_letters()
+            self._deployment.requeue_dead_letters()
 
-    def _work_left(self) -> list[str]:
+    def _remaining_work(self) -> list[str]:
         for host in self._deployment.hosts:
             if host.trigger and host.trigger.pipeline.error:
                 raise host.trigger.pipeline.error
@@ -72,15 +72,17 @@ class Schedule:
                 host.command(host.resume)
         return self._deployment.unfinished()
 
-    def _threads_left(self) -> list[str]:
-        threads = [one for one in self._world.scheduler.threads if one.is_alive() and one.name.startswith("jmsclient")]
-        left = [f"{one} lives on" for one in threads if not one.process.dead and one.process is not self._world.servers]
-        return left + [f"{host.process.name} does not stop" for host in self._deployment.hosts if host.commands_left]
+    def _remaining_threads(self) -> list[str]:
+        threads = [thread for thread in self._world.scheduler.threads if thread.is_alive() and thread.name.startswith("jmsclient")]
+        remaining = [
+            f"{thread} lives on" for thread in threads if not thread.process.dead and thread.process is not self._world.servers
+        ]
+        return remaining + [f"{host.process.name} does not stop" for host in self._deployment.hosts if host.pending_commands]
 
-    def _wait_for(self, what_is_left: Callable[[], list[str]]) -> None:
+    def _wait_for(self, describe_remaining: Callable[[], list[str]]) -> None:
         scheduler = self._world.scheduler
-        began = scheduler.now
-        while left := what_is_left():
-            if scheduler.now > began + PATIENCE:
-                raise StuckError(", ".join(left))
-            scheduler.sleep(0.5 + (scheduler.now - began) / 4)
+        started = scheduler.now
+        while remaining := describe_remaining():
+            if scheduler.now > started + FINISH_TIMEOUT:
+                raise StuckError(", ".join(remaining))
+            scheduler.sleep(0.5 + (scheduler.now - started) / 4)

@@ -22,7 +22,7 @@ from greenlet import GreenletExit, getcurrent, greenlet
 
 TICK = 1e-6
 """Seconds added to each wait, so that rounding never wakes a thread before its deadline."""
-MOST_STEPS = 200_000
+MAX_STEPS = 200_000
 """The number of steps after which a thread is assumed to spin. A typical schedule has under a thousand."""
 
 
@@ -54,8 +54,8 @@ class Scheduler:
         self._ready: list[Thread] = []
         self._timers: list[tuple[float, int, Thread]] = []
         self._numbers = itertools.count(1)
-        self._home = getcurrent()
-        self._over = False
+        self._main_greenlet = getcurrent()
+        self._closed = False
 
     def run(self, process: Process, main: Callable[[], object]) -> None:
         """Run `main` and the threads that it starts, until it returns. Raises what any thread raises, and StuckError."""
@@ -66,7 +66,7 @@ class Scheduler:
 
     def close(self) -> None:
         """Unwind the remaining threads, including killed threads, because a waiting greenlet is never garbage-collected."""
-        self._over = True
+        self._closed = True
         for self.current in self.threads:  # noqa: B020  # each thread is current while it unwinds
             try:
                 self.current.resume(self.current.greenlet.throw)
@@ -80,35 +80,35 @@ class Scheduler:
 
     def admit(self, thread: Thread, process: Process) -> None:
         thread.process, thread.ident = process, next(self._numbers)
-        thread.greenlet = greenlet(thread.bootstrap, self._home)
+        thread.greenlet = greenlet(thread.bootstrap, self._main_greenlet)
         self.threads.append(thread)
         self._ready.append(thread)
 
     def step(self) -> None:
         """Possibly switch to another thread. Occasionally the current thread sleeps for some milliseconds, as on a busy machine."""
-        if self._over:  # called by a finalizer after the schedule has ended
+        if self._closed:  # called by a finalizer after the schedule has ended
             return
         self.steps += 1
-        if self.steps > MOST_STEPS:
-            self._home.throw(StuckError(f"{self.current} spins"))
+        if self.steps > MAX_STEPS:
+            self._main_greenlet.throw(StuckError(f"{self.current} spins"))
         chance = self._random()
         if chance < self._switching / 20:
             self.sleep(0.03 * self._random())
         elif chance < self._switching and self._ready:
             self._ready.append(self.current)
-            self._home.switch()
+            self._main_greenlet.switch()
 
     def sleep(self, seconds: float) -> None:
         self.wait([], self.now + seconds)
 
     def wait(self, waiters: list[Thread], deadline: float) -> None:
         """Block the current thread in `waiters` until it is woken or the deadline passes."""
-        if self._over:
+        if self._closed:
             raise GreenletExit
         thread = self.current
         waiters.append(thread)
-        self._set_aside(thread, deadline)
-        self._home.switch()
+        self._suspend(thread, deadline)
+        self._main_greenlet.switch()
         waiters.remove(thread)
 
     def wake(self, waiters: list[Thread]) -> None:
@@ -122,10 +122,10 @@ class Scheduler:
 
     def check_running(self) -> None:
         """Raise GreenletExit if the schedule is over, in case the thread suppressed the first GreenletExit."""
-        if self._over:
+        if self._closed:
             raise GreenletExit
 
-    def _set_aside(self, thread: Thread, deadline: float) -> None:
+    def _suspend(self, thread: Thread, deadline: float) -> None:
         thread.waiting = next(self._numbers)
         if deadline < math.inf:
             heapq.heappush(self._timers, (deadline + TICK, thread.waiting, thread))
@@ -135,7 +135,7 @@ class Scheduler:
         while True:
             thread = ready.pop(int(self._random() * len(ready))) if ready else self._next_due()
             if thread.process.frozen_until > self.now:
-                self._set_aside(thread, thread.process.frozen_until + TICK * self._random())
+                self._suspend(thread, thread.process.frozen_until + TICK * self._random())
             elif not thread.process.dead:
                 return thread
 
@@ -145,7 +145,7 @@ class Scheduler:
             if thread.waiting == number:
                 self.now, thread.waiting = max(self.now, due), 0
                 return thread
-        raise StuckError(f"all threads wait for ever: {[one for one in self.threads if one.is_alive()]}")
+        raise StuckError(f"all threads wait for ever: {[thread for thread in self.threads if thread.is_alive()]}")
 
 
 class Thread:

@@ -85,56 +85,56 @@ EXEMPT = {
 def draw_settings(world: World) -> SimpleNamespace:
     """Return a value for each name of the tables, in a combination that a worker accepts."""
     values = {name: world.draw(name, *choices) for name, choices in COMMON.items()}
-    for name, (probability, usual, choices) in FEATURES.items():
-        values[name] = world.feature(name, probability, values.get(name, usual), choices)
-    drawn = SimpleNamespace(**values)
-    _fit_source(drawn)
-    _fit_history(drawn)
-    _fit_handler(drawn)
-    if drawn.transacted or not drawn.ordered or drawn.source not in ("queue", "topic"):
-        drawn.order_by = None
-    drawn.monitor &= drawn.on_retry_failure == "suspend"
-    drawn.read_ahead &= drawn.non_persistent == "bypass"
-    drawn.batch_wait *= drawn.batch > 1
-    return drawn
+    for name, (probability, default, choices) in FEATURES.items():
+        values[name] = world.feature(name, probability, values.get(name, default), choices)
+    config = SimpleNamespace(**values)
+    _fit_source(config)
+    _fit_history(config)
+    _fit_handler(config)
+    if config.transacted or not config.ordered or config.source not in ("queue", "topic"):
+        config.order_by = None
+    config.monitor &= config.on_retry_failure == "suspend"
+    config.read_ahead &= config.non_persistent == "bypass"
+    config.batch_wait *= config.batch > 1
+    return config
 
 
-def _fit_source(drawn: SimpleNamespace) -> None:
-    drawn.gathers = drawn.source in ("and", "xor")
-    if drawn.gathers:
-        drawn.transacted, drawn.batch, drawn.history, drawn.non_persistent = False, 1, True, "check"
-    if drawn.source != "and":
-        drawn.expires = 86400.0
-    if drawn.source == "topic" and drawn.transacted:
-        drawn.concurrency = 1
+def _fit_source(config: SimpleNamespace) -> None:
+    config.is_set_join = config.source in ("and", "xor")
+    if config.is_set_join:
+        config.transacted, config.batch, config.history, config.non_persistent = False, 1, True, "check"
+    if config.source != "and":
+        config.expires = 86400.0
+    if config.source == "topic" and config.transacted:
+        config.concurrency = 1
 
 
-def _fit_history(drawn: SimpleNamespace) -> None:
-    if not drawn.history:
-        drawn.id_from = None
-        drawn.in_doubt = drawn.in_doubt.replace("park", "dead_letter")
-    drawn.resolver |= drawn.history_unavailable == "resolver"
-    drawn.outbox &= drawn.history and not drawn.transacted and drawn.history_unavailable in ("suspend", "in_doubt")
+def _fit_history(config: SimpleNamespace) -> None:
+    if not config.history:
+        config.id_from = None
+        config.in_doubt = config.in_doubt.replace("park", "dead_letter")
+    config.resolver |= config.history_unavailable == "resolver"
+    config.outbox &= config.history and not config.transacted and config.history_unavailable in ("suspend", "in_doubt")
 
 
-def _fit_handler(drawn: SimpleNamespace) -> None:
+def _fit_handler(config: SimpleNamespace) -> None:
     fits = {
-        "session": drawn.transacted and drawn.handler != "decorated",
-        "transaction": drawn.history
-        and not drawn.transacted
-        and drawn.batch == 1
-        and drawn.handler == "plain"
-        and drawn.source != "and",
-        "message only": not drawn.transacted and not drawn.gathers,
-        "body": not drawn.gathers,
+        "session": config.transacted and config.handler != "decorated",
+        "transaction": config.history
+        and not config.transacted
+        and config.batch == 1
+        and config.handler == "plain"
+        and config.source != "and",
+        "message only": not config.transacted and not config.is_set_join,
+        "body": not config.is_set_join,
     }
-    if not fits.get(drawn.parameter):
-        drawn.parameter = None
-    if drawn.parameter == "message only":
-        drawn.outputs = 0
-    elif drawn.transacted or drawn.outbox:
-        drawn.outputs = drawn.outputs or 1  # only its messages show whether a transaction has committed
-    if drawn.outbox or drawn.parameter in ("session", "transaction") or not drawn.outputs:
-        drawn.oversized = 0.0
-    drawn.on_commit &= drawn.parameter == "transaction"
-    drawn.commits = drawn.transacted or drawn.parameter == "transaction"
+    if not fits.get(config.parameter):
+        config.parameter = None
+    if config.parameter == "message only":
+        config.outputs = 0
+    elif config.transacted or config.outbox:
+        config.outputs = config.outputs or 1  # only its messages show whether a transaction has committed
+    if config.outbox or config.parameter in ("session", "transaction") or not config.outputs:
+        config.oversized = 0.0
+    config.on_commit &= config.parameter == "transaction"
+    config.commits = config.transacted or config.parameter == "transaction"

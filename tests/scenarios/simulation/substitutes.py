@@ -78,7 +78,7 @@ def _token(size: int = 8) -> str:
 def _is_dead(name: str | None) -> bool:
     """Return whether the process named HOST:NUMBER is known to be dead. Only its own host can detect that (TR-69)."""
     host = _scheduler.current.process.name.partition(":")[0]
-    return any(one.process.name == name and one.process.dead and name.startswith(host) for one in _scheduler.threads)
+    return any(thread.process.name == name and thread.process.dead and name.startswith(host) for thread in _scheduler.threads)
 
 
 SUBSTITUTES = {
@@ -114,6 +114,6 @@ def _install() -> None:
             subclass.__bases__ = (LibraryThread,)
     relay.POLL_INTERVAL = 2.0  # idle polls would take most of a schedule's time
     InlineMode.__init__.__defaults__ = (_monotonic,)
-    BrokerConsumer.__hash__ = lambda outlet: (
-        outlet.owner.number
+    BrokerConsumer.__hash__ = lambda consumer: (
+        consumer.owner.number
     )  # The broker iterates over sets of consumers, whose order would otherwise depend on memory addresses.

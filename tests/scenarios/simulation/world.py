@@ -18,28 +18,28 @@ class World:
         self.scheduler = Scheduler(self.random, switching=self.random.choice((0.0, 0.02, 0.2)))
         self.servers = Process("servers")
         """The process of the broker, the history, the sender and the operator, which is never killed."""
-        self.calm = False
+        self.faults_stopped = False
         """Whether fault injection has stopped, so that the workers must finish."""
-        self.strike: Callable[[str, Process], None] = lambda point, worker: None
+        self.inject_fault: Callable[[str, Process], None] = lambda point, worker: None
         self._trace: list[tuple[object, ...]] = []
 
-    def note(self, *words: object) -> None:
-        self._trace.append((self.scheduler.now, self.scheduler.current, *words))
+    def log(self, *details: object) -> None:
+        self._trace.append((self.scheduler.now, self.scheduler.current, *details))
 
-    def reach(self, point: str, worker: Process, *words: object) -> None:
+    def fault_point(self, point: str, worker: Process, *details: object) -> None:
         """Trace an action of this worker, or on its behalf, and possibly inject a fault at this point."""
-        self.note(point, *words)
-        if not self.calm:
-            self.strike(point, worker)
+        self.log(point, *details)
+        if not self.faults_stopped:
+            self.inject_fault(point, worker)
 
     def draw(self, name: str, *choices: Any) -> Any:
         return self._fixed.get(name, self.random.choice(choices))
 
-    def feature(self, name: str, probability: float, usual: Any, choices: Sequence[Any]) -> Any:
+    def feature(self, name: str, probability: float, default: Any, choices: Sequence[Any]) -> Any:
         """Return one of `choices` with this probability, or else `default`. If `fixed` has values, features not in it stay off."""
         if self._fixed:
-            return self._fixed.get(name, usual)
-        return self.random.choice(choices) if self.chance(probability) else usual
+            return self._fixed.get(name, default)
+        return self.random.choice(choices) if self.chance(probability) else default
 
     def chance(self, probability: float) -> bool:
         return self.random.random() < probability
@@ -59,4 +59,4 @@ class World:
 
     def trace(self) -> Iterator[str]:
         """Return the trace so far, one line per step. Lines are formatted lazily."""
-        return (f"{now:9.4f} {thread!r:28} {' '.join(map(str, words))}" for now, thread, *words in tuple(self._trace))
+        return (f"{now:9.4f} {thread!r:28} {' '.join(map(str, details))}" for now, thread, *details in tuple(self._trace))
