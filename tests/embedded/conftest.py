@@ -29,11 +29,11 @@ def connect(url: str) -> Iterator[Connect]:
     """Yield a client factory. At teardown, check the invariants of each broker and close it."""
     clients: list[Client] = []
 
-    def make(target: str = url, clock: Clock = SYSTEM_CLOCK, **settings: Any) -> Client:
+    def create_client(target: str = url, clock: Clock = SYSTEM_CLOCK, **settings: Any) -> Client:
         clients.append(Client(target, clock, **settings))
         return clients[-1]
 
-    yield make
+    yield create_client
     for broker in {client.broker for client in clients}:
         if not broker.ended:
             check(broker)
@@ -58,7 +58,7 @@ def clock() -> ManualClock:
 
 
 @pytest.fixture
-def timed(connect: Connect, clock: ManualClock, url: str) -> Client:
+def timed_client(connect: Connect, clock: ManualClock, url: str) -> Client:
     """Return a client of a broker that runs on the manual `clock`."""
     return connect(url, clock)
 
@@ -66,7 +66,7 @@ def timed(connect: Connect, clock: ManualClock, url: str) -> Client:
 @pytest.fixture
 def events() -> Iterator[list[Event]]:
     """Yield a list that collects the embedded broker's events during the test."""
-    heard: list[Event] = []
-    end = subscribe(lambda event: heard.append(event) if event.area == "embedded" else None)
-    yield heard
-    end()
+    received: list[Event] = []
+    unsubscribe = subscribe(lambda event: received.append(event) if event.area == "embedded" else None)
+    yield received
+    unsubscribe()

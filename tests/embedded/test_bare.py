@@ -32,21 +32,21 @@ RECEIVER: Receiver = None  # type: ignore[assignment]  # the tests never call th
 
 
 def texts(*bodies: str, **headers: Any) -> Texts:
-    alike = {"destination": "queue:///q", "persistent": False, "priority": 4, "timestamp": 1.0, **headers}
-    return Texts(list(bodies), [f"ID:{number}" for number in range(len(bodies))], **alike)
+    common = {"destination": "queue:///q", "persistent": False, "priority": 4, "timestamp": 1.0, **headers}
+    return Texts(list(bodies), [f"ID:{number}" for number in range(len(bodies))], **common)
 
 
 def content(body: str = "x", **headers: Any) -> PlainContent:
     return PlainContent(kind=MessageKind.TEXT, body=body, **headers)
 
 
-class Side:
+class QueueDriver:
     """A queue with two owners. Its methods identify messages by sequence number."""
 
     def __init__(self, how: str) -> None:
         self.queue = MessageQueue("q", QueueSettings())
         self.owners = [MessageOwner(self.queue, number, f"consumer-{number}") for number in (1, 2)]
-        self.queue.owners.update({one.number: one for one in self.owners})
+        self.queue.owners.update({owner.number: owner for owner in self.owners})
         self._how = how
         self._sequence = itertools.count(1)
 
@@ -56,82 +56,82 @@ class Side:
 
     def send(self, priority: int, number: int, expires: bool) -> None:
         if self._how in ("texts", "deliveries") and not expires:
-            assert self.queue.put_texts(texts(*("x" * one for one in range(number)), priority=priority), self._reserve)
+            assert self.queue.put_texts(texts(*("x" * index for index in range(number)), priority=priority), self._reserve)
             return
-        contents = [content("x" * one, priority=priority, expiration=WALL - 1 if expires else None) for one in range(number)]
+        contents = [content("x" * index, priority=priority, expiration=WALL - 1 if expires else None) for index in range(number)]
         entered = self.queue.put(contents, self._sequence.__next__) if self._how != "entries" else 0
-        self.queue.add([QueueEntry(next(self._sequence), one) for one in contents[entered:]], WALL)
+        self.queue.add([QueueEntry(next(self._sequence), message) for message in contents[entered:]], WALL)
 
-    def take(self, owner: int, most: int) -> tuple[list[int], list[int]]:
+    def take(self, owner: int, max_count: int) -> tuple[list[int], list[int]]:
         holder = self.owners[owner]
-        contents = self.queue.take_unwrapped(holder, most) if self._how == "deliveries" else []
-        bare = [one.content.header("sequence") for one in deliveries(contents, RECEIVER, holder)]
-        granted, expired = self.queue.take(holder, most - len(bare), WALL) if most > len(bare) else ([], [])
-        return [*bare, *(one.sequence for one in granted)], [one.sequence for one in expired]
+        contents = self.queue.take_unwrapped(holder, max_count) if self._how == "deliveries" else []
+        bare = [arrival.content.header("sequence") for arrival in deliveries(contents, RECEIVER, holder)]
+        granted, expired = self.queue.take(holder, max_count - len(bare), WALL) if max_count > len(bare) else ([], [])
+        return [*bare, *(entry.sequence for entry in granted)], [entry.sequence for entry in expired]
 
     def held(self) -> list[int]:
         return sorted(sequence for owner in self.owners for sequence in owner.held)
 
     def _entry(self, sequence: int) -> QueueEntry:
-        one = self._held(sequence)
-        return one if isinstance(one, QueueEntry) else one.tag
+        held = self._held(sequence)
+        return held if isinstance(held, QueueEntry) else held.tag
 
     def _held(self, sequence: int) -> QueueEntry | UnwrappedDelivery:
         return next(owner.held[sequence] for owner in self.owners if sequence in owner.held)
 
     def accept(self, sequence: int) -> None:
-        one = self._held(sequence)
-        if isinstance(one, UnwrappedDelivery):
-            owner, one.owner = one.owner, None
+        held = self._held(sequence)
+        if isinstance(held, UnwrappedDelivery):
+            owner, held.owner = held.owner, None
             assert owner is not None
-            self.queue.accept_unwrapped(owner, [one])
+            self.queue.accept_unwrapped(owner, [held])
         else:
-            self.queue.accept([one])
+            self.queue.accept([held])
 
-    def give_back(self, sequence: int, barred: bool) -> None:
-        self.queue.requeue([self._entry(sequence)], counted=True, now=NOW, exclude_owner=barred)
+    def requeue(self, sequence: int, exclude: bool) -> None:
+        self.queue.requeue([self._entry(sequence)], counted=True, now=NOW, exclude_owner=exclude)
 
     def browse(self) -> list[int]:
-        shown = [one.sequence for one in self.queue.snapshot()]
-        assert shown == [one.sequence for one in self.queue.browse()]
+        shown = [entry.sequence for entry in self.queue.snapshot()]
+        assert shown == [entry.sequence for entry in self.queue.browse()]
         return shown
 
-    def take_away(self, index: int) -> int:
-        found = list(self.queue.browse())
-        gone = found[index % len(found)]
-        self.queue.remove([gone])
+    def remove(self, index: int) -> int:
+        entries = list(self.queue.browse())
+        removed = entries[index % len(entries)]
+        self.queue.remove([removed])
         self.queue.stats.deleted += 1  # the caller of `remove` counts the deletion
-        return gone.sequence
+        return removed.sequence
 
 
 @settings(max_examples=tries(300))
 @given(st.data())
 def test_all_message_representations_behave_identically(data: st.DataObject) -> None:
-    sides = [Side("texts"), Side("bare"), Side("entries"), Side("deliveries")]
+    drivers = [QueueDriver("texts"), QueueDriver("bare"), QueueDriver("entries"), QueueDriver("deliveries")]
     for _ in range(data.draw(st.integers(1, 25))):
-        held = sides[0].held()
-        steps = ["send", "send", "take", "take"] + ["accept", "give_back"] * bool(held) + ["browse"]
-        what = data.draw(st.sampled_from(steps))
-        if what == "send":
+        held = drivers[0].held()
+        steps = ["send", "send", "take", "take"] + ["accept", "requeue"] * bool(held) + ["browse"]
+        step = data.draw(st.sampled_from(steps))
+        if step == "send":
             arguments: tuple[Any, ...] = (data.draw(st.integers(3, 5)), data.draw(st.integers(1, 4)), data.draw(st.booleans()))
-        elif what == "take":
+        elif step == "take":
             arguments = (data.draw(st.integers(0, 1)), data.draw(st.integers(1, 5)))
-        elif what == "browse":
+        elif step == "browse":
             arguments = ()
-            if sides[0].queue.stats.visible and data.draw(st.booleans()):
-                what, arguments = "take_away", (data.draw(st.integers(0, 20)),)
+            if drivers[0].queue.stats.visible and data.draw(st.booleans()):
+                step, arguments = "remove", (data.draw(st.integers(0, 20)),)
         else:
             arguments = (data.draw(st.sampled_from(held)),)
-            if what == "give_back":
+            if step == "requeue":
                 arguments += (data.draw(st.booleans()),)
-        outcomes = [getattr(side, what)(*arguments) for side in sides]
+        outcomes = [getattr(driver, step)(*arguments) for driver in drivers]
         assert outcomes == outcomes[:1] * 4
-        statistics = [side.queue.statistics() for side in sides]
+        statistics = [driver.queue.statistics() for driver in drivers]
         assert statistics == statistics[:1] * 4
-    for side in sides:
-        check_queue(side.queue, side.owners)
-    left = [side.browse() for side in sides]
-    assert left == left[:1] * 4
+    for driver in drivers:
+        check_queue(driver.queue, driver.owners)
+    remaining = [driver.browse() for driver in drivers]
+    assert remaining == remaining[:1] * 4
 
 
 @pytest.mark.parametrize(
@@ -145,18 +145,18 @@ def test_all_message_representations_behave_identically(data: st.DataObject) -> 
     ids=["expires", "unborn", "priority-12", "no-priority"],
 )
 def test_fast_put_stops_at_first_special_message(special: PlainContent) -> None:
-    side = Side("bare")
+    driver = QueueDriver("bare")
     number = itertools.count(1).__next__
-    assert side.queue.put([content(), special, content()], number) == 1
-    assert side.queue.put([special], number) == 0
-    assert side.queue.stats.visible == 1
+    assert driver.queue.put([content(), special, content()], number) == 1
+    assert driver.queue.put([special], number) == 0
+    assert driver.queue.stats.visible == 1
 
 
 def test_fast_put_rejects_already_enqueued_content() -> None:
-    side = Side("bare")
-    one, number = content(), itertools.count(1).__next__
-    assert side.queue.put([one], number) == 1
-    assert side.queue.put([one], number) == 0
+    driver = QueueDriver("bare")
+    message, number = content(), itertools.count(1).__next__
+    assert driver.queue.put([message], number) == 1
+    assert driver.queue.put([message], number) == 0
 
 
 @pytest.mark.parametrize("how", [{"unit_of_order": "u"}, {"bytes_threshold_high": 10, "bytes_threshold_low": 5}])
@@ -170,7 +170,7 @@ def test_expanded_text_batch_is_not_enqueued_as_batch() -> None:
     """Iterating over a batch creates its messages. The caller may keep references, so the queue must enqueue those same objects."""
     queue = MessageQueue("q", QueueSettings())
     seen = texts("a", "b")
-    assert [one.body() for one in seen] == ["a", "b"]
+    assert [message.body() for message in seen] == ["a", "b"]
     assert not queue.put_texts(seen, lambda count: 1)
     assert queue.put(seen, itertools.count(1).__next__) == 2
     assert [entry.content for entry in queue.browse()] == list(seen)
@@ -188,8 +188,11 @@ def test_message_taken_from_text_batch_keeps_body_and_headers() -> None:
     assert queue.put_texts(texts("a", "\u00e4", "c", persistent=True, priority=7, timestamp=5.0), lambda count: 11)
     granted, _ = queue.take(owner, 2, WALL)
     (last,) = queue.browse()
-    found = [(one.sequence, one.content.message_id, one.content.body(), one.size, one.content.kind) for one in (*granted, last)]
-    assert found == [
+    actual = [
+        (entry.sequence, entry.content.message_id, entry.content.body(), entry.size, entry.content.kind)
+        for entry in (*granted, last)
+    ]
+    assert actual == [
         (11, "ID:0", "a", 1, MessageKind.TEXT),
         (12, "ID:1", "\u00e4", 2, MessageKind.TEXT),
         (13, "ID:2", "c", 1, MessageKind.TEXT),
@@ -243,32 +246,34 @@ def test_take_unwrapped_declines_selected_requeued_or_expiring_messages(how: str
 @pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("how", ["entries", "bare", "texts", "deliveries"])
 @pytest.mark.parametrize(
-    ("meanwhile", "rest"),
+    ("change", "rest"),
     [
-        (lambda side: side.send(4, 2, False), [3, 4, 5, 6]),
-        (lambda side: side.take(0, 3), [5, 6]),
-        (lambda side: side.take_away(3), [3, 4, 6]),
-        (lambda side: side.give_back(2, False), [3, 4, 5, 6]),
-        (lambda side: (side.take(0, 9), side.give_back(4, False)), [4]),
+        (lambda driver: driver.send(4, 2, False), [3, 4, 5, 6]),
+        (lambda driver: driver.take(0, 3), [5, 6]),
+        (lambda driver: driver.remove(3), [3, 4, 6]),
+        (lambda driver: driver.requeue(2, False), [3, 4, 5, 6]),
+        (lambda driver: (driver.take(0, 9), driver.requeue(4, False)), [4]),
     ],
     ids=["sent", "taken", "deleted", "held-before", "taken-and-back"],
 )
-def test_browser_shows_snapshot_messages_that_are_still_visible(how: str, meanwhile: Any, rest: list[int]) -> None:
-    side = Side(how)
-    side.send(4, 6, False)
-    side.take(0, 2)
-    side.give_back(1, False)
-    shown = side.queue.snapshot()
+def test_browser_shows_snapshot_messages_that_are_still_visible(how: str, change: Any, rest: list[int]) -> None:
+    driver = QueueDriver(how)
+    driver.send(4, 6, False)
+    driver.take(0, 2)
+    driver.requeue(1, False)
+    shown = driver.queue.snapshot()
     assert next(shown).sequence == 1
-    meanwhile(side)
-    assert [one.content.body() for one in shown if one.state is MessageState.VISIBLE] == ["x" * (one - 1) for one in rest]
-    check_queue(side.queue, side.owners)
+    change(driver)
+    assert [entry.content.body() for entry in shown if entry.state is MessageState.VISIBLE] == [
+        "x" * (number - 1) for number in rest
+    ]
+    check_queue(driver.queue, driver.owners)
 
 
 @pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("how", ["bare", "texts"])
 def test_browsing_leaves_messages_unwrapped(how: str) -> None:
-    side = Side(how)
-    side.send(4, 3, False)
-    assert [one.sequence for one in side.queue.snapshot()] == [1, 2, 3]
-    assert len(side.queue.take_unwrapped(side.owners[0], 3)) == 3
+    driver = QueueDriver(how)
+    driver.send(4, 3, False)
+    assert [entry.sequence for entry in driver.queue.snapshot()] == [1, 2, 3]
+    assert len(driver.queue.take_unwrapped(driver.owners[0], 3)) == 3

@@ -21,7 +21,7 @@ from tests.support.waiting import TIMEOUT
 ROUNDS = 3_000
 
 
-def on_a_thread(call: Callable[[], object]) -> None:
+def run_on_thread(call: Callable[[], object]) -> None:
     """Run `call` on a thread other than the main thread."""
     done = []
 
@@ -58,34 +58,34 @@ def test_wait_lasts_until_timeout() -> None:
 
 
 def test_no_wakeup_is_lost_between_two_threads() -> None:
-    there, back = EventfdWakeup(), EventfdWakeup()
+    ping, pong = EventfdWakeup(), EventfdWakeup()
     seen, sent = [0], [0]
 
-    def answer() -> None:
+    def respond() -> None:
         while seen[0] < ROUNDS:
-            assert there.wait(TIMEOUT)
+            assert ping.wait(TIMEOUT)
             while seen[0] < sent[0]:
                 seen[0] = sent[0]
-                back.wake()
+                pong.wake()
 
-    thread = threading.Thread(target=answer)
+    thread = threading.Thread(target=respond)
     thread.start()
     for number in range(1, ROUNDS + 1):
         sent[0] = number
-        there.wake()
+        ping.wake()
         while seen[0] < number:
-            assert back.wait(TIMEOUT if number % 2 else None)
+            assert pong.wait(TIMEOUT if number % 2 else None)
     thread.join(TIMEOUT)
     assert not thread.is_alive()
 
 
 def test_no_wakeup_is_lost_with_many_waking_threads() -> None:
-    wakeup, left = EventfdWakeup(), list(range(8 * ROUNDS))
+    wakeup, remaining = EventfdWakeup(), list(range(8 * ROUNDS))
     done = []
 
     def wake() -> None:
         for _ in range(ROUNDS):
-            done.append(left.pop())
+            done.append(remaining.pop())
             wakeup.wake()
 
     threads = [threading.Thread(target=wake) for _ in range(8)]
@@ -98,12 +98,12 @@ def test_no_wakeup_is_lost_with_many_waking_threads() -> None:
 
 
 def test_thread_wakeup_is_per_thread_and_closed_afterwards(monkeypatch: pytest.MonkeyPatch) -> None:
-    def mine() -> tuple[Wakeup, Wakeup]:
+    def get_twice() -> tuple[Wakeup, Wakeup]:
         return thread_wakeup(SYSTEM_CLOCK), thread_wakeup(SYSTEM_CLOCK)
 
     pairs: list[tuple[Wakeup, Wakeup]] = []
     for _ in range(2):
-        on_a_thread(lambda: pairs.append(mine()))
+        run_on_thread(lambda: pairs.append(get_twice()))
     (first, again), (other, _) = pairs
     assert first is again is not other
     assert isinstance(first, EventfdWakeup)
@@ -123,54 +123,54 @@ def test_main_thread_and_manual_clock_do_not_use_eventfd() -> None:
     assert threading.current_thread() is threading.main_thread()
     assert not isinstance(thread_wakeup(SYSTEM_CLOCK), EventfdWakeup)
     others: list[Wakeup] = []
-    on_a_thread(lambda: others.append(thread_wakeup(ManualClock())))
+    run_on_thread(lambda: others.append(thread_wakeup(ManualClock())))
     assert not isinstance(others[0], EventfdWakeup)
     assert not isinstance(new_wakeup(ManualClock()), EventfdWakeup)
     assert isinstance(new_wakeup(SYSTEM_CLOCK), EventfdWakeup)
 
 
 def test_wakeup_falls_back_to_lock_without_file_descriptors(monkeypatch: pytest.MonkeyPatch) -> None:
-    def refused(value: int) -> int:
+    def fail(value: int) -> int:
         raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
 
-    monkeypatch.setattr(os, "eventfd", refused)
+    monkeypatch.setattr(os, "eventfd", fail)
     wakeup = new_wakeup(SYSTEM_CLOCK)
     wakeup.wake()
     assert wakeup.wait(TIMEOUT)
 
 
 def test_future_ignores_wakeups_for_other_futures() -> None:
-    def waits() -> None:
+    def wait_for_futures() -> None:
         late: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
         with pytest.raises(RequestTimeoutError):
             late.wait(SYSTEM_CLOCK.deadline(0.001))
-        one: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
+        future: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
         late.set_result(1)  # no thread waits for this future any more
-        threading.Timer(0.02, lambda: one.set_result(2)).start()
-        assert one.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
-        both = one.another()
+        threading.Timer(0.02, lambda: future.set_result(2)).start()
+        assert future.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
+        both = future.another()
         third: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
 
-        def give() -> None:
+        def complete() -> None:
             both.set_result(3)
             third.set_result(4)
 
-        on_a_thread(give)
+        run_on_thread(complete)
         assert third.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 4
         assert both.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 3
 
-    on_a_thread(waits)
+    run_on_thread(wait_for_futures)
 
 
 def test_future_completed_by_waiting_thread_needs_no_wakeup() -> None:
-    def waits() -> None:
+    def wait_for_futures() -> None:
         woken: list[Wakeup] = []
-        one: StepFuture[int] = StepFuture(SYSTEM_CLOCK, woken.append)
-        one.set_result(1)
-        assert one.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 1
+        future: StepFuture[int] = StepFuture(SYSTEM_CLOCK, woken.append)
+        future.set_result(1)
+        assert future.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 1
         other: StepFuture[int] = StepFuture(SYSTEM_CLOCK, woken.append)
-        on_a_thread(lambda: other.set_result(2))
+        run_on_thread(lambda: other.set_result(2))
         assert woken == [thread_wakeup(SYSTEM_CLOCK)]
         assert other.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
 
-    on_a_thread(waits)
+    run_on_thread(wait_for_futures)

@@ -14,7 +14,7 @@ from jmsclient.destination import Queue
 from jmsclient.message import MessageKind, PlainContent
 from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, ReceiverSpec, TransportSession
-from tests.support.embedded.attach import Attached, holding
+from tests.support.embedded.attach import AttachedClient, open_store
 from tests.support.embedded.client import Connect
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -29,11 +29,11 @@ def session(request: pytest.FixtureRequest, connect: Connect, tmp_path: Path) ->
     if request.param == "memory":
         yield connect().session
         return
-    with holding(tmp_path / "shop.db") as holder:
+    with open_store(tmp_path / "shop.db") as holder:
         if request.param == "store":
             yield holder.session
             return
-        attached = Attached(tmp_path / "shop.db")
+        attached = AttachedClient(tmp_path / "shop.db")
         yield attached.session
         attached.transport.close(None)
 
@@ -90,8 +90,8 @@ def test_buffered_bytes_never_exceed_window(
         assert fits(intake), intake.counters
         taken = intake.take(3)
         intake.handing_over(taken)
-        seen += [str(one.content.body()).split(":")[0] for one in taken]
-        assert {one.delivery_count for one in taken} <= {1}, "nobody has seen it before"
+        seen += [str(arrival.content.body()).split(":")[0] for arrival in taken]
+        assert {arrival.delivery_count for arrival in taken} <= {1}, "nobody has seen it before"
         intake.settle(taken, ACCEPT)
     assert seen == [str(number) for number in range(len(sizes))], "in order, each once"
     counters = intake.counters

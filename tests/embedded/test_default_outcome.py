@@ -12,20 +12,20 @@ from jmsclient.transport.contract import ACCEPT, RETRY
 from tests.support.embedded.client import Client, Connect
 from tests.support.waiting import wait_until
 
-REMOVED, BACK, COUNTED = "removed", "back, uncounted", "back, counted"
+REMOVED, REQUEUED, REQUEUED_COUNTED = "removed", "back, uncounted", "back, counted"
 TABLE: list[tuple[str | None, object]] = [
     (None, REMOVED),
     ("accepted", REMOVED),
     ("amqp:accepted:list", REMOVED),
-    ("rejected", BACK),
-    ("amqp:rejected:list", BACK),
-    ("released", BACK),
-    ("amqp:released:list", BACK),
-    ("modified", BACK),
-    ("amqp:modified:list", BACK),
-    ("modified(failed)", COUNTED),
-    ("modified(undeliverable-here)", BACK),
-    ("modified(failed, undeliverable-here)", COUNTED),
+    ("rejected", REQUEUED),
+    ("amqp:rejected:list", REQUEUED),
+    ("released", REQUEUED),
+    ("amqp:released:list", REQUEUED),
+    ("modified", REQUEUED),
+    ("amqp:modified:list", REQUEUED),
+    ("modified(failed)", REQUEUED_COUNTED),
+    ("modified(undeliverable-here)", REQUEUED),
+    ("modified(failed, undeliverable-here)", REQUEUED_COUNTED),
     ("declared", NotImplementedOutcomeError),
     ("amqp:declared:list", NotImplementedOutcomeError),
     ("received", InvalidFieldError),
@@ -56,28 +56,28 @@ def test_each_default_outcome_symbol_is_applied_or_rejected(
         wait_until(lambda: sink.errors)
         assert [type(error) for error in sink.errors] == [expected]
         assert sink.arrivals == []
-        assert client.shown() == [("visible", 0)] * 2
+        assert client.states() == [("visible", 0)] * 2
         assert client.stats().consumers_current == 0
         receiver.request(5)  # the receiver is closed, so it gets no messages and no second error
         client.session.flush(None)
-        assert client.shown() == [("visible", 0)] * 2
+        assert client.states() == [("visible", 0)] * 2
         assert len(sink.errors) == 1
     else:
         sink.wait(2)
         assert sink.bodies == ["a", "b"]  # each message arrives once, even if it was requeued
         assert all(arrival.settled for arrival in sink.arrivals)
-        left = {REMOVED: [], BACK: [("visible", 0)] * 2, COUNTED: [("visible", 1)] * 2}[expected]
-        assert client.shown() == left
+        left = {REMOVED: [], REQUEUED: [("visible", 0)] * 2, REQUEUED_COUNTED: [("visible", 1)] * 2}[expected]
+        assert client.states() == left
         assert client.stats().messages_acknowledged == (2 if expected == REMOVED else 0)
-    found = client.stats()
-    assert found.messages_pending == 0
+    stats = client.stats()
+    assert stats.messages_pending == 0
     other = connect()
     if not fails and expected == REMOVED:
         assert other.bodies() == []
     else:
-        _, theirs = other.receiver(demand=5)
-        theirs.wait(2)
-        assert [arrival.delivery_count for arrival in theirs.arrivals] == ([2, 2] if expected == COUNTED else [1, 1])
+        _, other_sink = other.receiver(demand=5)
+        other_sink.wait(2)
+        assert [arrival.delivery_count for arrival in other_sink.arrivals] == ([2, 2] if expected == REQUEUED_COUNTED else [1, 1])
 
 
 @pytest.mark.rule("DO-1")
@@ -86,10 +86,10 @@ def test_default_outcome_is_ignored_without_pre_settled(client: Client, symbol: 
     client.send("a")
     receiver, sink = client.receiver(demand=1, default_outcome=symbol)
     sink.wait(1)
-    assert client.shown() == [("receive", 0)]
+    assert client.states() == [("receive", 0)]
     receiver.settle(sink.arrivals, ACCEPT)
     client.session.flush(None)
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
 
 
 @pytest.mark.rule("DO-1")
@@ -100,7 +100,7 @@ def test_modified_failed_counts_towards_redelivery_limit(client: Client) -> None
     _, sink = client.receiver(demand=1, pre_settled=True, default_outcome="modified(failed)")
     sink.wait(1)
     assert client.bodies("DLQ") == ["a"]
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
 
 
 @pytest.mark.rule("DO-1")
@@ -114,7 +114,7 @@ def test_released_message_reaches_another_waiting_consumer(client: Client, conne
     assert len(first.bodies) == len(set(map(str, first.bodies)))
     receiver.settle(second.arrivals, ACCEPT)
     other.session.flush(None)
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
 
 
 @pytest.mark.rule("DO-1")
@@ -125,7 +125,7 @@ def test_invalid_default_outcome_does_not_block_other_consumers(client: Client, 
     client.send("a", "b", "c")
     wait_until(lambda: refused.errors)
     waiting.wait(1)
-    assert sorted(state for state, _ in client.shown()) == ["receive", "visible", "visible"]
+    assert sorted(state for state, _ in client.states()) == ["receive", "visible", "visible"]
 
 
 @pytest.mark.rule("DO-1")
@@ -137,7 +137,7 @@ def test_invalid_default_outcome_is_reported_once(client: Client) -> None:
     wait_until(lambda: sink.errors)
     client.session.flush(None)
     assert len(sink.errors) == 1
-    assert client.shown() == [("visible", 0)] * 2
+    assert client.states() == [("visible", 0)] * 2
 
 
 @pytest.mark.rule("DO-1")
@@ -148,7 +148,7 @@ def test_settling_pre_settled_delivery_has_no_effect(client: Client) -> None:
     sink.wait(2)
     receiver.settle(sink.arrivals, RETRY)
     client.session.close(None)
-    assert client.shown() == [("visible", 0)] * 2
+    assert client.states() == [("visible", 0)] * 2
 
 
 @pytest.mark.rule("DO-1")
@@ -161,7 +161,7 @@ def test_default_outcome_result_survives_restart(connect: Connect, tmp_path: Any
         sink.wait(1)
         client.transport.close(None)
         client = connect(url)
-        assert (client.shown(str(symbol)) if left else client.bodies(str(symbol))) == left
+        assert (client.states(str(symbol)) if left else client.bodies(str(symbol))) == left
         client.transport.close(None)
 
 
@@ -177,7 +177,7 @@ def test_receive_raises_for_invalid_default_outcome(client: Client, url: str, sy
         message = other.receive(5)
         assert message is not None
         assert message.delivery_count == 1
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
 
 
 @pytest.mark.rule("DO-1")
@@ -188,7 +188,7 @@ def test_at_most_once_consumer_applies_default_outcome(client: Client, url: str,
         message = session.create_consumer("q", at_most_once=True, default_outcome=symbol).receive(5)
         assert message is not None
         assert message.text == "a"
-    assert client.numbers() == (left, 0)
+    assert client.counts() == (left, 0)
 
 
 @pytest.mark.rule("DO-1")
@@ -203,4 +203,4 @@ def test_default_outcome_applies_to_durable_subscription(client: Client, symbol:
         wait_until(lambda: sink.errors)
     else:
         sink.wait(1)
-    assert client.numbers("topic:///t") == (left, 0)
+    assert client.counts("topic:///t") == (left, 0)

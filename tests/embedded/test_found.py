@@ -12,7 +12,7 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.transport import simulate_connection_loss
-from tests.support.embedded.client import Client, Connect, RecordingSink, content, hand, in_thread
+from tests.support.embedded.client import Client, Connect, RecordingSink, content, in_thread, mark_handed_over
 from tests.support.embedded.invariants import check
 from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import wait_until
@@ -25,8 +25,8 @@ def test_duplicate_delivery_in_settlement_is_settled_once(client: Client, verb: 
     receiver.settle([arrivals[0], arrivals[0]], Outcome(verb=verb))
     numbers = client.admin.statistics("q")
     assert numbers.messages_pending == 1
-    back = verb not in (Verb.ACCEPT, Verb.DEAD_LETTER)
-    assert client.shown() == [("visible", int(verb in (Verb.RETRY, Verb.RETRY_ELSEWHERE)))] * back + [("receive", 1)]
+    requeued = verb not in (Verb.ACCEPT, Verb.DEAD_LETTER)
+    assert client.states() == [("visible", int(verb in (Verb.RETRY, Verb.RETRY_ELSEWHERE)))] * requeued + [("receive", 1)]
 
 
 @pytest.mark.rule("IF-35")
@@ -39,7 +39,7 @@ def test_move_keeps_send_order_of_delayed_messages(connect: Connect, url: str) -
     assert client.admin.move("q", "target").done == ("ID:1", "ID:2")
     clock.advance(6.0)
     _, arrivals = client.take(2, "target")
-    assert [one.content.message_id for one in arrivals] == ["ID:1", "ID:2"]
+    assert [arrival.content.message_id for arrival in arrivals] == ["ID:1", "ID:2"]
 
 
 @pytest.mark.rule("IF-35")
@@ -64,7 +64,7 @@ def test_expired_messages_are_redirected_in_send_order(connect: Connect, url: st
     client.admin.pause_consumption("q")
     clock.advance(31.0)
     wait_until(lambda: client.admin.statistics("q").messages_moved == 6)
-    assert [one.message_id for one in client.admin.messages("DLQ")] == [f"ID:{number}" for number in range(6)]
+    assert [info.message_id for info in client.admin.messages("DLQ")] == [f"ID:{number}" for number in range(6)]
 
 
 # -- the store -------------------------------------------------------------------------------------------------------
@@ -112,20 +112,20 @@ def test_commit_racing_session_end_raises_rolled_back(
     sink = RecordingSink()
     receiver = transacted.open_receiver(ReceiverSpec(destination=Queue("q")), sink, None)
     receiver.request(1)
-    hand(receiver, sink.wait(1))
+    mark_handed_over(receiver, sink.wait(1))
     receiver.settle(sink.arrivals, ACCEPT)
 
-    def ends_now() -> None:  # runs in place of the open check, just before the commit
+    def end_session() -> None:  # runs in place of the open check, just before the commit
         monkeypatch.undo()
         if end == "lost":
             simulate_connection_loss(other.transport)
         else:
             transacted.close(None)
 
-    monkeypatch.setattr(transacted, "check_open", ends_now)
+    monkeypatch.setattr(transacted, "check_open", end_session)
     with pytest.raises(TransactionRolledBackError):
         transacted.commit(None)
-    assert client.shown() == [("visible", 1)]
+    assert client.states() == [("visible", 1)]
 
 
 # -- subscriptions -----------------------------------------------------------------------------------------------------
@@ -139,7 +139,7 @@ def subscribe(client: Client, kind: str, name: str | None, selector: str | None 
 
 def test_commit_stores_nothing_for_deleted_subscription(connect: Connect, stored_url: str) -> None:
     client = connect(stored_url)
-    keep = connect(stored_url)
+    observer = connect(stored_url)
     receiver, _ = subscribe(client, "durable", "d")
     receiver.close(None)
     transacted = client.transport.open_session(transacted=True, deadline=None)
@@ -149,10 +149,10 @@ def test_commit_stores_nothing_for_deleted_subscription(connect: Connect, stored
     transacted.commit(None)
     check(client.broker)
     client.transport.close(None)
-    keep.transport.close(None)
+    observer.transport.close(None)
     again = connect(stored_url)
     check(again.broker)
-    assert [one.address for one in again.admin.destinations()] in ([], ["topic:///t"])
+    assert [destination.address for destination in again.admin.destinations()] in ([], ["topic:///t"])
 
 
 @pytest.mark.parametrize("kind", ["durable", "shared_durable"])
@@ -161,7 +161,7 @@ def test_subscription_with_unacknowledged_messages_cannot_be_recreated(client: C
     receiver.request(2)
     client.session.open_sender(Topic("t"), None).send([content("a"), content("b")], room_deadline=None, confirm_timeout=None)
     arrivals = sink.wait(2)
-    hand(receiver, arrivals)
+    mark_handed_over(receiver, arrivals)
     receiver.close(None)
     with pytest.raises(IllegalStateError, match="not acknowledged"):
         subscribe(client, kind, "d", "JMSPriority > 4")
@@ -177,7 +177,7 @@ def test_shared_subscription_is_recreated_while_old_messages_are_held(client: Cl
     first.request(1)
     sender = client.session.open_sender(Topic("t"), None)
     sender.send([content("a"), content("b")], room_deadline=None, confirm_timeout=None)
-    hand(first, sink.wait(1))
+    mark_handed_over(first, sink.wait(1))
     first.close(None)
     subscribe(client, "shared", "s")
     sender.send([content("c")], room_deadline=None, confirm_timeout=None)

@@ -11,7 +11,7 @@ from jmsclient.errors import DestinationPausedError
 from jmsclient.events import Event
 from jmsclient.transport.contract import ACCEPT, RETRY
 from jmsclient_embedded.transport import simulate_connection_loss
-from tests.support.embedded.client import Background, Client, Connect, content, hand, in_thread
+from tests.support.embedded.client import Background, Client, Connect, content, in_thread, mark_handed_over
 from tests.support.waiting import wait_until
 
 
@@ -22,7 +22,7 @@ def test_batched_accept_is_applied_before_next_query(client: Client) -> None:
     receiver.accept(first)
     assert first.settled
     assert len(client.broker.settler.batched_accepts) == 1
-    assert client.shown() == [("receive", 1)]
+    assert client.states() == [("receive", 1)]
     assert not client.broker.settler.batched_accepts
     receiver.accept(second)
     assert client.stats().messages_acknowledged == 2
@@ -35,9 +35,9 @@ def test_batched_accept_is_applied_before_connection_loss(connect: Connect) -> N
     receiver, arrivals = client.take(2, hand_over=True)
     receiver.accept(arrivals[0])
     simulate_connection_loss(client.transport)
-    assert other.shown() == [("visible", 1)]
+    assert other.states() == [("visible", 1)]
     receiver.accept(arrivals[1])  # ignored, because the receiver's connection is lost
-    assert other.shown() == [("visible", 1)]
+    assert other.states() == [("visible", 1)]
     assert other.broker.settler.stale == 1
 
 
@@ -49,7 +49,7 @@ def test_interrupted_and_repeated_accept_counts_once(client: Client) -> None:
         receiver.accept(arrivals[0])
         arrivals[0].settled = False  # simulates an interrupt between batching the accept and marking it settled
     receiver.settle(arrivals[:1], ACCEPT)
-    assert client.shown() == [("receive", 1)]
+    assert client.states() == [("receive", 1)]
     assert client.stats().messages_acknowledged == 1
 
 
@@ -59,7 +59,7 @@ def test_batched_accept_wins_over_later_settlement(client: Client) -> None:
     receiver, (arrival,) = client.take(1, hand_over=True)
     receiver.accept(arrival)
     receiver.settle([arrival], RETRY)
-    assert client.shown() == []
+    assert client.states() == []
 
 
 @pytest.mark.rule("IF-32")
@@ -80,7 +80,7 @@ def test_accept_dispatches_next_message_of_unit_immediately(client: Client) -> N
     client.send(*(content(body, properties={"unit": "u"}) for body in "ab"))
     receiver, sink = client.receiver(demand=2)
     sink.wait(1)
-    hand(receiver, sink.arrivals)
+    mark_handed_over(receiver, sink.arrivals)
     receiver.accept(sink.arrivals[0])
     sink.wait(2)
     assert sink.bodies == ["a", "b"]
@@ -96,7 +96,7 @@ def test_accept_of_stored_message_is_not_batched(connect: Connect, tmp_path: Pat
     receiver.accept(passing)
     assert len(client.broker.settler.batched_accepts) == 1
     client.session.flush(None)
-    assert client.shown() == []
+    assert client.states() == []
 
 
 def test_main_thread_sends_keep_order_with_later_calls(client: Client) -> None:
@@ -130,7 +130,7 @@ def test_commit_dispatches_next_message_of_unit_immediately(connect: Connect) ->
     client.commit()
     receiver, sink = client.receiver(demand=2)
     sink.wait(1)
-    hand(receiver, sink.arrivals)
+    mark_handed_over(receiver, sink.arrivals)
     receiver.accept(sink.arrivals[0])
     client.commit()
     sink.wait(2)

@@ -13,24 +13,24 @@ from tests.support.embedded.client import Background, Client, content, in_thread
 from tests.support.waiting import wait_until
 
 
-class Holder:
+class LockHolder:
     """A thread that holds the broker's lock until `release` is called. The thread then runs `step` and raises `error`, if given."""
 
     def __init__(self, client: Client, step: Callable[[], object] = bool, error: Exception | None = None) -> None:
-        inside, self._go = threading.Event(), threading.Event()
+        entered, self._released = threading.Event(), threading.Event()
 
         def hold() -> None:
-            inside.set()
-            assert self._go.wait(10)
+            entered.set()
+            assert self._released.wait(10)
             step()
             if error is not None:
                 raise error
 
         self._thread = Background(lambda: client.broker.executor.perform(hold))
-        assert inside.wait(30)
+        assert entered.wait(30)
 
-    def leave(self) -> None:
-        self._go.set()
+    def release(self) -> None:
+        self._released.set()
         self._thread.result()
 
 
@@ -41,11 +41,11 @@ def put(client: Client, *bodies: str, queue: str = "q") -> None:
 
 def test_put_does_not_block_and_is_run_by_lock_holder(client: Client) -> None:
     put(client, "made")
-    holder = Holder(client)
+    holder = LockHolder(client)
     put(client, "a", "b")
     put(client, "c")
     assert client.broker.dispatcher.queues["q"].queue.stats.visible == 1
-    holder.leave()
+    holder.release()
     # The lock holder enqueued the messages without a further broker call.
     assert client.broker.dispatcher.queues["q"].queue.stats.visible == 4
     assert client.bodies() == ["made", "a", "b", "c"]
@@ -56,12 +56,12 @@ def test_put_does_not_block_and_is_run_by_lock_holder(client: Client) -> None:
 def test_deferred_puts_keep_order_across_queues(client: Client) -> None:
     for queue in ("q", "r"):
         put(client, "made", queue=queue)
-    holder = Holder(client)
+    holder = LockHolder(client)
     for queue, body in (("q", "1"), ("q", "2"), ("r", "3"), ("q", "4"), ("q", "5")):
         put(client, body, queue=queue)
-    holder.leave()
+    holder.release()
     assert (client.bodies("q"), client.bodies("r")) == (["made", "1", "2", "4", "5"], ["made", "3"])
-    sequences = [[one.sequence for one in client.broker.dispatcher.queues[queue].queue.browse()] for queue in ("q", "r")]
+    sequences = [[entry.sequence for entry in client.broker.dispatcher.queues[queue].queue.browse()] for queue in ("q", "r")]
     assert sequences == [[1, 3, 4, 6, 7], [2, 5]]
 
 
@@ -69,10 +69,10 @@ def test_deferred_put_reaches_waiting_receiver(client: Client) -> None:
     put(client, "made")
     _, sink = client.receiver(demand=5)
     sink.wait(1)
-    holder = Holder(client)
+    holder = LockHolder(client)
     put(client, "a")
     assert sink.bodies == ["made"]
-    holder.leave()
+    holder.release()
     sink.wait(2)
     assert sink.bodies == ["made", "a"]
 
@@ -81,10 +81,10 @@ def test_deferred_put_is_delivered_when_step_fails(client: Client) -> None:
     """Covers a put that is run at the end of a failing step, and a put that is run at the start of a failing step."""
     put(client, "made")
     _, sink = client.receiver(demand=5)
-    holder = Holder(client, error=InvalidDestinationError("no such thing"))
+    holder = LockHolder(client, error=InvalidDestinationError("no such thing"))
     put(client, "a")
     with pytest.raises(InvalidDestinationError):
-        holder.leave()
+        holder.release()
     sink.wait(2)
     client.broker._pending_puts.append((client.broker.dispatcher.queues["q"], [content("b")]))
     with pytest.raises(InvalidDestinationError):
@@ -95,18 +95,18 @@ def test_deferred_put_is_delivered_when_step_fails(client: Client) -> None:
 
 def test_sender_sees_its_own_deferred_put(client: Client) -> None:
     put(client, "made")
-    holder = Holder(client)
-    found: list[int] = []
+    holder = LockHolder(client)
+    actual: list[int] = []
 
-    def put_and_look() -> None:
+    def put_and_count() -> None:
         client.send("a")
-        found.append(client.admin.statistics("q").messages_current)
+        actual.append(client.admin.statistics("q").messages_current)
 
-    looking = Background(put_and_look)
+    counting = Background(put_and_count)
     wait_until(lambda: client.broker._pending_puts)
-    holder.leave()
-    looking.result()
-    assert found == [2]
+    holder.release()
+    counting.result()
+    assert actual == [2]
 
 
 @pytest.mark.rule("IF-31")
@@ -116,17 +116,20 @@ def test_put_is_rejected_once_pause_has_returned(client: Client) -> None:
     A later put is rejected, even while another thread holds the lock.
     """
     put(client, "made")
-    line = client.broker.dispatcher.queues["q"]
-    pausing = Holder(
-        client, lambda: client.broker.pause_control.change(line.flags, [line], line.destination, PauseKind.PRODUCTION, True)
+    dispatch_queue = client.broker.dispatcher.queues["q"]
+    pausing = LockHolder(
+        client,
+        lambda: client.broker.pause_control.change(
+            dispatch_queue.flags, [dispatch_queue], dispatch_queue.destination, PauseKind.PRODUCTION, True
+        ),
     )
     put(client, "before")
-    pausing.leave()
-    assert line.queue.stats.visible == 2
-    holder = Holder(client)
-    assert not client.broker._defer_put(line, [content("after")])
+    pausing.release()
+    assert dispatch_queue.queue.stats.visible == 2
+    holder = LockHolder(client)
+    assert not client.broker._defer_put(dispatch_queue, [content("after")])
     refused = Background(lambda: client.send("after"))
-    holder.leave()
+    holder.release()
     with pytest.raises(DestinationPausedError):
         refused.result()
     assert client.bodies() == ["made", "before"]
@@ -134,12 +137,12 @@ def test_put_is_rejected_once_pause_has_returned(client: Client) -> None:
 
 def test_put_during_queue_deletion_recreates_queue(client: Client) -> None:
     client.admin.create_queue("q")
-    line = client.broker.dispatcher.queues["q"]
-    holder = Holder(client, lambda: client.broker.catalogue.delete(line.destination, client.broker.discard_all))
+    dispatch_queue = client.broker.dispatcher.queues["q"]
+    holder = LockHolder(client, lambda: client.broker.catalogue.delete(dispatch_queue.destination, client.broker.discard_all))
     put(client, "a")
-    holder.leave()
+    holder.release()
     assert client.bodies() == ["a"]
-    assert client.broker.dispatcher.queues["q"] is not line
+    assert client.broker.dispatcher.queues["q"] is not dispatch_queue
 
 
 def test_failing_deferred_put_does_not_affect_lock_holder(client: Client, caplog: pytest.LogCaptureFixture) -> None:
@@ -152,12 +155,12 @@ def test_failing_deferred_put_does_not_affect_lock_holder(client: Client, caplog
 def test_put_blocks_when_too_many_puts_are_deferred(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("jmsclient_embedded.broker.core.MAX_PENDING_PUTS", 2)
     put(client, "made")
-    holder = Holder(client)
+    holder = LockHolder(client)
     put(client, "a")
     put(client, "b")
     third = Background(lambda: client.send("c"))
     wait_until(lambda: len(client.broker._pending_puts) == 2)
     assert third.running
-    holder.leave()
+    holder.release()
     third.result()
     assert client.bodies() == ["made", "a", "b", "c"]

@@ -16,14 +16,14 @@ from hypothesis import HealthCheck, settings
 from tests.support.embedded.model.steps import Steps, StoredSteps
 from tests.support.random_cases import tries
 
-_ASKED = os.environ.get("JMSCLIENT_MODEL_EXAMPLES")
+_REQUESTED_EXAMPLES = os.environ.get("JMSCLIENT_MODEL_EXAMPLES")
 
 
 def profile(examples: int, steps: int) -> settings:
     return settings(
-        max_examples=int(_ASKED) if _ASKED else tries(examples),
-        stateful_step_count=steps * 2 if _ASKED else steps,
-        derandomize=_ASKED is None,
+        max_examples=int(_REQUESTED_EXAMPLES) if _REQUESTED_EXAMPLES else tries(examples),
+        stateful_step_count=steps * 2 if _REQUESTED_EXAMPLES else steps,
+        derandomize=_REQUESTED_EXAMPLES is None,
         database=None,
         deadline=None,
         print_blob=True,

@@ -12,7 +12,7 @@ from jmsclient.transport.contract import RETRY, Outcome, Verb
 from tests.support.embedded.client import Client, Connect, content
 from tests.support.waiting import wait_until
 
-T = "topic:///t"
+TOPIC = "topic:///t"
 
 
 def expire(client: Client, clock: ManualClock) -> None:
@@ -46,15 +46,15 @@ def delete_queue(client: Client, clock: ManualClock) -> None:
 
 
 def unsubscribe(client: Client, clock: ManualClock) -> None:
-    client.receiver(T, kind="durable", name="s")[0].close(None)
-    client.send("a", "b", queue=T)
+    client.receiver(TOPIC, kind="durable", name="s")[0].close(None)
+    client.send("a", "b", queue=TOPIC)
     client.session.unsubscribe("s", None)
 
 
-def subscribe_anew(client: Client, clock: ManualClock) -> None:
-    client.receiver(T, kind="durable", name="s")[0].close(None)
-    client.send("a", "b", queue=T)
-    client.receiver(T, kind="durable", name="s", selector="n = 1")
+def recreate_subscription(client: Client, clock: ManualClock) -> None:
+    client.receiver(TOPIC, kind="durable", name="s")[0].close(None)
+    client.send("a", "b", queue=TOPIC)
+    client.receiver(TOPIC, kind="durable", name="s", selector="n = 1")
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def subscribe_anew(client: Client, clock: ManualClock) -> None:
         (drain, "messages_deleted", "of queue:///q deleted by management: "),
         (delete_queue, "messages_deleted", "of queue:///q deleted with their queue or subscription: "),
         (unsubscribe, "messages_deleted", "of topic:///t deleted with their queue or subscription: "),
-        (subscribe_anew, "messages_deleted", "of topic:///t deleted with their queue or subscription: "),
+        (recreate_subscription, "messages_deleted", "of topic:///t deleted with their queue or subscription: "),
     ],
 )
 def test_removal_event_reports_message_ids_and_reason(
@@ -75,11 +75,11 @@ def test_removal_event_reports_message_ids_and_reason(
     client = connect(clock=clock, client_id="c1")
     lose(client, clock)
     wait_until(lambda: any(event.name == name for event in events))
-    (told,) = [event for event in events if event.name == name]
-    ids = told.fields["message_ids"]
-    assert (len(set(ids)), told.fields["count"]) == (2, 2)
-    assert words in told.text
-    assert told.text.endswith(", ".join(ids))
+    (removal,) = [event for event in events if event.name == name]
+    ids = removal.fields["message_ids"]
+    assert (len(set(ids)), removal.fields["count"]) == (2, 2)
+    assert words in removal.text
+    assert removal.text.endswith(", ".join(ids))
 
 
 def test_mass_deletion_events_are_batched(client: Client, events: list[Event]) -> None:
@@ -92,8 +92,8 @@ def test_mass_deletion_events_are_batched(client: Client, events: list[Event]) -
 
 
 def test_closing_non_durable_subscription_emits_no_event(client: Client, events: list[Event]) -> None:
-    receiver, _ = client.receiver(T, kind="topic")
-    client.send("a", queue=T)
+    receiver, _ = client.receiver(TOPIC, kind="topic")
+    client.send("a", queue=TOPIC)
     receiver.close(None)
     client.session.flush(None)
     assert [event.name for event in events] == []

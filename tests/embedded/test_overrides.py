@@ -13,7 +13,7 @@ from tests.support.embedded.client import Client, Connect, content
 from tests.support.waiting import wait_until
 
 
-def lasting(client: Client, seconds: float, body: str = "a", **settings: Any) -> Any:
+def expiring(client: Client, seconds: float, body: str = "a", **settings: Any) -> Any:
     return content(body, expiration=client.clock.wall() + seconds, **settings)
 
 
@@ -35,19 +35,21 @@ def lasting(client: Client, seconds: float, body: str = "a", **settings: Any) ->
     ],
 )
 def test_destination_overrides_replace_producer_headers(
-    timed: Client, clock: ManualClock, where: str, setting: str, value: Any, header: str, expected: Any
+    timed_client: Client, clock: ManualClock, where: str, setting: str, value: Any, header: str, expected: Any
 ) -> None:
     kind = where.partition(":")[0]
-    getattr(timed.admin, f"create_{kind}")("o", **{setting: value})
-    _, sink = timed.receiver(where, kind=kind, demand=2)
+    getattr(timed_client.admin, f"create_{kind}")("o", **{setting: value})
+    _, sink = timed_client.receiver(where, kind=kind, demand=2)
     wall = clock.wall()
     for persistent in (True, False):
-        timed.send(content("a", expiration=wall + 500, delivery_time=wall + 1, priority=3, persistent=persistent), queue=where)
+        timed_client.send(
+            content("a", expiration=wall + 500, delivery_time=wall + 1, priority=3, persistent=persistent), queue=where
+        )
     clock.advance(11)
     sink.wait(2)
     for arrival in sink.arrivals:
-        found = arrival.content.header(header)
-        assert found == (wall + expected if header in ("delivery_time", "expiration") and expected else expected)
+        actual = arrival.content.header(header)
+        assert actual == (wall + expected if header in ("delivery_time", "expiration") and expected else expected)
         assert arrival.persistent is arrival.content.header("persistent")
 
 
@@ -70,19 +72,19 @@ def test_delivery_mode_override_controls_persistence(connect: Connect, tmp_path:
     assert (again.bodies("kept"), again.bodies("lost")) == (["p", "n"], [])
 
 
-def test_changed_override_affects_only_later_sends(timed: Client) -> None:
-    timed.send(content("a", priority=1))
-    timed.admin.create_queue("q", priority_override=0)
-    timed.send(content("b", priority=9))
-    assert timed.bodies() == ["a", "b"]
+def test_changed_override_affects_only_later_sends(timed_client: Client) -> None:
+    timed_client.send(content("a", priority=1))
+    timed_client.admin.create_queue("q", priority_override=0)
+    timed_client.send(content("b", priority=9))
+    assert timed_client.bodies() == ["a", "b"]
 
 
 # -- priorities ----------------------------------------------------------------------------------------------------------
 
 
 def test_messages_are_ordered_by_descending_priority(client: Client) -> None:
-    client.send(*(content(f"{priority}{turn}", priority=priority) for turn in "ab" for priority in range(10)))
-    assert client.bodies() == [f"{priority}{turn}" for priority in reversed(range(10)) for turn in "ab"]
+    client.send(*(content(f"{priority}{suffix}", priority=priority) for suffix in "ab" for priority in range(10)))
+    assert client.bodies() == [f"{priority}{suffix}" for priority in reversed(range(10)) for suffix in "ab"]
 
 
 def test_requeued_message_keeps_position_within_its_priority(client: Client) -> None:
@@ -117,26 +119,26 @@ def test_threshold_event_is_emitted_once_per_crossing(client: Client, events: li
     high, low = ("threshold_high", what), ("threshold_low", what)
     body = "x" * 10
 
-    def told(expected: list[tuple[str, str]]) -> None:
+    def expect_events(expected: list[tuple[str, str]]) -> None:
         wait_until(lambda: crossings(events) == expected)
 
     client.send(body, body, body)
-    told([])
+    expect_events([])
     client.send(body)
-    told([high])
+    expect_events([high])
     consume(client, 1)
     client.send(body, body)
-    told([high])
+    expect_events([high])
     consume(client, 2)
-    told([high])
+    expect_events([high])
     consume(client, 1)
-    told([high, low])
+    expect_events([high, low])
     client.send(body)
     consume(client, 1)
-    told([high, low])
+    expect_events([high, low])
     client.send(body, body)
-    told([high, low, high])
-    (event,) = [one for one in events[-1:] if one.name == "threshold_high"]
+    expect_events([high, low, high])
+    (event,) = [event for event in events[-1:] if event.name == "threshold_high"]
     assert event.fields["count"] == 4 * scale
 
 
@@ -153,10 +155,12 @@ def test_setting_exceeded_threshold_emits_event(client: Client, events: list[Eve
     wait_until(lambda: crossings(events) == [("threshold_high", "messages")])
 
 
-def test_thresholds_track_every_change_of_current_messages(timed: Client, connect: Connect, url: str, events: list[Event]) -> None:
+def test_thresholds_track_every_change_of_current_messages(
+    timed_client: Client, connect: Connect, url: str, events: list[Event]
+) -> None:
     """Commit, delivery time, release, expiry and drain all change the number of current messages, which the thresholds measure."""
-    timed.admin.create_queue("q", messages_threshold_high=1)
-    clock = timed.clock
+    timed_client.admin.create_queue("q", messages_threshold_high=1)
+    clock = timed_client.clock
     assert isinstance(clock, ManualClock)
     transacted = connect(url, clock, transacted=True)
     ups = downs = 0
@@ -166,9 +170,9 @@ def test_thresholds_track_every_change_of_current_messages(timed: Client, connec
         wait_until(lambda: [name for name, _ in crossings(events)].count("threshold_low") == downs)
 
     def empty() -> None:
-        timed.admin.pause_consumption("q")
-        timed.admin.drain("q")
-        timed.admin.resume_consumption("q")
+        timed_client.admin.pause_consumption("q")
+        timed_client.admin.drain("q")
+        timed_client.admin.resume_consumption("q")
 
     transacted.send("a")
     expect()
@@ -178,12 +182,12 @@ def test_thresholds_track_every_change_of_current_messages(timed: Client, connec
     empty()
     downs += 1
     expect()
-    timed.send(content("unborn", delivery_time=clock.wall() + 5))
+    timed_client.send(content("unborn", delivery_time=clock.wall() + 5))
     expect()
     clock.advance(6)
     ups += 1
     expect()
-    receiver, arrivals = timed.take(1)
+    receiver, arrivals = timed_client.take(1)
     downs += 1
     expect()
     receiver.settle(arrivals, RELEASE)
@@ -192,12 +196,12 @@ def test_thresholds_track_every_change_of_current_messages(timed: Client, connec
     empty()
     downs += 1
     expect()
-    timed.send(lasting(timed, 5))
+    timed_client.send(expiring(timed_client, 5))
     ups += 1
     expect()
     clock.advance(31)
     downs += 1
     expect()
-    timed.admin.pause_insertion("q")
-    timed.admin.resume_insertion("q")
+    timed_client.admin.pause_insertion("q")
+    timed_client.admin.resume_insertion("q")
     expect()

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 
 
 @dataclass
-class World:
+class PauseScenario:
     """A broker with a plain and a transacted client, and the pause under test. Each scenario calls `pause` at its own point."""
 
     connect: Connect
@@ -40,201 +40,201 @@ class World:
         assert getattr(self.client.admin, f"pause_{(which or self.which).value}")(None if self.everywhere else "q")
 
     def states(self, queue: str = "q") -> set[str]:
-        return {state for state, _ in self.client.shown(queue)}
+        return {state for state, _ in self.client.states(queue)}
 
 
-def refused(call: Callable[[], object], *by: type[Exception]) -> bool:
+def raises(call: Callable[[], object], *errors: type[Exception]) -> bool:
     try:
         call()
-    except by:
+    except errors:
         return True
     return False
 
 
-def plain_send(world: World) -> str:
-    world.pause()
-    return PAUSED_ERROR if refused(lambda: world.client.send("a"), DestinationPausedError) else "works"
+def plain_send(context: PauseScenario) -> str:
+    context.pause()
+    return PAUSED_ERROR if raises(lambda: context.client.send("a"), DestinationPausedError) else "works"
 
 
-def transacted_send(world: World) -> str:
-    world.pause()
-    failed = refused(lambda: world.transacted.send("a"), DestinationPausedError)
-    world.transacted.commit()
-    assert len(world.client.shown()) == (0 if failed else 1)
+def transacted_send(context: PauseScenario) -> str:
+    context.pause()
+    failed = raises(lambda: context.transacted.send("a"), DestinationPausedError)
+    context.transacted.commit()
+    assert len(context.client.states()) == (0 if failed else 1)
     return PAUSED_ERROR if failed else "works"
 
 
-def commit_of_an_earlier_send(world: World) -> str:
-    world.transacted.send("a", "b")
-    world.pause()
-    world.transacted.commit()
-    (state,) = world.states()
+def commit_of_an_earlier_send(context: PauseScenario) -> str:
+    context.transacted.send("a", "b")
+    context.pause()
+    context.transacted.commit()
+    (state,) = context.states()
     return state
 
 
-def quota_waiter(world: World) -> str:
-    world.client.admin.create_queue("q", messages_maximum=1)
-    world.client.send("a")
-    receiver, arrivals = world.client.take(1)
-    sending = Background(lambda: world.new().send("b", room=5.0))
-    wait_until(lambda: world.client.stats().blocked_senders == 1)
-    world.pause()
+def quota_waiter(context: PauseScenario) -> str:
+    context.client.admin.create_queue("q", messages_maximum=1)
+    context.client.send("a")
+    receiver, arrivals = context.client.take(1)
+    sending = Background(lambda: context.new().send("b", room=5.0))
+    wait_until(lambda: context.client.stats().blocked_senders == 1)
+    context.pause()
     receiver.settle(arrivals, ACCEPT)
-    world.client.session.flush(None)
-    if world.client.stats().blocked_senders:
-        world.clock.advance(5.1)  # the send's timeout keeps running during the pause
-        assert refused(sending.result, ResourceAllocationError)
-        assert world.client.numbers() == (0, 0)
+    context.client.session.flush(None)
+    if context.client.stats().blocked_senders:
+        context.clock.advance(5.1)  # the send's timeout keeps running during the pause
+        assert raises(sending.result, ResourceAllocationError)
+        assert context.client.counts() == (0, 0)
         return "keeps waiting"
     sending.result()
-    assert world.client.shown() == [("visible", 0)]
+    assert context.client.states() == [("visible", 0)]
     return "admitted"
 
 
-def due_time(world: World) -> str:
-    world.client.send("delayed", content("unborn", delivery_time=world.clock.wall() + 5))
-    receiver, arrivals = world.client.take(1)
+def due_time(context: PauseScenario) -> str:
+    context.client.send("delayed", content("unborn", delivery_time=context.clock.wall() + 5))
+    receiver, arrivals = context.client.take(1)
     receiver.settle(arrivals, Outcome(verb=Verb.RETRY, delay=5.0))
-    wait_until(lambda: world.states() == {"delayed"})
-    world.pause()
-    world.clock.advance(6)
-    wait_until(lambda: "delayed" not in world.states())
-    (state,) = world.states()
-    assert len(world.client.shown()) == 2
+    wait_until(lambda: context.states() == {"delayed"})
+    context.pause()
+    context.clock.advance(6)
+    wait_until(lambda: "delayed" not in context.states())
+    (state,) = context.states()
+    assert len(context.client.states()) == 2
     return state
 
 
-def comes_back(world: World) -> str:
-    world.client.send("a", "b", "c", "d")
-    transacted, recovers, closes, crashes = world.new(transacted=True), world.new(), world.new(), world.new()
+def requeue(context: PauseScenario) -> str:
+    context.client.send("a", "b", "c", "d")
+    transacted, recovers, closes, crashes = context.new(transacted=True), context.new(), context.new(), context.new()
     in_transaction, rolled_back = transacted.take(1, hand_over=True)
     receiver, recovered = recovers.take(1, hand_over=True)
     closes.take(1, hand_over=True)
     crashes.take(1, hand_over=True)
-    world.pause()
+    context.pause()
     in_transaction.settle(rolled_back, ACCEPT)
     transacted.rollback()
     receiver.settle(recovered, RETRY)
     closes.session.close(None)
     crashes.transport.lose()
-    wait_until(lambda: "receive" not in world.states())
-    assert [count for _, count in world.client.shown()] == [1, 1, 1, 1]
-    (state,) = world.states()
+    wait_until(lambda: "receive" not in context.states())
+    assert [count for _, count in context.client.states()] == [1, 1, 1, 1]
+    (state,) = context.states()
     return state
 
 
-def acknowledge(world: World) -> str:
-    world.client.send("a", "b")
-    receiver, arrivals = world.client.take(1)
-    in_transaction, others = world.transacted.take(1)
-    world.pause()
+def acknowledge(context: PauseScenario) -> str:
+    context.client.send("a", "b")
+    receiver, arrivals = context.client.take(1)
+    in_transaction, others = context.transacted.take(1)
+    context.pause()
     receiver.settle(arrivals, ACCEPT)
     in_transaction.settle(others, ACCEPT)
-    world.transacted.commit()
-    world.client.session.flush(None)
-    return "works" if world.client.shown() == [] else "does not"
+    context.transacted.commit()
+    context.client.session.flush(None)
+    return "works" if context.client.states() == [] else "does not"
 
 
-def receive(world: World) -> str:
-    world.client.send("a", "b", "c")
-    world.pause()
-    with connect(world.url) as connection, connection.create_session() as session:
+def receive(context: PauseScenario) -> str:
+    context.client.send("a", "b", "c")
+    context.pause()
+    with connect(context.url) as connection, connection.create_session() as session:
         consumer = session.create_consumer("q", prefetch=0)
-        got = [consumer.receive(0.05), consumer.receive_no_wait()]
-        check(world.client.broker)
-        if got == [None, None]:
-            assert world.client.shown() == [("visible", 0)] * 3
+        received = [consumer.receive(0.05), consumer.receive_no_wait()]
+        check(context.client.broker)
+        if received == [None, None]:
+            assert context.client.states() == [("visible", 0)] * 3
             waiting = Background(consumer.receive)  # blocks until consumption is resumed
             wait_until(lambda: session._core.guard.active_thread)
             assert waiting.running
-            world.client.admin.resume_consumption(None if world.everywhere else "q")
+            context.client.admin.resume_consumption(None if context.everywhere else "q")
             message = waiting.result()
             assert (message.text, message.delivery_count) == ("a", 1)
             return "waits, then None"
-        assert [message.text for message in got if message is not None] == ["a", "b"]
+        assert [message.text for message in received if message is not None] == ["a", "b"]
         return "works"
 
 
-def listener(world: World) -> str:
-    world.client.send("a", "b")
-    world.pause()
-    heard: list[str | None] = []
-    with connect(world.url) as connection, connection.create_session() as session:
-        session.create_consumer("q", listener=lambda message: heard.append(message.text))
-        if world.which is not PauseKind.CONSUMPTION:
-            wait_until(lambda: heard == ["a", "b"])
+def listener(context: PauseScenario) -> str:
+    context.client.send("a", "b")
+    context.pause()
+    received: list[str | None] = []
+    with connect(context.url) as connection, connection.create_session() as session:
+        session.create_consumer("q", listener=lambda message: received.append(message.text))
+        if context.which is not PauseKind.CONSUMPTION:
+            wait_until(lambda: received == ["a", "b"])
             return "fed"
-        assert world.client.numbers() == (2, 0)
-        assert heard == []
-        world.client.admin.resume_consumption(None if world.everywhere else "q")
-        wait_until(lambda: heard == ["a", "b"])
+        assert context.client.counts() == (2, 0)
+        assert received == []
+        context.client.admin.resume_consumption(None if context.everywhere else "q")
+        wait_until(lambda: received == ["a", "b"])
         return "silent"
 
 
-def browse(world: World) -> str:
-    world.client.send("a", "b", content("unborn", delivery_time=world.clock.wall() + 1e9))
-    world.pause()
-    return "works" if world.client.bodies() == ["a", "b"] else "does not"
+def browse(context: PauseScenario) -> str:
+    context.client.send("a", "b", content("unborn", delivery_time=context.clock.wall() + 1e9))
+    context.pause()
+    return "works" if context.client.bodies() == ["a", "b"] else "does not"
 
 
-def management(world: World) -> str:
-    world.client.admin.create_queue("elsewhere")
-    world.client.send("a", "b", "c")
-    if world.which is not PauseKind.CONSUMPTION:
-        world.client.admin.pause_consumption("q")
-    world.pause()
-    ids = [one.message_id for one in world.client.admin.messages("q")]
-    admin, before = world.client.admin, world.client.shown()
+def management(context: PauseScenario) -> str:
+    context.client.admin.create_queue("elsewhere")
+    context.client.send("a", "b", "c")
+    if context.which is not PauseKind.CONSUMPTION:
+        context.client.admin.pause_consumption("q")
+    context.pause()
+    ids = [info.message_id for info in context.client.admin.messages("q")]
+    admin, before = context.client.admin, context.client.states()
     calls: list[Callable[[], object]] = [
         lambda: admin.delete("q", message_ids=[ids[0] or ""]),
         lambda: admin.move("q", "elsewhere", message_ids=[ids[1] or ""]),
         lambda: admin.drain("q"),
     ]
-    answers = [refused(call, IllegalStateError) for call in calls]
-    if all(answers):
-        assert world.client.shown() == before
+    rejections = [raises(call, IllegalStateError) for call in calls]
+    if all(rejections):
+        assert context.client.states() == before
         return "refused"
-    assert not any(answers)
-    assert world.client.numbers() == (0, 0)
+    assert not any(rejections)
+    assert context.client.counts() == (0, 0)
     return "allowed"
 
 
-def move_into(world: World) -> str:
-    admin = world.client.admin
+def move_into(context: PauseScenario) -> str:
+    admin = context.client.admin
     admin.create_queue("source")
-    world.client.send("a", queue="source")
-    world.pause()
-    if not (world.everywhere and world.which is PauseKind.CONSUMPTION):
+    context.client.send("a", queue="source")
+    context.pause()
+    if not (context.everywhere and context.which is PauseKind.CONSUMPTION):
         admin.pause_consumption("source")
-    if refused(lambda: admin.move("source", "q", "1 = 1"), DestinationPausedError, IllegalStateError):
-        assert (world.client.numbers("source"), world.client.numbers("q")) == ((1, 0), (0, 0))
+    if raises(lambda: admin.move("source", "q", "1 = 1"), DestinationPausedError, IllegalStateError):
+        assert (context.client.counts("source"), context.client.counts("q")) == ((1, 0), (0, 0))
         return "refused"
-    assert (world.client.numbers("source"), world.client.numbers("q")) == ((0, 0), (1, 0))
+    assert (context.client.counts("source"), context.client.counts("q")) == ((0, 0), (1, 0))
     return "works"
 
 
-def redirect(world: World) -> str:
-    admin = world.client.admin
+def redirect(context: PauseScenario) -> str:
+    admin = context.client.admin
     admin.create_queue("failing", redelivery_limit=0, error_destination="q")
     admin.create_queue("expiring", expiration_policy="redirect", error_destination="q")
-    world.client.send("a", queue="failing")
-    world.client.send(content("b", expiration=world.clock.wall() + 5), queue="expiring")
-    receiver, arrivals = world.client.take(1, "failing", hand_over=True)
-    world.pause()
+    context.client.send("a", queue="failing")
+    context.client.send(content("b", expiration=context.clock.wall() + 5), queue="expiring")
+    receiver, arrivals = context.client.take(1, "failing", hand_over=True)
+    context.pause()
     receiver.settle(arrivals, RETRY)
-    world.clock.advance(31)  # triggers the expiry scan (IF-33)
-    wait_until(lambda: len(world.client.shown("q")) == 2)
-    (state,) = world.states()
+    context.clock.advance(31)  # triggers the expiry scan (IF-33)
+    wait_until(lambda: len(context.client.states("q")) == 2)
+    (state,) = context.states()
     return state
 
 
-SCENARIOS: dict[str, Callable[[World], str]] = {
+SCENARIOS: dict[str, Callable[[PauseScenario], str]] = {
     "new plain send": plain_send,
     "send in a transaction": transacted_send,
     "commit of an earlier send": commit_of_an_earlier_send,
     "quota waiter gets room": quota_waiter,
     "birth time / redelivery delay ends": due_time,
-    "rollback, recover, close, crash": comes_back,
+    "rollback, recover, close, crash": requeue,
     "ack / commit of a received message": acknowledge,
     "receive() / receive(t) / receive_no_wait()": receive,
     "listener": listener,
@@ -258,5 +258,5 @@ def test_broker_behaviour_matches_pause_table(
     connect: Connect, url: str, clock: ManualClock, row: Effect, which: PauseKind, everywhere: bool
 ) -> None:
     scenario = SCENARIOS[row.event]
-    world = World(connect, url, clock, scenario in PUBLIC, which, everywhere)
-    assert scenario(world) == getattr(row, which.value)
+    context = PauseScenario(connect, url, clock, scenario in PUBLIC, which, everywhere)
+    assert scenario(context) == getattr(row, which.value)

@@ -13,7 +13,7 @@ from jmsclient.destination import Queue
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.transport import simulate_connection_loss
-from tests.support.embedded.client import Client, Connect, RecordingSink, content, hand
+from tests.support.embedded.client import Client, Connect, RecordingSink, content, mark_handed_over
 from tests.support.embedded.invariants import check
 from tests.support.signals import IGNORE_UNRAISABLE, THREAD_TIMEOUT, inject_signals
 from tests.support.waiting import TIMEOUT
@@ -26,7 +26,7 @@ def url(request: pytest.FixtureRequest, url: str, tmp_path: object) -> str:
     return url if request.param == "memory" else f"{url}?store={tmp_path}/races.db"
 
 
-class Books:
+class MessageLedger:
     """A record of the sent and the accepted message ids."""
 
     def __init__(self) -> None:
@@ -36,7 +36,7 @@ class Books:
 
     def accept(self, arrivals: list[Arrival]) -> None:
         with self.lock:
-            self.accepted.update(str(one.content.message_id) for one in arrivals)
+            self.accepted.update(str(arrival.content.message_id) for arrival in arrivals)
 
 
 def run_all(threads: list[threading.Thread]) -> None:
@@ -47,79 +47,79 @@ def run_all(threads: list[threading.Thread]) -> None:
     assert not [thread for thread in threads if thread.is_alive()], "it hangs"
 
 
-def send_some(client: Client, books: Books, number: int, chance: random.Random) -> None:
-    left = MESSAGES // SENDERS
+def send_some(client: Client, ledger: MessageLedger, number: int, rng: random.Random) -> None:
+    remaining = MESSAGES // SENDERS
     sender = client.session.open_sender(Queue("q"), None)
-    while left:
-        some = min(left, chance.randint(1, 20))
-        left -= some
-        batch = [content(f"{number}", persistent=chance.random() < 0.5) for _ in range(some)]
+    while remaining:
+        batch_size = min(remaining, rng.randint(1, 20))
+        remaining -= batch_size
+        batch = [content(f"{number}", persistent=rng.random() < 0.5) for _ in range(batch_size)]
         sender.send(batch, room_deadline=None, confirm_timeout=TIMEOUT)
-        with books.lock:
-            books.sent.update(str(one.message_id) for one in batch)
+        with ledger.lock:
+            ledger.sent.update(str(arrival.message_id) for arrival in batch)
 
 
-def receive_some(connect: Connect, books: Books, done: threading.Event, chance: random.Random) -> None:
+def receive_some(connect: Connect, ledger: MessageLedger, done: threading.Event, rng: random.Random) -> None:
     """Connect, receive, settle, and close or drop the connection, repeatedly until all messages are accepted."""
     while not done.is_set():
         client = connect()
-        for _ in range(chance.randint(1, 4)):
-            use_receiver(client, books, chance)
-        if chance.random() < 0.3:
+        for _ in range(rng.randint(1, 4)):
+            use_receiver(client, ledger, rng)
+        if rng.random() < 0.3:
             simulate_connection_loss(client.transport)
         else:
             client.transport.close(None)
-        with books.lock:
-            if len(books.accepted) == MESSAGES:
+        with ledger.lock:
+            if len(ledger.accepted) == MESSAGES:
                 done.set()
 
 
-def use_receiver(client: Client, books: Books, chance: random.Random) -> None:
-    receiver, sink = client.receiver(demand=chance.randint(1, 30))
+def use_receiver(client: Client, ledger: MessageLedger, rng: random.Random) -> None:
+    receiver, sink = client.receiver(demand=rng.randint(1, 30))
     used = 0
-    for _ in range(chance.randint(1, 6)):
+    for _ in range(rng.randint(1, 6)):
         fresh = sink.arrivals[used:]
         used += len(fresh)
-        kept = [one for one in fresh if chance.random() < 0.9]
-        settle_some(receiver, kept, books, chance)
-        receiver.request(chance.randint(0, 5))
-    if chance.random() < 0.5:
+        kept = [arrival for arrival in fresh if rng.random() < 0.9]
+        settle_some(receiver, kept, ledger, rng)
+        receiver.request(rng.randint(0, 5))
+    if rng.random() < 0.5:
         receiver.drain(None)
     receiver.close(None)
     at_close = len(sink.arrivals)
-    settle_some(receiver, sink.arrivals[used:at_close], books, chance)
+    settle_some(receiver, sink.arrivals[used:at_close], ledger, rng)
     assert len(sink.arrivals) == at_close, "delivered after close"
 
 
-def settle_some(receiver: EmbeddedReceiver, arrivals: list[Arrival], books: Books, chance: random.Random) -> None:
+def settle_some(receiver: EmbeddedReceiver, arrivals: list[Arrival], ledger: MessageLedger, rng: random.Random) -> None:
     if not arrivals:
         return
-    outcome = chance.choice([ACCEPT, ACCEPT, RELEASE, RETRY, Outcome(verb=Verb.RELEASE, delay=0.005)])
+    outcome = rng.choice([ACCEPT, ACCEPT, RELEASE, RETRY, Outcome(verb=Verb.RELEASE, delay=0.005)])
     if outcome.verb is not Verb.RELEASE:
-        hand(receiver, arrivals)
+        mark_handed_over(receiver, arrivals)
     if outcome is ACCEPT:
-        books.accept(arrivals)
+        ledger.accept(arrivals)
     receiver.settle(arrivals, outcome)
 
 
 @pytest.mark.rule("IF-6", "IF-7")
 def test_every_message_is_accepted_exactly_once(connect: Connect) -> None:
     seed = random.randrange(1 << 30)
-    keep = connect()  # keeps the store open
-    books, done = Books(), threading.Event()
+    observer = connect()  # keeps the store open
+    ledger, done = MessageLedger(), threading.Event()
     threads = [
-        threading.Thread(target=send_some, args=(connect(), books, number, random.Random(f"{seed}s{number}")))
+        threading.Thread(target=send_some, args=(connect(), ledger, number, random.Random(f"{seed}s{number}")))
         for number in range(SENDERS)
     ]
     threads += [
-        threading.Thread(target=receive_some, args=(connect, books, done, random.Random(f"{seed}r{number}")))
+        threading.Thread(target=receive_some, args=(connect, ledger, done, random.Random(f"{seed}r{number}")))
         for number in range(RECEIVERS)
     ]
     run_all(threads)
-    check(keep.broker)
-    assert keep.shown() == [], f"seed {seed}"
-    assert books.accepted == Counter(books.sent), f"seed {seed}"
-    numbers = keep.admin.statistics("q")
+    check(observer.broker)
+    assert observer.states() == [], f"seed {seed}"
+    assert ledger.accepted == Counter(ledger.sent), f"seed {seed}"
+    numbers = observer.admin.statistics("q")
     assert numbers.messages_received == numbers.messages_acknowledged == MESSAGES
 
 
@@ -154,7 +154,7 @@ def test_drain_racing_senders_loses_no_messages(client: Client) -> None:
 @THREAD_TIMEOUT
 @IGNORE_UNRAISABLE
 def test_signal_handler_exceptions_strand_no_messages(client: Client) -> None:
-    dice = random.Random(random.randrange(1 << 30))
+    rng = random.Random(random.randrange(1 << 30))
     client.admin.create_queue("q", redelivery_limit=-1)  # otherwise some messages would be dead-lettered
     sender = client.session.open_sender(Queue("q"), None)
     sink = RecordingSink()
@@ -164,7 +164,7 @@ def test_signal_handler_exceptions_strand_no_messages(client: Client) -> None:
         while True:
             sender.send([content("a"), content("b")], room_deadline=None, confirm_timeout=None)
             receiver.request(2)
-            receiver.settle(sink.arrivals[-4:], dice.choice([ACCEPT, RELEASE, RETRY]))
+            receiver.settle(sink.arrivals[-4:], rng.choice([ACCEPT, RELEASE, RETRY]))
             receiver.drain(None)
 
     with inject_signals(0.0001, 0.003) as injector:

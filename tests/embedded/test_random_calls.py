@@ -27,7 +27,7 @@ from jmsclient.errors import (
 from jmsclient.options import DefaultReadAhead
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.broker.core import Broker
-from tests.support.embedded.client import Client, RecordingSink, content, hand
+from tests.support.embedded.client import Client, RecordingSink, content, mark_handed_over
 from tests.support.embedded.invariants import check
 from tests.support.embedded.shutdown import close_broker
 
@@ -35,8 +35,8 @@ pytestmark = pytest.mark.slow
 
 CALLS = 50
 """The number of steps in one example."""
-DOCUMENTED = (ConfigurationError, IllegalStateError, UnsupportedFeatureError, DestinationPausedError)
-REFUSALS = (
+DOCUMENTED_ERRORS = (ConfigurationError, IllegalStateError, UnsupportedFeatureError, DestinationPausedError)
+TRAFFIC_ERRORS = (
     DestinationPausedError,
     IllegalStateError,
     InvalidDestinationError,
@@ -46,7 +46,7 @@ REFUSALS = (
 )
 """The errors that sends and receives may raise after arbitrary administration calls."""
 
-STRANGE = st.one_of(
+INVALID = st.one_of(
     st.none(),
     st.booleans(),
     st.integers(),
@@ -63,60 +63,62 @@ NAMES = ["q", "other", "DLQ", "t", "new", "queue:///q", "topic:///t", "topic:///
 WRONG_NAMES = ["queue:///%00", "queue://q?x=1", "q\x1ft", "  ", "", "\ud800", "jmsclient-temporary-1", "commit-1"]
 
 
-def mostly(*right: Any, wrong: Any = STRANGE) -> Any:
+def mostly_valid(*valid: Any, invalid: Any = INVALID) -> Any:
     """Return a strategy that draws a valid value, or an invalid value one time in eight."""
-    return st.integers(0, 7).flatmap(lambda dice: st.sampled_from(right) if dice else wrong)
+    return st.integers(0, 7).flatmap(lambda roll: st.sampled_from(valid) if roll else invalid)
 
 
-PLACE = mostly("q", "q", "other", *NAMES, Queue("q"), Topic("t"), Queue("gone"), wrong=st.sampled_from(WRONG_NAMES) | STRANGE)
-SELECTOR = mostly(None, None, "colour = 'red'", "JMSPriority > 4", "colour = ", "1 / 0 = 1", "x LIKE 'a' ESCAPE 'b'")
-IDS = mostly(None, ["ID:1"], ["ID:2", "nothing"], ("ID:1", "ID:2", "ID:3"), [])
-STATES = mostly(None, "visible", "receive", "receive+transaction", "delayed", "gone", "no")
-OUTCOME = mostly(
+DESTINATION = mostly_valid(
+    "q", "q", "other", *NAMES, Queue("q"), Topic("t"), Queue("gone"), invalid=st.sampled_from(WRONG_NAMES) | INVALID
+)
+SELECTOR = mostly_valid(None, None, "colour = 'red'", "JMSPriority > 4", "colour = ", "1 / 0 = 1", "x LIKE 'a' ESCAPE 'b'")
+IDS = mostly_valid(None, ["ID:1"], ["ID:2", "nothing"], ("ID:1", "ID:2", "ID:3"), [])
+STATES = mostly_valid(None, "visible", "receive", "receive+transaction", "delayed", "gone", "no")
+OUTCOME = mostly_valid(
     *("retry", "release", "accept", "dead_letter", "retry_elsewhere", ACCEPT, RELEASE, RETRY),
-    wrong=st.builds(
+    invalid=st.builds(
         Outcome,
         verb=st.sampled_from([*Verb, "retry", None]),
-        delay=mostly(0.0, 1, -1.0),
-        reason=mostly(None, "why"),
-        properties=mostly({}, {"a": 1}, {"a": object()}, {1: "a"}, {"a b": 1}),
+        delay=mostly_valid(0.0, 1, -1.0),
+        reason=mostly_valid(None, "why"),
+        properties=mostly_valid({}, {"a": 1}, {"a": object()}, {1: "a"}, {"a b": 1}),
     )
-    | STRANGE,
+    | INVALID,
 )
-OWNER = mostly("ID:1", "ID:2", "ID:3", "session-1", "consumer-3", "consumer-4", "")
-NUMBER = mostly(-1, 0, 1, 2, 5, 100)
-SECONDS = mostly(-1.0, 0.0, 0.5, 3600)
-LEFT_AS_IT_IS = mostly(None, False, True)
+OWNER = mostly_valid("ID:1", "ID:2", "ID:3", "session-1", "consumer-3", "consumer-4", "")
+NUMBER = mostly_valid(-1, 0, 1, 2, 5, 100)
+SECONDS = mostly_valid(-1.0, 0.0, 0.5, 3600)
+OPTIONAL_BOOL = mostly_valid(None, False, True)
 QUEUE_SETTINGS = {
     "bytes_maximum": NUMBER,
     "messages_maximum": NUMBER,
-    "quota": mostly(None, "room", "room", "missing"),
+    "quota": mostly_valid(None, "room", "room", "missing"),
     "bytes_threshold_high": NUMBER,
     "bytes_threshold_low": NUMBER,
     "messages_threshold_high": NUMBER,
     "messages_threshold_low": NUMBER,
     "redelivery_delay": SECONDS,
-    "redelivery_multiplier": mostly(1, 1.0, 2.0, 10**400),
-    "redelivery_delay_maximum": mostly(None, 0.0, 5),
-    "redelivery_limit": mostly(-1, 0, 1),
-    "error_destination": mostly(None, *NAMES, wrong=st.sampled_from(WRONG_NAMES) | STRANGE),
-    "expiration_policy": mostly("discard", "log", "redirect"),
+    "redelivery_multiplier": mostly_valid(1, 1.0, 2.0, 10**400),
+    "redelivery_delay_maximum": mostly_valid(None, 0.0, 5),
+    "redelivery_limit": mostly_valid(-1, 0, 1),
+    "error_destination": mostly_valid(None, *NAMES, invalid=st.sampled_from(WRONG_NAMES) | INVALID),
+    "expiration_policy": mostly_valid("discard", "log", "redirect"),
     "time_to_deliver_override": SECONDS,
     "time_to_live_override": SECONDS,
-    "priority_override": mostly(-1, 0, 9),
-    "delivery_mode_override": mostly(None, "persistent", "non_persistent"),
-    "unit_of_order": mostly(None, "colour"),
-    "production_paused_at_startup": LEFT_AS_IT_IS,
-    "insertion_paused_at_startup": LEFT_AS_IT_IS,
-    "consumption_paused_at_startup": LEFT_AS_IT_IS,
-    "default_read_ahead": mostly("no", "yes", "YES", "disabled", DefaultReadAhead.YES),
+    "priority_override": mostly_valid(-1, 0, 9),
+    "delivery_mode_override": mostly_valid(None, "persistent", "non_persistent"),
+    "unit_of_order": mostly_valid(None, "colour"),
+    "production_paused_at_startup": OPTIONAL_BOOL,
+    "insertion_paused_at_startup": OPTIONAL_BOOL,
+    "consumption_paused_at_startup": OPTIONAL_BOOL,
+    "default_read_ahead": mostly_valid("no", "yes", "YES", "disabled", DefaultReadAhead.YES),
 }
 ONLY_QUEUES = ("bytes_threshold", "messages_threshold", "unit_of_order", "paused_at_startup")
-TOPIC_SETTINGS = {name: one for name, one in QUEUE_SETTINGS.items() if not any(word in name for word in ONLY_QUEUES)}
+TOPIC_SETTINGS = {name: strategy for name, strategy in QUEUE_SETTINGS.items() if not any(word in name for word in ONLY_QUEUES)}
 FEW = {"max_size": 3}
 
 
-def some_of(options: dict[str, Any]) -> Any:
+def some_keywords(options: dict[str, Any]) -> Any:
     """Return a strategy that draws up to three keyword arguments from `options`."""
     if not options:
         return st.just({})
@@ -126,35 +128,41 @@ def some_of(options: dict[str, Any]) -> Any:
 
 
 def calls_of(name: str, *arguments: Any, **keywords: Any) -> Any:
-    return st.tuples(st.just(name), st.tuples(*arguments), some_of(keywords))
+    return st.tuples(st.just(name), st.tuples(*arguments), some_keywords(keywords))
 
 
-PAUSING = [f"{what}_{pause}" for what in ("pause", "resume") for pause in ("production", "insertion", "consumption")]
+PAUSING = [f"{action}_{pause}" for action in ("pause", "resume") for pause in ("production", "insertion", "consumption")]
 CALL = st.one_of(
     calls_of("destinations"),
-    calls_of("statistics", PLACE),
-    calls_of("reset_statistics", PLACE),
-    calls_of("messages", PLACE, SELECTOR, STATES),
-    st.tuples(st.sampled_from(PAUSING), st.tuples(PLACE | st.none()), st.just({})),
-    st.tuples(st.sampled_from(PAUSING[3:]), st.tuples(mostly(None, "q", "other", "t")), st.just({})),
-    calls_of("move", PLACE, PLACE, SELECTOR, message_ids=IDS),
+    calls_of("statistics", DESTINATION),
+    calls_of("reset_statistics", DESTINATION),
+    calls_of("messages", DESTINATION, SELECTOR, STATES),
+    st.tuples(st.sampled_from(PAUSING), st.tuples(DESTINATION | st.none()), st.just({})),
+    st.tuples(st.sampled_from(PAUSING[3:]), st.tuples(mostly_valid(None, "q", "other", "t")), st.just({})),
+    calls_of("move", DESTINATION, DESTINATION, SELECTOR, message_ids=IDS),
     calls_of("move", st.just("q"), st.just("other"), SELECTOR, message_ids=IDS),
     calls_of("pause_consumption", st.just("q")),
-    calls_of("delete", PLACE, SELECTOR, message_ids=IDS),
-    calls_of("drain", PLACE),
+    calls_of("delete", DESTINATION, SELECTOR, message_ids=IDS),
+    calls_of("drain", DESTINATION),
     calls_of("recover_stuck", OWNER, OUTCOME),
     calls_of("recover_stuck", st.just("ID:1"), OUTCOME),
-    calls_of("create_queue", mostly(*NAMES, wrong=STRANGE), **QUEUE_SETTINGS),
+    calls_of("create_queue", mostly_valid(*NAMES, invalid=INVALID), **QUEUE_SETTINGS),
     calls_of("create_queue", st.sampled_from(["q", "other", "new"]), **QUEUE_SETTINGS),
-    calls_of("create_topic", mostly(*NAMES, wrong=STRANGE), **TOPIC_SETTINGS),
+    calls_of("create_topic", mostly_valid(*NAMES, invalid=INVALID), **TOPIC_SETTINGS),
     calls_of("create_topic", st.just("t"), **TOPIC_SETTINGS),
-    calls_of("create_quota", mostly("room"), bytes_maximum=NUMBER, messages_maximum=NUMBER, policy=mostly("fifo", "preemptive")),
-    calls_of("delete_destination", PLACE),
+    calls_of(
+        "create_quota",
+        mostly_valid("room"),
+        bytes_maximum=NUMBER,
+        messages_maximum=NUMBER,
+        policy=mostly_valid("fifo", "preemptive"),
+    ),
+    calls_of("delete_destination", DESTINATION),
 )
 TRAFFIC = st.tuples(st.just(""), st.lists(st.tuples(st.integers(0, 10), st.integers(0, 3)), min_size=3, max_size=6))
 
 
-class Traffic:
+class RandomTraffic:
     """Sends and receives that leave messages in many different states between the administration calls."""
 
     def __init__(self, url: str) -> None:
@@ -168,13 +176,13 @@ class Traffic:
         self.receivers: list[tuple[Any, RecordingSink]] = []
 
     def step(self, parts: list[tuple[int, int]]) -> None:
-        for what, number in parts:
+        for action, number in parts:
             try:
-                self._step(what, number)
-            except REFUSALS:
+                self._step(action, number)
+            except TRAFFIC_ERRORS:
                 pass  # an earlier administration call made this step invalid
 
-    def _step(self, what: int, number: int) -> None:
+    def _step(self, action: int, number: int) -> None:
         client = self.client
         self.number = self.number % 3 + 1
         message = content(
@@ -186,24 +194,24 @@ class Traffic:
             expiration=None if number else client.broker.clock.wall() + 60.0,
             delivery_time=client.broker.clock.wall() + 60.0 if number == 3 else None,
         )
-        places = (Queue("q"), Queue("q"), Topic("t"), Queue("other"))
-        if what < 3:
-            session = self.transacted if what == 2 else client.session
-            sender = session.open_sender(places[number], None)
+        destinations = (Queue("q"), Queue("q"), Topic("t"), Queue("other"))
+        if action < 3:
+            session = self.transacted if action == 2 else client.session
+            sender = session.open_sender(destinations[number], None)
             sender.send([message], room_deadline=client.broker.clock.monotonic(), confirm_timeout=10.0)
-        elif what == 3:
+        elif action == 3:
             sink = RecordingSink()
             session = self.transacted if number == 3 else client.session
-            place = places[number]
+            destination = destinations[number]
             spec = ReceiverSpec(
-                destination=place,
-                kind="topic" if isinstance(place, Topic) else "queue",
+                destination=destination,
+                kind="topic" if isinstance(destination, Topic) else "queue",
                 selector="colour = 'red'" if number == 1 else None,
             )
             receiver = session.open_receiver(spec, sink, None)
             receiver.request(number)
             self.receivers.append((receiver, sink))
-        elif what == 9:
+        elif action == 9:
             kind = ("durable", "shared", "shared_durable", "durable")[number]
             sink = RecordingSink()
             spec = ReceiverSpec(
@@ -215,97 +223,98 @@ class Traffic:
             receiver = (self.transacted if number == 2 else client.session).open_receiver(spec, sink, None)
             receiver.request(number)
             self.receivers.append((receiver, sink))
-        elif what == 10:
+        elif action == 10:
             client.session.unsubscribe(f"s{number % 2}", None)
-        elif what == 4 and self.receivers:
+        elif action == 4 and self.receivers:
             receiver, sink = self.receivers[number % len(self.receivers)]
-            unseen = [one for one in sink.arrivals if not (one.settled or one.handed_over)]
-            hand(receiver, unseen[:number])
-        elif what == 5 and self.receivers:
+            unseen = [arrival for arrival in sink.arrivals if not (arrival.settled or arrival.handed_over)]
+            mark_handed_over(receiver, unseen[:number])
+        elif action == 5 and self.receivers:
             receiver, sink = self.receivers[number % len(self.receivers)]
             receiver.settle(sink.arrivals[-2:], (ACCEPT, RELEASE, RETRY, ACCEPT)[number])
-        elif what == 6:
+        elif action == 6:
             self.transacted.commit(None) if number else self.transacted.rollback(redelivery_delay=1.0, deadline=None)
-        elif what == 7 and self.receivers:
+        elif action == 7 and self.receivers:
             receiver, _ = self.receivers.pop(0)
             receiver.close(None)
-        elif what == 8 and number == 3:
+        elif action == 8 and number == 3:
             client.session.close(None)
-            self.receivers = [one for one in self.receivers if one[0]._session is self.transacted]
+            self.receivers = [pair for pair in self.receivers if pair[0]._session is self.transacted]
             client.session = client.transport.open_session(transacted=False, deadline=None)
 
 
-def everything(broker: Broker) -> object:
+def snapshot(broker: Broker) -> object:
     """Return a comparable snapshot of the broker's visible and internal state."""
-    return broker.executor.call(lambda: _everything(broker))
+    return broker.executor.call(lambda: _snapshot(broker))
 
 
-def _everything(broker: Broker) -> object:
+def _snapshot(broker: Broker) -> object:
     catalogue, topics, dispatcher = broker.catalogue, broker.topics, broker.dispatcher
-    lines = {}
-    for name, line in dispatcher.queues.items():
-        held = [entry for holder in line.queue.owners.values() for entry in holder.held.values()]
-        there = [
-            (one.sequence, one.content.message_id, one.state, one.count, one.priority) for one in (*line.queue.unheld(), *held)
+    queues = {}
+    for name, dispatch_queue in dispatcher.queues.items():
+        held = [entry for owner in dispatch_queue.queue.owners.values() for entry in owner.held.values()]
+        messages = [
+            (entry.sequence, entry.content.message_id, entry.state, entry.count, entry.priority)
+            for entry in (*dispatch_queue.queue.unheld(), *held)
         ]
-        owners = {number: list(holder.held) for number, holder in line.queue.owners.items()}
-        flags = (line.flags.production, line.flags.insertion, line.flags.consumption)
-        demand = sorted((consumer.owner.name, consumer.demand, consumer.has_demand) for consumer in line.consumers)
-        consumers = (line.consumers_high, line.consumers_total)
-        lines[name] = (
-            there,
+        owners = {number: list(owner.held) for number, owner in dispatch_queue.queue.owners.items()}
+        flags = (dispatch_queue.flags.production, dispatch_queue.flags.insertion, dispatch_queue.flags.consumption)
+        demand = sorted((consumer.owner.name, consumer.demand, consumer.has_demand) for consumer in dispatch_queue.consumers)
+        consumers = (dispatch_queue.consumers_high, dispatch_queue.consumers_total)
+        queues[name] = (
+            messages,
             owners,
             flags,
             demand,
             consumers,
-            line.settings,
-            line.queue.statistics(),
-            id(line.quota),
-            line.is_plain,
+            dispatch_queue.settings,
+            dispatch_queue.queue.statistics(),
+            id(dispatch_queue.quota),
+            dispatch_queue.is_plain,
         )
     quotas = {
-        name: (one.bytes_maximum, one.messages_maximum, one.policy, len(one.members), len(one.waiting))
-        for name, one in catalogue.quotas.items()
+        name: (quota.bytes_maximum, quota.messages_maximum, quota.policy, len(quota.members), len(quota.waiting))
+        for name, quota in catalogue.quotas.items()
     }
     routes = {
         name: (
-            one.settings,
-            one.flags.production,
-            one.flags.insertion,
-            one.flags.consumption,
-            id(one.quota),
-            list(one.subscriptions),
+            topic.settings,
+            topic.flags.production,
+            topic.flags.insertion,
+            topic.flags.consumption,
+            id(topic.quota),
+            list(topic.subscriptions),
         )
-        for name, one in topics.topics.items()
+        for name, topic in topics.topics.items()
     }
     server = (dispatcher.broker_pauses.production, dispatcher.broker_pauses.insertion, dispatcher.broker_pauses.consumption)
-    return (lines, quotas, routes, server, list(topics.subscriptions), list(catalogue.temporary), list(dispatcher.owners))
+    return (queues, quotas, routes, server, list(topics.subscriptions), list(catalogue.temporary), list(dispatcher.owners))
 
 
-def call_one(traffic: Traffic, name: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
+def check_call(traffic: RandomTraffic, name: str, arguments: tuple[Any, ...], keywords: dict[str, Any]) -> None:
     broker = traffic.client.broker
     traffic.client.broker.flush(None)
-    before = everything(broker)
+    before = snapshot(broker)
     call: Callable[..., object] = getattr(traffic.client.admin, name)
-    said = f"{name}{arguments!r} {keywords!r}"
+    description = f"{name}{arguments!r} {keywords!r}"
     error: Exception | None = None
     try:
         call(*arguments, **keywords)
     except Exception as raised:
         error = raised
     if error is not None:
-        assert isinstance(error, DOCUMENTED), f"{said} raised {error!r}, which is not documented"
-        assert str(error), f"{said} raised an error without a text"
-        assert everything(broker) == before, f"{said} raised {error!r} and changed something"
+        assert isinstance(error, DOCUMENTED_ERRORS), f"{description} raised {error!r}, which is not documented"
+        assert str(error), f"{description} raised an error without a text"
+        assert snapshot(broker) == before, f"{description} raised {error!r} and changed something"
     check(broker)
 
 
 def run(url: str, steps: list[Any]) -> None:
-    traffic = Traffic(url)
+    traffic = RandomTraffic(url)
     try:
         for name, *rest in steps:
             if name:
-                call_one(traffic, name, *rest)
+                check_call(traffic, name, *rest)
             else:
                 traffic.step(*rest)
                 check(traffic.client.broker)
@@ -317,7 +326,7 @@ def run(url: str, steps: list[Any]) -> None:
 
 
 PROFILE = settings(derandomize=True, database=None, deadline=None, print_blob=True, suppress_health_check=list(HealthCheck))
-STEPS = st.lists(st.integers(0, 4).flatmap(lambda dice: CALL if dice < 3 else TRAFFIC), min_size=CALLS, max_size=CALLS)
+STEPS = st.lists(st.integers(0, 4).flatmap(lambda roll: CALL if roll < 3 else TRAFFIC), min_size=CALLS, max_size=CALLS)
 
 
 @pytest.mark.rule("IF-7")

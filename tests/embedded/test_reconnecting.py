@@ -89,14 +89,14 @@ def test_consumer_continues_after_holder_is_killed(mode: AcknowledgeMode, store:
 
 
 def test_listener_continues_after_holder_is_killed(store: Path, holder: subprocess.Popen[str]) -> None:
-    with attached(store) as one, attached(store) as two:
+    with attached(store) as first, attached(store) as second:
         seen: list[str | None] = []
-        other = two.create_session().create_consumer("q", prefetch=3)
+        other = second.create_session().create_consumer("q", prefetch=3)
         assert other.receive(10.0) is not None  # receive first, because the listener could consume all messages
-        one.create_session().create_consumer("q", listener=lambda message: seen.append(message.text), prefetch=3)
+        first.create_session().create_consumer("q", listener=lambda message: seen.append(message.text), prefetch=3)
         wait_until(lambda: len(seen) >= 3)
         kill(holder)
-        two.create_session().create_producer("q", send_timeout=10.0).send("last")
+        second.create_session().create_producer("q", send_timeout=10.0).send("last")
         wait_until(lambda: "last" in seen or other.read_ahead.buffered_messages)
 
 
@@ -118,9 +118,9 @@ def test_transaction_rolls_back_after_holder_is_killed(store: Path, holder: subp
         producer.send("r1")
         session.commit()
         results = session.create_consumer("r")
-        found = results.receive(10.0)
-        assert found is not None
-        assert found.text == "r1"
+        result = results.receive(10.0)
+        assert result is not None
+        assert result.text == "r1"
         assert results.receive(0) is None
         session.commit()
 

@@ -22,7 +22,7 @@ MIN_INTERRUPTS = 5
 pytestmark = [THREAD_TIMEOUT, IGNORE_UNRAISABLE]
 
 
-def struck_for_a_while(calls: list[Callable[[], object]]) -> int:
+def run_with_interrupts(calls: list[Callable[[], object]]) -> int:
     """Run `calls` repeatedly while a signal handler raises at random points, and return the number of interruptions."""
     hits, period = 0, InjectionPeriod(SECONDS)
     with inject_signals(0.0005, 0.01) as injector:
@@ -37,27 +37,27 @@ def struck_for_a_while(calls: list[Callable[[], object]]) -> int:
 def test_interrupted_send_is_atomic_and_leaves_no_blocked_sender(client: Client, connection: Connection, url: str) -> None:
     """An interrupted send is enqueued completely or not at all, no sender stays blocked, and the free capacity is usable."""
     client.admin.create_queue("q", messages_maximum=5)
-    over = threading.Event()
+    stop = threading.Event()
 
     def consume() -> int:
         taken = 0
         with connect_public(url) as other, other.create_session() as session, session.create_consumer("q", prefetch=1) as consumer:
-            while not over.is_set() or taken < client.stats().messages_received:
+            while not stop.is_set() or taken < client.stats().messages_received:
                 taken += consumer.receive(0.01) is not None
         return taken
 
     consuming = Background(consume)
     with connection.create_session() as session:
         producer = session.create_producer("q", send_timeout=0.01)
-        hits = struck_for_a_while([lambda: producer.send("a"), lambda: producer.send_many(["b", "c", "d"])])
+        hits = run_with_interrupts([lambda: producer.send("a"), lambda: producer.send_many(["b", "c", "d"])])
         assert hits > MIN_INTERRUPTS
         wait_until(lambda: client.stats().blocked_senders == 0)
         producer.send_timeout = 5.0
         producer.send("last")
-    over.set()
+    stop.set()
     taken = consuming.result()
     assert taken == client.stats().messages_received
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
 
 
 @pytest.mark.rule("IF-40")
@@ -80,14 +80,14 @@ def test_interrupted_transactions_are_atomic(tmp_path_factory: pytest.TempPathFa
             producer.send(message.text)
             session.commit()
 
-        hits = struck_for_a_while([work, session.rollback])
+        hits = run_with_interrupts([work, session.rollback])
         assert hits > MIN_INTERRUPTS
         session.rollback()
         while (message := consumer.receive_no_wait()) is not None:
             producer.send(message.text)
             session.commit()
-    assert client.numbers("in") == (0, 0)
-    assert sorted(map(str, client.bodies("out")), key=int) == [str(one) for one in range(number)]
+    assert client.counts("in") == (0, 0)
+    assert sorted(map(str, client.bodies("out")), key=int) == [str(index) for index in range(number)]
     check(client.broker)
 
 
@@ -104,9 +104,9 @@ def test_interrupted_administration_leaves_broker_consistent(client: Client, con
         admin.pause_consumption("other")
         admin.move("other", "q")
 
-    hits = struck_for_a_while(
+    hits = run_with_interrupts(
         [moved, lambda: admin.create_queue("q", messages_maximum=100), lambda: admin.statistics("q"), lambda: admin.messages("q")]
     )
     assert hits > MIN_INTERRUPTS
-    wait_until(lambda: client.numbers("q")[0] + client.numbers("other")[0] == 50)
+    wait_until(lambda: client.counts("q")[0] + client.counts("other")[0] == 50)
     check(client.broker)

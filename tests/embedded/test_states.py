@@ -15,15 +15,21 @@ def test_each_stable_state_is_either_current_or_pending() -> None:
 
 
 def test_gone_is_terminal_and_only_visible_leads_to_receive() -> None:
-    assert not [one for one in TRANSITIONS if one.source is MessageState.GONE]
-    into = {one.source for one in TRANSITIONS if one.target is MessageState.RECEIVE and one.rule != "T11"}
+    assert not [transition for transition in TRANSITIONS if transition.source is MessageState.GONE]
+    into = {
+        transition.source for transition in TRANSITIONS if transition.target is MessageState.RECEIVE and transition.rule != "T11"
+    }
     assert into == {MessageState.VISIBLE}
 
 
 @pytest.mark.parametrize("verb", Verb)
 def test_settlement_table_matches_transition_table(verb: Verb) -> None:
     rule = SETTLEMENT[verb]
-    targets = {one.target for one in TRANSITIONS if one.rule == rule.rule and one.source is MessageState.RECEIVE}
+    targets = {
+        transition.target
+        for transition in TRANSITIONS
+        if transition.rule == rule.rule and transition.source is MessageState.RECEIVE
+    }
     back = {MessageState.VISIBLE, MessageState.DELAYED, MessageState.PAUSED, MessageState.ORDERED}
     gone = {"T12": MessageState.GONE, "T15": MessageState.REDELIVERY_COUNT_EXCEEDED, "T16": MessageState.EXPIRED}
     assert targets == ({gone[rule.rule]} if rule.leaves else back)

@@ -17,23 +17,23 @@ BODIES = [f"b{number}" for number in range(300)]
 
 
 @pytest.fixture(autouse=True)
-def _made(client: Client) -> None:
+def _create_queue(client: Client) -> None:
     client.admin.create_queue("q")
 
 
-def send_many(connection: Connection, bodies: list[Any], where: str = "queue:///q", **how: Any) -> list[str]:
+def send_many(connection: Connection, bodies: list[Any], destination: str = "queue:///q", **how: Any) -> list[str]:
     """Send from a worker thread and return the ids. The broker's thread would perform a send of the main thread."""
     ids: list[str] = []
 
     def send() -> None:
         with connection.create_session() as session:
-            ids.extend(session.create_producer(where, **{"persistent": False, **how}).send_many(bodies))
+            ids.extend(session.create_producer(destination, **{"persistent": False, **how}).send_many(bodies))
 
     in_thread(send)
     return ids
 
 
-def opened(connection: Connection) -> MessageProducer:
+def open_producer(connection: Connection) -> MessageProducer:
     """Return a producer that has already opened its sender."""
     producer = connection.create_session().create_producer("q", persistent=False)
     in_thread(lambda: producer.send("opened"))
@@ -42,38 +42,38 @@ def opened(connection: Connection) -> MessageProducer:
 
 def take(consumer: MessageConsumer, number: int) -> list[tuple[str | None, object]]:
     messages = [consumer.receive(5) for _ in range(number)]
-    return [(one.message_id, one.body) for one in messages if one is not None]
+    return [(message.message_id, message.body) for message in messages if message is not None]
 
 
 def bodies(consumer: MessageConsumer, number: int) -> list[object]:
     return [body for _, body in take(consumer, number)]
 
 
-def together(client: Client) -> int:
+def queued_batches(client: Client) -> int:
     """Return the number of queued batches that have not been expanded into messages."""
-    return sum(isinstance(one, Texts) for new in client.broker.dispatcher.queues["q"].queue._ready._new for one in new)
+    return sum(isinstance(item, Texts) for new in client.broker.dispatcher.queues["q"].queue._ready._new for item in new)
 
 
 def test_text_batch_is_consumed_in_order(client: Client, connection: Connection) -> None:
     ids = send_many(connection, BODIES)
-    assert together(client) == 2
+    assert queued_batches(client) == 2
     consumer = connection.create_session().create_consumer("q", prefetch=7)
     assert take(consumer, 300) == list(zip(ids, BODIES, strict=True))
-    assert client.numbers() == (0, 0)
-    assert together(client) == 0
+    assert client.counts() == (0, 0)
+    assert queued_batches(client) == 0
 
 
 @pytest.mark.rule("IF-15")
 def test_text_batch_is_counted_without_being_expanded(client: Client, connection: Connection) -> None:
     send_many(connection, ["a", "\u00e4", "ccc"])
-    found = client.admin.statistics("q")
-    assert (found.messages_current, found.messages_received, found.messages_high) == (3, 3, 3)
-    assert (found.bytes_current, found.bytes_received, found.bytes_high) == (6, 6, 6)
-    assert together(client) == 1
+    stats = client.admin.statistics("q")
+    assert (stats.messages_current, stats.messages_received, stats.messages_high) == (3, 3, 3)
+    assert (stats.bytes_current, stats.bytes_received, stats.bytes_high) == (6, 6, 6)
+    assert queued_batches(client) == 1
     client.admin.pause_consumption("q")
     client.admin.drain("q")
-    found = client.stats()
-    assert (found.messages_current, found.bytes_current, found.messages_deleted) == (0, 0, 3)
+    stats = client.stats()
+    assert (stats.messages_current, stats.bytes_current, stats.messages_deleted) == (0, 0, 3)
 
 
 def test_browsing_text_batch_preserves_messages_and_order(client: Client, connection: Connection) -> None:
@@ -81,7 +81,7 @@ def test_browsing_text_batch_preserves_messages_and_order(client: Client, connec
     first = connection.create_session().create_consumer("q", prefetch=3)
     assert bodies(first, 10) == BODIES[:10]
     first.close()
-    assert [one.message_id for one in client.admin.messages("q")] == ids[10:]
+    assert [info.message_id for info in client.admin.messages("q")] == ids[10:]
     assert client.bodies() == BODIES[10:]
     send_many(connection, ["last"])
     assert bodies(connection.create_session().create_consumer("q"), 291) == [*BODIES[10:], "last"]
@@ -91,14 +91,14 @@ def test_text_batches_keep_order_with_other_messages(client: Client, connection:
     session = connection.create_session()
     producer = session.create_producer("q", persistent=False)
     batches: list[list[str | bytes]] = [["a", "b"], [b"c"], ["d", "e"], ["f", b"g"], ["h"]]
-    for some in batches:
-        producer.send_many(some)
+    for batch in batches:
+        producer.send_many(batch)
     producer.send("i", priority=9)
     send_many(connection, ["j", "k"], priority=9)
     send_many(connection, ["l", "m"])
-    found = bodies(session.create_consumer("q", prefetch=2), 13)
-    assert found == ["i", "j", "k", "a", "b", b"c", "d", "e", "f", b"g", "h", "l", "m"]
-    assert client.numbers() == (0, 0)
+    actual = bodies(session.create_consumer("q", prefetch=2), 13)
+    assert actual == ["i", "j", "k", "a", "b", b"c", "d", "e", "f", b"g", "h", "l", "m"]
+    assert client.counts() == (0, 0)
 
 
 def test_requeued_texts_precede_waiting_texts(client: Client, connection: Connection) -> None:
@@ -125,16 +125,21 @@ def test_overrides_apply_to_every_message_in_text_batch(client: Client, connecti
     client.admin.create_queue("over", time_to_live_override=100.0, priority_override=7)
     send_many(connection, ["a", "b"], "queue:///over")
     messages = [connection.create_session().create_consumer("queue:///over", prefetch=0).receive(5) for _ in range(2)]
-    assert [(one.body, one.priority, one.expiration is None) for one in messages if one] == [("a", 7, False), ("b", 7, False)]
+    assert [(message.body, message.priority, message.expiration is None) for message in messages if message] == [
+        ("a", 7, False),
+        ("b", 7, False),
+    ]
 
 
 def test_concurrent_insertion_pause_withholds_text_batch(client: Client, connection: Connection) -> None:
-    line, producer = client.broker.dispatcher.queues["q"], opened(connection)
+    dispatch_queue, producer = client.broker.dispatcher.queues["q"], open_producer(connection)
     with client.broker.executor.lock:
         in_thread(lambda: producer.send_many(["a", "b"]))
-        client.broker.pause_control.change(line.flags, [line], line.destination, PauseKind.INSERTION, True)
+        client.broker.pause_control.change(
+            dispatch_queue.flags, [dispatch_queue], dispatch_queue.destination, PauseKind.INSERTION, True
+        )
     client.broker.executor.drain_pending()
-    assert client.numbers() == (1, 2)
+    assert client.counts() == (1, 2)
     client.admin.resume_insertion("q")
     assert client.bodies() == ["opened", "a", "b"]
 
@@ -153,7 +158,7 @@ def test_selector_filters_text_batches(client: Client, connection: Connection) -
 def test_topic_delivers_text_batch_to_each_subscriber(connection: Connection) -> None:
     consumers = [connection.create_session().create_consumer("topic:///t") for _ in range(2)]
     send_many(connection, BODIES[:20], "topic:///t")
-    assert [bodies(one, 20) for one in consumers] == [BODIES[:20]] * 2
+    assert [bodies(consumer, 20) for consumer in consumers] == [BODIES[:20]] * 2
 
 
 def test_text_batch_joins_transaction(client: Client, connection: Connection) -> None:
@@ -174,18 +179,20 @@ def test_only_persistent_text_batch_survives_restart(tmp_path: Path, persistent:
     with connect_public(url) as connection:
         ids = send_many(connection, BODIES, persistent=persistent)
     with connect_public(url) as connection:
-        found = take(connection.create_session().create_consumer("q"), 300 if persistent else 0)
-        assert found == (list(zip(ids, BODIES, strict=True)) if persistent else [])
+        actual = take(connection.create_session().create_consumer("q"), 300 if persistent else 0)
+        assert actual == (list(zip(ids, BODIES, strict=True)) if persistent else [])
         assert connection.create_session().create_consumer("q").receive(0) is None
 
 
 def test_deferred_text_batches_are_enqueued_in_order(client: Client, connection: Connection) -> None:
     """The batches are sent while another thread holds the broker's lock and pauses production. See test_deferred_puts.py."""
-    line, producer = client.broker.dispatcher.queues["q"], opened(connection)
+    dispatch_queue, producer = client.broker.dispatcher.queues["q"], open_producer(connection)
     batches: list[list[str | bytes]] = [["a", "b"], [b"c", "d"], [b"e"], ["f"]]
     with client.broker.executor.lock:
-        in_thread(lambda: [producer.send_many(some) for some in batches])
-        client.broker.pause_control.change(line.flags, [line], line.destination, PauseKind.PRODUCTION, True)
-        assert line.queue.stats.visible == 1
+        in_thread(lambda: [producer.send_many(batch) for batch in batches])
+        client.broker.pause_control.change(
+            dispatch_queue.flags, [dispatch_queue], dispatch_queue.destination, PauseKind.PRODUCTION, True
+        )
+        assert dispatch_queue.queue.stats.visible == 1
     client.broker.executor.drain_pending()
     assert client.bodies() == ["opened", "a", "b", b"c", "d", b"e", "f"]

@@ -37,106 +37,108 @@ def moves(monkeypatch: pytest.MonkeyPatch) -> set[Move]:
     return seen
 
 
-def one(body: str, **settings: Any) -> PlainContent:
+def message(body: str, **settings: Any) -> PlainContent:
     return content(body, properties={"unit": "u"} if body.startswith("unit") else {}, **settings)
 
 
-def empty(client: Client) -> None:
+def drain_queue(client: Client) -> None:
     client.admin.pause_consumption("q")
     client.admin.drain("q")
     client.admin.resume_consumption("q")
 
 
 def test_observed_transitions_match_transition_table(
-    timed: Client, connect: Connect, url: str, clock: ManualClock, moves: set[Move]
+    timed_client: Client, connect: Connect, url: str, clock: ManualClock, moves: set[Move]
 ) -> None:
     """Covers T4 to T17 and IF-34."""
-    admin = timed.admin
+    admin = timed_client.admin
     admin.create_queue("q", unit_of_order="unit", redelivery_limit=2)
     admin.create_queue("elsewhere")
     tx = connect(url, clock, transacted=True)
 
-    def soon(body: str) -> PlainContent:
-        return one(body, expiration=clock.wall() + 5)
+    def expiring(body: str) -> PlainContent:
+        return message(body, expiration=clock.wall() + 5)
 
-    def later(body: str) -> PlainContent:
-        return one(body, delivery_time=clock.wall() + 5)
+    def scheduled(body: str) -> PlainContent:
+        return message(body, delivery_time=clock.wall() + 5)
 
     # T4 to T6: commit into each state, and roll back.
     tx.send("rolled back")
     tx.rollback()
-    tx.send("visible", later("delayed"), one("unit head"), one("unit ordered"))
+    tx.send("visible", scheduled("delayed"), message("unit head"), message("unit ordered"))
     tx.commit()
     tx.send("paused")
     admin.pause_insertion("q")
     tx.commit()
     # T8, T9: a message becomes due during an insertion pause, and insertion resumes.
     clock.advance(6)
-    wait_until(lambda: {state for state, _ in timed.shown()} == {"visible", "ordered", "paused"})
+    wait_until(lambda: {state for state, _ in timed_client.states()} == {"visible", "ordered", "paused"})
     admin.resume_insertion("q")
     # IF-34, T10, T12: the head of a unit is received and accepted.
-    receiver, sink = timed.receiver(demand=10)
+    receiver, sink = timed_client.receiver(demand=10)
     for number in range(4, 6):
         sink.wait(number)
         receiver.settle(sink.arrivals[:number], ACCEPT)
-    timed.session.flush(None)
+    timed_client.session.flush(None)
     receiver.close(None)
-    assert timed.numbers() == (0, 0)
+    assert timed_client.counts() == (0, 0)
     # T7, T8, T16: send into each state, then expire the messages.
-    timed.send(soon("visible"), one("unit head", expiration=clock.wall() + 5), soon("unit ordered"), later("unit delayed"))
-    timed.send(one("delayed", delivery_time=clock.wall() + 500, expiration=clock.wall() + 5))
-    tx.send(soon("paused"))
+    timed_client.send(
+        expiring("visible"), message("unit head", expiration=clock.wall() + 5), expiring("unit ordered"), scheduled("unit delayed")
+    )
+    timed_client.send(message("delayed", delivery_time=clock.wall() + 500, expiration=clock.wall() + 5))
+    tx.send(expiring("paused"))
     clock.advance(4)
     admin.pause_insertion("q")
     tx.commit()
     clock.advance(30)
-    wait_until(lambda: timed.stats().messages_expired == 5)
+    wait_until(lambda: timed_client.stats().messages_expired == 5)
     admin.resume_insertion("q")
-    empty(timed)
+    drain_queue(timed_client)
     # T13 to T15, T17: requeue into each state, then delete, move or dead-letter the messages.
     for outcome in (RELEASE, RETRY, Outcome(verb=Verb.RELEASE, delay=5.0), Outcome(verb=Verb.RETRY, delay=5.0)):
         for paused in (False, True):
-            timed.send("back")
-            receiver, arrivals = timed.take(1, hand_over=True)
+            timed_client.send("back")
+            receiver, arrivals = timed_client.take(1, hand_over=True)
             if paused:
                 admin.pause_insertion("q")
             receiver.settle(arrivals, outcome)
             receiver.close(None)
-            timed.session.flush(None)
+            timed_client.session.flush(None)
             admin.resume_insertion("q")
-            empty(timed)
-    timed.send(one("unit head"), one("unit ordered"), later("delayed"))
+            drain_queue(timed_client)
+    timed_client.send(message("unit head"), message("unit ordered"), scheduled("delayed"))
     admin.pause_consumption("q")
     admin.move("q", "elsewhere")
     admin.resume_consumption("q")
-    timed.send("failing")
-    receiver, arrivals = timed.take(1, hand_over=True)
+    timed_client.send("failing")
+    receiver, arrivals = timed_client.take(1, hand_over=True)
     receiver.settle(arrivals, Outcome(verb=Verb.DEAD_LETTER))
-    timed.session.flush(None)
+    timed_client.session.flush(None)
 
     # T16: a consumer settles a message as expired.
-    timed.send(soon("late"))
-    receiver, arrivals = timed.take(1)
+    timed_client.send(expiring("late"))
+    receiver, arrivals = timed_client.take(1)
     clock.advance(6)
     receiver.settle(arrivals, EXPIRE)
-    timed.session.flush(None)
+    timed_client.session.flush(None)
 
     # T8, T9: a due or resumed message waits behind the head of its unit.
-    timed.send("unit of no one", one("unit head"), later("unit due"), later("due"))
-    tx.send(one("unit paused"))
+    timed_client.send("unit of no one", message("unit head"), scheduled("unit due"), scheduled("due"))
+    tx.send(message("unit paused"))
     admin.pause_insertion("q")
     tx.commit()
     admin.resume_insertion("q")
     clock.advance(6)
-    wait_until(lambda: timed.numbers()[1] == 0)
+    wait_until(lambda: timed_client.counts()[1] == 0)
     # A dead letter enters a paused queue, which is then deleted.
     admin.create_queue("failing", redelivery_limit=0, error_destination="q")
-    timed.send("a", queue="failing")
-    receiver, arrivals = timed.take(1, "failing", hand_over=True)
+    timed_client.send("a", queue="failing")
+    receiver, arrivals = timed_client.take(1, "failing", hand_over=True)
     admin.pause_insertion("q")
     receiver.settle(arrivals, RETRY)
-    wait_until(lambda: timed.stats().pending_by_kind.paused == 1)
-    timed.session.close(None)
+    wait_until(lambda: timed_client.stats().pending_by_kind.paused == 1)
+    timed_client.session.close(None)
     admin.delete_destination("q")
 
     rows = [row for row in TRANSITIONS if row.source is not row.target]  # the hand-over (T11) changes only the count

@@ -31,15 +31,15 @@ PIECES = st.lists(st.binary(max_size=40), max_size=4)
 
 
 @given(st.lists(st.tuples(HEADERS, PIECES), max_size=5), st.lists(st.integers(1, 50), min_size=1, max_size=20))
-def test_frames_decode_unchanged_for_any_stream_split(said: list[Any], cuts: list[int]) -> None:
-    stream = b"".join(encode(header, pieces) for header, pieces in said)
-    reader, heard, at = FrameReader(), [], 0
+def test_frames_decode_unchanged_for_any_stream_split(sent: list[Any], cuts: list[int]) -> None:
+    stream = b"".join(encode(header, pieces) for header, pieces in sent)
+    reader, decoded, offset = FrameReader(), [], 0
     for cut in cuts * (len(stream) // sum(cuts) + 1):
-        heard += list(reader.feed(stream[at : at + cut]))
-        at += cut
-    heard += list(reader.feed(stream[at:]))
-    assert [({**one.header, "pieces": None}, one.pieces) for one in heard] == [
-        ({**header, "pieces": None}, pieces) for header, pieces in said
+        decoded += list(reader.feed(stream[offset : offset + cut]))
+        offset += cut
+    decoded += list(reader.feed(stream[offset:]))
+    assert [({**frame.header, "pieces": None}, frame.pieces) for frame in decoded] == [
+        ({**header, "pieces": None}, pieces) for header, pieces in sent
     ]
     assert not reader.incomplete
 
@@ -47,20 +47,20 @@ def test_frames_decode_unchanged_for_any_stream_split(said: list[Any], cuts: lis
 @given(st.binary(max_size=200))
 def test_garbage_raises_only_protocol_error(data: bytes) -> None:
     try:
-        heard = list(FrameReader(1000).feed(data))
+        decoded = list(FrameReader(1000).feed(data))
     except ProtocolError:
         return
-    assert all(isinstance(one.header, dict) for one in heard)
+    assert all(isinstance(frame.header, dict) for frame in decoded)
 
 
 @given(st.binary(max_size=80), st.integers(0, 90))
 def test_wrong_header_length_raises_only_protocol_error(header: bytes, claimed: int) -> None:
     frame = struct.pack(">II", 4 + len(header), claimed) + header
     try:
-        (heard,) = FrameReader().feed(frame)
+        (decoded,) = FrameReader().feed(frame)
     except ProtocolError:
         return
-    assert isinstance(heard.header, dict)
+    assert isinstance(decoded.header, dict)
 
 
 def test_partial_frame_is_reported_incomplete() -> None:
@@ -185,26 +185,30 @@ def test_arbitrary_json_decodes_or_raises_protocol_error(data: Any) -> None:
         CloseTimeout("late", left=3, listener_running=True),
         TransientError("later", retry_after=2.0),
         TypeError("no such argument"),
-        *[one("why") for one in vars(errors).values() if isinstance(one, type) and issubclass(one, JmsClientError)],
+        *[
+            error_class("why")
+            for error_class in vars(errors).values()
+            if isinstance(error_class, type) and issubclass(error_class, JmsClientError)
+        ],
     ],
     ids=lambda error: type(error).__name__,
 )
 def test_errors_survive_json_round_trip(error: Exception) -> None:
-    again = error_from_json(json.loads(json.dumps(error_to_json(error))))
-    assert type(again) is type(error)
-    assert str(again) == str(error)
-    assert {name: getattr(again, name) for name in vars(error)} == vars(error)
+    restored = error_from_json(json.loads(json.dumps(error_to_json(error))))
+    assert type(restored) is type(error)
+    assert str(restored) == str(error)
+    assert {name: getattr(restored, name) for name in vars(error)} == vars(error)
 
 
 def test_unknown_error_class_is_named_in_message() -> None:
-    again = error_from_json(error_to_json(ZeroDivisionError("division by zero")))
-    assert type(again) is JmsClientError
-    assert str(again) == "ZeroDivisionError: division by zero"
+    restored = error_from_json(error_to_json(ZeroDivisionError("division by zero")))
+    assert type(restored) is JmsClientError
+    assert str(restored) == "ZeroDivisionError: division by zero"
 
 
 def test_plain_content_preserves_headers_body_and_properties() -> None:
     sent = content("tea", properties={"n": 5}, priority=7, expiration=5.0, delivery_time=3.0, correlation_id="c", persistent=False)
-    again = plain_content(sent)
+    restored = plain_content(sent)
     names = ("message_id", "priority", "expiration", "delivery_time", "correlation_id", "persistent", "reply_to", "type", "size")
-    assert {name: getattr(again, name) for name in names} == {name: getattr(sent, name) for name in names}
-    assert (again.body(), dict(again.properties()), again.kind) == ("tea", {"n": 5}, sent.kind)
+    assert {name: getattr(restored, name) for name in names} == {name: getattr(sent, name) for name in names}
+    assert (restored.body(), dict(restored.properties()), restored.kind) == ("tea", {"n": 5}, sent.kind)

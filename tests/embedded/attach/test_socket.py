@@ -23,7 +23,7 @@ from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.attach import server
 from jmsclient_embedded.attach.connector import attach
 from jmsclient_embedded.transport import EmbeddedBackend
-from tests.support.embedded.attach import Attached, Heard, Raw, end, fresh_name, threads_named
+from tests.support.embedded.attach import AttachedClient, EventRecorder, RawClient, close_client, fresh_name, threads_named
 from tests.support.embedded.client import Client, Connect, Listener
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -84,54 +84,54 @@ def test_socket_is_not_created_if_it_cannot_be_private(connect: Connect, store: 
     monkeypatch.setattr(os, "fchmod", lambda *_: None)
     before = os.umask(0)
     try:
-        with Heard() as heard:
+        with EventRecorder() as recorder:
             connect()
     finally:
         os.umask(before)
-    assert [one.fields["path"] for one in heard.named("socket_unavailable")] == [str(socket_of(store))]
+    assert [event.fields["path"] for event in recorder.named("socket_unavailable")] == [str(socket_of(store))]
     assert not socket_of(store).exists()
 
 
 def test_broker_close_removes_socket_and_stops_threads(connect: Connect, store: Path, name: str) -> None:
     holder = connect()
-    attached = Attached(store)
+    attached = AttachedClient(store)
     assert threads_named(name, "socket")
     assert threads_named(name, "client-1")
-    end(holder)
+    close_client(holder)
     assert not socket_of(store).exists()
-    assert attached.listener.heard.wait(TIMEOUT)
+    assert attached.listener.connection_lost.wait(TIMEOUT)
     wait_until(lambda: not threads_named(name), message=f"{threads_named(name)} are left")
     wait_until(lambda: not threads_named("embedded-attached"))
 
 
 def test_stale_socket_is_replaced(connect: Connect, store: Path) -> None:
-    with socket.socket(socket.AF_UNIX) as left_over:
-        left_over.bind(str(socket_of(store)))
+    with socket.socket(socket.AF_UNIX) as stale:
+        stale.bind(str(socket_of(store)))
     connect().send("a")
-    assert Attached(store).take(1)[1][0].content.body() == "a"
+    assert AttachedClient(store).take(1)[1][0].content.body() == "a"
 
 
 def test_regular_file_at_socket_path_is_preserved(connect: Connect, store: Path) -> None:
     socket_of(store).write_text("mine")
-    with Heard() as heard:
+    with EventRecorder() as recorder:
         holder = connect()
-    (event,) = heard.named("socket_unavailable")
+    (event,) = recorder.named("socket_unavailable")
     assert "move or remove it" in event.text
     holder.send("the store works all the same")
-    end(holder)
+    close_client(holder)
     assert socket_of(store).read_text() == "mine"
 
 
 def test_overlong_socket_path_warns_and_disables_attach(connect: Connect, tmp_path: Path) -> None:
     folder = tmp_path / ("long" * 30)
     folder.mkdir()
-    with Heard() as heard:
+    with EventRecorder() as recorder:
         holder = connect(f"embedded:{fresh_name()}?store={folder / 'shop.db'}")
-    (event,) = heard.named("socket_unavailable")
+    (event,) = recorder.named("socket_unavailable")
     assert "too long" in event.text
     assert str(folder) in event.text
     holder.send("a")
-    assert holder.shown() == [("visible", 0)]
+    assert holder.states() == [("visible", 0)]
     with pytest.raises(OSError, match="too long"):
         attach(folder / "shop.db", parse_url("embedded:"), Listener())
 
@@ -139,11 +139,11 @@ def test_overlong_socket_path_warns_and_disables_attach(connect: Connect, tmp_pa
 def test_same_process_can_reopen_store_immediately(connect: Connect, store: Path) -> None:
     for number in range(5):
         holder = connect()
-        attached = Attached(store)
+        attached = AttachedClient(store)
         attached.send(str(number))
-        end(holder)
-        assert attached.listener.heard.wait(TIMEOUT)
-    assert connect().shown() == [("visible", 0)] * 5
+        close_client(holder)
+        assert attached.listener.connection_lost.wait(TIMEOUT)
+    assert connect().states() == [("visible", 0)] * 5
 
 
 # -- shutdown of the store's holder ----------------------------------------------------------------------------------
@@ -151,26 +151,26 @@ def test_same_process_can_reopen_store_immediately(connect: Connect, store: Path
 
 def test_holder_close_reports_reason_and_requeues_messages(connect: Connect, store: Path) -> None:
     holder = connect()
-    attached = Attached(store)
+    attached = AttachedClient(store)
     attached.send("a", "b")
     receiver, arrivals = attached.take(2)
     receiver.handing_over(arrivals[:1])
     arrivals[0].handed_over = True
-    end(holder)
-    assert attached.listener.heard.wait(TIMEOUT)
+    close_client(holder)
+    assert attached.listener.connection_lost.wait(TIMEOUT)
     (error,) = attached.listener.errors
     assert isinstance(error, ConnectionLostError)
     assert "has closed it" in str(error)
     receiver.settle(arrivals, ACCEPT)
     with pytest.raises(ConnectionLostError):
         attached.send("c")
-    assert connect().shown() == [("visible", 1), ("visible", 0)]
+    assert connect().states() == [("visible", 1), ("visible", 0)]
 
 
 def test_attached_client_does_not_keep_store_open(connect: Connect, store: Path) -> None:
     holder = connect()
-    Attached(store)
-    end(holder)
+    AttachedClient(store)
+    close_client(holder)
     assert not store.with_name("shop.db.lock").exists()
 
 
@@ -191,12 +191,12 @@ def test_simultaneous_clients_beyond_backlog_all_attach(connect: Connect, store:
     gate = threading.Barrier(30)
     transports: list[Transport] = []
 
-    def come() -> None:
+    def attach_client() -> None:
         gate.wait(TIMEOUT)
         url = f"embedded:{fresh_name()}?store={store}&attach=yes"
         transports.append(EmbeddedBackend().connect(parse_url(url), Listener(), deadline=None))
 
-    threads = [threading.Thread(target=come) for _ in range(30)]
+    threads = [threading.Thread(target=attach_client) for _ in range(30)]
     for thread in threads:
         thread.start()
     for thread in threads:
@@ -226,34 +226,34 @@ def test_unresolvable_store_path_is_rejected(tmp_path: Path, path: str) -> None:
 
 
 def test_invalid_attach_parameter_is_named_in_error() -> None:
-    for parameters, said in (("attach=perhaps&store=x", "attach='perhaps'"), ("attach=yes", "store=FILE")):
-        with pytest.raises(ConfigurationError, match=said):
+    for parameters, message in (("attach=perhaps&store=x", "attach='perhaps'"), ("attach=yes", "store=FILE")):
+        with pytest.raises(ConfigurationError, match=message):
             EmbeddedBackend().connect(parse_url(f"embedded:?{parameters}"), Listener(), deadline=None)
 
 
 def test_attach_with_conflicting_parameters_is_rejected(holder: Client, store: Path) -> None:
-    Attached(store, "?redelivery_delay=-1")
+    AttachedClient(store, "?redelivery_delay=-1")
     with pytest.raises(ConfigurationError, match="other parameters"):
-        Attached(store, "?redelivery_limit=3")
+        AttachedClient(store, "?redelivery_limit=3")
     with pytest.raises(ConfigurationError, match="other parameters"):
-        Attached(store, "?consumption_paused=true")
+        AttachedClient(store, "?consumption_paused=true")
     with pytest.raises(ConfigurationError, match="nonsense"):
-        Attached(store, "?nonsense=3")
+        AttachedClient(store, "?nonsense=3")
 
 
 def test_client_id_is_unique_across_attached_clients(holder: Client, store: Path) -> None:
-    first = Attached(store, client_id="shop")
+    first = AttachedClient(store, client_id="shop")
     with pytest.raises(IllegalStateError, match="'shop'"):
-        Attached(store, client_id="shop")
+        AttachedClient(store, client_id="shop")
     first.transport.close(None)
     wait_until(lambda: not holder.broker.client_ids)
-    Attached(store, client_id="shop")
+    AttachedClient(store, client_id="shop")
 
 
 def test_protocol_version_mismatch_is_rejected_with_advice(holder: Client, store: Path) -> None:
-    with Raw(store, greet=False) as raw:
-        raw.say({"hello": {"product": "jmsclient-embedded", "protocol": 99}, "parameters": {}, "client_id": None})
-        name, (text,) = raw.hear().header["refused"]
+    with RawClient(store, greet=False) as raw:
+        raw.send_frame({"hello": {"product": "jmsclient-embedded", "protocol": 99}, "parameters": {}, "client_id": None})
+        name, (text,) = raw.read_frame().header["refused"]
         assert name == "StoreInUseError"
         assert "protocol 99" in text
         assert "same version" in text
@@ -267,8 +267,8 @@ def test_socket_works_with_high_file_descriptors(connect: Connect, store: Path) 
     files = [os.open(os.devnull, os.O_RDONLY) for _ in range(1100)]
     try:
         holder = connect()
-        Attached(store).send("a")
-        end(holder)
+        AttachedClient(store).send("a")
+        close_client(holder)
     finally:
         for file in files:
             os.close(file)
@@ -279,42 +279,42 @@ def test_descriptor_exhaustion_is_reported_once_and_recovers(
     connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.system.sockets.ACCEPT_RETRY_DELAY", 0.001)
-    refusals, really_admit = 3, server.AttachServer._admit
+    refusals, real_admit = 3, server.AttachServer._admit
 
     def admit(self: server.AttachServer, connected: socket.socket) -> None:
         nonlocal refusals
         refusals -= 1
         if refusals < 0:
-            really_admit(self, connected)
+            real_admit(self, connected)
             return
         connected.close()
         raise OSError(24, "Too many open files")
 
     monkeypatch.setattr(server.AttachServer, "_admit", admit)
     connect()
-    with Heard() as heard:
+    with EventRecorder() as recorder:
         for _ in range(3):
-            with Raw(store, greet=False) as raw:
+            with RawClient(store, greet=False) as raw:
                 assert raw.closed_by_peer()
-        Attached(store).send("a")
-    assert len(heard.named("client_not_accepted")) == 1
+        AttachedClient(store).send("a")
+    assert len(recorder.named("client_not_accepted")) == 1
 
 
 def test_clients_beyond_maximum_are_rejected(holder: Client, store: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "MAX_CLIENTS", 2)
-    first = Attached(store)
-    Attached(store)
+    first = AttachedClient(store)
+    AttachedClient(store)
     with pytest.raises(StoreInUseError, match="2 processes are attached"):
-        Attached(store)
+        AttachedClient(store)
     first.transport.close(None)
     wait_until(lambda: len(threads_named(name, "-read")) < 2)
-    Attached(store).send("a")
+    AttachedClient(store).send("a")
 
 
 def test_client_without_handshake_is_disconnected(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     connect()
     with monkeypatch.context() as patched:
         patched.setattr(server, "HELLO_TIMEOUT", 0.05)
-        with Raw(store, greet=False) as silent:
+        with RawClient(store, greet=False) as silent:
             assert silent.closed_by_peer()
-    Attached(store).send("a")
+    AttachedClient(store).send("a")

@@ -18,7 +18,7 @@ from jmsclient.transport.contract import ACCEPT
 from jmsclient_embedded.attach import server, server_connection
 from jmsclient_embedded.attach.frames import FRAME_LIMIT, HELLO_LIMIT, encode
 from jmsclient_embedded.attach.requests import REQUEST_NAMES
-from tests.support.embedded.attach import Attached, Heard, Raw, fresh_name, holding, threads_named
+from tests.support.embedded.attach import AttachedClient, EventRecorder, RawClient, fresh_name, open_store, threads_named
 from tests.support.embedded.client import Client, Connect, content, in_thread
 from tests.support.embedded.invariants import check
 from tests.support.random_cases import tries
@@ -36,14 +36,14 @@ def store(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def holder(store: Path) -> Iterator[Client]:
-    with holding(store) as client:
+    with open_store(store) as client:
         yield client
 
 
-def assert_sound(holder: Client, store: Path) -> None:
+def assert_broker_works(holder: Client, store: Path) -> None:
     """Assert that the broker's invariants hold and that a new client can send and receive."""
     check(holder.broker)
-    attached = Attached(store)
+    attached = AttachedClient(store)
     (sent,) = attached.send("a", queue="sound")
     receiver, arrivals = attached.take(1, "sound")
     assert arrivals[0].content.message_id == sent
@@ -54,7 +54,7 @@ def assert_sound(holder: Client, store: Path) -> None:
 @FUZZ
 @given(data=st.binary(min_size=1, max_size=300), greet=st.booleans())
 def test_random_bytes_close_connection_without_corrupting_broker(holder: Client, store: Path, data: bytes, greet: bool) -> None:
-    with Raw(store, greet=greet) as raw, contextlib.suppress(OSError):
+    with RawClient(store, greet=greet) as raw, contextlib.suppress(OSError):
         raw.socket.sendall(data)
         raw.socket.shutdown(1)
         assert raw.closed_by_peer()
@@ -75,56 +75,56 @@ def test_random_bytes_close_connection_without_corrupting_broker(holder: Client,
     ],
 )
 def test_invalid_frame_logs_once_and_closes_only_its_connection(holder: Client, store: Path, data: bytes, greet: bool) -> None:
-    other = Attached(store)
-    with Heard() as heard, Raw(store, greet=greet) as raw:
+    other = AttachedClient(store)
+    with EventRecorder() as recorder, RawClient(store, greet=greet) as raw:
         raw.socket.sendall(data)
         assert raw.closed_by_peer()
-        wait_until(lambda: heard.named("client_not_understood"))
-    assert len(heard.events) == 1
-    assert len(heard.events[0].text) < 500
+        wait_until(lambda: recorder.named("client_not_understood"))
+    assert len(recorder.events) == 1
+    assert len(recorder.events[0].text) < 500
     other.send("the others go on")
-    assert_sound(holder, store)
+    assert_broker_works(holder, store)
 
 
 def test_oversized_handshake_closes_connection(holder: Client, store: Path) -> None:
-    with Raw(store, greet=False) as raw:
+    with RawClient(store, greet=False) as raw:
         raw.socket.sendall(struct.pack(">II", HELLO_LIMIT + 1, 2))
         assert raw.closed_by_peer()
 
 
 def test_truncated_frame_requeues_messages_held_by_client(holder: Client, store: Path) -> None:
     holder.send("a")
-    with Raw(store) as raw:
-        ask(raw, "open_session", session=1, transacted=False)
-        opened = ask(raw, "open_receiver", session=1, receiver=2, spec=spec_of("q"))
+    with RawClient(store) as raw:
+        request(raw, "open_session", session=1, transacted=False)
+        opened = request(raw, "open_receiver", session=1, receiver=2, spec=spec_of("q"))
         assert "value" in opened
-        raw.say({"tell": "request", "with": {"receiver": 2, "count": 1}})
-        assert raw.hear().header["push"] == "delivered"
-        assert holder.shown() == [("receive", 0)]
+        raw.send_frame({"tell": "request", "with": {"receiver": 2, "count": 1}})
+        assert raw.read_frame().header["push"] == "delivered"
+        assert holder.states() == [("receive", 0)]
         raw.socket.sendall(encode({"tell": "request", "with": {"receiver": 2, "count": 1}})[:-3])
-    wait_until(lambda: holder.shown() == [("visible", 0)])
-    assert_sound(holder, store)
+    wait_until(lambda: holder.states() == [("visible", 0)])
+    assert_broker_works(holder, store)
 
 
 @pytest.mark.parametrize("left", [10**4000, "soon", [], {}])
 def test_invalid_timeout_value_fails_the_request(holder: Client, store: Path, left: object) -> None:
-    with Raw(store) as raw:
-        raw.say({"ask": "open_session", "id": 1, "left": left, "with": {"session": 1, "transacted": False}})
-        assert "error" in raw.hear().header
-    assert_sound(holder, store)
+    with RawClient(store) as raw:
+        raw.send_frame({"ask": "open_session", "id": 1, "left": left, "with": {"session": 1, "transacted": False}})
+        assert "error" in raw.read_frame().header
+    assert_broker_works(holder, store)
 
 
 @pytest.mark.parametrize("count", [10**30, 10**4000, -(10**30)])
 def test_extreme_demand_values_are_handled(holder: Client, store: Path, count: int) -> None:
     holder.send("a", "b")
-    with Raw(store) as raw:
-        ask(raw, "open_session", session=1, transacted=False)
-        ask(raw, "open_receiver", session=1, receiver=2, spec=spec_of("q"))
-        raw.say({"tell": "request", "with": {"receiver": 2, "count": count}})
+    with RawClient(store) as raw:
+        request(raw, "open_session", session=1, transacted=False)
+        request(raw, "open_receiver", session=1, receiver=2, spec=spec_of("q"))
+        raw.send_frame({"tell": "request", "with": {"receiver": 2, "count": count}})
         if count > 0:
-            assert len(raw.hear().header["messages"]) == 2
-    wait_until(lambda: holder.shown() == [("visible", 0)] * 2)
-    assert_sound(holder, store)
+            assert len(raw.read_frame().header["messages"]) == 2
+    wait_until(lambda: holder.states() == [("visible", 0)] * 2)
+    assert_broker_works(holder, store)
 
 
 @pytest.mark.parametrize(
@@ -145,17 +145,17 @@ def test_extreme_demand_values_are_handled(holder: Client, store: Path, count: i
 )
 def test_message_with_invalid_header_is_rejected(holder: Client, store: Path, header: dict[str, Any]) -> None:
     """The broker orders all messages by time and priority, so an invalid value would stop the broker and its store."""
-    with Raw(store) as raw:
-        ask(raw, "open_session", session=1, transacted=False)
-        ask(raw, "open_sender", session=1, sender=2, destination={"destination": "queue:///q"})
-        said = ask(raw, "send", encode_message(content("a", **header)), sender=2, room=1.0, confirm=5.0)
-        assert said["error"][0] == "MessageFormatError"
-    assert_sound(holder, store)
+    with RawClient(store) as raw:
+        request(raw, "open_session", session=1, transacted=False)
+        request(raw, "open_sender", session=1, sender=2, destination={"destination": "queue:///q"})
+        response = request(raw, "send", encode_message(content("a", **header)), sender=2, room=1.0, confirm=5.0)
+        assert response["error"][0] == "MessageFormatError"
+    assert_broker_works(holder, store)
 
 
-def ask(raw: Raw, what: str, *pieces: bytes, **arguments: Any) -> dict[str, Any]:
-    raw.say({"ask": what, "id": 1, "left": 5.0, "with": arguments}, *pieces)
-    return raw.hear().header
+def request(raw: RawClient, name: str, *pieces: bytes, **arguments: Any) -> dict[str, Any]:
+    raw.send_frame({"ask": name, "id": 1, "left": 5.0, "with": arguments}, *pieces)
+    return raw.read_frame().header
 
 
 def spec_of(queue: str) -> dict[str, Any]:
@@ -163,7 +163,7 @@ def spec_of(queue: str) -> dict[str, Any]:
 
 
 NUMBERS = st.integers(-1, 3) | st.none() | st.floats() | st.text(max_size=2)
-WORDS = st.sampled_from(
+ARGUMENT_NAMES = st.sampled_from(
     ["session", "receiver", "sender", "count", "tags", "outcome", "seen", "spec", "destination", "method", "name"]
 )
 VALUES = st.one_of(
@@ -175,22 +175,22 @@ VALUES = st.one_of(
     st.just({"map": []}),
 )
 ARGUMENTS = st.dictionaries(
-    WORDS | st.sampled_from(["transacted", "room", "confirm", "kind", "positional", "named"]), VALUES, max_size=5
+    ARGUMENT_NAMES | st.sampled_from(["transacted", "room", "confirm", "kind", "positional", "named"]), VALUES, max_size=5
 )
 FRAMES = st.one_of(
     st.builds(
-        lambda what, left, arguments: {"ask": what, "id": 7, "left": left, "with": arguments},
+        lambda name, left, arguments: {"ask": name, "id": 7, "left": left, "with": arguments},
         st.sampled_from(sorted(REQUEST_NAMES)) | st.text(max_size=4),
         st.just(0.05) | NUMBERS,
         ARGUMENTS,
     ),
     st.builds(
-        lambda what, arguments: {"tell": what, "with": arguments},
+        lambda name, arguments: {"tell": name, "with": arguments},
         st.sampled_from(["request", "settle", "seen"]) | st.text(max_size=4),
         ARGUMENTS,
     ),
 )
-OPENED = [
+SETUP_FRAMES = [
     {"ask": "open_session", "id": 1, "left": 5, "with": {"session": 1, "transacted": False}},
     {"ask": "open_receiver", "id": 2, "left": 5, "with": {"session": 1, "receiver": 2, "spec": spec_of("q")}},
     {"ask": "open_sender", "id": 3, "left": 5, "with": {"session": 1, "sender": 3, "destination": {"destination": "queue:///q"}}},
@@ -200,14 +200,14 @@ PIECE = encode_message(content("piece", message_id="ID:piece"))
 
 
 @FUZZ
-@given(said=st.lists(st.tuples(FRAMES, st.sampled_from([(), (PIECE,), (PIECE[:9],)])), max_size=6), opened=st.booleans())
-def test_well_formed_invalid_requests_leave_broker_consistent(holder: Client, store: Path, said: list[Any], opened: bool) -> None:
+@given(frames=st.lists(st.tuples(FRAMES, st.sampled_from([(), (PIECE,), (PIECE[:9],)])), max_size=6), opened=st.booleans())
+def test_well_formed_invalid_requests_leave_broker_consistent(holder: Client, store: Path, frames: list[Any], opened: bool) -> None:
     """Every request gets a response or closes the connection, and the client owns no messages afterwards."""
-    with Raw(store) as raw, contextlib.suppress(OSError):
-        for header in OPENED if opened else ():
-            raw.say(header)
-        for header, pieces in said:
-            raw.say(header, *pieces)
+    with RawClient(store) as raw, contextlib.suppress(OSError):
+        for header in SETUP_FRAMES if opened else ():
+            raw.send_frame(header)
+        for header, pieces in frames:
+            raw.send_frame(header, *pieces)
         raw.socket.shutdown(1)
         assert raw.closed_by_peer()
     wait_until(lambda: not holder.broker.dispatcher.owners)
@@ -216,23 +216,24 @@ def test_well_formed_invalid_requests_leave_broker_consistent(holder: Client, st
 
 def test_client_is_served_after_invalid_connections(holder: Client, store: Path) -> None:
     for data in (b"\x00" * 100, b"\xff" * 100, json.dumps({"hello": {}}).encode()):
-        with Raw(store, greet=False) as raw:
+        with RawClient(store, greet=False) as raw:
             raw.socket.sendall(data)
-    assert_sound(holder, store)
+    assert_broker_works(holder, store)
 
 
 def test_invalid_requests_receive_error_responses(holder: Client, store: Path) -> None:
-    with Raw(store) as raw:
-        for what in sorted(REQUEST_NAMES):
-            answer = ask(raw, what)
+    with RawClient(store) as raw:
+        for name in sorted(REQUEST_NAMES):
+            answer = request(raw, name)
             assert answer["answer"] == 1
             assert answer["error"][0] in ("JmsClientError", "TypeError")
-        assert ask(raw, "_session", number=1)["error"][0] == "UnsupportedFeatureError"
-        assert ask(raw, "do", frame=1)["error"][0] == "UnsupportedFeatureError"
+        assert request(raw, "_session", number=1)["error"][0] == "UnsupportedFeatureError"
+        assert request(raw, "do", frame=1)["error"][0] == "UnsupportedFeatureError"
         assert (
-            ask(raw, "administration", method="__init__", positional=[], named={"map": []})["error"][0] == "UnsupportedFeatureError"
+            request(raw, "administration", method="__init__", positional=[], named={"map": []})["error"][0]
+            == "UnsupportedFeatureError"
         )
-    assert_sound(holder, store)
+    assert_broker_works(holder, store)
 
 
 def test_client_with_too_many_pending_requests_is_disconnected(
@@ -241,42 +242,42 @@ def test_client_with_too_many_pending_requests_is_disconnected(
     monkeypatch.setattr(server_connection, "MAX_WAITING", 20)
     holder.admin.create_queue("q", messages_maximum=1)
     holder.send("full")
-    with Raw(store) as raw, Heard() as heard:
-        ask(raw, "open_session", session=1, transacted=False)
-        ask(raw, "open_sender", session=1, sender=3, destination={"destination": "queue:///q"})
+    with RawClient(store) as raw, EventRecorder() as recorder:
+        request(raw, "open_session", session=1, transacted=False)
+        request(raw, "open_sender", session=1, sender=3, destination={"destination": "queue:///q"})
         with contextlib.suppress(OSError):
             for number in range(30):
-                words = {"sender": 3, "room": None, "confirm": None}
-                raw.say({"ask": "send", "id": number, "left": None, "with": words}, PIECE)
+                arguments = {"sender": 3, "room": None, "confirm": None}
+                raw.send_frame({"ask": "send", "id": number, "left": None, "with": arguments}, PIECE)
         assert raw.closed_by_peer()
-        wait_until(lambda: heard.named("client_not_understood"))
+        wait_until(lambda: recorder.named("client_not_understood"))
     wait_until(lambda: holder.admin.statistics("q").blocked_senders == 0)
     wait_until(lambda: not threads_named("-call-"))
 
 
 def test_stalled_client_does_not_block_other_clients(holder: Client, store: Path) -> None:
-    other = Attached(store)
+    other = AttachedClient(store)
     other.send(*["x" * 100_000 for _ in range(100)])
-    with Raw(store) as raw:
-        ask(raw, "open_session", session=1, transacted=False)
-        ask(raw, "open_receiver", session=1, receiver=2, spec=spec_of("q"))
-        raw.say({"tell": "request", "with": {"receiver": 2, "count": 100}})
-        wait_until(lambda: holder.shown() == [("receive", 0)] * 100)
+    with RawClient(store) as raw:
+        request(raw, "open_session", session=1, transacted=False)
+        request(raw, "open_receiver", session=1, receiver=2, spec=spec_of("q"))
+        raw.send_frame({"tell": "request", "with": {"receiver": 2, "count": 100}})
+        wait_until(lambda: holder.states() == [("receive", 0)] * 100)
         other.send("a", queue="other")
         assert other.take(1, "other")[1][0].content.body() == "a"
-    wait_until(lambda: holder.shown() == [("visible", 0)] * 100)
+    wait_until(lambda: holder.states() == [("visible", 0)] * 100)
 
 
 def test_holder_close_is_not_blocked_by_stalled_client(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(server, "DISMISS_TIMEOUT", 0.05)
     holder = connect(f"embedded:{fresh_name()}?store={store}")
     holder.send(*["x" * 100_000 for _ in range(50)])
-    with Raw(store) as raw:
-        ask(raw, "open_session", session=1, transacted=False)
-        ask(raw, "open_receiver", session=1, receiver=2, spec=spec_of("q"))
-        raw.say({"tell": "request", "with": {"receiver": 2, "count": 50}})
-        wait_until(lambda: holder.shown() == [("receive", 0)] * 50)
+    with RawClient(store) as raw:
+        request(raw, "open_session", session=1, transacted=False)
+        request(raw, "open_receiver", session=1, receiver=2, spec=spec_of("q"))
+        raw.send_frame({"tell": "request", "with": {"receiver": 2, "count": 50}})
+        wait_until(lambda: holder.states() == [("receive", 0)] * 50)
         in_thread(lambda: holder.transport.close(None))
         assert holder.broker.ended
     again = connect(f"embedded:{fresh_name()}?store={store}")
-    assert again.shown() == [("visible", 0)] * 50
+    assert again.states() == [("visible", 0)] * 50

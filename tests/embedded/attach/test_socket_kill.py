@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 
 from jmsclient.transport.contract import ACCEPT
-from tests.support.embedded.attach import Attached, fresh_name, holding
+from tests.support.embedded.attach import AttachedClient, fresh_name, open_store
 from tests.support.embedded.client import Client
 from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import TIMEOUT, wait_until
@@ -29,10 +29,10 @@ from jmsclient.message import MessageKind, PlainContent
 
 class Sink:
     def __init__(self):
-        self.got, self.full = [], threading.Event()
+        self.received, self.full = [], threading.Event()
     def delivered(self, batch):
-        self.got += batch
-        if len(self.got) >= 4: self.full.set()
+        self.received += batch
+        if len(self.received) >= 4: self.full.set()
     def closed(self, error): pass
     def recall(self): pass
     def lost(self, error): pass
@@ -42,18 +42,18 @@ transport = find_backend("embedded").connect(parse_url(sys.argv[1]), sink, deadl
 session = transport.open_session(transacted=False, deadline=None)
 receiver = session.open_receiver(ReceiverSpec(destination=Queue("q")), sink, None)
 
-def hand(*arrivals):
+def hand_over(*arrivals):
     receiver.handing_over(arrivals)
-    for one in arrivals: one.handed_over = True
+    for arrival in arrivals: arrival.handed_over = True
 
 def send(*bodies):
     messages = [PlainContent(kind=MessageKind.TEXT, body=body, message_id=body) for body in bodies]
     session.open_sender(Queue("q"), None).send(messages, room_deadline=None, confirm_timeout=None)
 
-def say(text):
+def report(text):
     os.write(1, f"{text}\\n".encode())
 
-def killed():
+def kill_self():
     os.kill(os.getpid(), 9)
 """
 
@@ -65,7 +65,7 @@ def store(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def holder(store: Path) -> Iterator[Client]:
-    with holding(store) as client:
+    with open_store(store) as client:
         yield client
 
 
@@ -87,7 +87,7 @@ _started: list[subprocess.Popen[str]] = []
 
 
 @pytest.fixture(autouse=True)
-def _ended() -> Iterator[None]:
+def _kill_processes() -> Iterator[None]:
     """Kill every process that the test started, including its children."""
     yield
     for process in _started:
@@ -97,7 +97,7 @@ def _ended() -> Iterator[None]:
     _started.clear()
 
 
-def heard(process: subprocess.Popen[str], text: str) -> str:
+def wait_for_line(process: subprocess.Popen[str], text: str) -> str:
     """Read the process's output and return the first line that begins with `text`."""
     assert process.stdout is not None
     for line in process.stdout:
@@ -114,8 +114,8 @@ def finish(process: subprocess.Popen[str]) -> int:
 TAKE_FOUR = """
 receiver.request(4)
 sink.full.wait(60)
-hand(sink.got[0])
-receiver.settle([sink.got[1]], ACCEPT)
+hand_over(sink.received[0])
+receiver.settle([sink.received[1]], ACCEPT)
 session.flush(None)
 """
 
@@ -124,11 +124,11 @@ session.flush(None)
 def test_killed_attached_process_has_its_messages_requeued(holder: Client, store: Path) -> None:
     """Handed-over messages are counted, accepted messages are removed, and the other messages are unchanged."""
     holder.send("seen", "accepted", "windowed", "windowed too", "waiting")
-    process = start(store, TAKE_FOUR + "killed()", attach=True)
+    process = start(store, TAKE_FOUR + "kill_self()", attach=True)
     assert finish(process) == -signal.SIGKILL
-    wait_until(lambda: holder.shown() == [("visible", 1), ("visible", 0), ("visible", 0), ("visible", 0)])
+    wait_until(lambda: holder.states() == [("visible", 1), ("visible", 0), ("visible", 0), ("visible", 0)])
     arrivals = holder.take(4)[1]
-    assert [one.content.body() for one in arrivals] == ["seen", "windowed", "windowed too", "waiting"]
+    assert [arrival.content.body() for arrival in arrivals] == ["seen", "windowed", "windowed too", "waiting"]
 
 
 @pytest.mark.rule("IF-11")
@@ -137,26 +137,26 @@ def test_hand_over_just_before_kill_is_counted(holder: Client, store: Path) -> N
     holder.send("a", "b", "c", "d")
     for deliveries in range(1, 4):
         process = start(
-            store, "receiver.request(4)\nsink.full.wait(60)\nreceiver.handing_over(sink.got[:1])\nkilled()", attach=True
+            store, "receiver.request(4)\nsink.full.wait(60)\nreceiver.handing_over(sink.received[:1])\nkilled()", attach=True
         )
         assert finish(process) == -signal.SIGKILL
-        wait_until(lambda: holder.shown() == [("visible", deliveries)] + [("visible", 0)] * 3)  # noqa: B023
+        wait_until(lambda: holder.states() == [("visible", deliveries)] + [("visible", 0)] * 3)  # noqa: B023
 
 
 @pytest.mark.rule("IF-11")
 def test_attached_hand_overs_are_counted_after_holder_is_killed(store: Path) -> None:
     process = start(store, "send('seen', 'unseen', 'accepted', 'lost accept')\nsay('holding')\nsys.stdin.read()", attach=False)
-    heard(process, "holding")
-    attached = Attached(store)
+    wait_for_line(process, "holding")
+    attached = AttachedClient(store)
     receiver, arrivals = attached.take(4)
     receiver.handing_over([arrivals[0], arrivals[2]])
     receiver.settle(arrivals[2:3], ACCEPT)
     attached.session.flush(None)
     process.kill()
     assert finish(process) == -signal.SIGKILL
-    assert attached.listener.heard.wait(TIMEOUT)
+    assert attached.listener.connection_lost.wait(TIMEOUT)
     again = Client(f"embedded:{fresh_name()}?store={store}")
-    assert again.shown() == [("visible", 1), ("visible", 0), ("visible", 0)]
+    assert again.states() == [("visible", 1), ("visible", 0), ("visible", 0)]
     close_broker(again.broker)
     assert len(attached.listener.errors) == 1
 
@@ -164,27 +164,27 @@ def test_attached_hand_overs_are_counted_after_holder_is_killed(store: Path) -> 
 def test_next_holder_replaces_socket_of_killed_holder(store: Path) -> None:
     path = store.with_name("shop.db.sock")
     process = start(store, "send('a')\nsay('holding')\nkilled()", attach=False)
-    heard(process, "holding")
+    wait_for_line(process, "holding")
     assert finish(process) == -signal.SIGKILL
     assert path.exists()
-    process = start(store, "say('holding')\nsys.stdin.read()\ntransport.close(None)", attach=True)
-    heard(process, "holding")
-    assert Attached(store).take(1)[1][0].content.body() == "a"
+    process = start(store, "report('holding')\nsys.stdin.read()\ntransport.close(None)", attach=True)
+    wait_for_line(process, "holding")
+    assert AttachedClient(store).take(1)[1][0].content.body() == "a"
     assert finish(process) == 0
     assert not path.exists()
 
 
 def test_holder_exit_requeues_messages_and_removes_auxiliary_files(store: Path) -> None:
     process = start(store, "send('a', 'b')\nsay('holding')\nsys.stdin.read()", attach=False)
-    heard(process, "holding")
-    attached = Attached(store)
+    wait_for_line(process, "holding")
+    attached = AttachedClient(store)
     receiver, arrivals = attached.take(2)
     receiver.handing_over(arrivals[:1])
     assert finish(process) == 0
-    assert attached.listener.heard.wait(TIMEOUT)
+    assert attached.listener.connection_lost.wait(TIMEOUT)
     assert sorted(path.name for path in store.parent.iterdir()) == ["shop.db"]
     again = Client(f"embedded:{fresh_name()}?store={store}")
-    assert again.shown() == [("visible", 1), ("visible", 0)]
+    assert again.states() == [("visible", 1), ("visible", 0)]
     close_broker(again.broker)
 
 
@@ -193,10 +193,10 @@ def test_processes_started_together_share_the_store(store: Path) -> None:
     program = "for number in range(20): send(f'{os.getpid()}-{number}')\nsay('sent')\nsys.stdin.readline()\ntransport.close(None)"
     processes = [start(store, program, attach=True) for _ in range(3)]
     for process in processes:
-        heard(process, "sent")
+        wait_for_line(process, "sent")
     assert [finish(process) for process in processes] == [0, 0, 0]
     again = Client(f"embedded:{fresh_name()}?store={store}")
-    assert again.shown() == [("visible", 0)] * 60
+    assert again.states() == [("visible", 0)] * 60
     close_broker(again.broker)
 
 
@@ -214,12 +214,12 @@ if child == 0:
 def test_forked_child_does_not_keep_killed_parents_messages(holder: Client, store: Path) -> None:
     """The child inherits a copy of the socket, which would hide the parent's death from the holder if it stayed open."""
     holder.send("a", "b", "c", "d")
-    program = f"receiver.request(4)\nsink.full.wait(60)\nhand(sink.got[0])\n{FORK}\nsay(f'parent of {{child}}')\nkilled()"
+    program = f"receiver.request(4)\nsink.full.wait(60)\nhand(sink.received[0])\n{FORK}\nsay(f'parent of {{child}}')\nkilled()"
     process = start(store, program, attach=True)
-    child = int(heard(process, "parent of").split()[-1])
+    child = int(wait_for_line(process, "parent of").split()[-1])
     try:
         assert process.wait(30) == -signal.SIGKILL
-        wait_until(lambda: holder.shown() == [("visible", 1)] + [("visible", 0)] * 3)
+        wait_until(lambda: holder.states() == [("visible", 1)] + [("visible", 0)] * 3)
     finally:
         os.kill(child, signal.SIGKILL)
     process.communicate(timeout=30)
@@ -233,16 +233,16 @@ child = os.fork()
 if child == 0:
     raise SystemExit(0)  # with all that happens at exit
 assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-say('holding')
+report('holding')
 sys.stdin.read()
 """
     process = start(store, program, attach=False)
-    heard(process, "holding")
+    wait_for_line(process, "holding")
     assert store.with_name("shop.db.sock").exists()
-    attached = Attached(store)
+    attached = AttachedClient(store)
     assert attached.take(1)[1][0].content.body() == "a"
     assert finish(process) == 0
-    assert attached.listener.heard.wait(TIMEOUT)
+    assert attached.listener.connection_lost.wait(TIMEOUT)
 
 
 @pytest.mark.rule("IF-40")
@@ -255,7 +255,7 @@ child = os.fork()
 if child == 0:
     code = 1
     try:
-        receiver.settle(sink.got[:1], ACCEPT)
+        receiver.settle(sink.received[:1], ACCEPT)
         receiver.close(None)
         session.close(None)
         try:
@@ -266,11 +266,11 @@ if child == 0:
     finally:
         os._exit(code)
 assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
-receiver.settle(sink.got[1:], ACCEPT)
+receiver.settle(sink.received[1:], ACCEPT)
 session.flush(None)
 transport.close(None)
 """
     process = start(store, program, attach=True)
     out, err = process.communicate(timeout=30)
     assert process.returncode == 0, out + err
-    assert holder.shown() == [("visible", 0)]
+    assert holder.states() == [("visible", 0)]

@@ -11,7 +11,7 @@ from jmsclient import AcknowledgeMode, Connection, connect
 from jmsclient.transport.contract import Backend, Endpoint, Transport, TransportListener
 from jmsclient.transport.registry import register, unregister
 from jmsclient_embedded.attach.connector import attach
-from tests.support.embedded.attach import holding
+from tests.support.embedded.attach import open_store
 from tests.support.embedded.client import Client
 from tests.support.signals import IGNORE_UNRAISABLE, MIN_INTERRUPTS, THREAD_TIMEOUT, InjectionPeriod, inject_signals
 from tests.support.waiting import wait_until
@@ -21,7 +21,7 @@ SECONDS = 1.5
 MESSAGES = 5000
 
 
-class ThroughTheSocket(Backend):
+class AlwaysAttachBackend(Backend):
     """A backend that attaches through the socket even though the current process holds the store."""
 
     def __init__(self, store: Path) -> None:
@@ -38,13 +38,13 @@ def store(tmp_path: Path) -> Path:
 
 @pytest.fixture
 def holder(store: Path) -> Iterator[Client]:
-    with holding(store) as client:
+    with open_store(store) as client:
         yield client
 
 
 @pytest.fixture
 def attached(holder: Client, store: Path) -> Iterator[Connection]:
-    register("attached", ThroughTheSocket(store))
+    register("attached", AlwaysAttachBackend(store))
     try:
         with connect("attached:") as connection:
             yield connection
@@ -78,5 +78,5 @@ def test_interrupted_attached_consumer_strands_no_messages(
     numbers = holder.admin.statistics("q")
     assert numbers.messages_acknowledged > 0
     assert numbers.messages_acknowledged + numbers.messages_current == MESSAGES
-    assert {state for state, _ in holder.shown()} <= {"visible"}
+    assert {state for state, _ in holder.states()} <= {"visible"}
     wait_until(lambda: not holder.broker.dispatcher.owners)

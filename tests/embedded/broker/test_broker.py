@@ -16,7 +16,7 @@ from jmsclient.testing.manual_clock import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, RETRY_ELSEWHERE, Arrival, Outcome, Verb
 from jmsclient_embedded.registry import open_broker, release_broker
 from jmsclient_embedded.transport import simulate_connection_loss
-from tests.support.embedded.client import Client, Connect, content, hand, in_thread
+from tests.support.embedded.client import Client, Connect, content, in_thread, mark_handed_over
 from tests.support.embedded.invariants import check
 from tests.support.waiting import TIMEOUT, wait_until
 
@@ -27,7 +27,7 @@ from tests.support.waiting import TIMEOUT, wait_until
 def test_dispatched_message_shows_owner_and_unchanged_count(client: Client) -> None:
     client.send("a", "b")
     client.take(1)
-    assert client.shown() == [("visible", 0), ("receive", 0)]
+    assert client.states() == [("visible", 0), ("receive", 0)]
     owner = client.admin.messages("q")[1].owner
     assert owner is not None
     assert owner.startswith("consumer-")
@@ -38,38 +38,38 @@ def test_closed_consumer_passes_unsettled_messages_to_session(client: Client) ->
     client.send("a", "b", "c")
     receiver, arrivals = client.take(2, hand_over=True)
     receiver.close(None)
-    assert {one.owner for one in client.admin.messages("q")} == {None, client.session.broker_session.name}
+    assert {info.owner for info in client.admin.messages("q")} == {None, client.session.broker_session.name}
     receiver.settle(arrivals[:1], ACCEPT)  # the session can still settle the message
     client.session.close(None)
-    assert client.shown() == [("visible", 1), ("visible", 0)]
+    assert client.states() == [("visible", 1), ("visible", 0)]
     receiver.settle(arrivals[1:], ACCEPT)  # ignored, because the session is closed
-    assert client.shown() == [("visible", 1), ("visible", 0)]
+    assert client.states() == [("visible", 1), ("visible", 0)]
 
 
 @pytest.mark.rule("IF-9")
 def test_close_requeues_messages_not_yet_pushed_to_sink(client: Client) -> None:
-    inside, go_on = threading.Event(), threading.Event()
+    entered, proceed = threading.Event(), threading.Event()
 
     def block(batch: list[Arrival]) -> None:
-        inside.set()
-        assert go_on.wait(TIMEOUT)
+        entered.set()
+        assert proceed.wait(TIMEOUT)
 
     receiver, sink = client.receiver(on_batch=block)
     pusher = threading.Thread(target=lambda: receiver.request(9))
     client.send("first")
-    client.shown()  # waits for the send, so that the pusher thread delivers the message itself
+    client.states()  # waits for the send, so that the pusher thread delivers the message itself
     pusher.start()
-    assert inside.wait(TIMEOUT)
+    assert entered.wait(TIMEOUT)
     in_thread(lambda: client.send("second", "third"))  # dispatched, but queued behind the batch that is in the sink
     closer = threading.Thread(target=lambda: receiver.close(None))
     closer.start()
-    wait_until(lambda: [one.state for one in client.admin.messages("q")] == ["visible", "visible", "receive"])
+    wait_until(lambda: [info.state for info in client.admin.messages("q")] == ["visible", "visible", "receive"])
     assert closer.is_alive()  # a batch is still inside the sink
-    go_on.set()
+    proceed.set()
     closer.join(TIMEOUT)
     pusher.join(TIMEOUT)
     assert sink.bodies == ["first"]
-    assert client.shown() == [("visible", 0), ("visible", 0), ("receive", 0)]
+    assert client.states() == [("visible", 0), ("visible", 0), ("receive", 0)]
 
 
 @pytest.mark.rule("IF-11")
@@ -92,7 +92,7 @@ def test_repeated_prefetch_leaves_delivery_counts_unchanged(client: Client) -> N
         client.take(10)
         session.close(None)
         client.session = kept
-    assert client.shown() == [("visible", 0)] * 10
+    assert client.states() == [("visible", 0)] * 10
 
 
 @pytest.mark.rule("IF-10")
@@ -102,10 +102,10 @@ def test_connection_loss_requeues_messages_immediately(connect: Connect) -> None
     client.send("seen", "unseen", "new")
     receiver, sink = client.receiver(demand=2)
     arrivals = sink.wait(2)
-    hand(receiver, arrivals[:1])
+    mark_handed_over(receiver, arrivals[:1])
     simulate_connection_loss(client.transport)
-    assert client.listener.heard.wait(TIMEOUT)
-    assert other.shown() == [("visible", 1), ("visible", 0), ("visible", 0)]
+    assert client.listener.connection_lost.wait(TIMEOUT)
+    assert other.states() == [("visible", 1), ("visible", 0), ("visible", 0)]
     assert other.take(3)[1][0].delivery_count == 2
     assert len(client.listener.errors) == 1
     receiver.settle(arrivals, ACCEPT)
@@ -113,7 +113,7 @@ def test_connection_loss_requeues_messages_immediately(connect: Connect) -> None
     receiver.close(None)
     client.session.close(None)
     client.transport.close(None)
-    assert other.shown() == [("receive", 1), ("receive", 0), ("receive", 0)]
+    assert other.states() == [("receive", 1), ("receive", 0), ("receive", 0)]
     with pytest.raises(ConnectionLostError):
         client.transport.open_session(transacted=False, deadline=None)
     with pytest.raises(ConnectionLostError):
@@ -131,7 +131,7 @@ def test_stale_settlements_are_counted_and_reported(client: Client) -> None:
     check(client.broker)
     unsubscribe()
     assert client.broker.settler.stale == 1
-    assert [one.fields for one in events if one.name == "stale_settlement"] == [{"queue": "q", "count": 1}]
+    assert [event.fields for event in events if event.name == "stale_settlement"] == [{"queue": "q", "count": 1}]
 
 
 # -- limits and the error destination --------------------------------------------------------------------------------------
@@ -144,7 +144,7 @@ def test_redelivery_limit_moves_message_to_error_destination_with_reason(client:
     for _ in range(2):
         receiver, arrivals = client.take(1, hand_over=True)
         receiver.settle(arrivals, Outcome(verb=Verb.RETRY, reason="ValueError"))
-    assert client.shown() == []
+    assert client.states() == []
     _, (dead,) = client.take(1, "errors")
     assert dead.content.body() == "poison"
     properties = dict(dead.content.properties())
@@ -169,26 +169,26 @@ def test_url_redelivery_limit_does_not_apply_to_error_destination(connect: Conne
     for _ in range(2):
         receiver, arrivals = client.take(1)
         receiver.settle(arrivals, RETRY)
-        if client.shown() == []:
+        if client.states() == []:
             break
     for _ in range(3):
         receiver, arrivals = client.take(1, "DLQ")
         receiver.settle(arrivals, RETRY)
-    assert client.shown("DLQ") == [("visible", 3)]
+    assert client.states("DLQ") == [("visible", 3)]
 
 
 def test_dead_letter_moves_message_to_dlq_with_properties(client: Client) -> None:
     client.send("a", "b", "c")
     receiver, sink = client.receiver(demand=2)
     arrivals = sink.wait(2)
-    hand(receiver, arrivals[:1])
+    mark_handed_over(receiver, arrivals[:1])
     receiver.settle(arrivals, Outcome(verb=Verb.DEAD_LETTER, reason="unreadable", properties={"trigger": "t", "n": 3}))
     _, dead = client.take(2, "DLQ")
-    assert [one.content.body() for one in dead] == ["a", "b"]
-    assert [one.content.properties()["JMS_jmsclient_deliveries"] for one in dead] == [1, 0]
-    assert all(one.content.properties()["JMS_jmsclient_reason"] == "unreadable" for one in dead)
-    assert all(one.content.properties()["trigger"] == "t" for one in dead)
-    assert client.shown() == [("visible", 0)]
+    assert [arrival.content.body() for arrival in dead] == ["a", "b"]
+    assert [arrival.content.properties()["JMS_jmsclient_deliveries"] for arrival in dead] == [1, 0]
+    assert all(arrival.content.properties()["JMS_jmsclient_reason"] == "unreadable" for arrival in dead)
+    assert all(arrival.content.properties()["trigger"] == "t" for arrival in dead)
+    assert client.states() == [("visible", 0)]
 
 
 def test_message_is_discarded_without_error_destination(client: Client) -> None:
@@ -196,7 +196,7 @@ def test_message_is_discarded_without_error_destination(client: Client) -> None:
     client.send("a")
     receiver, arrivals = client.take(1)
     receiver.settle(arrivals, RETRY)
-    assert client.shown() == []
+    assert client.states() == []
     assert client.admin.statistics("q").messages_discarded == 1
 
 
@@ -204,18 +204,18 @@ def test_dead_lettering_from_dlq_keeps_message(client: Client) -> None:
     client.send("a", queue="DLQ")
     receiver, arrivals = client.take(1, "DLQ")
     receiver.settle(arrivals, Outcome(verb=Verb.DEAD_LETTER))
-    assert client.shown("DLQ") == [("visible", 0)]
+    assert client.states("DLQ") == [("visible", 0)]
 
 
 def test_retry_elsewhere_delivers_to_another_consumer(client: Client) -> None:
     receiver, sink = client.receiver(demand=5)
     client.send("a")
     receiver.settle(sink.wait(1), RETRY_ELSEWHERE)
-    assert client.shown() == [("visible", 1)]
+    assert client.states() == [("visible", 1)]
     _, other = client.receiver(demand=1)
     assert other.wait(1)[0].delivery_count == 2
     client.send("b")
-    assert [one.content.body() for one in sink.wait(2)] == ["a", "b"]
+    assert [arrival.content.body() for arrival in sink.wait(2)] == ["a", "b"]
 
 
 # -- delays and expiry -----------------------------------------------------------------------------------------------
@@ -228,12 +228,12 @@ def test_delayed_release_keeps_count_and_position(connect: Connect) -> None:
     client.send("a", "b")
     receiver, arrivals = client.take(1)
     receiver.settle(arrivals, Outcome(verb=Verb.RELEASE, delay=30.0))
-    assert client.shown() == [("visible", 0), ("delayed", 0)]
+    assert client.states() == [("visible", 0), ("delayed", 0)]
     clock.advance(29.9)
-    assert client.shown() == [("visible", 0), ("delayed", 0)]
+    assert client.states() == [("visible", 0), ("delayed", 0)]
     clock.advance(0.2)
-    wait_until(lambda: client.shown() == [("visible", 0), ("visible", 0)])
-    assert [one.content.body() for one in client.take(2)[1]] == ["a", "b"]
+    wait_until(lambda: client.states() == [("visible", 0), ("visible", 0)])
+    assert [arrival.content.body() for arrival in client.take(2)[1]] == ["a", "b"]
 
 
 @pytest.mark.rule("IF-2")
@@ -243,12 +243,12 @@ def test_redelivery_delay_ignores_wall_clock(connect: Connect) -> None:
     client.send("a")
     receiver, arrivals = client.take(1)
     receiver.settle(arrivals, Outcome(verb=Verb.RETRY, delay=10.0))
-    assert client.shown() == [("delayed", 1)]
+    assert client.states() == [("delayed", 1)]
     clock.jump_wall(3600)
     clock.advance(1)
-    assert client.shown() == [("delayed", 1)]
+    assert client.states() == [("delayed", 1)]
     clock.advance(9.1)
-    wait_until(lambda: client.shown() == [("visible", 1)])
+    wait_until(lambda: client.states() == [("visible", 1)])
 
 
 @pytest.mark.rule("IF-3")
@@ -257,13 +257,13 @@ def test_delivery_time_follows_wall_clock_jumps_without_repeating(connect: Conne
     client = connect(clock=clock)
     _, sink = client.receiver(demand=5)
     client.send(content("later", delivery_time=clock.wall() + 3600))
-    assert client.shown() == [("delayed", 0)]
+    assert client.states() == [("delayed", 0)]
     clock.jump_wall(3600)
     clock.advance(1)
     sink.wait(1)
     clock.jump_wall(-7200)
     clock.advance(1)
-    assert client.shown() == [("receive", 0)]
+    assert client.states() == [("receive", 0)]
 
 
 @pytest.mark.rule("IF-33")
@@ -272,7 +272,7 @@ def test_messages_expire_at_dispatch_and_during_scan(connect: Connect) -> None:
     client = connect(clock=clock)
     client.send(content("dies", expiration=clock.wall() + 5), "lives", content("dies too", expiration=clock.wall() + 5))
     clock.advance(6)
-    assert [one.content.body() for one in client.take(1)[1]] == ["lives"]
+    assert [arrival.content.body() for arrival in client.take(1)[1]] == ["lives"]
     assert client.admin.statistics("q").messages_expired == 1
     clock.advance(30)
     wait_until(lambda: client.admin.statistics("q").messages_expired == 2)
@@ -301,7 +301,7 @@ def test_drain_clears_demand(client: Client) -> None:
     receiver.drain(None)
     assert sink.bodies == ["a"]
     client.send("b")
-    assert client.shown() == [("visible", 0), ("receive", 0)]
+    assert client.states() == [("visible", 0), ("receive", 0)]
     receiver.request(1)
     sink.wait(2)
 
@@ -311,7 +311,7 @@ def test_closed_consumer_receives_no_messages(client: Client) -> None:
     receiver, sink = client.receiver(demand=10)
     receiver.close(None)
     client.send("a")
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
     assert sink.arrivals == []
 
 
@@ -339,7 +339,7 @@ def test_sink_can_settle_and_request_without_reordering(client: Client, thread: 
         in_thread(work)
     sink.wait(300)
     assert sink.bodies == bodies
-    assert client.shown() == []
+    assert client.states() == []
 
 
 def test_batch_is_delivered_in_single_push(client: Client) -> None:
@@ -370,7 +370,7 @@ def test_session_close_from_sink_does_not_hang(client: Client) -> None:
     sender = client.transport.open_session(transacted=False, deadline=None).open_sender(Queue("q"), None)
     in_thread(lambda: sender.send([content("a")], room_deadline=None, confirm_timeout=None))
     assert closed.wait(TIMEOUT)
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
 
 
 # -- settings, errors and broker lifetime ----------------------------------------------------------------------------
@@ -390,7 +390,7 @@ def test_pre_settled_delivery_removes_message(client: Client) -> None:
     client.send("a")
     _, sink = client.receiver(demand=1, pre_settled=True)
     assert sink.wait(1)[0].settled
-    assert client.shown() == []
+    assert client.states() == []
     assert client.admin.statistics("q").messages_acknowledged == 1
 
 
@@ -435,14 +435,14 @@ def test_in_memory_broker_outlives_its_connections(connect: Connect) -> None:
     first = connect()
     first.send("a")
     first.transport.close(None)
-    assert connect().shown() == [("visible", 0)]
+    assert connect().states() == [("visible", 0)]
 
 
 def test_broker_assigns_missing_message_ids(client: Client) -> None:
     client.send(content("a", message_id=None), content("b", message_id=None))
-    ids = {one.message_id for one in client.admin.messages("q")}
+    ids = {info.message_id for info in client.admin.messages("q")}
     assert len(ids) == 2
-    assert all(one is not None and one.startswith("ID:") for one in ids)
+    assert all(message_id is not None and message_id.startswith("ID:") for message_id in ids)
 
 
 def test_in_memory_content_is_not_copied(client: Client) -> None:

@@ -69,7 +69,7 @@ def test_destination_and_broker_pauses_are_independent(client: Client) -> None:
 
 @pytest.mark.parametrize("place", ["q", "topic:///t"])
 @pytest.mark.parametrize(
-    ("here", "everywhere", "said"),
+    ("here", "everywhere", "message"),
     [
         ("production", None, "production is paused"),
         ("insertion", None, "insertion is paused"),
@@ -77,14 +77,14 @@ def test_destination_and_broker_pauses_are_independent(client: Client) -> None:
         ("production", "insertion", "production and insertion are paused"),
     ],
 )
-def test_send_error_names_active_pauses(client: Client, place: str, here: str | None, everywhere: str | None, said: str) -> None:
+def test_send_error_names_active_pauses(client: Client, place: str, here: str | None, everywhere: str | None, message: str) -> None:
     """Production and insertion pauses both reject sends, so the error must name the pause that needs to be resumed."""
     client.send("a", queue=place)
     if here is not None:
         getattr(client.admin, f"pause_{here}")(place)
     if everywhere is not None:
         getattr(client.admin, f"pause_{everywhere}")()
-    with pytest.raises(DestinationPausedError, match=f": {said}; nothing was sent"):
+    with pytest.raises(DestinationPausedError, match=f": {message}; nothing was sent"):
         client.send("b", queue=place)
 
 
@@ -96,9 +96,9 @@ def test_broker_wide_resume_leaves_paused_queue_paused(client: Client, connect: 
     client.admin.pause_insertion("q1")
     transacted.commit()
     client.admin.resume_insertion()
-    assert (client.numbers("q1"), client.numbers("q2")) == ((0, 1), (1, 0))
+    assert (client.counts("q1"), client.counts("q2")) == ((0, 1), (1, 0))
     client.admin.resume_insertion("q1")
-    assert client.numbers("q1") == (1, 0)
+    assert client.counts("q1") == (1, 0)
 
 
 def test_pause_survives_connection_stop_and_start(client: Client, url: str) -> None:
@@ -115,27 +115,29 @@ def test_pause_survives_connection_stop_and_start(client: Client, url: str) -> N
         assert message is not None
 
 
-def test_resume_delivers_paused_messages_in_send_order(timed: Client, clock: ManualClock) -> None:
+def test_resume_delivers_paused_messages_in_send_order(timed_client: Client, clock: ManualClock) -> None:
     wall = clock.wall()
-    timed.send(content("a", delivery_time=wall + 3), content("b", delivery_time=wall + 1), content("c", delivery_time=wall + 2))
-    timed.admin.pause_insertion("q")
+    timed_client.send(
+        content("a", delivery_time=wall + 3), content("b", delivery_time=wall + 1), content("c", delivery_time=wall + 2)
+    )
+    timed_client.admin.pause_insertion("q")
     clock.advance(4)
-    wait_until(lambda: timed.shown() == [("paused", 0)] * 3)
-    _, sink = timed.receiver(demand=3)
+    wait_until(lambda: timed_client.states() == [("paused", 0)] * 3)
+    _, sink = timed_client.receiver(demand=3)
     assert sink.arrivals == []
-    timed.admin.resume_insertion("q")
+    timed_client.admin.resume_insertion("q")
     sink.wait(3)
     assert sink.bodies == ["a", "b", "c"]
 
 
 # -- pauses at startup -----------------------------------------------------------------------------------------------
 
-THREE = (True, False, None)
+PAUSE_SETTINGS = (True, False, None)
 
 
-@pytest.mark.parametrize("server", THREE)
-@pytest.mark.parametrize("destination", THREE)
-@pytest.mark.parametrize("template", THREE)
+@pytest.mark.parametrize("server", PAUSE_SETTINGS)
+@pytest.mark.parametrize("destination", PAUSE_SETTINGS)
+@pytest.mark.parametrize("template", PAUSE_SETTINGS)
 @pytest.mark.parametrize("which", PauseKind, ids=lambda pause: pause.value)
 def test_startup_pause_precedence_is_broker_destination_template(
     tmp_path: Path, connect: Connect, server: bool | None, destination: bool | None, template: bool | None, which: PauseKind
@@ -153,7 +155,7 @@ def test_startup_pause_precedence_is_broker_destination_template(
     url = f"embedded:?store={file}&{which.value}_paused={words[server]}&{setting}={words[template]}"
     second = connect(url)
     expected = paused_at_startup(server, destination, template)
-    assert expected is next((said for said in (server, destination, template) if said is not None), False)
+    assert expected is next((value for value in (server, destination, template) if value is not None), False)
     assert getattr(second.stats("q"), f"{which.value}_paused") is expected
     by_template = paused_at_startup(server, None, template)
     assert getattr(second.stats("other"), f"{which.value}_paused") is by_template
@@ -185,29 +187,29 @@ def test_updating_queue_settings_keeps_pause(client: Client) -> None:
 
 
 def test_insertion_pause_withholds_committed_and_rolled_back_messages(
-    timed: Client, connect: Connect, url: str, clock: ManualClock
+    timed_client: Client, connect: Connect, url: str, clock: ManualClock
 ) -> None:
     """The messages in flight are withheld, counted once, and visible in order after the resume."""
     t1, t2 = connect(url, clock, transacted=True), connect(url, clock, transacted=True)
-    timed.send("m4")
+    timed_client.send("m4")
     receiver, arrivals = t2.take(1, hand_over=True)
     receiver.settle(arrivals, ACCEPT)
     t1.send("m1", "m2")
-    timed.send(content("m3", delivery_time=clock.wall() + 0.5))
-    timed.admin.pause_insertion("q")
+    timed_client.send(content("m3", delivery_time=clock.wall() + 0.5))
+    timed_client.admin.pause_insertion("q")
     t1.commit()
     clock.advance(1)
-    wait_until(lambda: timed.shown().count(("paused", 0)) == 3)
+    wait_until(lambda: timed_client.states().count(("paused", 0)) == 3)
     t2.rollback()
-    other, sink = timed.receiver(demand=1)
+    other, sink = timed_client.receiver(demand=1)
     other.drain(None)
     assert sink.arrivals == []
-    assert timed.numbers() == (0, 4)
-    assert timed.stats().pending_by_kind.paused == 4
-    timed.admin.resume_insertion("q")
-    assert timed.numbers() == (4, 0)
-    assert timed.bodies() == ["m4", "m3", "m1", "m2"]
-    assert [count for _, count in timed.shown()] == [1, 0, 0, 0]
+    assert timed_client.counts() == (0, 4)
+    assert timed_client.stats().pending_by_kind.paused == 4
+    timed_client.admin.resume_insertion("q")
+    assert timed_client.counts() == (4, 0)
+    assert timed_client.bodies() == ["m4", "m3", "m1", "m2"]
+    assert [count for _, count in timed_client.states()] == [1, 0, 0, 0]
 
 
 def test_pauses_block_receive_and_reject_send(client: Client, url: str) -> None:
@@ -249,24 +251,24 @@ def test_blocked_receive_returns_after_resume(client: Client, url: str) -> None:
 def test_send_racing_insertion_pause_is_withheld(client: Client) -> None:
     """The send passes the pause check before the pause begins and is enqueued afterwards, so the message becomes `paused` (T7)."""
     client.send("a")
-    line = client.broker.dispatcher.queues["q"]
+    dispatch_queue = client.broker.dispatcher.queues["q"]
     _, sink = client.receiver(demand=5)
     sink.wait(1)
     client.admin.pause_insertion("q")
-    assert client.broker.put(line, [content("b")])  # on the main thread, `put` returns without waiting
+    assert client.broker.put(dispatch_queue, [content("b")])  # on the main thread, `put` returns without waiting
     client.session.flush(None)
-    assert client.shown() == [("paused", 0), ("receive", 0)]
+    assert client.states() == [("paused", 0), ("receive", 0)]
     client.admin.resume_insertion("q")
     sink.wait(2)
 
 
 def test_send_racing_consumption_pause_is_not_delivered(client: Client) -> None:
     client.send("a")
-    line = client.broker.dispatcher.queues["q"]
+    dispatch_queue = client.broker.dispatcher.queues["q"]
     _, sink = client.receiver(demand=5)
     sink.wait(1)
     client.admin.pause_consumption("q")
-    assert client.broker.put(line, [content("b")])
+    assert client.broker.put(dispatch_queue, [content("b")])
     client.session.flush(None)
-    assert client.shown() == [("visible", 0), ("receive", 0)]
+    assert client.states() == [("visible", 0), ("receive", 0)]
     assert len(sink.arrivals) == 1

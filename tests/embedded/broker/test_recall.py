@@ -14,11 +14,11 @@ from jmsclient.worker.worker import config_of
 from tests.support.embedded.client import Background, Client
 from tests.support.waiting import wait_until
 
-NUMBER = 30
+MESSAGE_COUNT = 30
 
 
-def send(connection: Connection, number: int = NUMBER, queue: str = "q", *, persistent: bool = True) -> list[str]:
-    texts = [str(one) for one in range(number)]
+def send(connection: Connection, number: int = MESSAGE_COUNT, queue: str = "q", *, persistent: bool = True) -> list[str]:
+    texts = [str(index) for index in range(number)]
     with connection.create_session() as session:
         session.create_producer(queue, persistent=persistent).send_many(texts)
     return texts
@@ -39,47 +39,47 @@ def test_pause_recalls_prefetched_messages_uncounted(
     where = None if everywhere else "q"
     with connection.create_session(mode) as session:
         consumer = session.create_consumer("q", prefetch=10)
-        got = [consumer.receive(5) for _ in range(3)]
+        received = [consumer.receive(5) for _ in range(3)]
         client.admin.pause_consumption(where)
         held = 0 if mode in (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK) else 3
-        wait_until(lambda: client.numbers()[0] == NUMBER - 3)
+        wait_until(lambda: client.counts()[0] == MESSAGE_COUNT - 3)
         assert consumer.receive_no_wait() is None
         assert client.stats().pending_by_kind.unacknowledged + client.stats().pending_by_kind.uncommitted_received <= 3
-        assert client.numbers()[1] in (held, 3)  # DUPS_OK batches its acknowledgements
+        assert client.counts()[1] in (held, 3)  # DUPS_OK batches its acknowledgements
         assert client.bodies() == sent[3:]
         client.admin.resume_consumption(where)
-        got += [consumer.receive(5) for _ in range(NUMBER - 3)]
-        assert texts_of(got) == [(text, 1) for text in sent]
+        received += [consumer.receive(5) for _ in range(MESSAGE_COUNT - 3)]
+        assert texts_of(received) == [(text, 1) for text in sent]
         if mode is AcknowledgeMode.TRANSACTED:
             session.commit()
         elif mode is not AcknowledgeMode.AUTO:
             session.acknowledge()
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
 
 
 @pytest.mark.rule("IF-20")
 def test_pause_recalls_prefetched_messages_from_listener(client: Client, connection: Connection) -> None:
     sent = send(connection)
-    heard: list[tuple[str | None, int]] = []
-    inside, go_on = threading.Event(), threading.Event()
+    received: list[tuple[str | None, int]] = []
+    entered, proceed = threading.Event(), threading.Event()
 
     def listen(message: Message) -> None:
-        heard.append((message.text, message.delivery_count))
-        if len(heard) == 1:
-            inside.set()
-            assert go_on.wait(60)
+        received.append((message.text, message.delivery_count))
+        if len(received) == 1:
+            entered.set()
+            assert proceed.wait(60)
 
     with connection.create_session() as session:
         session.create_consumer("q", prefetch=10, listener=listen)
-        assert inside.wait(30)
+        assert entered.wait(30)
         client.admin.pause_consumption("q")
-        assert client.numbers() == (NUMBER - 1, 1)  # the messages are requeued before the call returns
-        go_on.set()
-        wait_until(lambda: client.numbers() == (NUMBER - 1, 0))
-        assert len(heard) == 1
+        assert client.counts() == (MESSAGE_COUNT - 1, 1)  # the messages are requeued before the call returns
+        proceed.set()
+        wait_until(lambda: client.counts() == (MESSAGE_COUNT - 1, 0))
+        assert len(received) == 1
         client.admin.resume_consumption("q")
-        wait_until(lambda: len(heard) == NUMBER)
-    assert heard == [(text, 1) for text in sent]
+        wait_until(lambda: len(received) == MESSAGE_COUNT)
+    assert received == [(text, 1) for text in sent]
 
 
 @pytest.mark.rule("IF-20")
@@ -89,24 +89,24 @@ def test_pause_does_not_recall_taken_messages(client: Client, connection: Connec
     with connection.create_session() as session:
         consumer = session.create_consumer("queue:///q?readAheadAllowed=YES")
         consumer._core.intake.request_window()  # as `receive` does
-        wait_until(lambda: consumer.read_ahead.buffered_taken == NUMBER)
+        wait_until(lambda: consumer.read_ahead.buffered_taken == MESSAGE_COUNT)
         client.admin.pause_consumption("q")
-        assert consumer.read_ahead.buffered_taken == NUMBER
-        assert texts_of([consumer.receive(5) for _ in range(NUMBER)]) == [(text, 1) for text in sent]
+        assert consumer.read_ahead.buffered_taken == MESSAGE_COUNT
+        assert texts_of([consumer.receive(5) for _ in range(MESSAGE_COUNT)]) == [(text, 1) for text in sent]
 
 
 @pytest.mark.rule("IF-20")
 def test_repeated_pauses_under_load_preserve_messages_and_order(client: Client, connection: Connection) -> None:
     """Pausing and resuming while messages are delivered neither loses, duplicates nor reorders them."""
     number = 6000
-    got: list[tuple[str | None, int]] = []
+    received: list[tuple[str | None, int]] = []
 
     def consume() -> None:
         with connection.create_session() as session, session.create_consumer("q", prefetch=20) as consumer:
-            while len(got) < number:
+            while len(received) < number:
                 message = consumer.receive(10)
-                assert message is not None, f"only {len(got)} came"
-                got.append((message.text, message.delivery_count))
+                assert message is not None, f"only {len(received)} came"
+                received.append((message.text, message.delivery_count))
 
     client.admin.create_queue("q")
     consuming = Background(consume)
@@ -118,9 +118,9 @@ def test_repeated_pauses_under_load_preserve_messages_and_order(client: Client, 
         rounds += 1
     sending.result()
     consuming.result()
-    assert got == [(str(one), 1) for _ in range(100) for one in range(60)]
+    assert received == [(str(index), 1) for _ in range(100) for index in range(60)]
     assert rounds > 5
-    wait_until(lambda: client.numbers() == (0, 0))
+    wait_until(lambda: client.counts() == (0, 0))
 
 
 @pytest.mark.rule("IF-20")
@@ -129,13 +129,13 @@ def test_pause_recalls_prefetched_messages_from_trigger(concurrency: int) -> Non
     """Running handlers finish, the prefetched messages are requeued, and the trigger continues after the resume."""
     handled: list[tuple[str | None, int]] = []
     started = threading.Semaphore(0)
-    go_on = threading.Event()
+    proceed = threading.Event()
     worker = Worker()
 
     @worker.trigger("queue:///q", concurrency=concurrency, prefetch=12)
     def handle(message: Message) -> None:
         started.release()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         handled.append((message.text, message.delivery_count))
 
     with TestBroker(worker) as broker, connect(broker.url) as connection:
@@ -146,18 +146,18 @@ def test_pause_recalls_prefetched_messages_from_trigger(concurrency: int) -> Non
         admin.pause_consumption("q")
 
         def numbers() -> tuple[int, int]:
-            found = admin.statistics("q")
-            return found.messages_current, found.messages_pending
+            stats = admin.statistics("q")
+            return stats.messages_current, stats.messages_pending
 
         wait_until(lambda: numbers()[1] <= concurrency)
-        assert numbers() == (NUMBER - concurrency, concurrency)
-        go_on.set()
-        wait_until(lambda: numbers() == (NUMBER - concurrency, 0))
+        assert numbers() == (MESSAGE_COUNT - concurrency, concurrency)
+        proceed.set()
+        wait_until(lambda: numbers() == (MESSAGE_COUNT - concurrency, 0))
         assert len(handled) == concurrency
         admin.resume_consumption("q")
-        wait_until(lambda: len(handled) == NUMBER)
+        wait_until(lambda: len(handled) == MESSAGE_COUNT)
         wait_until(lambda: numbers() == (0, 0))
-        assert admin.statistics("q").messages_acknowledged == NUMBER
+        assert admin.statistics("q").messages_acknowledged == MESSAGE_COUNT
     assert sorted(handled) == sorted((text, 1) for text in sent)
     if concurrency == 1:
         assert handled == [(text, 1) for text in sent]
@@ -166,22 +166,22 @@ def test_pause_recalls_prefetched_messages_from_trigger(concurrency: int) -> Non
 @pytest.mark.rule("IF-20")
 def test_pause_requeues_unpushed_messages_while_sink_is_busy(client: Client) -> None:
     """Messages that were not pushed yet are requeued before the pause returns. The sink gets the recall after its batch ends."""
-    inside, go_on = threading.Event(), threading.Event()
+    entered, proceed = threading.Event(), threading.Event()
 
     def busy(batch: list[Arrival]) -> None:
-        inside.set()
-        assert go_on.wait(60)
+        entered.set()
+        assert proceed.wait(60)
 
     receiver, sink = client.receiver(demand=10, on_batch=busy)
     wait_until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes the batch, not the broker's thread
     sending = Background(lambda: client.send("a"))
-    assert inside.wait(30)
+    assert entered.wait(30)
     client.send("b", "c")
-    assert client.numbers() == (0, 3)
+    assert client.counts() == (0, 3)
     client.admin.pause_consumption("q")
-    assert client.numbers() == (2, 1)
+    assert client.counts() == (2, 1)
     assert sink.recalls == 0  # the broker never recalls during a push
-    go_on.set()
+    proceed.set()
     sending.result()
     wait_until(lambda: sink.recalls == 1)
     client.admin.resume_consumption("q")
@@ -194,43 +194,43 @@ def test_pause_requeues_unpushed_messages_while_sink_is_busy(client: Client) -> 
 @pytest.mark.rule("IF-20")
 def test_pause_does_not_recall_pre_settled_messages(client: Client) -> None:
     """A pre-settled message is already removed from the queue, so the broker still pushes it during a pause (IF-25)."""
-    inside, go_on = threading.Event(), threading.Event()
+    entered, proceed = threading.Event(), threading.Event()
 
     def busy(batch: list[Arrival]) -> None:
-        inside.set()
-        assert go_on.wait(60)
+        entered.set()
+        assert proceed.wait(60)
 
     _, sink = client.receiver(demand=10, on_batch=busy, pre_settled=True)
     wait_until(lambda: not client.broker.executor.backlog)  # so that the sending thread pushes the batch, not the broker's thread
     sending = Background(lambda: client.send("a"))
-    assert inside.wait(30)
+    assert entered.wait(30)
     client.send("b", "c")
     client.admin.pause_consumption("q")
-    go_on.set()
+    proceed.set()
     sending.result()
     sink.wait(3)
     assert sink.bodies == ["a", "b", "c"]
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
 
 
 @pytest.mark.rule("IF-20")
 def test_listener_can_pause_its_own_queue(client: Client, connection: Connection) -> None:
     """The listener's current message is acknowledged, and no further message arrives until the resume."""
     sent = send(connection)
-    heard: list[str | None] = []
+    received: list[str | None] = []
 
     def listen(message: Message) -> None:
-        heard.append(message.text)
-        if len(heard) == 3:
+        received.append(message.text)
+        if len(received) == 3:
             connection.administration.pause_consumption("q")
 
     with connection.create_session() as session:
         session.create_consumer("q", prefetch=10, listener=listen)
-        wait_until(lambda: client.numbers() == (NUMBER - 3, 0))
-        assert heard == sent[:3]
+        wait_until(lambda: client.counts() == (MESSAGE_COUNT - 3, 0))
+        assert received == sent[:3]
         client.admin.resume_consumption("q")
-        wait_until(lambda: client.numbers() == (0, 0))
-    assert heard == sent
+        wait_until(lambda: client.counts() == (0, 0))
+    assert received == sent
 
 
 @pytest.mark.rule("IF-20")
@@ -249,11 +249,11 @@ def test_handler_can_pause_its_own_queue() -> None:
         sent = send(connection)
         admin = connection.administration
         wait_until(lambda: len(handled) == 3)
-        wait_until(lambda: admin.statistics("q").messages_current == NUMBER - 3)
+        wait_until(lambda: admin.statistics("q").messages_current == MESSAGE_COUNT - 3)
         wait_until(lambda: admin.statistics("q").messages_pending == 0)
         assert handled == sent[:3]
         admin.resume_consumption("q")
-        wait_until(lambda: len(handled) == NUMBER)
+        wait_until(lambda: len(handled) == MESSAGE_COUNT)
     assert handled == sent
 
 
@@ -261,13 +261,13 @@ def test_handler_can_pause_its_own_queue() -> None:
 @pytest.mark.parametrize("prefetch", [0, 1, 10])
 def test_consumer_iteration_continues_after_resume(client: Client, connection: Connection, prefetch: int) -> None:
     sent = send(connection)
-    got: list[tuple[str | None, int]] = []
+    received: list[tuple[str | None, int]] = []
 
     def iterate() -> None:
         with connection.create_session() as session, session.create_consumer("q", prefetch=prefetch) as consumer:
             for message in consumer:
-                got.append((message.text, message.delivery_count))
-                if len(got) == NUMBER:
+                received.append((message.text, message.delivery_count))
+                if len(received) == MESSAGE_COUNT:
                     return
 
     client.admin.pause_consumption("q")
@@ -278,4 +278,4 @@ def test_consumer_iteration_continues_after_resume(client: Client, connection: C
         client.admin.pause_consumption("q")
     client.admin.resume_consumption("q")
     iterating.result()
-    assert got == [(text, 1) for text in sent]
+    assert received == [(text, 1) for text in sent]

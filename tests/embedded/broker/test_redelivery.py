@@ -15,7 +15,7 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
 from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.broker.dead_letters import DELIVERIES, FAILED_AT, ORIGINAL_DESTINATION, REASON
-from tests.support.embedded.client import Client, Connect, content, hand
+from tests.support.embedded.client import Client, Connect, content, mark_handed_over
 from tests.support.waiting import wait_until
 
 
@@ -36,9 +36,9 @@ def wait_visible(client: Client, clock: ManualClock, after: float, number: int =
     """Advance the clock and assert that the messages become visible after exactly `after` seconds."""
     clock.advance(after - 0.001)
     client.session.flush(None)
-    assert client.numbers() == (0, number)
+    assert client.counts() == (0, number)
     clock.advance(0.002)
-    wait_until(lambda: client.numbers() == (number, 0))
+    wait_until(lambda: client.counts() == (number, 0))
 
 
 # -- the limit -----------------------------------------------------------------------------------------------------------
@@ -53,7 +53,7 @@ def test_message_is_dead_lettered_after_redelivery_limit(client: Client, limit: 
     assert client.bodies("DLQ") == []
     assert fail(client) == [limit + 1]
     assert client.bodies("DLQ") == ["a"]
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
 
 
 @pytest.mark.rule("IF-13")
@@ -80,7 +80,7 @@ def test_redelivery_limit_applies_to_every_kind_of_failure(client: Client, conne
     else:
         receiver.settle(arrivals, RETRY)
     wait_until(lambda: client.bodies("DLQ") == ["a"])
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
 
 
 @pytest.mark.rule("IF-13")
@@ -99,61 +99,63 @@ def test_release_does_not_count_towards_limit(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-14")
-def test_redelivery_has_no_delay_by_default(timed: Client) -> None:
-    timed.send("a")
-    fail(timed)
-    assert timed.numbers() == (1, 0)
+def test_redelivery_has_no_delay_by_default(timed_client: Client) -> None:
+    timed_client.send("a")
+    fail(timed_client)
+    assert timed_client.counts() == (1, 0)
 
 
 @pytest.mark.rule("IF-14")
-def test_session_redelivery_delay_is_applied(timed: Client, clock: ManualClock) -> None:
-    timed.send("a")
-    fail(timed, delay=2.0)
-    assert timed.stats().pending_by_kind.redelivery_delay == 1
-    wait_visible(timed, clock, 2.0)
+def test_session_redelivery_delay_is_applied(timed_client: Client, clock: ManualClock) -> None:
+    timed_client.send("a")
+    fail(timed_client, delay=2.0)
+    assert timed_client.stats().pending_by_kind.redelivery_delay == 1
+    wait_visible(timed_client, clock, 2.0)
 
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("override", [0.0, 3.0])
-def test_destination_redelivery_delay_overrides_session_delay(timed: Client, clock: ManualClock, override: float) -> None:
-    timed.admin.create_queue("q", redelivery_delay=override)
-    timed.send("a")
-    fail(timed, delay=60.0)
+def test_destination_redelivery_delay_overrides_session_delay(timed_client: Client, clock: ManualClock, override: float) -> None:
+    timed_client.admin.create_queue("q", redelivery_delay=override)
+    timed_client.send("a")
+    fail(timed_client, delay=60.0)
     if override:
-        wait_visible(timed, clock, override)
+        wait_visible(timed_client, clock, override)
     else:
-        assert timed.numbers() == (1, 0)
-    fail(timed)
-    assert timed.numbers() == ((0, 1) if override else (1, 0))
+        assert timed_client.counts() == (1, 0)
+    fail(timed_client)
+    assert timed_client.counts() == ((0, 1) if override else (1, 0))
 
 
 @pytest.mark.rule("IF-14")
-def test_destination_delay_minus_one_keeps_session_delay(timed: Client, clock: ManualClock) -> None:
-    timed.admin.create_queue("q", redelivery_delay=-1.0)
-    timed.send("a")
-    fail(timed, delay=5.0)
-    wait_visible(timed, clock, 5.0)
+def test_destination_delay_minus_one_keeps_session_delay(timed_client: Client, clock: ManualClock) -> None:
+    timed_client.admin.create_queue("q", redelivery_delay=-1.0)
+    timed_client.send("a")
+    fail(timed_client, delay=5.0)
+    wait_visible(timed_client, clock, 5.0)
 
 
 @pytest.mark.rule("IF-14")
-def test_changed_delay_affects_only_later_failures(timed: Client, clock: ManualClock) -> None:
+def test_changed_delay_affects_only_later_failures(timed_client: Client, clock: ManualClock) -> None:
     """A new delay affects later rollbacks only."""
-    timed.admin.create_queue("q", redelivery_delay=2.0)
-    timed.send("a", "b")
-    fail(timed)
-    timed.admin.create_queue("q", redelivery_delay=0.0)
-    fail(timed)
-    assert timed.bodies() == ["b"]
+    timed_client.admin.create_queue("q", redelivery_delay=2.0)
+    timed_client.send("a", "b")
+    fail(timed_client)
+    timed_client.admin.create_queue("q", redelivery_delay=0.0)
+    fail(timed_client)
+    assert timed_client.bodies() == ["b"]
     clock.advance(2.1)
-    wait_until(lambda: timed.bodies() == ["a", "b"])
+    wait_until(lambda: timed_client.bodies() == ["a", "b"])
 
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("how", ["close", "crash", "session of a connection"])
-def test_close_and_crash_skip_redelivery_delay(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
+def test_close_and_crash_skip_redelivery_delay(
+    timed_client: Client, connect: Connect, url: str, clock: ManualClock, how: str
+) -> None:
     """The redelivery delay applies only to rollback and recover (IF-10)."""
-    timed.admin.create_queue("q", redelivery_delay=100.0)
-    timed.send("a")
+    timed_client.admin.create_queue("q", redelivery_delay=100.0)
+    timed_client.send("a")
     other = connect(url, clock)
     other.take(1, hand_over=True)
     if how == "close":
@@ -162,17 +164,17 @@ def test_close_and_crash_skip_redelivery_delay(timed: Client, connect: Connect, 
         other.transport.lose()
     else:
         other.transport.close(None)
-    assert timed.shown() == [("visible", 1)]
+    assert timed_client.states() == [("visible", 1)]
 
 
 @pytest.mark.parametrize("mode", [AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL, AcknowledgeMode.TRANSACTED])
 @pytest.mark.parametrize("what", ["consumer and session", "session", "connection", "lost"])
 def test_public_session_close_skips_redelivery_delay(
-    timed: Client, url: str, clock: ManualClock, mode: AcknowledgeMode, what: str
+    timed_client: Client, url: str, clock: ManualClock, mode: AcknowledgeMode, what: str
 ) -> None:
     """The redelivery delay applies only to rollback and recover (IF-14)."""
-    timed.admin.create_queue("q", redelivery_delay=100.0)
-    timed.send("m4", "m5")
+    timed_client.admin.create_queue("q", redelivery_delay=100.0)
+    timed_client.send("m4", "m5")
     connection = timed_connection(url, clock)
     session = connection.create_session(mode, redelivery_delay=50.0)
     consumer = session.create_consumer("q")
@@ -186,13 +188,15 @@ def test_public_session_close_skips_redelivery_delay(
         if what == "consumer and session":
             consumer.close()
         session.close()
-    assert timed.shown() == [("visible", 1), ("visible", 0)]
+    assert timed_client.states() == [("visible", 1), ("visible", 0)]
     connection.close()
 
 
-def test_redelivery_delay_blocks_message_but_not_consumer(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_redelivery_delay_blocks_message_but_not_consumer(
+    timed_client: Client, connect: Connect, url: str, clock: ManualClock
+) -> None:
     """Uses transacted sessions of the public API."""
-    timed.send("m1", "m2", "m3")
+    timed_client.send("m1", "m2", "m3")
     with timed_connection(url, clock) as connection:
         session = connection.create_session(AcknowledgeMode.TRANSACTED, redelivery_delay=2.0)
         consumer = session.create_consumer("q", prefetch=1)
@@ -202,21 +206,21 @@ def test_redelivery_delay_blocks_message_but_not_consumer(timed: Client, connect
             assert first is not None
             assert first.text == "m1"
             session.rollback()
-            got = []
+            received = []
             for _ in range(2):
                 message = consumer.receive_no_wait()
                 assert message is not None
-                got.append(message.text)
+                received.append(message.text)
                 session.commit()
-            assert got == ["m2", "m3"]
-            assert timed.numbers() == (0, 1)
+            assert received == ["m2", "m3"]
+            assert timed_client.counts() == (0, 1)
             clock.advance(0.5)
             session.redelivery_delay = 0.0
             assert consumer.receive_no_wait() is None
             assert other.receive_no_wait() is None
             clock.advance(1.4)
             assert consumer.receive_no_wait() is None
-            assert timed.stats().pending_by_kind.redelivery_delay == 1
+            assert timed_client.stats().pending_by_kind.redelivery_delay == 1
             clock.advance(0.2)
             again = consumer.receive(5)
             assert again is not None
@@ -226,12 +230,12 @@ def test_redelivery_delay_blocks_message_but_not_consumer(timed: Client, connect
             assert message is not None
             assert message.delivery_count == 3
             session.commit()
-    assert timed.numbers() == (0, 0)
+    assert timed_client.counts() == (0, 0)
 
 
 @pytest.mark.rule("IF-14")
-def test_recover_uses_current_session_redelivery_delay(timed: Client, url: str, clock: ManualClock) -> None:
-    timed.send("a", "b")
+def test_recover_uses_current_session_redelivery_delay(timed_client: Client, url: str, clock: ManualClock) -> None:
+    timed_client.send("a", "b")
     with timed_connection(url, clock) as connection, connection.create_session(AcknowledgeMode.CLIENT) as session:
         session.redelivery_delay = 4.0
         consumer = session.create_consumer("q")
@@ -251,73 +255,73 @@ def test_recover_uses_current_session_redelivery_delay(timed: Client, url: str, 
 # -- back-off ------------------------------------------------------------------------------------------------------------
 
 
-def test_backoff_depends_on_each_messages_delivery_count(timed: Client, clock: ManualClock) -> None:
+def test_backoff_depends_on_each_messages_delivery_count(timed_client: Client, clock: ManualClock) -> None:
     """Two messages that fail together wait for different times, because their delivery counts differ."""
-    timed.admin.create_queue("q", redelivery_delay=0.1, redelivery_multiplier=2.0, redelivery_limit=4)
-    timed.send("old")
+    timed_client.admin.create_queue("q", redelivery_delay=0.1, redelivery_multiplier=2.0, redelivery_limit=4)
+    timed_client.send("old")
     for gap in (0.1, 0.2):
-        fail(timed)
-        wait_visible(timed, clock, gap)
-    timed.send("new")
-    fail(timed, number=2)
+        fail(timed_client)
+        wait_visible(timed_client, clock, gap)
+    timed_client.send("new")
+    fail(timed_client, number=2)
     clock.advance(0.101)
-    wait_until(lambda: timed.bodies() == ["new"])
+    wait_until(lambda: timed_client.bodies() == ["new"])
     clock.advance(0.3)
-    wait_until(lambda: timed.bodies() == ["old", "new"])
-    fail(timed, number=2)
+    wait_until(lambda: timed_client.bodies() == ["old", "new"])
+    fail(timed_client, number=2)
     clock.advance(0.201)
-    wait_until(lambda: timed.bodies() == ["new"])
+    wait_until(lambda: timed_client.bodies() == ["new"])
     clock.advance(0.598)
-    timed.session.flush(None)
-    assert timed.bodies() == ["new"]
+    timed_client.session.flush(None)
+    assert timed_client.bodies() == ["new"]
     clock.advance(0.002)
-    wait_until(lambda: timed.bodies() == ["old", "new"])
+    wait_until(lambda: timed_client.bodies() == ["old", "new"])
 
 
 @pytest.mark.parametrize("number", [1, 20])
-def test_backoff_is_independent_of_batch_size(timed: Client, clock: ManualClock, number: int) -> None:
-    timed.admin.create_queue("q", redelivery_delay=0.1, redelivery_multiplier=2.0, redelivery_limit=4)
-    timed.send(*map(str, range(number)))
+def test_backoff_is_independent_of_batch_size(timed_client: Client, clock: ManualClock, number: int) -> None:
+    timed_client.admin.create_queue("q", redelivery_delay=0.1, redelivery_multiplier=2.0, redelivery_limit=4)
+    timed_client.send(*map(str, range(number)))
     for count, gap in enumerate((0.1, 0.2, 0.4, 0.8), 1):
-        assert fail(timed, number=number) == [count] * number
-        wait_visible(timed, clock, gap, number)
-    fail(timed, number=number)
-    assert timed.bodies("DLQ") == [str(one) for one in range(number)]
+        assert fail(timed_client, number=number) == [count] * number
+        wait_visible(timed_client, clock, gap, number)
+    fail(timed_client, number=number)
+    assert timed_client.bodies("DLQ") == [str(index) for index in range(number)]
 
 
-def test_maximum_delay_caps_overflowing_backoff(timed: Client, clock: ManualClock) -> None:
-    timed.admin.create_queue("q", redelivery_delay=1.0, redelivery_multiplier=1e300, redelivery_delay_maximum=5.0)
-    timed.send("a")
+def test_maximum_delay_caps_overflowing_backoff(timed_client: Client, clock: ManualClock) -> None:
+    timed_client.admin.create_queue("q", redelivery_delay=1.0, redelivery_multiplier=1e300, redelivery_delay_maximum=5.0)
+    timed_client.send("a")
     for gap in (1.0, 5.0, 5.0, 5.0):
-        fail(timed)
-        wait_visible(timed, clock, gap)
+        fail(timed_client)
+        wait_visible(timed_client, clock, gap)
 
 
-def test_multiplier_applies_to_session_delay(timed: Client, clock: ManualClock) -> None:
-    timed.admin.create_queue("q", redelivery_multiplier=3.0)
-    timed.send("a")
+def test_multiplier_applies_to_session_delay(timed_client: Client, clock: ManualClock) -> None:
+    timed_client.admin.create_queue("q", redelivery_multiplier=3.0)
+    timed_client.send("a")
     for gap in (1.0, 3.0, 9.0):
-        fail(timed, delay=1.0)
-        wait_visible(timed, clock, gap)
+        fail(timed_client, delay=1.0)
+        wait_visible(timed_client, clock, gap)
 
 
 @pytest.mark.rule("IF-2")
-def test_wall_clock_jump_does_not_change_redelivery_delay(timed: Client, clock: ManualClock) -> None:
-    timed.send("a")
-    fail(timed, delay=5.0)
+def test_wall_clock_jump_does_not_change_redelivery_delay(timed_client: Client, clock: ManualClock) -> None:
+    timed_client.send("a")
+    fail(timed_client, delay=5.0)
     for jump in (3600.0, -7200.0):
         clock.jump_wall(jump)
-        timed.session.flush(None)
-        assert timed.numbers() == (0, 1)
-    wait_visible(timed, clock, 5.0)
+        timed_client.session.flush(None)
+        assert timed_client.counts() == (0, 1)
+    wait_visible(timed_client, clock, 5.0)
 
 
 # -- failure properties ----------------------------------------------------------------------------------------------
 
 
-def test_second_dead_lettering_replaces_failure_properties(timed: Client, clock: ManualClock) -> None:
+def test_second_dead_lettering_replaces_failure_properties(timed_client: Client, clock: ManualClock) -> None:
     """A dead letter that is moved back and fails again carries only the latest reason. Its other content is unchanged."""
-    timed.admin.create_queue("q", redelivery_limit=1)
+    timed_client.admin.create_queue("q", redelivery_limit=1)
     body = bytes(range(256)) * 4096
     sent = PlainContent(
         kind=MessageKind.BYTES,
@@ -328,29 +332,29 @@ def test_second_dead_lettering_replaces_failure_properties(timed: Client, clock:
         priority=7,
         properties={"a": 1},
     )
-    timed.send(sent)
+    timed_client.send(sent)
 
     def attempt(text: str) -> None:
-        receiver, arrivals = timed.take(1, hand_over=True)
+        receiver, arrivals = timed_client.take(1, hand_over=True)
         outcome = Outcome(verb=Verb.RETRY, reason=text, properties={"JMS_jmsclient_error_type": text})
         receiver.settle(arrivals, outcome)
         receiver.close(None)
-        timed.session.flush(None)
+        timed_client.session.flush(None)
 
     attempt("ValueError")
     attempt("KeyError")
     first_time = clock.wall()
 
     def dead() -> dict[str, Any]:
-        receiver, (arrival,) = timed.take(1, "DLQ")
-        found = arrival.content
-        assert (found.body(), found.message_id, found.kind) == (body, "ID:1", MessageKind.BYTES)
-        assert [found.header(name) for name in ("correlation_id", "reply_to", "priority")] == ["c", "queue:///answers", 7]
-        properties = dict(found.properties())
+        receiver, (arrival,) = timed_client.take(1, "DLQ")
+        content = arrival.content
+        assert (content.body(), content.message_id, content.kind) == (body, "ID:1", MessageKind.BYTES)
+        assert [content.header(name) for name in ("correlation_id", "reply_to", "priority")] == ["c", "queue:///answers", 7]
+        properties = dict(content.properties())
         assert properties.pop("a") == 1
         receiver.settle([arrival], RELEASE)
         receiver.close(None)
-        timed.session.flush(None)
+        timed_client.session.flush(None)
         return properties
 
     expected = {
@@ -362,9 +366,9 @@ def test_second_dead_lettering_replaces_failure_properties(timed: Client, clock:
     }
     assert dead() == expected
     assert all(name.isidentifier() for name in expected)
-    timed.admin.pause_consumption("DLQ")
-    assert timed.admin.move("DLQ", "q").done == ("ID:1",)
-    timed.admin.resume_consumption("DLQ")
+    timed_client.admin.pause_consumption("DLQ")
+    assert timed_client.admin.move("DLQ", "q").done == ("ID:1",)
+    timed_client.admin.resume_consumption("DLQ")
     clock.advance(60)
     attempt("OSError")
     attempt("TypeError")
@@ -401,8 +405,8 @@ def test_discard_without_error_destination_is_counted_and_reported(client: Clien
     client.admin.create_queue("q", redelivery_limit=0, error_destination=None)
     client.send("abc")
     fail(client)
-    found = client.stats()
-    assert (found.messages_discarded, found.messages_moved, found.bytes_removed) == (1, 0, 3)
+    stats = client.stats()
+    assert (stats.messages_discarded, stats.messages_moved, stats.bytes_removed) == (1, 0, 3)
     wait_until(lambda: "messages_discarded" in [event.name for event in events])
 
 
@@ -425,7 +429,7 @@ def test_queue_as_own_error_destination_keeps_message(client: Client) -> None:
 def test_retry_after_hand_over_counts_one_delivery(client: Client) -> None:
     client.send("a")
     receiver, arrivals = client.take(1)
-    hand(receiver, arrivals)
+    mark_handed_over(receiver, arrivals)
     receiver.settle(arrivals, RETRY)
     client.session.flush(None)
-    assert client.shown() == [("visible", 1)]
+    assert client.states() == [("visible", 1)]

@@ -29,7 +29,7 @@ def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[o
     receiver.request(number)
     arrivals = sink.wait(start + number)[start:]
     receiver.settle(arrivals, ACCEPT)
-    return [one.content.body() for one in arrivals]
+    return [arrival.content.body() for arrival in arrivals]
 
 
 @pytest.fixture
@@ -42,21 +42,21 @@ def file(tmp_path: Path) -> Path:
 
 @pytest.mark.parametrize("kind", ["queue", "topic"])
 def test_only_owning_connection_consumes_from_temporary_destination(client: Client, connect: Connect, kind: Any) -> None:
-    place = client.session.create_temporary(kind, None)
+    destination = client.session.create_temporary(kind, None)
     other = connect()
     with pytest.raises(InvalidDestinationError):
-        other.receiver(place, kind=kind)
-    receiver, sink = client.receiver(place, kind=kind, demand=1)
-    other.send("a", queue=place)
+        other.receiver(destination, kind=kind)
+    receiver, sink = client.receiver(destination, kind=kind, demand=1)
+    other.send("a", queue=destination)
     sink.wait(1)
     receiver.settle(sink.arrivals, ACCEPT)
     with pytest.raises(IllegalStateError):
-        client.session.delete_temporary(place, None)
+        client.session.delete_temporary(destination, None)
     receiver.close(None)
     client.session.flush(None)
-    client.session.delete_temporary(place, None)
-    client.session.delete_temporary(place, None)
-    for call in (lambda: other.send("b", queue=place), lambda: client.receiver(place, kind=kind)):
+    client.session.delete_temporary(destination, None)
+    client.session.delete_temporary(destination, None)
+    for call in (lambda: other.send("b", queue=destination), lambda: client.receiver(destination, kind=kind)):
         with pytest.raises(InvalidDestinationError):
             call()
     assert client.admin.destinations() == []
@@ -64,9 +64,9 @@ def test_only_owning_connection_consumes_from_temporary_destination(client: Clie
 
 @pytest.mark.parametrize("kind", ["durable", "shared_durable"])
 def test_temporary_topic_rejects_durable_subscriptions(client: Client, kind: str) -> None:
-    place = client.session.create_temporary("topic", None)
+    destination = client.session.create_temporary("topic", None)
     with pytest.raises(InvalidDestinationError):
-        client.receiver(place, kind=kind, name="s")
+        client.receiver(destination, kind=kind, name="s")
 
 
 @pytest.mark.parametrize("how", ["close", "lose"])
@@ -74,48 +74,48 @@ def test_temporary_topic_rejects_durable_subscriptions(client: Client, kind: str
 def test_temporary_destination_is_deleted_with_its_connection(client: Client, connect: Connect, how: str, state: str) -> None:
     """The destination is deleted even if it has queued, uncommitted or received messages, or a blocked sender."""
     owner = connect()
-    place: Destination = owner.session.create_temporary("queue", None)
+    destination: Destination = owner.session.create_temporary("queue", None)
     tx = connect(transacted=True)
     blocked = None
     if state == "waiting":
-        client.send("a", queue=place)
+        client.send("a", queue=destination)
     elif state == "uncommitted":
-        tx.send("a", queue=place)
+        tx.send("a", queue=destination)
     elif state == "received":
-        client.send("a", queue=place)
-        owner.take(1, place, hand_over=True)
+        client.send("a", queue=destination)
+        owner.take(1, destination, hand_over=True)
     else:
         owner.admin.create_quota("one", messages_maximum=1)
-        owner.broker.executor.call(lambda: _bound(owner, place))
-        client.send("a", queue=place)
-        blocked = Background(lambda: client.send("b", queue=place))
-        wait_until(lambda: owner.admin.statistics(place).blocked_senders == 1)
+        owner.broker.executor.call(lambda: _apply_quota(owner, destination))
+        client.send("a", queue=destination)
+        blocked = Background(lambda: client.send("b", queue=destination))
+        wait_until(lambda: owner.admin.statistics(destination).blocked_senders == 1)
     in_thread(lambda: owner.transport.close(None) if how == "close" else owner.transport.lose())
     if how == "lose":
-        assert owner.listener.heard.wait(30)
+        assert owner.listener.connection_lost.wait(30)
     if blocked is not None:
         with pytest.raises(ResourceAllocationError):
             blocked.result()
     with pytest.raises(InvalidDestinationError):
-        client.send("late", queue=place)
+        client.send("late", queue=destination)
     tx.commit()
     check(client.broker)
-    assert place not in client.admin.destinations()
+    assert destination not in client.admin.destinations()
 
 
-def _bound(owner: Client, place: Destination) -> None:
+def _apply_quota(owner: Client, destination: Destination) -> None:
     catalogue = owner.broker.catalogue
-    line = catalogue.existing(place)
-    settings = replace(line.settings, quota="one")
-    catalogue._apply_settings(line, [line.queue], settings, catalogue.quotas["one"])  # type: ignore[union-attr]
-    line.refresh()  # type: ignore[union-attr]
+    dispatch_queue = catalogue.existing(destination)
+    settings = replace(dispatch_queue.settings, quota="one")
+    catalogue._apply_settings(dispatch_queue, [dispatch_queue.queue], settings, catalogue.quotas["one"])  # type: ignore[union-attr]
+    dispatch_queue.refresh()  # type: ignore[union-attr]
 
 
 def test_temporary_queue_is_not_stored(connect: Connect, file: Path) -> None:
     url = f"embedded:?store={file}"
     client = connect(url)
-    place = client.session.create_temporary("queue", None)
-    client.send("a", queue=place)
+    destination = client.session.create_temporary("queue", None)
+    client.send("a", queue=destination)
     background = connect(url)
     client.transport.close(None)
     background.transport.close(None)
@@ -136,16 +136,16 @@ def test_temporary_name_cannot_create_regular_queue(client: Client) -> None:
 
 
 def test_request_reply_works_with_temporary_queue(url: str, client: Client) -> None:
-    with connect_public(url) as asking, connect_public(url) as answering:
-        with asking.create_session() as session, answering.create_session() as service:
-            mine = session.create_temporary_queue()
-            session.create_producer("requests").send("what?", reply_to=mine)
+    with connect_public(url) as requester, connect_public(url) as responder:
+        with requester.create_session() as session, responder.create_session() as service:
+            reply_queue = session.create_temporary_queue()
+            session.create_producer("requests").send("what?", reply_to=reply_queue)
             request = service.create_consumer("requests").receive(5)
             assert request is not None
             assert request.reply_to is not None
             service.create_producer(request.reply_to).send("that!")
-            answer = session.create_consumer(mine).receive(5)
-            assert answer is not None
-            assert answer.text == "that!"
+            reply = session.create_consumer(reply_queue).receive(5)
+            assert reply is not None
+            assert reply.text == "that!"
         assert len(client.admin.destinations()) == 2
-    wait_until(lambda: [one.name for one in client.admin.destinations()] == ["requests"])
+    wait_until(lambda: [destination.name for destination in client.admin.destinations()] == ["requests"])

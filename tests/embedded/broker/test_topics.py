@@ -21,11 +21,11 @@ from tests.support.embedded.client import Client, Connect, RecordingSink, conten
 from tests.support.embedded.invariants import check
 from tests.support.fork_server import run_python
 
-T = "topic:///t"
+TOPIC = "topic:///t"
 
 
 def subscribe(client: Client, kind: str, name: str | None = "s", *, demand: int = 0, **spec: Any) -> Any:
-    return client.receiver(T, kind=kind, name=None if kind == "topic" else name, demand=demand, **spec)
+    return client.receiver(TOPIC, kind=kind, name=None if kind == "topic" else name, demand=demand, **spec)
 
 
 def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[object]:
@@ -34,7 +34,7 @@ def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[o
     receiver.request(number)
     arrivals = sink.wait(start + number)[start:]
     receiver.settle(arrivals, ACCEPT)
-    return [one.content.body() for one in arrivals]
+    return [arrival.content.body() for arrival in arrivals]
 
 
 @pytest.fixture
@@ -46,23 +46,23 @@ def file(tmp_path: Path) -> Path:
 
 
 def test_each_subscription_receives_messages_sent_after_subscribing(client: Client) -> None:
-    client.send("before", queue=T)
+    client.send("before", queue=TOPIC)
     sinks = [subscribe(client, "topic", demand=5)[1] for _ in range(2)]
     sinks += [subscribe(client, kind, kind, demand=5)[1] for kind in ("durable", "shared", "shared_durable")]
-    client.send("a", "b", queue=T)
+    client.send("a", "b", queue=TOPIC)
     for sink in sinks:
         sink.wait(2)
         assert sink.bodies == ["a", "b"]
-    found = client.stats(T)
-    assert (found.messages_pending, found.messages_received, found.consumers_current) == (10, 10, 5)
+    stats = client.stats(TOPIC)
+    assert (stats.messages_pending, stats.messages_received, stats.consumers_current) == (10, 10, 5)
 
 
 def test_non_durable_subscription_ends_with_its_receiver(client: Client) -> None:
     receiver, _ = subscribe(client, "topic")
-    client.send("a", queue=T)
+    client.send("a", queue=TOPIC)
     receiver.close(None)
-    client.send("b", queue=T)
-    assert client.numbers(T) == (0, 0)
+    client.send("b", queue=TOPIC)
+    assert client.counts(TOPIC) == (0, 0)
     assert len(client.broker.dispatcher.queues) == 0
     check(client.broker)
 
@@ -71,8 +71,8 @@ def test_durable_subscription_collects_messages_without_consumer(connect: Connec
     client = connect(client_id="c1")
     receiver, _ = subscribe(client, "durable")
     receiver.close(None)
-    client.send("a", "b", queue=T)
-    assert client.numbers(T) == (2, 0)
+    client.send("a", "b", queue=TOPIC)
+    assert client.counts(TOPIC) == (2, 0)
     receiver, sink = subscribe(client, "durable")
     assert take(sink, receiver, 2) == ["a", "b"]
 
@@ -81,10 +81,10 @@ def test_durable_subscription_is_identified_by_client_id_and_name(connect: Conne
     first, second = connect(client_id="c1"), connect(client_id="c2")
     for client, name in ((first, "s"), (first, "s2"), (second, "s")):
         subscribe(client, "durable", name)[0].close(None)
-    first.send("a", queue=T)
-    assert first.numbers(T) == (3, 0)
+    first.send("a", queue=TOPIC)
+    assert first.counts(TOPIC) == (3, 0)
     first.session.unsubscribe("s", None)
-    assert first.numbers(T) == (2, 0)
+    assert first.counts(TOPIC) == (2, 0)
     with pytest.raises(InvalidDestinationError):
         first.session.unsubscribe("s", None)
     second.session.unsubscribe("s", None)
@@ -93,28 +93,28 @@ def test_durable_subscription_is_identified_by_client_id_and_name(connect: Conne
 @pytest.mark.parametrize("kind", ["shared", "shared_durable"])
 def test_shared_subscription_delivers_each_message_to_single_consumer(client: Client, connect: Connect, kind: str) -> None:
     other = connect()
-    first, one = subscribe(client, kind, demand=2)
-    second, two = subscribe(other, kind, demand=2)
-    client.send("a", "b", "c", "d", queue=T)
-    one.wait(2)
-    two.wait(2)
-    assert sorted(map(str, one.bodies + two.bodies)) == ["a", "b", "c", "d"]
+    first, first_sink = subscribe(client, kind, demand=2)
+    second, second_sink = subscribe(other, kind, demand=2)
+    client.send("a", "b", "c", "d", queue=TOPIC)
+    first_sink.wait(2)
+    second_sink.wait(2)
+    assert sorted(map(str, first_sink.bodies + second_sink.bodies)) == ["a", "b", "c", "d"]
     first.close(None)
-    client.send("e", queue=T)
+    client.send("e", queue=TOPIC)
     client.session.close(None)
     second.request(3)
-    two.wait(5)
-    assert set(map(str, two.bodies)) == {"a", "b", "c", "d", "e"}
+    second_sink.wait(5)
+    assert set(map(str, second_sink.bodies)) == {"a", "b", "c", "d", "e"}
 
 
 def test_non_durable_shared_subscription_ends_with_last_consumer(client: Client) -> None:
     first, _ = subscribe(client, "shared")
     second, _ = subscribe(client, "shared")
     first.close(None)
-    client.send("a", queue=T)
-    assert client.numbers(T) == (1, 0)
+    client.send("a", queue=TOPIC)
+    assert client.counts(TOPIC) == (1, 0)
     second.close(None)
-    assert client.numbers(T) == (0, 0)
+    assert client.counts(TOPIC) == (0, 0)
 
 
 @pytest.mark.parametrize("client_id", [None, "c1"])
@@ -122,10 +122,10 @@ def test_no_local_excludes_messages_from_same_connection(connect: Connect, clien
     own, other = connect(client_id=client_id), connect()
     _, sink = subscribe(own, "topic", no_local=True, demand=5)
     durable, kept = subscribe(own, "durable", no_local=True, demand=5) if client_id else (None, None)
-    own.send("mine", queue=T)
+    own.send("mine", queue=TOPIC)
     session = own.transport.open_session(transacted=False, deadline=None)
     session.open_sender(Topic("t"), None).send([content("mine too")], room_deadline=None, confirm_timeout=5)
-    other.send("theirs", queue=T)
+    other.send("theirs", queue=TOPIC)
     sink.wait(1)
     assert sink.bodies == ["theirs"]
     if durable is not None and kept is not None:
@@ -140,23 +140,23 @@ def test_durable_no_local_applies_after_reconnect(connect: Connect, file: Path) 
     subscribe(own, "durable", no_local=True)[0].close(None)
     own.transport.close(None)
     own, other = connect(url, client_id="c1"), connect(url)
-    own.send("mine", queue=T)
-    other.send("theirs", queue=T)
+    own.send("mine", queue=TOPIC)
+    other.send("theirs", queue=TOPIC)
     receiver, sink = subscribe(own, "durable", no_local=True)
     assert take(sink, receiver, 1) == ["theirs"]
-    assert own.numbers(T) == (0, 0)
+    assert own.counts(TOPIC) == (0, 0)
 
 
 def test_subscription_selectors_filter_messages(client: Client) -> None:
-    red, one = subscribe(client, "topic", selector="colour = 'red'", demand=5)
-    durable, two = subscribe(client, "durable", selector="colour = 'blue'", demand=5)
-    client.send(*(content(colour, properties={"colour": colour}) for colour in ("red", "blue", "green")), queue=T)
-    one.wait(1)
-    two.wait(1)
-    assert (one.bodies, two.bodies) == (["red"], ["blue"])
-    assert client.stats(T).messages_received == 2
-    red.settle(one.arrivals, ACCEPT)
-    durable.settle(two.arrivals, ACCEPT)
+    red, red_sink = subscribe(client, "topic", selector="colour = 'red'", demand=5)
+    durable, blue_sink = subscribe(client, "durable", selector="colour = 'blue'", demand=5)
+    client.send(*(content(colour, properties={"colour": colour}) for colour in ("red", "blue", "green")), queue=TOPIC)
+    red_sink.wait(1)
+    blue_sink.wait(1)
+    assert (red_sink.bodies, blue_sink.bodies) == (["red"], ["blue"])
+    assert client.stats(TOPIC).messages_received == 2
+    red.settle(red_sink.arrivals, ACCEPT)
+    durable.settle(blue_sink.arrivals, ACCEPT)
 
 
 # -- rules of durable subscriptions --------------------------------------------------------------------------------------
@@ -174,15 +174,15 @@ def test_changed_selector_topic_or_no_local_recreates_subscription(connect: Conn
     """The old subscription is deleted as if by `unsubscribe` (Jakarta Messaging 4.11.3)."""
     client = connect(client_id="c1")
     subscribe(client, "durable")[0].close(None)
-    client.send("old", queue=T)
+    client.send("old", queue=TOPIC)
     if change == "topic":
         client.receiver("topic:///u", kind="durable", name="s")[0].close(None)
     else:
         spec: dict[str, Any] = {"selector": "1 = 1"} if change == "selector" else {"no_local": True}
         subscribe(client, "durable", **spec)[0].close(None)
-    assert client.numbers(T) == (0, 0)
-    client.send("new", queue=T)
-    assert client.numbers(T)[0] == (1 if change == "selector" else 0)
+    assert client.counts(TOPIC) == (0, 0)
+    client.send("new", queue=TOPIC)
+    assert client.counts(TOPIC)[0] == (1 if change == "selector" else 0)
     check(client.broker)
 
 
@@ -211,16 +211,16 @@ def test_unsubscribe_rejects_missing_or_busy_subscription(connect: Connect) -> N
     receiver, sink = subscribe(client, "durable", demand=1)
     with pytest.raises(IllegalStateError, match="consumer"):
         client.session.unsubscribe("s", None)
-    client.send("a", "b", queue=T)
+    client.send("a", "b", queue=TOPIC)
     sink.wait(1)
     receiver.close(None)
     with pytest.raises(IllegalStateError, match="not acknowledged"):
         client.session.unsubscribe("s", None)
     receiver.settle(sink.arrivals, ACCEPT)
     client.session.unsubscribe("s", None)
-    assert client.numbers(T) == (0, 0)
-    client.send("c", queue=T)
-    assert client.numbers(T) == (0, 0)
+    assert client.counts(TOPIC) == (0, 0)
+    client.send("c", queue=TOPIC)
+    assert client.counts(TOPIC) == (0, 0)
 
 
 @pytest.mark.parametrize("kind", ["durable", "shared", "shared_durable"])
@@ -250,12 +250,12 @@ def test_durable_subscriptions_and_messages_survive_restart(connect: Connect, fi
     subscribe(client, "durable", selector="a is null")[0].close(None)
     subscribe(client, "shared_durable", "shared")[0].close(None)
     plain, _ = subscribe(client, "topic")
-    client.send("p", content("n", persistent=False), content("selected away", properties={"a": 1}), queue=T)
+    client.send("p", content("n", persistent=False), content("selected away", properties={"a": 1}), queue=TOPIC)
     plain.close(None)
     client.transport.close(None)
 
     again = connect(url, client_id="c1")
-    assert [one.address for one in again.admin.destinations()] == [T]
+    assert [destination.address for destination in again.admin.destinations()] == [TOPIC]
     assert again.broker.topics.topics["t"].settings.redelivery_limit == 5
     receiver, sink = subscribe(again, "durable", selector="a is null")
     assert take(sink, receiver, 1) == ["p"]

@@ -24,11 +24,11 @@ from tests.support.embedded.client import Background, Client, Connect, Recording
 from tests.support.embedded.invariants import check
 from tests.support.waiting import wait_until
 
-T = "topic:///t"
+TOPIC = "topic:///t"
 
 
 def subscribe(client: Client, kind: str, name: str | None = "s", *, demand: int = 0, **spec: Any) -> Any:
-    return client.receiver(T, kind=kind, name=None if kind == "topic" else name, demand=demand, **spec)
+    return client.receiver(TOPIC, kind=kind, name=None if kind == "topic" else name, demand=demand, **spec)
 
 
 def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[object]:
@@ -37,7 +37,7 @@ def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[o
     receiver.request(number)
     arrivals = sink.wait(start + number)[start:]
     receiver.settle(arrivals, ACCEPT)
-    return [one.content.body() for one in arrivals]
+    return [arrival.content.body() for arrival in arrivals]
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def file(tmp_path: Path) -> Path:
 def test_topic_redelivery_limit_dead_letters_message(client: Client, connect: Connect) -> None:
     client.admin.create_topic("t", redelivery_limit=1)
     receiver, sink = subscribe(client, "durable", demand=1)
-    client.send("a", queue=T)
+    client.send("a", queue=TOPIC)
     for turn in (1, 2):
         sink.wait(turn)
         assert sink.arrivals[-1].delivery_count == turn
@@ -70,42 +70,42 @@ def test_ended_subscription_is_removed_with_its_session(connect: Connect) -> Non
     client, other = connect(), connect()
     client.admin.create_topic("t", messages_maximum=3)
     for end in ("session", "acknowledge", "lose"):
-        one = connect()
-        receiver, sink = subscribe(one, "topic", demand=2)
-        client.send("a", "b", "c", queue=T, room=0)
+        subscriber = connect()
+        receiver, sink = subscribe(subscriber, "topic", demand=2)
+        client.send("a", "b", "c", queue=TOPIC, room=0)
         sink.wait(2)
         for arrival in sink.arrivals:
             arrival.handed_over = True
         receiver.close(None)
         if end == "acknowledge":
             receiver.settle(sink.arrivals, ACCEPT)
-            one.session.flush(None)
-            one.session.close(None)
+            subscriber.session.flush(None)
+            subscriber.session.close(None)
         elif end == "session":
-            one.session.close(None)
+            subscriber.session.close(None)
         else:
-            one.transport.lose()
+            subscriber.transport.lose()
         check(other.broker)
         assert len(other.broker.dispatcher.queues) == 0
         assert len(other.broker.topics.subscriptions) == 0
         subscribe(other, "topic")[0].close(None)
 
 
-def test_topic_honours_expiration_and_delivery_time(timed: Client, clock: ManualClock) -> None:
-    receiver, sink = subscribe(timed, "topic")
-    timed.send(content("a", expiration=clock.wall() + 1), content("b", delivery_time=clock.wall() + 5), queue=T)
+def test_topic_honours_expiration_and_delivery_time(timed_client: Client, clock: ManualClock) -> None:
+    receiver, sink = subscribe(timed_client, "topic")
+    timed_client.send(content("a", expiration=clock.wall() + 1), content("b", delivery_time=clock.wall() + 5), queue=TOPIC)
     clock.advance(6)
-    wait_until(lambda: timed.stats(T).pending_by_kind.unborn == 0)
+    wait_until(lambda: timed_client.stats(TOPIC).pending_by_kind.unborn == 0)
     assert take(sink, receiver, 1) == ["b"]
 
 
 def test_topic_delivers_only_committed_messages(client: Client, connect: Connect) -> None:
     tx = connect(transacted=True)
     _, sink = subscribe(client, "topic", demand=5)
-    tx.send("a", queue=T)
-    assert client.stats(T).pending_by_kind.uncommitted_sent == 1
+    tx.send("a", queue=TOPIC)
+    assert client.stats(TOPIC).pending_by_kind.uncommitted_sent == 1
     tx.rollback()
-    tx.send("b", queue=T)
+    tx.send("b", queue=TOPIC)
     tx.commit()
     sink.wait(1)
     assert sink.bodies == ["b"]
@@ -114,26 +114,26 @@ def test_topic_delivers_only_committed_messages(client: Client, connect: Connect
 @pytest.mark.rule("IF-31")
 def test_topic_quota_counts_each_copy(client: Client, connect: Connect) -> None:
     client.admin.create_topic("t", messages_maximum=4)
-    first, one = subscribe(client, "durable", "d1")
-    second, two = subscribe(client, "durable", "d2")
-    client.send("a", "b", queue=T, room=0)
+    first, first_sink = subscribe(client, "durable", "d1")
+    second, second_sink = subscribe(client, "durable", "d2")
+    client.send("a", "b", queue=TOPIC, room=0)
     with pytest.raises(ResourceAllocationError):
-        client.send("c", queue=T, room=0)
-    sending = Background(lambda: connect().send("c", queue=T))
-    wait_until(lambda: client.stats(T).blocked_senders == 1)
-    assert take(one, first, 1) == ["a"]
+        client.send("c", queue=TOPIC, room=0)
+    sending = Background(lambda: connect().send("c", queue=TOPIC))
+    wait_until(lambda: client.stats(TOPIC).blocked_senders == 1)
+    assert take(first_sink, first, 1) == ["a"]
     client.session.flush(None)
-    assert client.stats(T).blocked_senders == 1  # the quota has space for one copy, but the send needs two
-    assert take(two, second, 1) == ["a"]
+    assert client.stats(TOPIC).blocked_senders == 1  # the quota has space for one copy, but the send needs two
+    assert take(second_sink, second, 1) == ["a"]
     sending.result()
-    assert client.stats(T).messages_current == 4
+    assert client.stats(TOPIC).messages_current == 4
 
 
 @pytest.mark.rule("IF-31")
 def test_topic_without_subscriptions_ignores_quota(client: Client) -> None:
     client.admin.create_topic("t", messages_maximum=1)
-    client.send("a", "b", "c", queue=T, room=0)
-    assert client.numbers(T) == (0, 0)
+    client.send("a", "b", "c", queue=TOPIC, room=0)
+    assert client.counts(TOPIC) == (0, 0)
 
 
 @pytest.mark.rule("IF-31")
@@ -141,36 +141,36 @@ def test_ending_subscription_frees_quota(client: Client, connect: Connect) -> No
     client.admin.create_topic("t", messages_maximum=2)
     receiver, _ = subscribe(client, "topic")
     _, sink = subscribe(client, "durable", demand=1)
-    client.send("a", queue=T)
-    sending = Background(lambda: connect().send("b", queue=T))
-    wait_until(lambda: client.stats(T).blocked_senders == 1)
+    client.send("a", queue=TOPIC)
+    sending = Background(lambda: connect().send("b", queue=TOPIC))
+    wait_until(lambda: client.stats(TOPIC).blocked_senders == 1)
     receiver.close(None)
     sending.result()
-    assert client.stats(T).messages_received == 2
+    assert client.stats(TOPIC).messages_received == 2
     assert sink.bodies == ["a"]
 
 
 def test_pauses_apply_to_all_topic_subscriptions(client: Client, connect: Connect) -> None:
     tx = connect(transacted=True)
     receiver, sink = subscribe(client, "durable", demand=10)
-    tx.send("a", queue=T)
-    client.admin.pause_production(T)
+    tx.send("a", queue=TOPIC)
+    client.admin.pause_production(TOPIC)
     with pytest.raises(DestinationPausedError):
-        client.send("b", queue=T)
-    client.admin.pause_consumption(T)
+        client.send("b", queue=TOPIC)
+    client.admin.pause_consumption(TOPIC)
     tx.commit()
-    assert client.numbers(T) == (1, 0)
-    client.admin.resume_production(T)
-    client.admin.pause_insertion(T)
+    assert client.counts(TOPIC) == (1, 0)
+    client.admin.resume_production(TOPIC)
+    client.admin.pause_insertion(TOPIC)
     with pytest.raises(DestinationPausedError):
-        client.send("b", queue=T)
-    _, late = client.receiver(T, kind="durable", name="late", demand=5)
-    client.admin.resume_insertion(T)
-    client.send("b", queue=T)
-    assert client.stats(T).consumption_paused is True
-    assert client.numbers(T) == (3, 0)
+        client.send("b", queue=TOPIC)
+    _, late = client.receiver(TOPIC, kind="durable", name="late", demand=5)
+    client.admin.resume_insertion(TOPIC)
+    client.send("b", queue=TOPIC)
+    assert client.stats(TOPIC).consumption_paused is True
+    assert client.counts(TOPIC) == (3, 0)
     assert (sink.arrivals, late.arrivals) == ([], [])
-    client.admin.resume_consumption(T)
+    client.admin.resume_consumption(TOPIC)
     sink.wait(2)
     late.wait(1)
     assert (sink.bodies, late.bodies) == (["a", "b"], ["b"])
@@ -182,22 +182,22 @@ def test_move_delete_and_drain_apply_to_all_subscriptions(client: Client) -> Non
     client.admin.create_queue("target")
     for name in ("d1", "d2"):
         subscribe(client, "durable", name)[0].close(None)
-    client.send(*(content(str(number), message_id=f"ID:{number}") for number in range(3)), queue=T)
-    client.admin.pause_consumption(T)
-    assert client.admin.delete(T, message_ids=["ID:0"]).done == ("ID:0", "ID:0")
-    assert client.admin.move(T, "target", message_ids=["ID:1"]).done == ("ID:1", "ID:1")
+    client.send(*(content(str(number), message_id=f"ID:{number}") for number in range(3)), queue=TOPIC)
+    client.admin.pause_consumption(TOPIC)
+    assert client.admin.delete(TOPIC, message_ids=["ID:0"]).done == ("ID:0", "ID:0")
+    assert client.admin.move(TOPIC, "target", message_ids=["ID:1"]).done == ("ID:1", "ID:1")
     assert client.bodies("target") == ["1", "1"]
-    assert client.admin.drain(T).done == ("ID:2", "ID:2")
-    assert client.numbers(T) == (0, 0)
+    assert client.admin.drain(TOPIC).done == ("ID:2", "ID:2")
+    assert client.counts(TOPIC) == (0, 0)
 
 
 def test_deleting_topic_removes_its_idle_subscriptions(client: Client, file: Path) -> None:
     receiver, _ = subscribe(client, "durable")
     with pytest.raises(IllegalStateError):
-        client.admin.delete_destination(T)
+        client.admin.delete_destination(TOPIC)
     receiver.close(None)
-    client.send("a", queue=T)
-    client.admin.delete_destination(T)
+    client.send("a", queue=TOPIC)
+    client.admin.delete_destination(TOPIC)
     assert client.admin.destinations() == []
     with pytest.raises(InvalidDestinationError):
         client.session.unsubscribe("s", None)
@@ -213,16 +213,16 @@ def test_durable_subscription_with_unacknowledged_messages_cannot_be_recreated(c
     """
     client = connect(client_id="c1")
     receiver, sink = subscribe(client, "durable", demand=1)
-    client.send("a", "b", queue=T)
+    client.send("a", "b", queue=TOPIC)
     sink.wait(1)
     receiver.close(None)
     with pytest.raises(IllegalStateError, match="not acknowledged"):
         subscribe(client, "durable", selector="1 = 1")
-    assert client.numbers(T) == (1, 1)
+    assert client.counts(TOPIC) == (1, 1)
     receiver.settle(sink.arrivals, ACCEPT)
     again, _ = subscribe(client, "durable", selector="1 = 1")
     again.close(None)
-    assert client.numbers(T) == (0, 0)
+    assert client.counts(TOPIC) == (0, 0)
 
 
 @pytest.mark.parametrize("end", ["accept", "close", "lose"])
@@ -230,11 +230,11 @@ def test_reused_shared_subscription_name_starts_empty(connect: Connect, end: str
     """Unacknowledged messages of the old subscription do not enter the new subscription."""
     client, other = connect(), connect()
     receiver, sink = subscribe(client, "shared", demand=1)
-    other.send("a", "b", queue=T)
+    other.send("a", "b", queue=TOPIC)
     sink.wait(1)
     receiver.close(None)
     fresh, theirs = subscribe(other, "shared", demand=5)
-    other.send("c", queue=T)
+    other.send("c", queue=TOPIC)
     theirs.wait(1)
     if end == "accept":
         receiver.settle(sink.arrivals, ACCEPT)
@@ -247,7 +247,7 @@ def test_reused_shared_subscription_name_starts_empty(connect: Connect, end: str
     fresh.settle(theirs.arrivals, ACCEPT)
     other.session.flush(None)
     assert theirs.bodies == ["c"]
-    assert other.numbers(T) == (0, 0)
+    assert other.counts(TOPIC) == (0, 0)
     fresh.close(None)
     assert len(other.broker.dispatcher.queues) == 0
 
@@ -258,43 +258,43 @@ def test_subscription_ends_while_last_message_is_committing(connect: Connect, fi
     client, tx = connect(url), connect(url, transacted=True)
     client.admin.create_topic("t", messages_maximum=1)
     receiver, sink = subscribe(tx, "topic", demand=1)
-    client.send("a", queue=T)
+    client.send("a", queue=TOPIC)
     sink.wait(1)
     receiver.settle(sink.arrivals, ACCEPT)
     tx.send("out")
     store = client.broker.store
     assert store is not None
-    write, begun, go_on = store.write, threading.Event(), threading.Event()
+    write, begun, proceed = store.write, threading.Event(), threading.Event()
 
     def slow(changes: Any) -> None:
         begun.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         write(changes)
 
     monkeypatch.setattr(store, "write", slow)
     committing = Background(tx.commit)
     assert begun.wait(30)
     tx.transport.lose()
-    go_on.set()
+    proceed.set()
     committing.result()
     wait_until(lambda: client.bodies() == ["out"])
     assert list(client.broker.dispatcher.queues) == ["q"]
     subscribe(client, "topic")
-    client.send("b", queue=T, room=0)
+    client.send("b", queue=TOPIC, room=0)
 
 
 def test_resume_admits_blocked_sender_after_unsubscribe(connect: Connect) -> None:
     client, other = connect(client_id="c1"), connect()
     client.admin.create_topic("t", messages_maximum=1)
     subscribe(client, "durable")[0].close(None)
-    client.send("a", queue=T)
-    for where in (T, None):
-        sending = Background(lambda: other.send("b", queue=T))
-        wait_until(lambda: client.stats(T).blocked_senders == 1)
+    client.send("a", queue=TOPIC)
+    for where in (TOPIC, None):
+        sending = Background(lambda: other.send("b", queue=TOPIC))
+        wait_until(lambda: client.stats(TOPIC).blocked_senders == 1)
         client.admin.pause_insertion(where)
         client.session.unsubscribe("s", None)
-        assert client.stats(T).blocked_senders == 1
+        assert client.stats(TOPIC).blocked_senders == 1
         client.admin.resume_insertion(where)
         sending.result()
         subscribe(client, "durable")[0].close(None)
-        client.send("a", queue=T)
+        client.send("a", queue=TOPIC)

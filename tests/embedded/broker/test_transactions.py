@@ -34,10 +34,10 @@ def accept(client: Client, number: int, queue: str = "q") -> None:
 
 def test_sent_messages_are_invisible_until_commit(client: Client, tx: Client) -> None:
     tx.send("a", "b")
-    found = client.stats()
-    assert (found.messages_current, found.messages_pending, found.messages_received) == (0, 2, 0)
-    assert found.pending_by_kind.uncommitted_sent == 2
-    assert client.shown() == [("send+transaction", 0)] * 2
+    stats = client.stats()
+    assert (stats.messages_current, stats.messages_pending, stats.messages_received) == (0, 2, 0)
+    assert stats.pending_by_kind.uncommitted_sent == 2
+    assert client.states() == [("send+transaction", 0)] * 2
     assert client.bodies() == []
     _, sink = client.receiver(demand=5)
     tx.commit()
@@ -49,8 +49,8 @@ def test_rollback_discards_sent_messages(client: Client, tx: Client) -> None:
     tx.send("a")
     tx.rollback()
     tx.commit()
-    found = client.stats()
-    assert (found.messages_current, found.messages_pending, found.messages_received) == (0, 0, 0)
+    stats = client.stats()
+    assert (stats.messages_current, stats.messages_pending, stats.messages_received) == (0, 0, 0)
 
 
 def test_messages_are_ordered_by_commit_then_send(client: Client, connect: Connect) -> None:
@@ -75,12 +75,12 @@ def test_commit_honours_priority_and_delivery_time(client: Client, tx: Client) -
 def test_received_messages_are_pending_until_commit(client: Client, tx: Client) -> None:
     client.send("a", "b")
     accept(tx, 1)
-    found = client.stats()
-    assert (found.messages_current, found.messages_pending) == (1, 1)
-    assert found.pending_by_kind.uncommitted_received == 1
+    stats = client.stats()
+    assert (stats.messages_current, stats.messages_pending) == (1, 1)
+    assert stats.pending_by_kind.uncommitted_received == 1
     assert client.admin.messages("q", state="receive+transaction")[0].message_id is not None
     tx.commit()
-    assert client.numbers() == (1, 0)
+    assert client.counts() == (1, 0)
     assert client.stats().messages_acknowledged == 1
 
 
@@ -90,7 +90,7 @@ def test_rollback_requeues_accepted_messages_in_order_and_counts_them(client: Cl
     accept(tx, 2)
     tx.rollback()
     assert client.bodies() == ["a", "b", "c"]
-    assert [count for _, count in client.shown()] == [1, 1, 0]
+    assert [count for _, count in client.states()] == [1, 1, 0]
 
 
 @pytest.mark.rule("IF-28")
@@ -99,10 +99,10 @@ def test_rollback_leaves_unaccepted_messages_with_consumer(client: Client, tx: C
     receiver, arrivals = tx.take(2, hand_over=True)
     receiver.settle(arrivals[:1], ACCEPT)
     tx.rollback()
-    assert [(state, count) for state, count in client.shown()] == [("visible", 1), ("receive+transaction", 1)]
+    assert [(state, count) for state, count in client.states()] == [("visible", 1), ("receive+transaction", 1)]
     receiver.settle(arrivals[1:], ACCEPT)
     tx.commit()
-    assert client.numbers() == (1, 0)
+    assert client.counts() == (1, 0)
 
 
 @pytest.mark.rule("IF-28")
@@ -128,7 +128,7 @@ def test_transaction_spans_several_queues(client: Client, tx: Client) -> None:
         accept(tx, 1, "q2")
         tx.send("out", queue="q3")
         end()
-        assert [client.numbers(queue) for queue in ("q1", "q2")] == [(left, 0)] * 2
+        assert [client.counts(queue) for queue in ("q1", "q2")] == [(left, 0)] * 2
         assert len(client.bodies("q3")) == out
 
 
@@ -155,7 +155,7 @@ def test_rollback_and_close_free_quota(client: Client, connect: Connect) -> None
             tx.session.close(None)
         else:
             tx.transport.lose()
-        assert client.numbers() == (0, 0)
+        assert client.counts() == (0, 0)
 
 
 # -- closing a session -----------------------------------------------------------------------------------------------
@@ -163,10 +163,10 @@ def test_rollback_and_close_free_quota(client: Client, connect: Connect) -> None
 
 @pytest.mark.rule("IF-14")
 @pytest.mark.parametrize("how", ["session", "transport", "lost"])
-def test_close_and_crash_roll_back_without_delay(timed: Client, connect: Connect, url: str, how: str) -> None:
-    timed.admin.create_queue("q", redelivery_delay=100.0)
-    timed.send("a", "b")
-    tx = connect(url, timed.clock, transacted=True)
+def test_close_and_crash_roll_back_without_delay(timed_client: Client, connect: Connect, url: str, how: str) -> None:
+    timed_client.admin.create_queue("q", redelivery_delay=100.0)
+    timed_client.send("a", "b")
+    tx = connect(url, timed_client.clock, transacted=True)
     receiver, arrivals = tx.take(2)
     arrivals[0].handed_over = True
     receiver.settle(arrivals[:1], ACCEPT)
@@ -177,8 +177,8 @@ def test_close_and_crash_roll_back_without_delay(timed: Client, connect: Connect
         tx.transport.close(None)
     else:
         tx.transport.lose()
-    assert timed.shown() == [("visible", 1), ("visible", 0)]
-    assert timed.bodies() == ["a", "b"]
+    assert timed_client.states() == [("visible", 1), ("visible", 0)]
+    assert timed_client.bodies() == ["a", "b"]
 
 
 @pytest.mark.rule("IF-9")
@@ -187,11 +187,11 @@ def test_closed_consumers_messages_stay_in_transaction(client: Client, tx: Clien
     receiver, arrivals = tx.take(2, hand_over=True)
     receiver.settle(arrivals[:1], ACCEPT)
     receiver.close(None)
-    assert client.numbers() == (0, 2)
+    assert client.counts() == (0, 2)
     tx.commit()
-    assert client.numbers() == (0, 1)
+    assert client.counts() == (0, 1)
     tx.session.close(None)
-    assert client.shown() == [("visible", 1)]
+    assert client.states() == [("visible", 1)]
 
 
 def test_closed_session_rejects_sends(client: Client, tx: Client) -> None:
@@ -202,7 +202,7 @@ def test_closed_session_rejects_sends(client: Client, tx: Client) -> None:
         sender.send([content("a")], room_deadline=None, confirm_timeout=5)
     with pytest.raises(IllegalStateError):
         tx.receiver("q")
-    assert [one.name for one in client.admin.destinations()] in ([], ["q"])
+    assert [destination.name for destination in client.admin.destinations()] in ([], ["q"])
     check(client.broker)
 
 
@@ -230,8 +230,8 @@ def test_repeated_settlement_in_transaction_counts_once(client: Client, tx: Clie
     arrivals[0].settled = False
     receiver.settle(arrivals, RETRY)
     tx.commit()
-    found = client.stats()
-    assert (found.messages_acknowledged, found.messages_current, found.messages_pending) == (1, 0, 0)
+    stats = client.stats()
+    assert (stats.messages_acknowledged, stats.messages_current, stats.messages_pending) == (1, 0, 0)
 
 
 # -- operator actions during a transaction ---------------------------------------------------------------------------
@@ -244,15 +244,15 @@ def test_commit_rolls_back_after_operator_removes_message(client: Client, tx: Cl
     client.send("a", "b")
     accept(tx, 2)
     tx.send("out", queue="out")
-    (owner,) = {one.owner for one in client.admin.messages("q")}
+    (owner,) = {info.owner for info in client.admin.messages("q")}
     assert client.admin.recover_stuck(client.admin.messages("q")[0].message_id or "", outcome) == 1
     other, taken = client.take(1) if outcome != "dead_letter" else (None, [])
     with pytest.raises(TransactionRolledBackError, match="an administrator removed"):
         tx.commit()
-    assert client.numbers("out") == (0, 0)
+    assert client.counts("out") == (0, 0)
     if other is not None:
         assert taken[0].content.body() == "a"
-        assert client.numbers() == (1, 1)
+        assert client.counts() == (1, 1)
         other.settle(taken, ACCEPT)
         client.session.flush(None)
     else:
@@ -269,8 +269,8 @@ def test_commit_succeeds_after_operator_accepts_message(client: Client, tx: Clie
     tx.send("out", queue="out")
     client.admin.recover_stuck(client.admin.messages("q")[0].message_id or "", "accept")
     tx.commit()
-    assert client.numbers("out") == (1, 0)
-    assert client.numbers() == (0, 0)
+    assert client.counts("out") == (1, 0)
+    assert client.counts() == (0, 0)
     assert client.stats().messages_acknowledged == 2
 
 
@@ -281,7 +281,7 @@ def test_rollback_skips_message_removed_by_operator(client: Client, tx: Client) 
     client.admin.recover_stuck(client.admin.messages("q")[0].message_id or "", "retry")
     other, taken = client.take(1, hand_over=True)
     tx.rollback()
-    assert client.numbers() == (1, 1)
+    assert client.counts() == (1, 1)
     other.settle(taken, ACCEPT)
     client.session.flush(None)
     assert client.bodies() == ["b"]

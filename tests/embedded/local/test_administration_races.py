@@ -35,15 +35,15 @@ class Traffic:
     def __init__(self, url: str) -> None:
         self.url = url
         self.sent: list[str] = []
-        self.got: list[str] = []
-        self.enough = threading.Event()
-        self.over = threading.Event()
+        self.received: list[str] = []
+        self.stop_sending = threading.Event()
+        self.stop = threading.Event()
 
     def send(self, name: str, mode: AcknowledgeMode) -> None:
         """Send messages until stopped. Retry a message whose send raised, because it was not enqueued."""
         with connect(self.url) as connection, connection.create_session(mode) as session:
             producer = session.create_producer("q", send_timeout=0.05)
-            while not self.enough.is_set():
+            while not self.stop_sending.is_set():
                 text = f"{name}-{len(self.sent)}"
                 while True:
                     try:
@@ -59,7 +59,7 @@ class Traffic:
     def receive(self, mode: AcknowledgeMode, prefetch: int) -> None:
         with connect(self.url) as connection, connection.create_session(mode) as session:
             consumer = session.create_consumer("q", prefetch=prefetch)
-            while not self.over.is_set():
+            while not self.stop.is_set():
                 message = consumer.receive(0.02)
                 if message is None:
                     continue
@@ -70,10 +70,10 @@ class Traffic:
                         continue
                 elif mode is AcknowledgeMode.CLIENT:
                     session.acknowledge()
-                self.got.append(message.text or "")
+                self.received.append(message.text or "")
 
 
-def actions(client: Client, chance: random.Random, *, recovers: bool) -> list[Callable[[], object]]:
+def actions(client: Client, rng: random.Random, *, recovers: bool) -> list[Callable[[], object]]:
     admin = client.admin
 
     def paused(call: Callable[[], object]) -> None:
@@ -81,35 +81,35 @@ def actions(client: Client, chance: random.Random, *, recovers: bool) -> list[Ca
         call()
         admin.resume_consumption("q")
 
-    def there_and_back() -> None:
+    def move_and_return() -> None:
         paused(lambda: admin.move("q", "aside"))
         admin.pause_consumption("aside")
         admin.move("aside", "q")
         admin.resume_consumption("aside")
 
-    def one_by_one(which: str) -> None:
-        getattr(admin, f"pause_{which}")(chance.choice(["q", None]))
+    def pause_and_resume(which: str) -> None:
+        getattr(admin, f"pause_{which}")(rng.choice(["q", None]))
         for where in ("q", None):
             getattr(admin, f"resume_{which}")(where)
 
     def recover() -> None:
-        held = [one for one in admin.messages("q") if one.owner is not None]
+        held = [info for info in admin.messages("q") if info.owner is not None]
         if held:
-            admin.recover_stuck(str(chance.choice(held).message_id), "release")
+            admin.recover_stuck(str(rng.choice(held).message_id), "release")
 
-    found: list[Callable[[], object]] = [
-        lambda: one_by_one("production"),
-        lambda: one_by_one("insertion"),
-        lambda: one_by_one("consumption"),
-        there_and_back,
-        lambda: admin.create_queue("q", messages_maximum=chance.choice([3, 20, 100])),
+    calls: list[Callable[[], object]] = [
+        lambda: pause_and_resume("production"),
+        lambda: pause_and_resume("insertion"),
+        lambda: pause_and_resume("consumption"),
+        move_and_return,
+        lambda: admin.create_queue("q", messages_maximum=rng.choice([3, 20, 100])),
         lambda: admin.create_queue("q", quota="shared"),
-        lambda: admin.create_quota("shared", messages_maximum=chance.choice([2, 30]), policy=chance.choice(["fifo", "preemptive"])),
+        lambda: admin.create_quota("shared", messages_maximum=rng.choice([2, 30]), policy=rng.choice(["fifo", "preemptive"])),
         lambda: admin.reset_statistics("q"),
         lambda: client.bodies("q"),
         lambda: check(client.broker),
     ]
-    return [*found, recover] if recovers else found
+    return [*calls, recover] if recovers else calls
 
 
 @pytest.mark.rule("IF-7")
@@ -123,24 +123,29 @@ def test_concurrent_administration_loses_no_messages(
     With `recover_stuck`, duplicates are allowed but losses are not.
     """
     seed = random.randrange(1 << 30)
-    chance = random.Random(seed)
+    rng = random.Random(seed)
     url = f"embedded:?store={tmp_path_factory.mktemp('store') / 'shop.db'}" if stored else f"embedded:race-{seed}"
     client: Client = connect(url)  # type: ignore[operator]
     client.admin.create_queue("q", messages_maximum=50)
     client.admin.create_queue("aside")
     client.admin.create_quota("shared", messages_maximum=10)
     traffic = Traffic(url)
-    takers = ((AcknowledgeMode.AUTO, 0), (AcknowledgeMode.AUTO, 7), (AcknowledgeMode.CLIENT, 7), (AcknowledgeMode.TRANSACTED, 3))
+    consumer_settings = (
+        (AcknowledgeMode.AUTO, 0),
+        (AcknowledgeMode.AUTO, 7),
+        (AcknowledgeMode.CLIENT, 7),
+        (AcknowledgeMode.TRANSACTED, 3),
+    )
     senders = [
         Background(lambda name=name, mode=mode: traffic.send(name, mode))  # type: ignore[misc]
         for name, mode in (("a", AcknowledgeMode.AUTO), ("t", AcknowledgeMode.TRANSACTED))
     ]
-    consumers = [Background(lambda taker=taker: traffic.receive(*taker)) for taker in takers]  # type: ignore[misc]
-    done = actions(client, chance, recovers=recovers)
+    consumers = [Background(lambda settings=settings: traffic.receive(*settings)) for settings in consumer_settings]  # type: ignore[misc]
+    operations = actions(client, rng, recovers=recovers)
     try:
         for _ in range(ROUNDS):
             try:
-                chance.choice(done)()
+                rng.choice(operations)()
             except (IllegalStateError, InvalidDestinationError, JmsClientError):
                 client.admin.resume_consumption("q")
     finally:
@@ -148,17 +153,17 @@ def test_concurrent_administration_loses_no_messages(
         for word in ("production", "insertion", "consumption"):
             getattr(client.admin, f"resume_{word}")()
             getattr(client.admin, f"resume_{word}")("q")
-        traffic.enough.set()
-        for one in senders:
-            one.result()
+        traffic.stop_sending.set()
+        for task in senders:
+            task.result()
         try:
             wait_until(lambda: client.stats("q").messages_current + client.stats("q").messages_pending == 0)
         finally:
-            traffic.over.set()
-    for one in consumers:
-        one.result()
+            traffic.stop.set()
+    for task in consumers:
+        task.result()
     check(client.broker)
-    twice = {text: number for text, number in Counter(traffic.got).items() if number > 1}
-    assert set(traffic.got) == set(traffic.sent), f"seed {seed}"
-    assert recovers or not twice, f"seed {seed}: {twice}"
+    duplicates = {text: number for text, number in Counter(traffic.received).items() if number > 1}
+    assert set(traffic.received) == set(traffic.sent), f"seed {seed}"
+    assert recovers or not duplicates, f"seed {seed}: {duplicates}"
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == [], f"seed {seed}"

@@ -15,11 +15,11 @@ from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Arrival
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from tests.support.embedded.client import Client, Connect, RecordingSink, content
 
-T = "topic:///t"
+TOPIC = "topic:///t"
 
 
 def subscribe(client: Client, kind: str, name: str | None = "s", *, demand: int = 0, **spec: Any) -> Any:
-    return client.receiver(T, kind=kind, name=None if kind == "topic" else name, demand=demand, **spec)
+    return client.receiver(TOPIC, kind=kind, name=None if kind == "topic" else name, demand=demand, **spec)
 
 
 def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[object]:
@@ -28,7 +28,7 @@ def take(sink: RecordingSink, receiver: EmbeddedReceiver, number: int) -> list[o
     receiver.request(number)
     arrivals = sink.wait(start + number)[start:]
     receiver.settle(arrivals, ACCEPT)
-    return [one.content.body() for one in arrivals]
+    return [arrival.content.body() for arrival in arrivals]
 
 
 @pytest.fixture
@@ -39,21 +39,23 @@ def file(tmp_path: Path) -> Path:
 # -- browsing ------------------------------------------------------------------------------------------------------------
 
 
-def test_browse_lists_visible_messages_without_side_effects(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
-    timed.send("a", "held", content("unborn", delivery_time=clock.wall() + 10), content("high", priority=9))
+def test_browse_lists_visible_messages_without_side_effects(
+    timed_client: Client, connect: Connect, url: str, clock: ManualClock
+) -> None:
+    timed_client.send("a", "held", content("unborn", delivery_time=clock.wall() + 10), content("high", priority=9))
     tx = connect(url, clock, transacted=True)
     tx.send("uncommitted")
-    timed.receiver(demand=1, selector="JMSPriority = 9")[1].wait(1)
-    before = timed.stats()
-    assert timed.bodies() == ["a", "held"]
-    assert timed.bodies() == ["a", "held"]
-    assert timed.stats() == before
-    browser, sink = timed.receiver(kind="browse", demand=5, selector="JMSMessageID is not null")
+    timed_client.receiver(demand=1, selector="JMSPriority = 9")[1].wait(1)
+    before = timed_client.stats()
+    assert timed_client.bodies() == ["a", "held"]
+    assert timed_client.bodies() == ["a", "held"]
+    assert timed_client.stats() == before
+    browser, sink = timed_client.receiver(kind="browse", demand=5, selector="JMSMessageID is not null")
     browser.drain(None)
     assert sink.bodies == ["a", "held"]
     assert all(arrival.settled for arrival in sink.arrivals)
     browser.settle(sink.arrivals, RETRY)
-    assert timed.stats() == before
+    assert timed_client.stats() == before
 
 
 def test_browser_delivers_only_requested_number_of_messages(client: Client) -> None:
@@ -86,12 +88,12 @@ def test_browser_skips_messages_consumed_while_browsing(client: Client) -> None:
 
 
 def test_topic_cannot_be_browsed(client: Client) -> None:
-    client.send("a", queue=T)
+    client.send("a", queue=TOPIC)
     with pytest.raises(InvalidDestinationError):
-        client.receiver(T, kind="browse")
+        client.receiver(TOPIC, kind="browse")
 
 
-@pytest.mark.parametrize(("place", "kind"), [("q", "topic"), ("q", "durable"), (T, "queue")])
+@pytest.mark.parametrize(("place", "kind"), [("q", "topic"), ("q", "durable"), (TOPIC, "queue")])
 def test_receiver_kind_must_match_destination_type(client: Client, place: str, kind: str) -> None:
     with pytest.raises(InvalidDestinationError):
         client.receiver(place, kind=kind, name="s")
@@ -105,14 +107,14 @@ def test_persistent_message_leaving_non_durable_subscription_is_stored(connect: 
     client.admin.create_topic("t", redelivery_limit=0)
     client.admin.create_queue("DLQ")
     receiver, sink = subscribe(client, "topic", demand=2 if how == "failed" else 0)
-    client.send("p", content("n", persistent=False), queue=T)
+    client.send("p", content("n", persistent=False), queue=TOPIC)
     if how == "failed":
         sink.wait(2)
         receiver.settle(sink.arrivals, RETRY)
         client.session.flush(None)
     else:
-        client.admin.pause_consumption(T)
-        client.admin.move(T, "DLQ")
+        client.admin.pause_consumption(TOPIC)
+        client.admin.move(TOPIC, "DLQ")
     assert client.bodies("DLQ") == ["p", "n"]
     client.transport.close(None)
     assert connect(url).bodies("DLQ") == ["p"]

@@ -26,34 +26,34 @@ def ids(*bodies: str) -> tuple[str, ...]:
     return tuple(f"ID:{body}" for body in bodies)
 
 
-def named(body: str, **settings: Any) -> Any:
+def message_with_id(body: str, **settings: Any) -> Any:
     return content(body, message_id=f"ID:{body}", **settings)
 
 
 @pytest.fixture
-def every_state(timed: Client, connect: Connect, url: str, clock: ManualClock) -> Client:
+def every_state(timed_client: Client, connect: Connect, url: str, clock: ManualClock) -> Client:
     """Return a client whose queue has a message in each state that management can encounter. Consumption is paused."""
-    timed.admin.create_queue("q", unit_of_order="unit", bytes_maximum=10_000)
-    timed.admin.create_queue("target")
-    timed.send(named("received"))
-    timed.take(1, hand_over=True)
-    timed.send(named("delayed"))
+    timed_client.admin.create_queue("q", unit_of_order="unit", bytes_maximum=10_000)
+    timed_client.admin.create_queue("target")
+    timed_client.send(message_with_id("received"))
+    timed_client.take(1, hand_over=True)
+    timed_client.send(message_with_id("delayed"))
     other = connect(url, clock)
     receiver, arrivals = other.take(1, hand_over=True)
     receiver.settle(arrivals, Outcome(verb=Verb.RETRY, delay=1000.0))
     transacted = connect(url, clock, transacted=True)
-    timed.send(named("accepted"))
+    timed_client.send(message_with_id("accepted"))
     in_transaction, taken = transacted.take(1, hand_over=True)
     in_transaction.settle(taken, ACCEPT)
-    timed.send(named("unborn", delivery_time=clock.wall() + 1000))
-    timed.send(named("visible", properties={"unit": "u"}), named("ordered", properties={"unit": "u"}))
-    transacted.send(named("uncommitted"))
-    wait_until(lambda: timed.numbers() == (2, 5))
-    timed.admin.pause_consumption("q")
-    return timed
+    timed_client.send(message_with_id("unborn", delivery_time=clock.wall() + 1000))
+    timed_client.send(message_with_id("visible", properties={"unit": "u"}), message_with_id("ordered", properties={"unit": "u"}))
+    transacted.send(message_with_id("uncommitted"))
+    wait_until(lambda: timed_client.counts() == (2, 5))
+    timed_client.admin.pause_consumption("q")
+    return timed_client
 
 
-FREE = ids("visible", "ordered", "delayed", "unborn")
+UNHELD_IDS = ids("visible", "ordered", "delayed", "unborn")
 REFUSED = {
     ("ID:received", "receive"),
     ("ID:accepted", "receive+transaction"),
@@ -70,7 +70,7 @@ REFUSED = {
     [
         lambda admin: admin.move("q", "target"),
         lambda admin: admin.delete("q", "1 = 1"),
-        lambda admin: admin.delete("q", message_ids=[*FREE, *(one for one, _ in REFUSED)]),
+        lambda admin: admin.delete("q", message_ids=[*UNHELD_IDS, *(message_id for message_id, _ in REFUSED)]),
         lambda admin: admin.drain("q"),
     ],
     ids=["move", "delete by selector", "delete by ids", "drain"],
@@ -83,25 +83,25 @@ def test_management_skips_held_and_uncommitted_messages(
     Held and uncommitted messages are refused with their state.
     """
     result = call(every_state.admin)
-    assert sorted(map(str, result.done)) == sorted(FREE)
+    assert sorted(map(str, result.done)) == sorted(UNHELD_IDS)
     assert set(result.refused) == REFUSED
-    assert sorted(state for state, _ in every_state.shown()) == ["receive", "receive+transaction", "send+transaction"]
-    found = every_state.stats()
-    assert found.messages_moved + found.messages_deleted == 4
+    assert sorted(state for state, _ in every_state.states()) == ["receive", "receive+transaction", "send+transaction"]
+    stats = every_state.stats()
+    assert stats.messages_moved + stats.messages_deleted == 4
 
 
 @pytest.mark.rule("IF-35")
 def test_move_preserves_content_order_and_delivery_time(every_state: Client, clock: ManualClock) -> None:
     every_state.admin.move("q", "target")
     target = every_state.admin.messages("target")
-    assert [(one.message_id, one.state, one.delivery_count) for one in target] == [
+    assert [(info.message_id, info.state, info.delivery_count) for info in target] == [
         ("ID:delayed", "visible", 0),
         ("ID:visible", "visible", 0),
         ("ID:ordered", "visible", 0),
         ("ID:unborn", "delayed", 0),
     ]
     clock.advance(1001)
-    wait_until(lambda: every_state.numbers("target") == (4, 0))
+    wait_until(lambda: every_state.counts("target") == (4, 0))
     assert every_state.bodies("target") == ["delayed", "unborn", "visible", "ordered"]
     _, arrivals = every_state.take(4, "target")
     assert arrivals[3].content.properties()["unit"] == "u"
@@ -110,7 +110,7 @@ def test_move_preserves_content_order_and_delivery_time(every_state: Client, clo
 @pytest.mark.rule("IF-35")
 def test_move_filters_by_selector_and_ids(client: Client) -> None:
     client.admin.create_queue("target")
-    client.send(*(named(str(number), properties={"n": number}) for number in range(6)))
+    client.send(*(message_with_id(str(number), properties={"n": number}) for number in range(6)))
     client.admin.pause_consumption("q")
     assert client.admin.move("q", "target", "n >= 4").done == ids("4", "5")
     result = client.admin.move("q", "target", message_ids=["ID:0", "ID:nobody", "ID:4"])
@@ -118,13 +118,13 @@ def test_move_filters_by_selector_and_ids(client: Client) -> None:
     assert client.admin.move("q", "target", "n = 1", message_ids=["ID:1", "ID:2"]).done == ids("1")
     assert client.bodies("q") == ["2", "3"]
     assert client.bodies("target") == ["4", "5", "0", "1"]
-    found = client.stats()
-    assert (found.messages_moved, client.stats("target").messages_received) == (4, 4)
+    stats = client.stats()
+    assert (stats.messages_moved, client.stats("target").messages_received) == (4, 4)
 
 
 @pytest.mark.rule("IF-35")
 def test_moved_message_reaches_waiting_consumer(client: Client) -> None:
-    client.send(named("a"))
+    client.send(message_with_id("a"))
     client.admin.pause_consumption("q")
     receiver, sink = client.receiver("target", demand=1)
     client.admin.move("q", "target")
@@ -136,7 +136,7 @@ def test_moved_message_reaches_waiting_consumer(client: Client) -> None:
 @pytest.mark.rule("IF-35")
 def test_move_delete_and_drain_require_consumption_pause(client: Client) -> None:
     client.admin.create_queue("target")
-    client.send(named("a"))
+    client.send(message_with_id("a"))
     before = client.stats()
     for call in (
         lambda: client.admin.move("q", "target"),
@@ -155,12 +155,12 @@ def test_move_delete_and_drain_require_consumption_pause(client: Client) -> None
 @pytest.mark.parametrize("everywhere", [False, True])
 def test_move_to_paused_target_is_rejected(client: Client, which: str, everywhere: bool) -> None:
     client.admin.create_queue("target")
-    client.send(named("a"))
+    client.send(message_with_id("a"))
     client.admin.pause_consumption("q")
     getattr(client.admin, f"pause_{which}")(None if everywhere else "target")
     with pytest.raises((DestinationPausedError, IllegalStateError)):
         client.admin.move("q", "target")
-    assert (client.numbers(), client.numbers("target")) == ((1, 0), (0, 0))
+    assert (client.counts(), client.counts("target")) == ((1, 0), (0, 0))
 
 
 @pytest.mark.rule("IF-35")
@@ -168,7 +168,7 @@ def test_management_changes_survive_restart(connect: Connect, tmp_path: Any) -> 
     url = f"embedded:?store={tmp_path / 'shop.db'}"
     client = connect(url)
     client.admin.create_queue("target")
-    client.send(*map(named, "abcd"))
+    client.send(*map(message_with_id, "abcd"))
     client.admin.pause_consumption("q")
     client.admin.move("q", "target", message_ids=["ID:a", "ID:b"])
     client.admin.delete("q", message_ids=["ID:c"])
@@ -178,7 +178,7 @@ def test_management_changes_survive_restart(connect: Connect, tmp_path: Any) -> 
     client.admin.delete_destination("target")
     client.transport.close(None)
     client = connect(url)
-    assert [one.name for one in client.admin.destinations()] == ["q"]
+    assert [destination.name for destination in client.admin.destinations()] == ["q"]
 
 
 # -- recover_stuck -------------------------------------------------------------------------------------------------------
@@ -204,7 +204,7 @@ def test_recover_stuck_settles_all_messages_of_owner(
     owner = client.admin.messages("q")[0].owner
     assert owner is not None
     assert client.admin.recover_stuck(owner, outcome if given == "word" else Outcome(verb=Verb(outcome))) == 2
-    assert client.shown() == left
+    assert client.states() == left
     assert len(client.bodies("DLQ")) == dead
     before = client.stats()
     receiver.settle(arrivals, ACCEPT)  # a stale settlement only emits an event
@@ -215,30 +215,30 @@ def test_recover_stuck_settles_all_messages_of_owner(
 
 @pytest.mark.rule("IF-35")
 def test_recover_stuck_settles_single_message_by_id(client: Client) -> None:
-    client.send(named("a"), named("b"))
+    client.send(message_with_id("a"), message_with_id("b"))
     receiver, arrivals = client.take(2, hand_over=True)
     assert client.admin.recover_stuck("ID:b") == 1
-    assert client.shown() == [("visible", 1), ("receive", 1)]
+    assert client.states() == [("visible", 1), ("receive", 1)]
     receiver.settle(arrivals, RETRY)
     client.session.flush(None)
-    assert client.shown() == [("visible", 1), ("visible", 1)]
+    assert client.states() == [("visible", 1), ("visible", 1)]
 
 
 @pytest.mark.rule("IF-35")
 def test_recover_stuck_accepts_session_as_owner(client: Client) -> None:
     """After the consumer closes, its session owns the unsettled messages (IF-9)."""
-    client.send(named("a"))
+    client.send(message_with_id("a"))
     receiver, _ = client.take(1, hand_over=True)
     receiver.close(None)
     (info,) = client.admin.messages("q")
     assert str(info.owner).startswith("session-")
     assert client.admin.recover_stuck(str(info.owner), "release") == 1
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
 
 
 @pytest.mark.rule("IF-35")
 def test_recover_stuck_redelivers_and_ignores_late_settlement(client: Client, connect: Connect) -> None:
-    client.send(named("a"))
+    client.send(message_with_id("a"))
     stuck, arrivals = client.take(1, hand_over=True)
     other = connect()
     receiver, sink = other.receiver(demand=1)
@@ -249,7 +249,7 @@ def test_recover_stuck_redelivers_and_ignores_late_settlement(client: Client, co
         arrivals[0].settled = False
         stuck.settle(arrivals, outcome)
     client.session.flush(None)
-    assert client.numbers() == (0, 1)
+    assert client.counts() == (0, 1)
     receiver.settle(sink.arrivals, ACCEPT)
     other.session.flush(None)
     assert client.stats().messages_acknowledged == 1
@@ -257,7 +257,7 @@ def test_recover_stuck_redelivers_and_ignores_late_settlement(client: Client, co
 
 @pytest.mark.rule("IF-35")
 def test_recover_stuck_redelivers_message_of_hung_session(client: Client, url: str) -> None:
-    client.send(named("a"))
+    client.send(message_with_id("a"))
     with connect_public(url) as connection, connection.create_session() as session, connection.create_session() as second:
         with connection.create_session(AcknowledgeMode.CLIENT) as stuck:
             message = stuck.create_consumer("q").receive(5)
@@ -270,32 +270,32 @@ def test_recover_stuck_redelivers_message_of_hung_session(client: Client, url: s
             assert again.delivery_count == 2
             stuck.acknowledge()
         assert session.create_consumer("q").receive_no_wait() is None
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
     assert client.stats().messages_acknowledged == 1
 
 
 @pytest.mark.rule("IF-35")
-def test_recover_stuck_applies_outcome_delay(timed: Client, clock: ManualClock) -> None:
-    timed.send(named("a"))
-    timed.take(1, hand_over=True)
-    timed.admin.recover_stuck("ID:a", Outcome(verb=Verb.RELEASE, delay=5.0))
-    assert timed.shown() == [("delayed", 0)]
+def test_recover_stuck_applies_outcome_delay(timed_client: Client, clock: ManualClock) -> None:
+    timed_client.send(message_with_id("a"))
+    timed_client.take(1, hand_over=True)
+    timed_client.admin.recover_stuck("ID:a", Outcome(verb=Verb.RELEASE, delay=5.0))
+    assert timed_client.states() == [("delayed", 0)]
     clock.advance(6)
-    wait_until(lambda: timed.shown() == [("visible", 0)])
+    wait_until(lambda: timed_client.states() == [("visible", 0)])
 
 
 # -- creating and deleting destinations ------------------------------------------------------------------------------
 
 
-def test_delete_destination_removes_all_messages(timed: Client, clock: ManualClock) -> None:
-    timed.send("a", content("unborn", delivery_time=clock.wall() + 100), content("expiring", expiration=clock.wall() + 5))
-    timed.admin.delete_destination("q")
-    assert timed.admin.destinations() == []
+def test_delete_destination_removes_all_messages(timed_client: Client, clock: ManualClock) -> None:
+    timed_client.send("a", content("unborn", delivery_time=clock.wall() + 100), content("expiring", expiration=clock.wall() + 5))
+    timed_client.admin.delete_destination("q")
+    assert timed_client.admin.destinations() == []
     clock.advance(200)
-    timed.session.flush(None)
-    timed.send("new")
-    assert timed.bodies() == ["new"]
-    assert timed.stats().messages_received == 1
+    timed_client.session.flush(None)
+    timed_client.send("new")
+    assert timed_client.bodies() == ["new"]
+    assert timed_client.stats().messages_received == 1
 
 
 @pytest.mark.parametrize("state", ["consumer", "held", "uncommitted"])
@@ -308,10 +308,10 @@ def test_delete_destination_is_rejected_while_in_use(client: Client, connect: Co
         receiver.close(None)
     else:
         connect(transacted=True).send("b")
-    before = client.shown()
+    before = client.states()
     with pytest.raises(IllegalStateError):
         client.admin.delete_destination("q")
-    assert client.shown() == before
+    assert client.states() == before
 
 
 def test_destinations_are_listed_by_uri(client: Client) -> None:
@@ -319,7 +319,7 @@ def test_destinations_are_listed_by_uri(client: Client) -> None:
     client.admin.create_queue("a")
     client.admin.create_topic("t")
     client.receiver("topic:///u", kind="durable", name="d")
-    assert [one.address for one in client.admin.destinations()] == [
+    assert [destination.address for destination in client.admin.destinations()] == [
         "queue:///a",
         "queue:///b%20q",
         "topic:///t",
@@ -329,11 +329,11 @@ def test_destinations_are_listed_by_uri(client: Client) -> None:
 
 def test_messages_are_filtered_by_state_and_selector(every_state: Client) -> None:
     admin = every_state.admin
-    assert next(one.message_id for one in admin.messages("q")) == "ID:visible"
-    listed = {state: [one.message_id for one in admin.messages("q", state=state)] for state in ("visible", "ordered", "receive")}
+    assert next(info.message_id for info in admin.messages("q")) == "ID:visible"
+    listed = {state: [info.message_id for info in admin.messages("q", state=state)] for state in ("visible", "ordered", "receive")}
     assert listed == {"visible": ["ID:visible"], "ordered": ["ID:ordered"], "receive": ["ID:received"]}
-    assert {one.message_id for one in admin.messages("q", state="delayed")} == set(ids("delayed", "unborn"))
-    assert [one.message_id for one in admin.messages("q", "unit = 'u'")] == ["ID:visible", "ID:ordered"]
+    assert {info.message_id for info in admin.messages("q", state="delayed")} == set(ids("delayed", "unborn"))
+    assert [info.message_id for info in admin.messages("q", "unit = 'u'")] == ["ID:visible", "ID:ordered"]
     (received,) = admin.messages("q", state="receive")
     assert (received.delivery_count, received.size, received.priority, received.persistent) == (1, 8, 4, True)
     assert str(received.owner).startswith("consumer-")
@@ -343,26 +343,26 @@ def test_messages_are_filtered_by_state_and_selector(every_state: Client) -> Non
 def test_send_racing_queue_deletion_is_not_lost(client: Client, thread: str) -> None:
     """The sender looked up the queue before the deletion. A confirmed message must end up in a new queue with the same name."""
     client.send("old")
-    line = client.broker.dispatcher.queues["q"]
+    dispatch_queue = client.broker.dispatcher.queues["q"]
     client.admin.delete_destination("q")
     message = content("a")
     if thread == "main":
-        assert client.broker.put(line, [message])
+        assert client.broker.put(dispatch_queue, [message])
         client.session.flush(None)
         assert client.bodies() == ["a"]
     else:
-        in_thread(lambda: _refused(client, line, message))
+        in_thread(lambda: _assert_put_fails(client, dispatch_queue, message))
         assert client.admin.destinations() == []
 
 
-def _refused(client: Client, line: Any, message: Any) -> None:
-    assert client.broker.put(line, [message]) is False  # the sender then falls back to the slow path
+def _assert_put_fails(client: Client, dispatch_queue: Any, message: Any) -> None:
+    assert client.broker.put(dispatch_queue, [message]) is False  # the sender then falls back to the slow path
 
 
 def test_send_racing_deletion_does_not_recreate_temporary_queue(client: Client) -> None:
-    place = client.session.create_temporary("queue", None)
-    line = client.broker.dispatcher.queues[place.name]
-    client.session.delete_temporary(place, None)
-    client.broker.put(line, [content("a")])
+    destination = client.session.create_temporary("queue", None)
+    dispatch_queue = client.broker.dispatcher.queues[destination.name]
+    client.session.delete_temporary(destination, None)
+    client.broker.put(dispatch_queue, [content("a")])
     client.session.flush(None)
     assert client.admin.destinations() == []

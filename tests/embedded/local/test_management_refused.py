@@ -20,14 +20,14 @@ from jmsclient_embedded.local.administration import EmbeddedAdministration
 from tests.support.embedded.client import Client, Connect, content
 
 
-def named(body: str, **settings: Any) -> Any:
+def message_with_id(body: str, **settings: Any) -> Any:
     return content(body, message_id=f"ID:{body}", **settings)
 
 
 # -- bad calls -----------------------------------------------------------------------------------------------------------
 
 Call = Callable[[EmbeddedAdministration], object]
-MISSING: dict[str, Call] = {
+MISSING_DESTINATION_CALLS: dict[str, Call] = {
     "statistics": lambda admin: admin.statistics("nowhere"),
     "statistics of a topic": lambda admin: admin.statistics("topic:///nowhere"),
     "a queue of a topic's name": lambda admin: admin.statistics("topic:///q"),
@@ -58,17 +58,17 @@ MISSING: dict[str, Call] = {
 }
 
 
-@pytest.mark.parametrize("call", MISSING)
+@pytest.mark.parametrize("call", MISSING_DESTINATION_CALLS)
 def test_missing_or_invalid_destination_is_rejected(client: Client, call: str) -> None:
-    before = _prepared(client)
+    before = _prepare(client)
     with pytest.raises(InvalidDestinationError):
-        MISSING[call](client.admin)
+        MISSING_DESTINATION_CALLS[call](client.admin)
     assert _snapshot(client) == before
 
 
 NUMBERS = ("bytes_maximum", "messages_maximum", "redelivery_limit", "priority_override", "messages_threshold_high")
 TIMES = ("redelivery_delay", "time_to_deliver_override", "time_to_live_override")
-WRONG: dict[str, Call] = {}
+INVALID_CALLS: dict[str, Call] = {}
 
 
 def _create(name: str, value: object) -> Call:
@@ -78,10 +78,10 @@ def _create(name: str, value: object) -> Call:
 for _name in NUMBERS:
     for _value in (-2, 1.5, "1", True, None, math.nan):
         if (_name, _value) != ("redelivery_limit", None):  # None is valid and selects the default limit
-            WRONG[f"{_name}={_value!r}"] = _create(_name, _value)
+            INVALID_CALLS[f"{_name}={_value!r}"] = _create(_name, _value)
 for _name in TIMES:
     for _value in (-0.5, -2, "1", True, None, math.nan, math.inf, 1e300):
-        WRONG[f"{_name}={_value!r}"] = _create(_name, _value)
+        INVALID_CALLS[f"{_name}={_value!r}"] = _create(_name, _value)
 for _name, _values in {
     "priority_override": (10, 99),
     "redelivery_multiplier": (0.5, 0, math.nan, math.inf, "2", None, True),
@@ -98,8 +98,8 @@ for _name, _values in {
     "bytes_threshold_low": (3, -2),
 }.items():
     for _value in _values:
-        WRONG[f"{_name}={_value!r}"] = _create(_name, _value)
-WRONG |= {
+        INVALID_CALLS[f"{_name}={_value!r}"] = _create(_name, _value)
+INVALID_CALLS |= {
     "low above high": lambda admin: admin.create_queue("q", messages_threshold_high=2, messages_threshold_low=3),
     "topic: bad limit": lambda admin: admin.create_topic("t", redelivery_limit=-5),
     "topic: bad quota": lambda admin: admin.create_topic("t", quota="nobody's"),
@@ -138,37 +138,42 @@ WRONG |= {
 }
 
 
-@pytest.mark.parametrize("call", WRONG)
+@pytest.mark.parametrize("call", INVALID_CALLS)
 def test_invalid_argument_is_rejected_without_side_effects(client: Client, call: str) -> None:
-    before = _prepared(client)
+    before = _prepare(client)
     with pytest.raises(ConfigurationError) as raised:
-        WRONG[call](client.admin)
+        INVALID_CALLS[call](client.admin)
     assert isinstance(raised.value, ConfigurationError | InvalidSelectorError)
     assert str(raised.value)
     assert _snapshot(client) == before
 
 
-def _prepared(client: Client) -> list[object]:
+def _prepare(client: Client) -> list[object]:
     client.admin.create_queue("q", messages_maximum=7)
     client.admin.create_topic("t")
     client.admin.create_queue("paused")
     client.send("a", queue="paused")
-    client.send(named("held"))
+    client.send(message_with_id("held"))
     client.take(1, hand_over=True)
     client.admin.pause_consumption("paused")
     return _snapshot(client)
 
 
 def _snapshot(client: Client) -> list[object]:
-    places = client.admin.destinations()
-    settings = [client.broker.catalogue.existing(one).settings for one in places]
-    return [places, [client.stats(one) for one in places], settings, sorted(client.broker.catalogue.quotas)]
+    destinations = client.admin.destinations()
+    settings = [client.broker.catalogue.existing(destination).settings for destination in destinations]
+    return [
+        destinations,
+        [client.stats(destination) for destination in destinations],
+        settings,
+        sorted(client.broker.catalogue.quotas),
+    ]
 
 
 def test_call_in_wrong_state_is_rejected_without_side_effects(client: Client) -> None:
     """The arguments are valid, but the state of the queue does not allow the calls."""
     client.admin.create_queue("target")
-    before = _prepared(client)
+    before = _prepare(client)
     calls: list[Call] = [
         lambda admin: admin.drain("q"),
         lambda admin: admin.delete("q", "1 = 1"),
@@ -184,7 +189,7 @@ def test_call_in_wrong_state_is_rejected_without_side_effects(client: Client) ->
 def test_closed_or_lost_connection_rejects_administration(client: Client, connect: Connect) -> None:
     client.send("a")
     lost, closed = connect(), connect()
-    for one, end in ((lost, lost.transport.lose), (closed, lambda: closed.transport.close(None))):
+    for connection, end in ((lost, lost.transport.lose), (closed, lambda: closed.transport.close(None))):
         end()
         with pytest.raises(JmsClientError):
-            one.transport.administration()
+            connection.transport.administration()

@@ -21,7 +21,7 @@ OWNERS = (1, 2, 3)
 
 
 @dataclass
-class Model:
+class ExpectedMessage:
     """The expected state of one message."""
 
     sequence: int
@@ -31,7 +31,7 @@ class Model:
     due: tuple[str, float] | None = None
     count: int = 0
     owner: int | None = None
-    barred: set[int] = field(default_factory=set)
+    excluded: set[int] = field(default_factory=set)
 
 
 class QueueMachine(RuleBasedStateMachine):
@@ -47,43 +47,43 @@ class QueueMachine(RuleBasedStateMachine):
         self.sequence = itertools.count(1)
         self.entries: dict[int, QueueEntry] = {}
         self.states: dict[int, MessageState | None] = {}
-        self.model: dict[int, Model] = {}
+        self.model: dict[int, ExpectedMessage] = {}
         self.gone = 0
 
-    def _make(self, priority: int, life: float | None) -> tuple[QueueEntry, Model]:
+    def _create(self, priority: int, time_to_live: float | None) -> tuple[QueueEntry, ExpectedMessage]:
         sequence = next(self.sequence)
-        expires_at = None if life is None else self.wall + life
+        expires_at = None if time_to_live is None else self.wall + time_to_live
         content = PlainContent(kind=MessageKind.TEXT, body="x" * (sequence % 7), priority=priority, expiration=expires_at)
         entry = QueueEntry(sequence, content)
         self.entries[sequence] = entry
         self.states[sequence] = None
-        return entry, Model(sequence, priority, expires_at, MessageState.VISIBLE)
+        return entry, ExpectedMessage(sequence, priority, expires_at, MessageState.VISIBLE)
 
     @rule(
         priority=st.integers(3, 5),
-        life=st.sampled_from([None, None, 0.5, 3.0, 8.0]),
-        birth=st.sampled_from([None, None, -2.0, 1.0, 6.0]),
+        time_to_live=st.sampled_from([None, None, 0.5, 3.0, 8.0]),
+        delivery_delay=st.sampled_from([None, None, -2.0, 1.0, 6.0]),
         number=st.integers(1, 3),
     )
-    def send(self, priority: int, life: float | None, birth: float | None, number: int) -> None:
+    def send(self, priority: int, time_to_live: float | None, delivery_delay: float | None, number: int) -> None:
         for _ in range(number):
-            entry, model = self._make(priority, life)
-            if birth is not None:
-                entry.content.delivery_time = self.wall + birth  # type: ignore[attr-defined]
-                if birth > 0:
-                    model.state, model.due = MessageState.DELAYED, ("wall", self.wall + birth)
+            entry, model = self._create(priority, time_to_live)
+            if delivery_delay is not None:
+                entry.content.delivery_time = self.wall + delivery_delay  # type: ignore[attr-defined]
+                if delivery_delay > 0:
+                    model.state, model.due = MessageState.DELAYED, ("wall", self.wall + delivery_delay)
             self.model[entry.sequence] = model
             self.queue.add([entry], self.wall)
 
     @rule(priority=st.integers(3, 5))
     def begin_send(self, priority: int) -> None:
-        entry, model = self._make(priority, None)
+        entry, model = self._create(priority, None)
         model.state = MessageState.SEND
         self.model[entry.sequence] = model
         self.queue.begin_send([entry])
 
     def _in(self, state: MessageState) -> list[int]:
-        return [one.sequence for one in self.model.values() if one.state is state]
+        return [message.sequence for message in self.model.values() if message.state is state]
 
     @precondition(lambda self: self._in(MessageState.SEND))
     @rule(stored=st.booleans(), data=st.data())
@@ -96,24 +96,27 @@ class QueueMachine(RuleBasedStateMachine):
             self.queue.fail_send([self.entries[sequence]])
             del self.model[sequence]
 
-    @rule(owner=st.sampled_from(OWNERS), most=st.integers(1, 4))
-    def take(self, owner: int, most: int) -> None:
-        granted, expired = self.queue.take(self.owners[owner], most, self.wall)
-        visible = sorted((self.model[one] for one in self._in(MessageState.VISIBLE)), key=lambda one: (-one.priority, one.sequence))
+    @rule(owner=st.sampled_from(OWNERS), max_count=st.integers(1, 4))
+    def take(self, owner: int, max_count: int) -> None:
+        granted, expired = self.queue.take(self.owners[owner], max_count, self.wall)
+        visible = sorted(
+            (self.model[number] for number in self._in(MessageState.VISIBLE)),
+            key=lambda message: (-message.priority, message.sequence),
+        )
         expect: list[int] = []
-        for one in visible:
-            if len(expect) == most:
+        for message in visible:
+            if len(expect) == max_count:
                 break
-            if one.expires_at is not None and one.expires_at <= self.wall:  # expires even for an excluded owner
-                del self.model[one.sequence]
+            if message.expires_at is not None and message.expires_at <= self.wall:  # expires even for an excluded owner
+                del self.model[message.sequence]
                 self.gone += 1
                 continue
-            if owner in one.barred:
+            if owner in message.excluded:
                 continue
-            one.state, one.owner = MessageState.RECEIVE, owner
-            expect.append(one.sequence)
-        assert [one.sequence for one in granted] == expect
-        assert all(one.state is MessageState.GONE for one in expired)
+            message.state, message.owner = MessageState.RECEIVE, owner
+            expect.append(message.sequence)
+        assert [entry.sequence for entry in granted] == expect
+        assert all(entry.state is MessageState.GONE for entry in expired)
 
     @precondition(lambda self: self._in(MessageState.RECEIVE))
     @rule(
@@ -122,8 +125,8 @@ class QueueMachine(RuleBasedStateMachine):
         delay=st.sampled_from([0.0, 0.0, 1.5]),
     )
     def settle(self, data: st.DataObject, verb: str, delay: float) -> None:
-        some = data.draw(st.lists(st.sampled_from(self._in(MessageState.RECEIVE)), min_size=1, max_size=3, unique=True))
-        entries = [self.entries[one] for one in some]
+        sequences = data.draw(st.lists(st.sampled_from(self._in(MessageState.RECEIVE)), min_size=1, max_size=3, unique=True))
+        entries = [self.entries[number] for number in sequences]
         if verb == "accept":
             self.queue.accept(entries)
         elif verb == "dead_letter":
@@ -135,17 +138,19 @@ class QueueMachine(RuleBasedStateMachine):
                 entries, counted=counted, now=self.now, delay=delay, exclude_owner=verb == "retry_elsewhere", limit=self.limit
             )
             self.queue.stats.moved += len(exceeded)
-            for one in (self.model[sequence] for sequence in some):
-                one.count += counted
+            for message in (self.model[sequence] for sequence in sequences):
+                message.count += counted
                 if verb == "retry_elsewhere":
-                    assert one.owner is not None
-                    one.barred.add(one.owner)
-                one.owner = None
-                one.state, one.due = (MessageState.DELAYED, ("now", self.now + delay)) if delay else (MessageState.VISIBLE, None)
-            over = [sequence for sequence in some if counted and 0 <= self.limit < self.model[sequence].count]
-            assert [one.sequence for one in exceeded] == over
-            some = over
-        for sequence in some:
+                    assert message.owner is not None
+                    message.excluded.add(message.owner)
+                message.owner = None
+                message.state, message.due = (
+                    (MessageState.DELAYED, ("now", self.now + delay)) if delay else (MessageState.VISIBLE, None)
+                )
+            exceeding = [sequence for sequence in sequences if counted and 0 <= self.limit < self.model[sequence].count]
+            assert [entry.sequence for entry in exceeded] == exceeding
+            sequences = exceeding
+        for sequence in sequences:
             del self.model[sequence]
             self.gone += 1
 
@@ -154,21 +159,21 @@ class QueueMachine(RuleBasedStateMachine):
         self.now += seconds
         self.wall += seconds + step
         self.queue.release_due(self.now, self.wall)
-        for one in self.model.values():
-            if one.state is MessageState.DELAYED and one.due is not None:
-                clock, due = one.due
+        for message in self.model.values():
+            if message.state is MessageState.DELAYED and message.due is not None:
+                clock, due = message.due
                 if due <= (self.now if clock == "now" else self.wall):
-                    one.state, one.due = MessageState.VISIBLE, None
+                    message.state, message.due = MessageState.VISIBLE, None
 
     @rule()
     def scan(self) -> None:
-        expired = {one.sequence for one in self.queue.expire(self.wall)}
+        expired = {entry.sequence for entry in self.queue.expire(self.wall)}
         expect = {
-            one.sequence
-            for one in self.model.values()
-            if one.state in (MessageState.VISIBLE, MessageState.DELAYED)
-            and one.expires_at is not None
-            and one.expires_at <= self.wall
+            message.sequence
+            for message in self.model.values()
+            if message.state in (MessageState.VISIBLE, MessageState.DELAYED)
+            and message.expires_at is not None
+            and message.expires_at <= self.wall
         }
         assert expired == expect
         for sequence in expect:
@@ -176,13 +181,13 @@ class QueueMachine(RuleBasedStateMachine):
             self.gone += 1
 
     @invariant()
-    def books_balance(self) -> None:
+    def matches_model(self) -> None:
         if not hasattr(self, "queue"):
             return
         check_queue(self.queue, self.owners.values())
-        there = [*self.queue.unheld(), *(one for owner in self.owners.values() for one in owner.held.values())]
-        seen = {one.sequence: (one.state, one.count, one.owner.number if one.owner else None) for one in there}
-        assert seen == {one.sequence: (one.state, one.count, one.owner) for one in self.model.values()}
+        present = [*self.queue.unheld(), *(entry for owner in self.owners.values() for entry in owner.held.values())]
+        seen = {entry.sequence: (entry.state, entry.count, entry.owner.number if entry.owner else None) for entry in present}
+        assert seen == {message.sequence: (message.state, message.count, message.owner) for message in self.model.values()}
         removed = self.queue.stats.acknowledged + self.queue.stats.expired + self.queue.stats.moved
         assert removed == self.gone
         for sequence, entry in self.entries.items():

@@ -42,10 +42,10 @@ def names(client: Client, queue: str = "q") -> list[str]:
 
 
 def fill(client: Client, number: int = 5, queue: str = "q") -> None:
-    client.send(*(sized(f"m{one}") for one in range(1, number + 1)), queue=queue)
+    client.send(*(sized(f"m{index}") for index in range(1, number + 1)), queue=queue)
 
 
-def waiting(client: Client, number: int, queue: str = "q") -> None:
+def wait_for_blocked(client: Client, number: int, queue: str = "q") -> None:
     wait_until(lambda: client.stats(queue).blocked_senders == number)
 
 
@@ -66,9 +66,9 @@ def test_send_to_full_queue_times_out_without_enqueuing(client: Client, connecti
         producer = session.create_producer("q", send_timeout=0.3)
         start = time.monotonic()
         sending = Background(lambda: producer.send("m6".ljust(100, ".")))
-        waiting(client, 1)
-        found = client.stats()
-        assert (found.messages_current, found.messages_pending, found.messages_received) == (5, 0, 5)
+        wait_for_blocked(client, 1)
+        stats = client.stats()
+        assert (stats.messages_current, stats.messages_pending, stats.messages_received) == (5, 0, 5)
         with pytest.raises(ResourceAllocationError):
             sending.result()
         assert 0.25 < time.monotonic() - start < 5  # a test with a manual clock checks the exact timeout (T3)
@@ -84,9 +84,9 @@ def test_blocked_senders_are_admitted_in_fifo_order(
     fill(client)
     with connection.create_session() as session, connect(url) as other, other.create_session() as second:
         m6 = Background(lambda: session.create_producer("q", send_timeout=10).send("m6".ljust(100, ".")))
-        waiting(client, 1)
+        wait_for_blocked(client, 1)
         m7 = Background(lambda: second.create_producer("q", send_timeout=0.5).send("m7".ljust(100, ".")))
-        waiting(client, 2)
+        wait_for_blocked(client, 2)
         consume(client)
         m6.result()
         with pytest.raises(ResourceAllocationError):
@@ -103,7 +103,7 @@ def test_close_from_another_thread_aborts_blocked_send(
     session = connection.create_session()
     producer = session.create_producer("q", send_timeout=30)
     sending = Background(lambda: producer.send(BODY))
-    waiting(client, 1)
+    wait_for_blocked(client, 1)
     start = time.monotonic()
     (connection if what == "connection" else session).close()
     with pytest.raises(JmsClientError):
@@ -111,7 +111,7 @@ def test_close_from_another_thread_aborts_blocked_send(
     assert time.monotonic() - start < 10
     assert client.stats().blocked_senders == 0
     consume(client)
-    assert client.numbers() == (4, 0)
+    assert client.counts() == (4, 0)
 
 
 def test_message_larger_than_quota_is_rejected_immediately(client: Client, connection: Connection) -> None:
@@ -124,7 +124,7 @@ def test_message_larger_than_quota_is_rejected_immediately(client: Client, conne
             with pytest.raises(ResourceAllocationError, match="never fit"):
                 session.create_producer(queue, send_timeout=30).send(body)
             assert time.monotonic() - start < 10
-            assert client.numbers(queue) == (0, 0)
+            assert client.counts(queue) == (0, 0)
         session.create_producer("q").send("x" * 500)
 
 
@@ -137,12 +137,12 @@ def test_transaction_reserves_quota_until_rollback(client: Client, connection: C
         for _ in range(2):
             with pytest.raises(ResourceAllocationError):
                 producer.send(BODY)
-        assert client.numbers() == (4, 1)
+        assert client.counts() == (4, 1)
         session.rollback()
-        assert client.numbers() == (4, 0)
+        assert client.counts() == (4, 0)
         producer.send(BODY)
         session.commit()
-        assert client.numbers() == (5, 0)
+        assert client.counts() == (5, 0)
 
 
 @pytest.mark.rule("IF-31")
@@ -161,54 +161,56 @@ def test_default_send_timeout_fails_quickly_on_full_queue(client: Client, connec
 
 
 @pytest.mark.rule("IF-31")
-def test_pending_messages_count_towards_quota(timed: Client, connect: Connect, url: str) -> None:
-    timed.admin.create_queue("q", messages_maximum=4)
-    transacted = connect(url, timed.clock, transacted=True)
+def test_pending_messages_count_towards_quota(timed_client: Client, connect: Connect, url: str) -> None:
+    timed_client.admin.create_queue("q", messages_maximum=4)
+    transacted = connect(url, timed_client.clock, transacted=True)
     transacted.send("uncommitted")
-    timed.send("held", content("unborn", delivery_time=timed.clock.wall() + 100), "visible")
-    timed.take(1)
-    assert timed.numbers() == (1, 3)
+    timed_client.send("held", content("unborn", delivery_time=timed_client.clock.wall() + 100), "visible")
+    timed_client.take(1)
+    assert timed_client.counts() == (1, 3)
     with pytest.raises(ResourceAllocationError):
-        timed.send("one too many", room=0)
-    assert timed.numbers() == (1, 3)
+        timed_client.send("one too many", room=0)
+    assert timed_client.counts() == (1, 3)
 
 
-LEAVES: dict[str, Callable[[Client, ManualClock], None]] = {
+REMOVALS: dict[str, Callable[[Client, ManualClock], None]] = {
     "acknowledged": lambda client, clock: consume(client),
     "expired": lambda client, clock: clock.advance(40),
-    "deleted": lambda client, clock: _managed(client, lambda: client.admin.delete("q", "1 = 1")),
-    "drained": lambda client, clock: _managed(client, lambda: client.admin.drain("q")),
-    "moved": lambda client, clock: _managed(client, lambda: client.admin.move("q", "elsewhere")),
-    "dead-lettered": lambda client, clock: _failed(client),
+    "deleted": lambda client, clock: _while_paused(client, lambda: client.admin.delete("q", "1 = 1")),
+    "drained": lambda client, clock: _while_paused(client, lambda: client.admin.drain("q")),
+    "moved": lambda client, clock: _while_paused(client, lambda: client.admin.move("q", "elsewhere")),
+    "dead-lettered": lambda client, clock: _fail_once(client),
     "sent settled": lambda client, clock: client.receiver(demand=1, pre_settled=True)[1].wait(1) and None,
 }
 
 
-def _managed(client: Client, call: Callable[[], object]) -> None:
+def _while_paused(client: Client, call: Callable[[], object]) -> None:
     client.admin.pause_consumption("q")
     call()
 
 
-def _failed(client: Client) -> None:
+def _fail_once(client: Client) -> None:
     receiver, arrivals = client.take(1, hand_over=True)
     receiver.settle(arrivals, RETRY)
 
 
 @pytest.mark.rule("IF-31")
-@pytest.mark.parametrize("how", LEAVES)
-def test_any_message_removal_admits_blocked_sender(timed: Client, connect: Connect, url: str, clock: ManualClock, how: str) -> None:
+@pytest.mark.parametrize("how", REMOVALS)
+def test_any_message_removal_admits_blocked_sender(
+    timed_client: Client, connect: Connect, url: str, clock: ManualClock, how: str
+) -> None:
     """The blocked sender is admitted immediately (T2)."""
-    timed.admin.create_queue("q", messages_maximum=1, redelivery_limit=0)
-    timed.admin.create_queue("elsewhere")
-    timed.send(content("a", expiration=clock.wall() + 20))
+    timed_client.admin.create_queue("q", messages_maximum=1, redelivery_limit=0)
+    timed_client.admin.create_queue("elsewhere")
+    timed_client.send(content("a", expiration=clock.wall() + 20))
     other = connect(url, clock)
     sending = Background(lambda: other.send("b"))
-    waiting(timed, 1)
-    LEAVES[how](timed, clock)
+    wait_for_blocked(timed_client, 1)
+    REMOVALS[how](timed_client, clock)
     sending.result()
-    assert timed.bodies() == ["b"]
-    assert timed.stats().messages_received == 2
-    assert timed.stats().blocked_senders == 0
+    assert timed_client.bodies() == ["b"]
+    assert timed_client.stats().messages_received == 2
+    assert timed_client.stats().blocked_senders == 0
 
 
 @pytest.mark.rule("IF-31")
@@ -253,9 +255,9 @@ def test_lowering_quota_blocks_sends_and_raising_admits_them(client: Client, con
     set_maximum(3)
     client.send("a", "b", "c")
     set_maximum(1)
-    assert client.numbers() == (3, 0)
+    assert client.counts() == (3, 0)
     sending = Background(lambda: connect().send("d"))
-    waiting(client, 1)
+    wait_for_blocked(client, 1)
     consume(client)
     assert client.stats().blocked_senders == 1
     set_maximum(3)
@@ -276,8 +278,8 @@ def test_switching_quota_fails_blocked_senders(client: Client, connect: Connect,
     client.send("a", queue="other")
     sending = Background(lambda: connect().send("b"))
     others = Background(lambda: connect().send("c", queue="other"))
-    waiting(client, 1)
-    waiting(client, 1, "other")
+    wait_for_blocked(client, 1)
+    wait_for_blocked(client, 1, "other")
     if to == "another":
         admin.create_queue("q", quota="second")
     elif to == "own":
@@ -309,7 +311,7 @@ def test_unknown_or_conflicting_quota_is_rejected(client: Client) -> None:
     client.send(*map(str, range(7)), room=0)
     with pytest.raises(ResourceAllocationError):
         client.send("8", room=0)
-    assert [one.name for one in client.admin.destinations()] == ["q"]
+    assert [destination.name for destination in client.admin.destinations()] == ["q"]
 
 
 @pytest.mark.rule("IF-31")
@@ -326,22 +328,22 @@ def test_url_quota_applies_to_each_queue_separately(connect: Connect, url: str) 
 
 
 @pytest.mark.rule("IF-31")
-def test_dead_lettering_and_moves_ignore_target_quota(timed: Client, clock: ManualClock) -> None:
-    admin = timed.admin
+def test_dead_lettering_and_moves_ignore_target_quota(timed_client: Client, clock: ManualClock) -> None:
+    admin = timed_client.admin
     admin.create_queue("DLQ", messages_maximum=1)
     admin.create_queue("q", redelivery_limit=0, expiration_policy="redirect")
-    timed.send("full", queue="DLQ")
-    timed.send("failing", content("expiring", expiration=clock.wall() + 1), "moved")
-    receiver, arrivals = timed.take(1, hand_over=True)
+    timed_client.send("full", queue="DLQ")
+    timed_client.send("failing", content("expiring", expiration=clock.wall() + 1), "moved")
+    receiver, arrivals = timed_client.take(1, hand_over=True)
     receiver.settle(arrivals, RETRY)
     receiver.close(None)
     clock.advance(40)
-    wait_until(lambda: timed.numbers("DLQ") == (3, 0))
+    wait_until(lambda: timed_client.counts("DLQ") == (3, 0))
     admin.pause_consumption("q")
     admin.move("q", "DLQ")
-    assert timed.bodies("DLQ") == ["full", "failing", "expiring", "moved"]
+    assert timed_client.bodies("DLQ") == ["full", "failing", "expiring", "moved"]
     with pytest.raises(ResourceAllocationError):
-        timed.send("refused", queue="DLQ", room=0)
+        timed_client.send("refused", queue="DLQ", room=0)
 
 
 @pytest.mark.rule("IF-31")
@@ -359,7 +361,7 @@ def test_insertion_pause_keeps_senders_blocked_until_resume(client: Client, conn
     client.admin.create_queue("q", messages_maximum=1)
     client.send("a")
     sending = Background(lambda: connect().send("b"))
-    waiting(client, 1)
+    wait_for_blocked(client, 1)
     client.admin.pause_insertion("q")
     consume(client)
     assert client.stats().blocked_senders == 1

@@ -31,10 +31,10 @@ def names(client: Client, queue: str = "q") -> list[str]:
 
 
 def fill(client: Client, number: int = 5, queue: str = "q") -> None:
-    client.send(*(sized(f"m{one}") for one in range(1, number + 1)), queue=queue)
+    client.send(*(sized(f"m{index}") for index in range(1, number + 1)), queue=queue)
 
 
-def waiting(client: Client, number: int, queue: str = "q") -> None:
+def wait_for_blocked(client: Client, number: int, queue: str = "q") -> None:
     wait_until(lambda: client.stats(queue).blocked_senders == number)
 
 
@@ -53,9 +53,9 @@ def test_fifo_policy_keeps_small_sends_behind_large_send(client: Client, connect
     client.admin.create_queue("q", bytes_maximum=500)
     fill(client)
     large = Background(lambda: connect().send(content("L" * 200)))
-    waiting(client, 1)
+    wait_for_blocked(client, 1)
     small = Background(lambda: connect().send(sized("small")))
-    waiting(client, 2)
+    wait_for_blocked(client, 2)
     with pytest.raises(ResourceAllocationError):
         client.send("", room=0)  # the message fits, but FIFO puts it behind the blocked senders
     consume(client)
@@ -73,9 +73,9 @@ def test_preemptive_policy_admits_any_send_that_fits(client: Client, connect: Co
     client.admin.create_queue("q", quota="small")
     fill(client)
     large = Background(lambda: connect().send(content("L" * 200)))
-    waiting(client, 1)
+    wait_for_blocked(client, 1)
     small = Background(lambda: connect().send(sized("small")))
-    waiting(client, 2)
+    wait_for_blocked(client, 2)
     consume(client)
     small.result()
     assert large.running
@@ -94,7 +94,7 @@ def test_shared_quota_limits_total_of_its_queues(client: Client, connect: Connec
     client.send("a", queue="q1")
     client.send("b", queue="q2")
     sending = Background(lambda: connect().send("c", queue="q1"))
-    waiting(client, 1, "q1")
+    wait_for_blocked(client, 1, "q1")
     assert client.stats("q2").blocked_senders == 0
     consume(client, queue="q2")
     sending.result()
@@ -106,7 +106,7 @@ def test_capacity_freed_during_admission_is_reused(client: Client, connect: Conn
     client.admin.create_queue("q", messages_maximum=2)
     client.send("a", "b")
     sending = Background(lambda: connect().send(*map(str, range(10))))
-    waiting(client, 1)
+    wait_for_blocked(client, 1)
     _, sink = client.receiver(demand=100, pre_settled=True)
     sending.result()
     sink.wait(12)
@@ -116,32 +116,32 @@ def test_capacity_freed_during_admission_is_reused(client: Client, connect: Conn
 # -- ending a wait ---------------------------------------------------------------------------------------------------
 
 
-def test_timed_out_send_is_not_enqueued_later(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
-    timed.admin.create_queue("q", messages_maximum=1)
-    timed.send("a")
+def test_timed_out_send_is_not_enqueued_later(timed_client: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+    timed_client.admin.create_queue("q", messages_maximum=1)
+    timed_client.send("a")
     other = connect(url, clock)
     sending = Background(lambda: other.send("b", room=0.5))
-    waiting(timed, 1)
+    wait_for_blocked(timed_client, 1)
     clock.advance(0.4)
-    assert timed.stats().blocked_senders == 1
+    assert timed_client.stats().blocked_senders == 1
     clock.advance(0.2)
     with pytest.raises(ResourceAllocationError):
         sending.result()
-    consume(timed)
-    assert timed.numbers() == (0, 0)
-    assert timed.stats().messages_received == 1
+    consume(timed_client)
+    assert timed_client.counts() == (0, 0)
+    assert timed_client.stats().messages_received == 1
 
 
 @pytest.mark.parametrize("way", ["time", "close", "lost"])
-def test_aborted_send_unblocks_next_sender(timed: Client, connect: Connect, url: str, clock: ManualClock, way: str) -> None:
+def test_aborted_send_unblocks_next_sender(timed_client: Client, connect: Connect, url: str, clock: ManualClock, way: str) -> None:
     """Under the FIFO policy, a large send that is aborted no longer blocks the sends behind it."""
-    timed.admin.create_queue("q", bytes_maximum=500)
-    timed.send(sized("a"))
+    timed_client.admin.create_queue("q", bytes_maximum=500)
+    timed_client.send(sized("a"))
     first, second = connect(url, clock), connect(url, clock)
     large = Background(lambda: first.send(content("L" * 500), room=1.0))
-    waiting(timed, 1)
+    wait_for_blocked(timed_client, 1)
     small = Background(lambda: second.send(sized("b"), room=100.0))
-    waiting(timed, 2)
+    wait_for_blocked(timed_client, 2)
     if way == "time":
         clock.advance(1.5)
     elif way == "close":
@@ -151,32 +151,32 @@ def test_aborted_send_unblocks_next_sender(timed: Client, connect: Connect, url:
     with pytest.raises((ResourceAllocationError, JmsClientError)):
         large.result()
     small.result()
-    assert names(timed) == ["a", "b"]
+    assert names(timed_client) == ["a", "b"]
 
 
 @pytest.mark.rule("IF-31")
 def test_partly_admitted_batch_reports_confirmed_and_unsent_ids(
-    timed: Client, connect: Connect, url: str, clock: ManualClock
+    timed_client: Client, connect: Connect, url: str, clock: ManualClock
 ) -> None:
-    timed.admin.create_queue("q", messages_maximum=3)
-    messages = [content(str(one)) for one in range(5)]
-    ids = [str(one.message_id) for one in messages]
+    timed_client.admin.create_queue("q", messages_maximum=3)
+    messages = [content(str(index)) for index in range(5)]
+    ids = [str(message.message_id) for message in messages]
     with pytest.raises(SendError) as raised:
-        timed.send(*messages, room=0)
+        timed_client.send(*messages, room=0)
     assert (list(raised.value.confirmed), list(raised.value.unsent), list(raised.value.in_doubt)) == (ids[:3], ids[3:], [])
-    assert timed.bodies() == ["0", "1", "2"]
+    assert timed_client.bodies() == ["0", "1", "2"]
     other = connect(url, clock)
-    more = [content(str(one)) for one in range(5, 9)]
+    more = [content(str(index)) for index in range(5, 9)]
     sending = Background(lambda: other.send(*more, room=2.0))
-    waiting(timed, 1)
-    consume(timed, 2)
-    wait_until(lambda: timed.numbers() == (3, 0))
-    assert timed.stats().blocked_senders == 1  # two of the four messages are still blocked
+    wait_for_blocked(timed_client, 1)
+    consume(timed_client, 2)
+    wait_until(lambda: timed_client.counts() == (3, 0))
+    assert timed_client.stats().blocked_senders == 1  # two of the four messages are still blocked
     clock.advance(3)
     with pytest.raises(SendError) as raised:
         sending.result()
     assert (len(raised.value.confirmed), len(raised.value.unsent)) == (2, 2)
-    assert timed.bodies() == ["2", "5", "6"]
+    assert timed_client.bodies() == ["2", "5", "6"]
 
 
 @pytest.mark.rule("IF-31")
@@ -201,7 +201,7 @@ def test_interrupt_cancels_blocked_send_on_main_thread(client: Client, connectio
             assert injector.interrupts_call(lambda: producer.send("never"))
         wait_until(lambda: client.stats().blocked_senders == 0)
         consume(client)
-        assert client.numbers() == (0, 0)
+        assert client.counts() == (0, 0)
         producer.send("b")
     assert client.bodies() == ["b"]
 
@@ -217,12 +217,12 @@ def test_blocked_persistent_send_is_stored_when_admitted(connect: Connect, tmp_p
     client.send("a", "b")
     other = connect(url)
     sending = Background(lambda: other.send("c", "d"))
-    waiting(client, 1)
+    wait_for_blocked(client, 1)
     consume(client, 2)
     sending.result()
     assert client.bodies() == ["c", "d"]
-    for one in (other, client):
-        one.transport.close(None)
+    for connection in (other, client):
+        connection.transport.close(None)
     again = connect(url)
     assert again.bodies() == ["c", "d"]
     with pytest.raises(ResourceAllocationError):
@@ -237,10 +237,10 @@ def test_store_failure_aborts_rest_of_blocked_send(connect: Connect, tmp_path: A
     client.admin.create_queue("q", messages_maximum=2)
     client.send("x")
     receiver, arrivals = client.take(1)
-    messages = [content(str(one)) for one in range(5)]
-    ids = [str(one.message_id) for one in messages]
+    messages = [content(str(index)) for index in range(5)]
+    ids = [str(message.message_id) for message in messages]
     sending = Background(lambda: other.send(*messages))
-    wait_until(lambda: client.numbers() == (1, 1))
+    wait_until(lambda: client.counts() == (1, 1))
     store = client.broker.store
     assert store is not None
     write = store.write
@@ -267,9 +267,9 @@ def test_paused_queue_does_not_block_queue_sharing_its_quota(client: Client, con
         client.admin.create_queue(queue, quota="both")
     client.send("a")
     first = Background(lambda: connect().send("b"))
-    waiting(client, 1)
+    wait_for_blocked(client, 1)
     second = Background(lambda: connect().send("c", queue="other"))
-    waiting(client, 1, "other")
+    wait_for_blocked(client, 1, "other")
     client.admin.pause_insertion("q")
     consume(client)
     second.result()
@@ -284,7 +284,7 @@ def test_connection_loss_fails_blocked_send(client: Client, connect: Connect) ->
     client.send("a")
     other = connect()
     sending = Background(lambda: other.send("b"))
-    waiting(client, 1)
+    wait_for_blocked(client, 1)
     other.transport.lose()
     with pytest.raises(ConnectionLostError):
         sending.result()
@@ -326,7 +326,7 @@ def test_transacted_accept_frees_quota_only_at_commit(client: Client, connect: C
     with pytest.raises(ResourceAllocationError):
         transacted.send("c", room=0)
     sending = Background(lambda: client.send("d"))
-    waiting(connect(), 1)
+    wait_for_blocked(connect(), 1)
     transacted.commit()
     sending.result()
     assert connect().bodies() == ["b", "d"]

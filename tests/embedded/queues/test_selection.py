@@ -34,7 +34,7 @@ def coloured(body: str, colour: str, **headers: Any) -> PlainContent:
     return PlainContent(kind=MessageKind.TEXT, body=body, message_id=f"ID:{body}", properties={"colour": colour}, **headers)
 
 
-def got(sink: Any, count: int) -> list[str]:
+def wait_for_bodies(sink: Any, count: int) -> list[str]:
     """Wait for `count` messages and return the bodies of all messages that have arrived."""
     return [str(arrival.content.body()) for arrival in sink.wait(count)]
 
@@ -45,22 +45,22 @@ def got(sink: Any, count: int) -> list[str]:
 def test_selector_delivers_matches_in_order_and_leaves_others(client: Client) -> None:
     client.send(*(coloured(str(number), "red" if number % 3 else "blue") for number in range(9)))
     blue, sink = client.receiver(selector="colour = 'blue'", demand=10)
-    assert got(sink, 3) == ["0", "3", "6"]
+    assert wait_for_bodies(sink, 3) == ["0", "3", "6"]
     client.send(coloured("9", "blue"), coloured("10", "red"), coloured("11", "blue"))
-    assert got(sink, 5) == ["0", "3", "6", "9", "11"]
+    assert wait_for_bodies(sink, 5) == ["0", "3", "6", "9", "11"]
     blue.settle(sink.arrivals, ACCEPT)
     _, arrivals = client.take(7)
     assert [arrival.content.body() for arrival in arrivals] == ["1", "2", "4", "5", "7", "8", "10"]
-    assert len(client.shown()) == 7
+    assert len(client.states()) == 7
 
 
 def test_selector_receiver_respects_demand(client: Client) -> None:
     client.send(*(coloured(str(number), "blue") for number in range(5)))
     blue, sink = client.receiver(selector="colour = 'blue'", demand=2)
-    assert got(sink, 2) == ["0", "1"]
+    assert wait_for_bodies(sink, 2) == ["0", "1"]
     client.send(coloured("5", "red"))
     blue.request(1)
-    assert got(sink, 3) == ["0", "1", "2"]
+    assert wait_for_bodies(sink, 3) == ["0", "1", "2"]
     blue.drain(None)
     assert len(sink.arrivals) == 3
     check(client.broker)
@@ -72,7 +72,7 @@ def test_released_message_keeps_position_for_selector_receiver(client: Client) -
     blue.settle(sink.wait(3)[:2], RELEASE)
     check(client.broker)
     blue.request(1)
-    assert got(sink, 4) == ["2", "3", "5", "2"]
+    assert wait_for_bodies(sink, 4) == ["2", "3", "5", "2"]
     blue.close(None)
     client.session.close(None)
     again = client.transport.open_session(transacted=False, deadline=None)
@@ -87,9 +87,9 @@ def test_receivers_with_different_selectors_split_the_queue(client: Client) -> N
     colours = ["blue", "red", "green", "pink"] * 5
     client.send(*(coloured(str(number), colour) for number, colour in enumerate(colours)))
     _, rest = client.receiver(demand=100)
-    assert got(blue, 5) == [str(number) for number in range(20) if number % 4 == 0]
-    assert got(red, 10) == [str(number) for number in range(20) if number % 2 == 1]
-    assert got(rest, 5) == [str(number) for number in range(20) if number % 4 == 2]
+    assert wait_for_bodies(blue, 5) == [str(number) for number in range(20) if number % 4 == 0]
+    assert wait_for_bodies(red, 10) == [str(number) for number in range(20) if number % 2 == 1]
+    assert wait_for_bodies(rest, 5) == [str(number) for number in range(20) if number % 4 == 2]
     check(client.broker)
 
 
@@ -104,7 +104,7 @@ def test_selected_messages_remain_available_to_other_receivers(client: Client) -
 def test_selector_matches_headers_and_keeps_priority_order(client: Client) -> None:
     client.send(*(coloured(str(number), "blue", priority=number) for number in range(10)))
     _, sink = client.receiver(selector="JMSPriority BETWEEN 3 AND 5 AND JMSMessageID <> 'ID:4'", demand=5)
-    assert got(sink, 2) == ["5", "3"]
+    assert wait_for_bodies(sink, 2) == ["5", "3"]
 
 
 def test_selector_can_match_delivery_count(client: Client) -> None:
@@ -113,7 +113,7 @@ def test_selector_can_match_delivery_count(client: Client) -> None:
     first, arrivals = client.take(2, hand_over=True)
     first.settle(arrivals[:1], RETRY)
     first.settle(arrivals[1:], RELEASE)
-    assert got(again, 1) == ["1"]
+    assert wait_for_bodies(again, 1) == ["1"]
     check(client.broker)
 
 
@@ -123,7 +123,7 @@ def test_retry_elsewhere_excludes_selector_receiver(client: Client) -> None:
     blue.settle(sink.wait(1), RETRY_ELSEWHERE)
     check(client.broker)
     _, other = client.receiver(selector="colour = 'blue'", demand=5)
-    assert got(other, 1) == ["1"]
+    assert wait_for_bodies(other, 1) == ["1"]
     assert len(sink.arrivals) == 1
 
 
@@ -135,7 +135,7 @@ def test_selector_receiver_skips_expired_messages(connect: Connect) -> None:
     blue, sink = client.receiver(selector="colour = 'blue'")
     clock.advance(6)
     blue.request(2)
-    assert got(sink, 1) == ["2"]
+    assert wait_for_bodies(sink, 1) == ["2"]
     assert client.admin.statistics("q").messages_current == 0
     check(client.broker)
 
@@ -161,7 +161,7 @@ def test_selector_matches_stored_messages_after_restart(connect: Connect, url: s
     first.transport.close(None)
     again = connect(stored)
     _, sink = again.receiver(selector="colour = 'blue'", demand=9)
-    assert got(sink, 3) == ["1", "3", "5"]
+    assert wait_for_bodies(sink, 3) == ["1", "3", "5"]
 
 
 def test_invalid_selector_is_rejected_and_blank_selector_ignored(client: Client) -> None:
@@ -170,7 +170,7 @@ def test_invalid_selector_is_rejected_and_blank_selector_ignored(client: Client)
         client.session.open_receiver(ReceiverSpec(destination=Queue("q"), selector="load = 1 AMD x"), sink, None)
     client.send("1")
     _, sink = client.receiver(selector="  ", demand=1)
-    assert got(sink, 1) == ["1"]
+    assert wait_for_bodies(sink, 1) == ["1"]
 
 
 # -- the queue compared with a plain list ----------------------------------------------------------------------------
@@ -186,11 +186,11 @@ class SelectionMachine(RuleBasedStateMachine):
     def open(self) -> None:
         self.queue = MessageQueue("q", QueueSettings())
         self.selectors = [compile_selector(text) for text in SELECTORS]
-        self.owners = [MessageOwner(self.queue, number, str(number), one) for number, one in enumerate(self.selectors)]
+        self.owners = [MessageOwner(self.queue, number, str(number), selector) for number, selector in enumerate(self.selectors)]
         self.queue.owners.update(enumerate(self.owners))
         self.attached: set[int] = set()
         self.entries: list[QueueEntry] = []
-        self.barred: set[tuple[int, int]] = set()
+        self.excluded: set[tuple[int, int]] = set()
         self.wall = WALL
 
     @rule(number=st.integers(1, len(SELECTORS) - 1))
@@ -213,26 +213,26 @@ class SelectionMachine(RuleBasedStateMachine):
     @rule(
         colours=st.lists(st.sampled_from(["red", "blue", "green"]), max_size=4),
         priority=st.sampled_from([4, 4, 7]),
-        life=st.sampled_from([None, None, 3.0]),
+        time_to_live=st.sampled_from([None, None, 3.0]),
     )
-    def add(self, colours: list[str], priority: int, life: float | None) -> None:
+    def add(self, colours: list[str], priority: int, time_to_live: float | None) -> None:
         for colour in colours:
-            expiration = None if life is None else self.wall + life
+            expiration = None if time_to_live is None else self.wall + time_to_live
             self.entries.append(QueueEntry(len(self.entries) + 1, coloured("", colour, priority=priority, expiration=expiration)))
         self.queue.add(self.entries[len(self.entries) - len(colours) :], self.wall)
 
-    @rule(number=st.integers(0, len(SELECTORS) - 1), most=st.integers(1, 4))
-    def take(self, number: int, most: int) -> None:
+    @rule(number=st.integers(0, len(SELECTORS) - 1), max_count=st.integers(1, 4))
+    def take(self, number: int, max_count: int) -> None:
         if number and number not in self.attached:
             return
         expect = []
-        for entry in sorted(self._in(MessageState.VISIBLE), key=lambda one: (-one.priority, one.sequence)):
+        for entry in sorted(self._in(MessageState.VISIBLE), key=lambda message: (-message.priority, message.sequence)):
             alive = entry.expires_at is None or entry.expires_at > self.wall
             selector = self.selectors[number]
             selected = selector is None or selector(entry.content, entry.count + 1)
-            if alive and selected and (number, entry.sequence) not in self.barred and len(expect) < most:
+            if alive and selected and (number, entry.sequence) not in self.excluded and len(expect) < max_count:
                 expect.append(entry.sequence)
-        granted, expired = self.queue.take(self.owners[number], most, self.wall)
+        granted, expired = self.queue.take(self.owners[number], max_count, self.wall)
         assert [entry.sequence for entry in granted] == expect
         assert all(entry.expires_at is not None and entry.expires_at <= self.wall for entry in expired)
 
@@ -247,7 +247,7 @@ class SelectionMachine(RuleBasedStateMachine):
             self.queue.accept(entries)
             return
         if verb == "elsewhere":
-            self.barred |= {(entry.owner.number, entry.sequence) for entry in entries if entry.owner is not None}
+            self.excluded |= {(entry.owner.number, entry.sequence) for entry in entries if entry.owner is not None}
         delay = 1.0 if verb == "later" else 0.0
         self.queue.requeue(entries, counted=verb != "release", now=self.wall, delay=delay, exclude_owner=verb == "elsewhere")
 
@@ -259,7 +259,7 @@ class SelectionMachine(RuleBasedStateMachine):
             self.queue.expire(self.wall)
 
     @invariant()
-    def books_balance(self) -> None:
+    def invariants_hold(self) -> None:
         if hasattr(self, "queue"):
             check_queue(self.queue, self.owners)
 

@@ -14,44 +14,44 @@ from jmsclient.testing import ManualClock
 from jmsclient.transport.administration import DestinationStatistics, PendingByKind
 from jmsclient.transport.contract import ACCEPT, RELEASE, RETRY, Outcome, Verb
 from jmsclient_embedded.states import CURRENT, PENDING, STATE_NAMES
-from tests.support.embedded.client import Background, Client, Connect, content, hand
+from tests.support.embedded.client import Background, Client, Connect, content, mark_handed_over
 from tests.support.waiting import wait_until
 
 
 def kinds(client: Client, queue: str = "q") -> dict[str, int]:
     """Return the queue's pending counts by kind, omitting zeros."""
-    found = client.stats(queue).pending_by_kind
-    return {one.name: value for one in fields(PendingByKind) if (value := getattr(found, one.name))}
+    counts = client.stats(queue).pending_by_kind
+    return {field.name: value for field in fields(PendingByKind) if (value := getattr(counts, field.name))}
 
 
 # -- pending messages by kind ----------------------------------------------------------------------------------------
 
 
-def test_pending_messages_are_counted_by_kind(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+def test_pending_messages_are_counted_by_kind(timed_client: Client, connect: Connect, url: str, clock: ManualClock) -> None:
     """Scheduled, uncommitted, unacknowledged, delayed and paused messages are counted separately. Blocked sends are not counted."""
     transacted = connect(url, clock, transacted=True)
-    timed.admin.create_queue("q", messages_maximum=6)
-    timed.send(content("unborn", delivery_time=clock.wall() + 100))
-    assert kinds(timed) == {"unborn": 1}
+    timed_client.admin.create_queue("q", messages_maximum=6)
+    timed_client.send(content("unborn", delivery_time=clock.wall() + 100))
+    assert kinds(timed_client) == {"unborn": 1}
     transacted.send("sent")
-    assert kinds(timed) == {"unborn": 1, "uncommitted_sent": 1}
-    timed.send("received")
+    assert kinds(timed_client) == {"unborn": 1, "uncommitted_sent": 1}
+    timed_client.send("received")
     receiver, taken = transacted.take(1, hand_over=True)
     receiver.settle(taken, ACCEPT)
-    assert kinds(timed) == {"unborn": 1, "uncommitted_sent": 1, "uncommitted_received": 1}
-    timed.send("held")
-    timed.take(1)
-    assert kinds(timed)["unacknowledged"] == 1
-    timed.send("delayed")
-    other, arrivals = timed.take(1, hand_over=True)
+    assert kinds(timed_client) == {"unborn": 1, "uncommitted_sent": 1, "uncommitted_received": 1}
+    timed_client.send("held")
+    timed_client.take(1)
+    assert kinds(timed_client)["unacknowledged"] == 1
+    timed_client.send("delayed")
+    other, arrivals = timed_client.take(1, hand_over=True)
     other.settle(arrivals, Outcome(verb=Verb.RETRY, delay=50.0))
-    timed.session.flush(None)
-    assert kinds(timed)["redelivery_delay"] == 1
+    timed_client.session.flush(None)
+    assert kinds(timed_client)["redelivery_delay"] == 1
     transacted2 = connect(url, clock, transacted=True)
     transacted2.send("paused")
-    timed.admin.pause_insertion("q")
+    timed_client.admin.pause_insertion("q")
     transacted2.commit()
-    assert kinds(timed) == {
+    assert kinds(timed_client) == {
         "unborn": 1,
         "uncommitted_sent": 1,
         "uncommitted_received": 1,
@@ -59,18 +59,18 @@ def test_pending_messages_are_counted_by_kind(timed: Client, connect: Connect, u
         "redelivery_delay": 1,
         "paused": 1,
     }
-    assert timed.numbers() == (0, 6)
-    timed.admin.resume_insertion("q")
+    assert timed_client.counts() == (0, 6)
+    timed_client.admin.resume_insertion("q")
     sending = Background(lambda: connect(url, clock).send("blocked", room=10.0))
-    wait_until(lambda: timed.stats().blocked_senders == 1)
-    found = timed.stats()
-    assert (found.messages_current, found.messages_pending, found.messages_received) == (1, 5, 5)
-    timed.admin.create_queue("q")
+    wait_until(lambda: timed_client.stats().blocked_senders == 1)
+    stats = timed_client.stats()
+    assert (stats.messages_current, stats.messages_pending, stats.messages_received) == (1, 5, 5)
+    timed_client.admin.create_queue("q")
     with pytest.raises(Exception, match="quota"):
         sending.result()
 
 
-def test_state_names_match_documented_states(timed: Client) -> None:
+def test_state_names_match_documented_states(timed_client: Client) -> None:
     assert set(STATE_NAMES) == {
         "send",
         "send+transaction",
@@ -89,20 +89,20 @@ def test_send_being_stored_counts_as_uncommitted(connect: Connect, tmp_path: Any
     client.admin.create_queue("q")
     store = client.broker.store
     assert store is not None
-    write, go_on = store.write, threading.Event()
+    write, proceed = store.write, threading.Event()
 
     def slow(changes: Any) -> None:
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         write(changes)
 
     monkeypatch.setattr(store, "write", slow)
     sending = Background(lambda: client.send("a"))
     wait_until(lambda: kinds(client) == {"uncommitted_sent": 1})
-    assert client.shown() == [("send", 0)]
+    assert client.states() == [("send", 0)]
     assert client.stats().messages_received == 0
-    go_on.set()
+    proceed.set()
     sending.result()
-    assert client.numbers() == (1, 0)
+    assert client.counts() == (1, 0)
 
 
 # -- high, received, bytes -----------------------------------------------------------------------------------------------
@@ -112,11 +112,11 @@ def test_send_being_stored_counts_as_uncommitted(connect: Connect, tmp_path: Any
 def test_high_water_mark_tracks_peak_and_resets_to_current(client: Client) -> None:
     client.send("aa", "bb", "cc")
     receiver, arrivals = client.take(2)
-    found = client.stats()
-    assert (found.messages_high, found.bytes_high, found.messages_current) == (3, 6, 1)
+    stats = client.stats()
+    assert (stats.messages_high, stats.bytes_high, stats.messages_current) == (3, 6, 1)
     client.admin.reset_statistics("q")
-    found = client.stats()
-    assert (found.messages_high, found.bytes_high) == (1, 2)
+    stats = client.stats()
+    assert (stats.messages_high, stats.bytes_high) == (1, 2)
     receiver.settle(arrivals, RELEASE)
     client.session.flush(None)
     assert client.stats().messages_high == 3
@@ -124,10 +124,10 @@ def test_high_water_mark_tracks_peak_and_resets_to_current(client: Client) -> No
 
 
 @pytest.mark.rule("IF-15")
-def test_high_water_mark_excludes_pending_messages(timed: Client, connect: Connect, url: str, clock: ManualClock) -> None:
-    timed.send(content("unborn", delivery_time=clock.wall() + 100))
+def test_high_water_mark_excludes_pending_messages(timed_client: Client, connect: Connect, url: str, clock: ManualClock) -> None:
+    timed_client.send(content("unborn", delivery_time=clock.wall() + 100))
     connect(url, clock, transacted=True).send("sent")
-    assert timed.stats().messages_high == 0
+    assert timed_client.stats().messages_high == 0
 
 
 @pytest.mark.rule("IF-15")
@@ -142,47 +142,47 @@ def test_received_counter_ignores_redeliveries(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-7")
-def test_each_kind_of_removal_is_counted_once(timed: Client, clock: ManualClock) -> None:
-    timed.admin.create_queue("q", redelivery_limit=0, error_destination=None)
-    timed.admin.create_queue("other")
-    timed.send(*(content(body * 10, message_id=f"ID:{body}") for body in "amdx"))
-    timed.send(content("e" * 10, expiration=clock.wall() + 5))
-    receiver, arrivals = timed.take(1)
+def test_each_kind_of_removal_is_counted_once(timed_client: Client, clock: ManualClock) -> None:
+    timed_client.admin.create_queue("q", redelivery_limit=0, error_destination=None)
+    timed_client.admin.create_queue("other")
+    timed_client.send(*(content(body * 10, message_id=f"ID:{body}") for body in "amdx"))
+    timed_client.send(content("e" * 10, expiration=clock.wall() + 5))
+    receiver, arrivals = timed_client.take(1)
     receiver.settle(arrivals, ACCEPT)
     receiver.close(None)
-    timed.admin.pause_consumption("q")
-    timed.admin.move("q", "other", message_ids=["ID:m"])
-    timed.admin.delete("q", message_ids=["ID:d"])
-    timed.admin.resume_consumption("q")
-    receiver, arrivals = timed.take(1, hand_over=True)
+    timed_client.admin.pause_consumption("q")
+    timed_client.admin.move("q", "other", message_ids=["ID:m"])
+    timed_client.admin.delete("q", message_ids=["ID:d"])
+    timed_client.admin.resume_consumption("q")
+    receiver, arrivals = timed_client.take(1, hand_over=True)
     receiver.settle(arrivals, RETRY)
     clock.advance(31)
-    wait_until(lambda: timed.stats().messages_expired == 1)
-    found = timed.stats()
+    wait_until(lambda: timed_client.stats().messages_expired == 1)
+    stats = timed_client.stats()
     gone = (
-        found.messages_acknowledged,
-        found.messages_expired,
-        found.messages_moved,
-        found.messages_deleted,
-        found.messages_discarded,
+        stats.messages_acknowledged,
+        stats.messages_expired,
+        stats.messages_moved,
+        stats.messages_deleted,
+        stats.messages_discarded,
     )
     assert gone == (1, 1, 1, 1, 1)
-    assert (found.messages_received, found.bytes_received, found.bytes_removed) == (5, 50, 50)
-    assert (found.messages_current, found.messages_pending, found.bytes_current, found.bytes_pending) == (0, 0, 0, 0)
+    assert (stats.messages_received, stats.bytes_received, stats.bytes_removed) == (5, 50, 50)
+    assert (stats.messages_current, stats.messages_pending, stats.bytes_current, stats.bytes_pending) == (0, 0, 0, 0)
 
 
 @pytest.mark.rule("IF-7")
 def test_byte_counters_follow_message_state(client: Client, connect: Connect) -> None:
     transacted = connect(transacted=True)
     transacted.send("12345")
-    found = client.stats()
-    assert (found.bytes_current, found.bytes_pending, found.bytes_received) == (0, 5, 0)
+    stats = client.stats()
+    assert (stats.bytes_current, stats.bytes_pending, stats.bytes_received) == (0, 5, 0)
     transacted.commit()
-    found = client.stats()
-    assert (found.bytes_current, found.bytes_pending, found.bytes_received) == (5, 0, 5)
+    stats = client.stats()
+    assert (stats.bytes_current, stats.bytes_pending, stats.bytes_received) == (5, 0, 5)
     client.take(1)
-    found = client.stats()
-    assert (found.bytes_current, found.bytes_pending, found.bytes_high) == (0, 5, 5)
+    stats = client.stats()
+    assert (stats.bytes_current, stats.bytes_pending, stats.bytes_high) == (0, 5, 5)
 
 
 # -- consumers -----------------------------------------------------------------------------------------------------------
@@ -192,8 +192,8 @@ def test_consumer_counters_track_current_peak_and_total(client: Client, connect:
     client.send("a")
 
     def consumers() -> tuple[int, int, int]:
-        found = client.stats()
-        return found.consumers_current, found.consumers_high, found.consumers_total
+        stats = client.stats()
+        return stats.consumers_current, stats.consumers_high, stats.consumers_total
 
     first, _ = client.receiver()
     second, _ = client.receiver()
@@ -224,7 +224,7 @@ def test_browser_is_not_counted_as_consumer(client: Client) -> None:
 
 
 def owners(client: Client) -> list[str | None]:
-    return [one.owner for one in client.admin.messages("q")]
+    return [info.owner for info in client.admin.messages("q")]
 
 
 @pytest.mark.rule("IF-8")
@@ -247,31 +247,31 @@ def test_closed_consumer_leaves_only_unacknowledged_messages_with_session(client
         consumer = session.create_consumer("q")
         assert consumer.receive(5) is not None
         consumer.close()
-        named = [one for one in owners(client) if one is not None]
+        named = [owner for owner in owners(client) if owner is not None]
         if mode in (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK):
             assert named == []
-            assert client.numbers() == (2, 0)
+            assert client.counts() == (2, 0)
         else:
             assert len(named) == 1
             session.close()
             assert owners(client) == [None, None, None]
-            assert client.shown() == [("visible", 1), ("visible", 0), ("visible", 0)]
+            assert client.states() == [("visible", 1), ("visible", 0), ("visible", 0)]
 
 
 @pytest.mark.rule("IF-10")
 @pytest.mark.parametrize("transacted", [False, True])
 def test_lost_connection_requeues_messages_without_delay(
-    timed: Client, connect: Connect, url: str, clock: ManualClock, transacted: bool
+    timed_client: Client, connect: Connect, url: str, clock: ManualClock, transacted: bool
 ) -> None:
-    timed.admin.create_queue("q", redelivery_delay=100.0)
-    timed.send("a", "b", "c")
+    timed_client.admin.create_queue("q", redelivery_delay=100.0)
+    timed_client.send("a", "b", "c")
     other = connect(url, clock, transacted=transacted)
     receiver, arrivals = other.take(3)
-    hand(receiver, arrivals[:2])
+    mark_handed_over(receiver, arrivals[:2])
     receiver.settle(arrivals[:1], ACCEPT)
     other.transport.lose()
     expected = [("visible", 1), ("visible", 1), ("visible", 0)] if transacted else [("visible", 1), ("visible", 0)]
-    assert timed.shown() == expected
+    assert timed_client.states() == expected
 
 
 @pytest.mark.rule("IF-11")
@@ -286,7 +286,7 @@ def test_delivery_count_rises_only_on_hand_over(client: Client) -> None:
         receiver.settle(arrivals, RELEASE)
         client.admin.resume_consumption("q")
         receiver.close(None)
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
     _, (arrival,) = client.take(1, hand_over=True)
     assert arrival.delivery_count == 1
     assert client.admin.messages("q")[0].delivery_count == 1
@@ -306,9 +306,9 @@ def test_statistics_after_restart_count_stored_messages(connect: Connect, tmp_pa
     receiver, arrivals = client.take(1)
     receiver.settle(arrivals, ACCEPT)
     client.transport.close(None)
-    found = connect(url).stats()
-    assert (found.messages_current, found.messages_received, found.messages_high, found.bytes_received) == (1, 1, 1, 2)
-    assert found.messages_acknowledged == 0
+    stats = connect(url).stats()
+    assert (stats.messages_current, stats.messages_received, stats.messages_high, stats.bytes_received) == (1, 1, 1, 2)
+    assert stats.messages_acknowledged == 0
 
 
 def test_message_age_is_measured_from_send_time(connect: Connect, tmp_path: Any, clock: ManualClock) -> None:
@@ -317,7 +317,7 @@ def test_message_age_is_measured_from_send_time(connect: Connect, tmp_path: Any,
     client = connect(url, clock)
     client.send(content("a", timestamp=clock.wall()), content("b", timestamp=clock.wall() + 100))
     clock.advance(5)
-    assert [one.age for one in client.admin.messages("q")] == [5.0, 0.0]
+    assert [info.age for info in client.admin.messages("q")] == [5.0, 0.0]
     client.transport.close(None)
     clock.advance(10)
-    assert [one.age for one in connect(url, clock).admin.messages("q")] == [15.0, 0.0]
+    assert [info.age for info in connect(url, clock).admin.messages("q")] == [15.0, 0.0]

@@ -29,7 +29,7 @@ def disk(client: Client, monkeypatch: pytest.MonkeyPatch) -> Iterator[pytest.Mon
     client.session.flush(None)
 
 
-def full(disk: pytest.MonkeyPatch) -> None:
+def fill_disk(disk: pytest.MonkeyPatch) -> None:
     def write(store: Store, changes: object) -> None:
         if changes:
             raise StoreError("no space left")
@@ -44,7 +44,7 @@ def test_rollback_succeeds_on_full_disk(client: Client, connect: Connect, url: s
         with connect_public(url) as connection, connection.create_session(AcknowledgeMode.TRANSACTED) as session:
             consumer = session.create_consumer("q", prefetch=1)
             assert consumer.receive(5) is not None
-            full(disk)
+            fill_disk(disk)
             session.rollback()
             again = consumer.receive(5)
             assert again is not None
@@ -56,9 +56,9 @@ def test_rollback_succeeds_on_full_disk(client: Client, connect: Connect, url: s
         tx = connect(transacted=True)
         receiver, arrivals = tx.take(1, hand_over=True)
         receiver.accept(arrivals[0])
-        full(disk)
+        fill_disk(disk)
         tx.rollback()
-        assert client.shown() == [("visible", 1), ("visible", 0)]
+        assert client.states() == [("visible", 1), ("visible", 0)]
         disk.undo()
 
 
@@ -70,10 +70,10 @@ def test_session_closes_on_full_disk(client: Client, url: str, disk: pytest.Monk
         session = connection.create_session(mode)
         consumer = session.create_consumer("q")
         assert consumer.receive(5) is not None
-        full(disk)
+        fill_disk(disk)
         consumer.close()
         session.close()
-        assert [one.owner for one in client.admin.messages("q") if one.owner is not None] == []
+        assert [info.owner for info in client.admin.messages("q") if info.owner is not None] == []
         disk.undo()
 
 
@@ -81,11 +81,11 @@ def test_connection_closes_on_full_disk(client: Client, connect: Connect, disk: 
     client.send("a")
     other = connect()
     other.take(1, hand_over=True)
-    full(disk)
+    fill_disk(disk)
     with pytest.raises(StoreError):
         other.session.close(None)
     other.transport.close(None)
-    assert client.shown() == [("visible", 1)]
+    assert client.states() == [("visible", 1)]
     disk.undo()
 
 
@@ -99,22 +99,22 @@ def test_connection_closes_all_sessions_before_raising_store_error(
     other.take(1, hand_over=True)
     other.session = second  # type: ignore[assignment]  # the session is an EmbeddedSession
     other.take(1, hand_over=True)
-    full(disk)
+    fill_disk(disk)
     with pytest.raises(StoreError):
         other.transport.close(None)
-    assert client.shown() == [("visible", 1)] * 2
+    assert client.states() == [("visible", 1)] * 2
     other.transport.close(None)
     disk.undo()
 
 
 def test_send_can_be_retried_after_disk_recovers(client: Client, disk: pytest.MonkeyPatch) -> None:
     client.send("a")
-    full(disk)
+    fill_disk(disk)
     for _ in range(3):
         with pytest.raises(SendError, match="no space"):
             client.send("b")
     assert client.stats().messages_received == 1
-    assert client.numbers() == (1, 0)
+    assert client.counts() == (1, 0)
     disk.undo()
     client.send("b")
     wait_until(lambda: client.bodies() == ["a", "b"])

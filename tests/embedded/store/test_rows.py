@@ -26,11 +26,11 @@ _HEADERS = (
 
 
 def plain(body: object = "body", kind: MessageKind = MessageKind.TEXT, **more: object) -> PlainContent:
-    given: dict[str, object] = {"message_id": "ID:1", "destination": "queue:///q", "timestamp": 1.25, **more}
-    return PlainContent(kind=kind, body=body, **given)  # type: ignore[arg-type]
+    headers: dict[str, object] = {"message_id": "ID:1", "destination": "queue:///q", "timestamp": 1.25, **more}
+    return PlainContent(kind=kind, body=body, **headers)  # type: ignore[arg-type]
 
 
-def everything(content: Content) -> object:
+def describe(content: Content) -> object:
     return (
         content.kind,
         content.message_id,
@@ -40,7 +40,7 @@ def everything(content: Content) -> object:
     )
 
 
-def stored(content: PlainContent) -> Columns:
+def row_for(content: PlainContent) -> Columns:
     """Return the columns that the store writes for `content`."""
     (row,) = columns([content])
     assert row is not None
@@ -54,10 +54,10 @@ def through_sqlite(row: Columns) -> tuple[object, object, object, object, object
     try:
         connection.execute("CREATE TABLE t (content BLOB NOT NULL, id TEXT, destination TEXT, priority INTEGER, timestamp REAL)")
         connection.execute("INSERT INTO t VALUES (?, ?, ?, ?, ?)", (content, id_, *head, timestamp))
-        (found,) = connection.execute("SELECT * FROM t").fetchall()
+        (actual,) = connection.execute("SELECT * FROM t").fetchall()
     finally:
         connection.close()
-    return found  # type: ignore[no-any-return]
+    return actual  # type: ignore[no-any-return]
 
 
 @pytest.mark.parametrize(
@@ -74,11 +74,11 @@ def through_sqlite(row: Columns) -> tuple[object, object, object, object, object
     ],
 )
 def test_plain_message_is_stored_in_columns(content: PlainContent) -> None:
-    row = stored(content)
+    row = row_for(content)
     assert row == (content.body(), content.message_id, content.timestamp, (content.destination, content.priority))
     again = read(*through_sqlite(row))
     assert isinstance(again, PlainContent)
-    assert everything(again) == everything(content)
+    assert describe(again) == describe(content)
     assert again.size == content.size
 
 
@@ -111,9 +111,9 @@ def test_plain_message_is_stored_in_columns(content: PlainContent) -> None:
     ],
 )
 def test_non_plain_message_is_stored_as_envelope(content: PlainContent) -> None:
-    row = stored(content)
+    row = row_for(content)
     assert row == envelope(content) == (encode(content), None, None, (None, None))
-    assert everything(read(*through_sqlite(row))) == everything(content)
+    assert describe(read(*through_sqlite(row))) == describe(content)
 
 
 @given(
@@ -134,7 +134,7 @@ def test_any_message_survives_row_round_trip(
 ) -> None:
     kind = MessageKind.TEXT if isinstance(body, str) else MessageKind.BYTES
     content = plain(body, kind, destination=destination, message_id=message_id, timestamp=timestamp, priority=priority, **more)
-    assert everything(read(*through_sqlite(stored(content)))) == everything(content)
+    assert describe(read(*through_sqlite(row_for(content)))) == describe(content)
 
 
 @pytest.mark.parametrize(
@@ -165,35 +165,37 @@ def test_batch_can_mix_row_formats() -> None:
     rows = columns(sent)
     assert rows[1] is None
     assert [row and row[0] for row in rows] == ["a", None, encode(sent[2]), "c", "d", "e"]
-    assert [everything(read(*through_sqlite(row))) for row in rows if row] == [everything(one) for one in sent if one.persistent]
+    assert [describe(read(*through_sqlite(row))) for row in rows if row] == [
+        describe(message) for message in sent if message.persistent
+    ]
 
 
 # -- inserts ---------------------------------------------------------------------------------------------------------
 
 
-def changed(number: int, place: InsertKey = ("q", 0, "queue:///q", 4)) -> Changes:
-    return Changes(inserts={place: [(one, str(one), f"ID:{one}", 0.5 * one) for one in range(1, number + 1)]})
+def insert_changes(number: int, key: InsertKey = ("q", 0, "queue:///q", 4)) -> Changes:
+    return Changes(inserts={key: [(index, str(index), f"ID:{index}", 0.5 * index) for index in range(1, number + 1)]})
 
 
 @pytest.mark.parametrize("number", [1, 7, 8, 9, 63, 64, 65, 137])
 def test_batch_of_any_size_is_stored(tmp_path: Path, number: int) -> None:
     store = Store(tmp_path / "shop.db")
-    store.write(changed(number))
+    store.write(insert_changes(number))
     store.write(Changes(inserts={("r", 3, None, None): [(1000, encode(plain("ü")), None, None)]}))
-    found = list(store.load())
-    assert [(row.sequence, row.queue, row.count, row.content.body()) for row in found] == [
-        *((one, "q", 0, str(one)) for one in range(1, number + 1)),
+    rows = list(store.load())
+    assert [(row.sequence, row.queue, row.count, row.content.body()) for row in rows] == [
+        *((index, "q", 0, str(index)) for index in range(1, number + 1)),
         (1000, "r", 3, "ü"),
     ]
-    one = found[number - 1].content
-    assert everything(one) == everything(plain(str(number), message_id=f"ID:{number}", timestamp=0.5 * number))
+    last = rows[number - 1].content
+    assert describe(last) == describe(plain(str(number), message_id=f"ID:{number}", timestamp=0.5 * number))
     store.close()
 
 
 def test_changes_produce_minimal_statements_in_fixed_order() -> None:
-    assert len(changed(64).statements()) == 1
+    assert len(insert_changes(64).statements()) == 1
     assert len(Changes(deletes=[4, 5, 6]).statements()) == 1
-    both = changed(73)
+    both = insert_changes(73)
     both.deletes, both.counts, both.definitions = [5, 9], {7: 1}, {"q": {"a": 1}, "r": None}
     assert [sql.split()[0] for sql, _ in both.statements()] == ["INSERT"] * 3 + ["UPDATE", "DELETE", "DELETE", "INSERT", "DELETE"]
 
@@ -202,7 +204,7 @@ def test_statements_use_only_anonymous_placeholders() -> None:
     """Python 3.12.0 to 3.12.3 warn about each numbered placeholder that is bound from a sequence, which makes a row six times
     slower.
     """
-    both = changed(73)
+    both = insert_changes(73)
     both.deletes, both.counts, both.definitions = [5, 9], {7: 1}, {"q": {"a": 1}, "r": None}
     for sql, values in both.statements():
         assert re.findall(r"\?\w|:\w|@\w", sql) == []
@@ -212,26 +214,26 @@ def test_statements_use_only_anonymous_placeholders() -> None:
 @pytest.mark.parametrize("number", [1, 64, 65])
 def test_failed_batch_stores_no_rows(tmp_path: Path, number: int) -> None:
     store = Store(tmp_path / "shop.db")
-    store.write(changed(1, ("r", 0, None, None)))
+    store.write(insert_changes(1, ("r", 0, None, None)))
     with pytest.raises(StoreError, match="nothing of the batch is stored"):
-        store.write(changed(number))  # the first row duplicates an existing sequence number
+        store.write(insert_changes(number))  # the first row duplicates an existing sequence number
     again = Changes(inserts={("q", 0, None, None): [(number + 1, b"x", None, None), (1, b"x", None, None)]})
     with pytest.raises(StoreError, match="nothing of the batch is stored"):
         store.write(again)
     assert store._connection.execute("SELECT sequence, queue FROM messages").fetchall() == [(1, "r")]
     store.write(Changes(deletes=[1]))
-    store.write(changed(number))
+    store.write(insert_changes(number))
     assert len(list(store.load())) == number
     store.close()
 
 
 def test_remainder_of_failed_batch_merges_with_next_batch(tmp_path: Path) -> None:
-    first = changed(3)
+    first = insert_changes(3)
     first.inserts[("r", 0, None, None)] = [(4, b"x", None, None)]
     assert first.without({2}) == {("q", 0, "queue:///q", 4): [(1, "1", "ID:1", 0.5), (3, "3", "ID:3", 1.5)]} | {
         ("r", 0, None, None): [(4, b"x", None, None)]
     }
-    assert first.without({4, 7}) == changed(3).inserts
+    assert first.without({4, 7}) == insert_changes(3).inserts
     assert not Changes(inserts=first.without({1, 2, 3, 4}))
     later = Changes(inserts={("q", 0, "queue:///q", 4): [(9, "9", "ID:9", 0.0)], ("s", 0, None, None): []})
     both = first.then(later).inserts
@@ -261,7 +263,7 @@ def test_older_store_format_is_migrated(tmp_path: Path, connect: Connect, versio
     )
     old = [plain(str(number), properties={"n": number}) for number in range(3)]
     connection.executemany(
-        "INSERT INTO messages VALUES (?, 'q', ?, ?)", [(7 + number, number, encode(one)) for number, one in enumerate(old)]
+        "INSERT INTO messages VALUES (?, 'q', ?, ?)", [(7 + number, number, encode(message)) for number, message in enumerate(old)]
     )
     connection.commit()
     connection.close()
@@ -273,8 +275,8 @@ def test_older_store_format_is_migrated(tmp_path: Path, connect: Connect, versio
     assert connection.execute("SELECT sequence, id IS NULL FROM messages").fetchall() == [(7, 1), (8, 1), (9, 1), (10, 0)]
     connection.close()
     client = connect(f"embedded:?store={file}")
-    assert client.shown() == [("visible", 0), ("visible", 1), ("visible", 2), ("visible", 0)]
-    assert [everything(one.content) for one in client.take(3)[1]] == [everything(one) for one in old]
+    assert client.states() == [("visible", 0), ("visible", 1), ("visible", 2), ("visible", 0)]
+    assert [describe(arrival.content) for arrival in client.take(3)[1]] == [describe(message) for message in old]
     client.transport.close(None)
 
 
@@ -291,15 +293,15 @@ def test_runs_groups_consecutive_sequence_numbers() -> None:
 
 @given(st.sets(st.integers(1, 60), min_size=1), st.permutations(range(1, 61)))
 def test_runs_cover_exactly_the_deleted_sequence_numbers(deleted: set[int], order: list[int]) -> None:
-    left = set(range(1, 61))
-    for first, last in runs([one for one in order if one in deleted]):
-        left -= set(range(first, last + 1))
-    assert left == set(range(1, 61)) - deleted
+    remaining = set(range(1, 61))
+    for first, last in runs([number for number in order if number in deleted]):
+        remaining -= set(range(first, last + 1))
+    assert remaining == set(range(1, 61)) - deleted
 
 
 def test_delete_keeps_rows_between_deleted_rows(tmp_path: Path) -> None:
     store = Store(tmp_path / "shop.db")
-    store.write(changed(10))
+    store.write(insert_changes(10))
     store.write(Changes(deletes=[9, 2, 3, 4, 6]))
     assert [row.content.body() for row in store.load()] == ["1", "5", "7", "8", "10"]
     store.close()

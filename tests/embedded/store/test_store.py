@@ -18,7 +18,7 @@ from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.store.database import Store
 from jmsclient_embedded.store.lock import APPLICATION_ID, FORMAT
 from jmsclient_embedded.transport import EmbeddedBackend
-from tests.support.embedded.client import Client, Connect, content, hand, stored
+from tests.support.embedded.client import Client, Connect, content, mark_handed_over, query_store
 from tests.support.embedded.invariants import check
 from tests.support.fork_server import run_python
 from tests.support.waiting import TIMEOUT
@@ -36,10 +36,10 @@ def url(file: Path) -> str:
 
 def rows(file: Path) -> list[tuple[str, int]]:
     """Return (queue, delivery count) for each message in the store file."""
-    return stored(file, "SELECT queue, count FROM messages ORDER BY sequence")
+    return query_store(file, "SELECT queue, count FROM messages ORDER BY sequence")
 
 
-def end(client: Client) -> None:
+def close_store(client: Client) -> None:
     """Close the broker's last connection and assert that the broker has stopped."""
     client.transport.close(None)
     assert client.broker.ended
@@ -53,15 +53,15 @@ def test_restart_keeps_persistent_messages_with_counts_and_order(connect: Connec
     client.send("a", content("b", persistent=False), "c", "d", content("high", priority=9))
     receiver, sink = client.receiver(demand=3)
     arrivals = sink.wait(3)
-    hand(receiver, arrivals)
+    mark_handed_over(receiver, arrivals)
     receiver.settle(arrivals[:1], ACCEPT)  # the high-priority message
     receiver.settle(arrivals[1:2], RETRY)
-    end(client)
+    close_store(client)
     assert rows(file) == [("q", 1), ("q", 0), ("q", 0)]
     assert sorted(path.name for path in file.parent.iterdir()) == ["shop.db"]
     client = connect()
-    assert client.shown() == [("visible", 1), ("visible", 0), ("visible", 0)]
-    assert [one.content.body() for one in client.take(3)[1]] == ["a", "c", "d"]
+    assert client.states() == [("visible", 1), ("visible", 0), ("visible", 0)]
+    assert [arrival.content.body() for arrival in client.take(3)[1]] == ["a", "c", "d"]
 
 
 def test_restart_preserves_body_headers_and_properties(connect: Connect) -> None:
@@ -70,7 +70,7 @@ def test_restart_preserves_body_headers_and_properties(connect: Connect) -> None
         "body ü", properties={"uuid": "u", "n": 1, "yes": True}, correlation_id="c", reply_to="queue:///r", type="t", priority=7
     )
     client.send(message)
-    end(client)
+    close_store(client)
     _, (arrival,) = connect().take(1)
     again = arrival.content
     assert (again.message_id, again.kind, again.body()) == (message.message_id, message.kind, "body ü")
@@ -117,7 +117,7 @@ def test_dead_letter_is_stored_in_error_destination(connect: Connect, file: Path
     receiver.settle(arrivals, Outcome(verb=Verb.DEAD_LETTER, reason="bad"))
     client.session.flush(None)
     assert rows(file) == [("q", 0), ("DLQ", 0)]
-    end(client)
+    close_store(client)
     client = connect()
     dead = client.take(1, "DLQ")[1][0].content
     assert dead.properties()["JMS_jmsclient_reason"] == "bad"
@@ -127,13 +127,13 @@ def test_dead_letter_is_stored_in_error_destination(connect: Connect, file: Path
 def test_queue_settings_survive_restart(connect: Connect) -> None:
     client = connect()
     client.admin.create_queue("q", redelivery_limit=0, error_destination="errors")
-    end(client)
+    close_store(client)
     client = connect()
     client.send("a")
     receiver, arrivals = client.take(1)
     receiver.settle(arrivals, RETRY)
     client.session.flush(None)
-    assert client.shown("errors") == [("visible", 0)]
+    assert client.states("errors") == [("visible", 0)]
 
 
 def test_restart_keeps_delivery_time_and_expiry_but_not_redelivery_delay(connect: Connect) -> None:
@@ -141,12 +141,12 @@ def test_restart_keeps_delivery_time_and_expiry_but_not_redelivery_delay(connect
     client.send(content("unborn", delivery_time=4e9), content("delayed"), content("expired", expiration=1.0))
     receiver, arrivals = client.take(1)
     receiver.settle(arrivals, Outcome(verb=Verb.RETRY, delay=1000.0))
-    end(client)
+    close_store(client)
     client = connect()
     receiver, sink = client.receiver(demand=5)
     receiver.drain(None)
     assert sink.bodies == ["delayed"]
-    assert client.shown() == [("delayed", 0), ("receive", 1)]
+    assert client.states() == [("delayed", 0), ("receive", 1)]
 
 
 def test_last_connection_closes_shared_store(connect: Connect, file: Path) -> None:
@@ -155,7 +155,7 @@ def test_last_connection_closes_shared_store(connect: Connect, file: Path) -> No
     first.transport.close(None)
     second.send("a")
     assert Path(f"{file}.lock").read_text().strip() == str(os.getpid())
-    end(second)
+    close_store(second)
     assert not Path(f"{file}.lock").exists()
 
 
@@ -180,10 +180,10 @@ from jmsclient_embedded.transport import EmbeddedBackend
 
 class Sink:
     def __init__(self):
-        self.got, self.full = [], threading.Event()
+        self.received, self.full = [], threading.Event()
     def delivered(self, batch):
-        self.got += batch
-        if len(self.got) >= 4: self.full.set()
+        self.received += batch
+        if len(self.received) >= 4: self.full.set()
     def closed(self, error): pass
     def lost(self, error): pass
 
@@ -195,16 +195,16 @@ def send(*bodies):
     messages = [PlainContent(kind=MessageKind.TEXT, body=body, message_id=body) for body in bodies]
     sender.send(messages, room_deadline=None, confirm_timeout=None)
 receiver = session.open_receiver(ReceiverSpec(destination=Queue("q")), sink, None)
-def hand(*arrivals):
+def hand_over(*arrivals):
     receiver.handing_over(arrivals)
-    for one in arrivals: one.handed_over = True
+    for arrival in arrivals: arrival.handed_over = True
 """
 
 
-_TAKE_FOUR_SEE_ONE = "\nreceiver.request(4)\nsink.full.wait(10)\nhand(sink.got[0])"
+_TAKE_FOUR_SEE_ONE = "\nreceiver.request(4)\nsink.full.wait(10)\nhand(sink.received[0])"
 
 
-def killed(url: str, program: str) -> None:
+def run_and_kill(url: str, program: str) -> None:
     """Run the prologue and `program` in a subprocess that then kills itself with SIGKILL."""
     text = _PROGRAM + textwrap.dedent(program) + "\nos.kill(os.getpid(), 9)\n"
     done = run_python("-c", text, url)
@@ -213,22 +213,22 @@ def killed(url: str, program: str) -> None:
 
 @pytest.mark.rule("IF-11")
 def test_sigkill_counts_only_handed_over_messages(connect: Connect, url: str) -> None:
-    killed(
+    run_and_kill(
         url,
         """
         send("seen", "windowed", "accepted", "released", "waiting")
         receiver.request(4)
         sink.full.wait(10)
-        hand(sink.got[0], sink.got[2], sink.got[3])
-        receiver.settle([sink.got[2]], ACCEPT)
-        receiver.settle([sink.got[3]], RELEASE)
+        hand_over(sink.received[0], sink.received[2], sink.received[3])
+        receiver.settle([sink.received[2]], ACCEPT)
+        receiver.settle([sink.received[3]], RELEASE)
         session.flush(None)
         """,
     )
     client = connect()
-    assert client.shown() == [("visible", 1), ("visible", 0), ("visible", 0), ("visible", 0)]
+    assert client.states() == [("visible", 1), ("visible", 0), ("visible", 0), ("visible", 0)]
     arrivals = client.take(4)[1]
-    assert [(one.content.body(), one.delivery_count) for one in arrivals] == [
+    assert [(arrival.content.body(), arrival.delivery_count) for arrival in arrivals] == [
         ("seen", 2), ("windowed", 1), ("released", 1), ("waiting", 1),
     ]  # fmt: skip
 
@@ -236,27 +236,27 @@ def test_sigkill_counts_only_handed_over_messages(connect: Connect, url: str) ->
 @pytest.mark.rule("IF-11")
 def test_hand_over_is_counted_before_any_database_write(connect: Connect, url: str) -> None:
     for deliveries in (1, 2, 3):
-        killed(
+        run_and_kill(
             url,
             ('send("a", "b", "c", "d")' if deliveries == 1 else "")
-            + "\nreceiver.request(4)\nsink.full.wait(10)\nhand(sink.got[0])",
+            + "\nreceiver.request(4)\nsink.full.wait(10)\nhand(sink.received[0])",
         )
         client = connect()
-        assert client.shown() == [("visible", deliveries)] + [("visible", 0)] * 3
-        end(client)
+        assert client.states() == [("visible", deliveries)] + [("visible", 0)] * 3
+        close_store(client)
 
 
 def test_confirmed_send_survives_sigkill(connect: Connect, url: str) -> None:
-    killed(url, "for number in range(20): send(str(number))")
-    assert connect().shown() == [("visible", 0)] * 20
+    run_and_kill(url, "for number in range(20): send(str(number))")
+    assert connect().states() == [("visible", 0)] * 20
 
 
 @pytest.mark.rule("IF-13")
 def test_hand_over_before_sigkill_counts_towards_redelivery_limit(connect: Connect, url: str, file: Path) -> None:
     limit = 'transport.administration().create_queue("q", redelivery_limit=0)'
-    killed(url, f'{limit}\nsend("a", "b", "c", "d"){_TAKE_FOUR_SEE_ONE}')
+    run_and_kill(url, f'{limit}\nsend("a", "b", "c", "d"){_TAKE_FOUR_SEE_ONE}')
     client = connect()
-    assert client.shown() == [("visible", 0)] * 3
+    assert client.states() == [("visible", 0)] * 3
     dead = client.take(1, "DLQ")[1][0]
     assert dead.content.body() == "a"
     assert dead.content.properties()["JMS_jmsclient_deliveries"] == 1
@@ -266,46 +266,46 @@ def test_hand_over_before_sigkill_counts_towards_redelivery_limit(connect: Conne
 
 @pytest.mark.rule("IF-11")
 def test_release_cancels_journaled_hand_over(connect: Connect, url: str) -> None:
-    killed(
+    run_and_kill(
         url,
         """
         send("a", "b", "c", "d")
         receiver.request(4)
         sink.full.wait(10)
-        hand(*sink.got)
-        receiver.settle(sink.got[:2], RELEASE)
+        hand_over(*sink.received)
+        receiver.settle(sink.received[:2], RELEASE)
         session.flush(None)
         """,
     )
-    assert connect().shown() == [("visible", 0), ("visible", 0), ("visible", 1), ("visible", 1)]
+    assert connect().states() == [("visible", 0), ("visible", 0), ("visible", 1), ("visible", 1)]
 
 
 # -- bad input -------------------------------------------------------------------------------------------------------------
 
 
-def refuse(url: str, error: type[StoreError], named: str, folder: Path) -> None:
+def assert_rejected(url: str, error: type[StoreError], named: str, folder: Path) -> None:
     before = {path: path.read_bytes() for path in folder.iterdir() if path.is_file()}
     with pytest.raises(error, match=named) as raised:
-        EmbeddedBackend().connect(parse_url(url), _Deaf(), deadline=None)
+        EmbeddedBackend().connect(parse_url(url), _UnusedListener(), deadline=None)
     assert "\n" not in str(raised.value)
     assert {path: path.read_bytes() for path in folder.iterdir() if path.is_file()} == before
 
 
-class _Deaf:
+class _UnusedListener:
     def lost(self, error: Exception) -> None:
         raise AssertionError("nothing was connected")
 
 
 def test_non_sqlite_file_is_rejected_and_unchanged(url: str, file: Path) -> None:
     file.write_text("my diary, not to be overwritten " * 10)
-    refuse(url, StoreFormatError, "shop.db' is not an SQLite file", file.parent)
+    assert_rejected(url, StoreFormatError, "shop.db' is not an SQLite file", file.parent)
 
 
 def test_foreign_database_is_rejected_and_unchanged(url: str, file: Path) -> None:
     connection = sqlite3.connect(file)
     connection.executescript("CREATE TABLE accounts (name TEXT); PRAGMA user_version = 7;")
     connection.close()
-    refuse(url, StoreFormatError, "SQLite file of another program", file.parent)
+    assert_rejected(url, StoreFormatError, "SQLite file of another program", file.parent)
 
 
 def test_newer_store_format_is_rejected_and_unchanged(url: str, file: Path) -> None:
@@ -314,7 +314,7 @@ def test_newer_store_format_is_rejected_and_unchanged(url: str, file: Path) -> N
         f"CREATE TABLE messages (x); PRAGMA application_id = {APPLICATION_ID}; PRAGMA user_version = {FORMAT + 1}"
     )
     connection.close()
-    refuse(
+    assert_rejected(
         url,
         StoreFormatError,
         f"has format {FORMAT + 1}, but this version of jmsclient supports formats up to {FORMAT}",
@@ -325,35 +325,35 @@ def test_newer_store_format_is_rejected_and_unchanged(url: str, file: Path) -> N
 def test_read_only_file_is_rejected(connect: Connect, url: str, file: Path) -> None:
     client = connect()
     client.send("a")
-    end(client)
+    close_store(client)
     file.chmod(0o444)
-    refuse(url, StoreError, "shop.db' is read-only", file.parent)
+    assert_rejected(url, StoreError, "shop.db' is read-only", file.parent)
     file.chmod(0o644)
-    assert connect().shown() == [("visible", 0)]
+    assert connect().states() == [("visible", 0)]
 
 
 def test_read_only_directory_is_rejected(url: str, file: Path) -> None:
     file.parent.chmod(0o555)
     try:
-        refuse(url, StoreError, "is read-only", file.parent)
+        assert_rejected(url, StoreError, "is read-only", file.parent)
     finally:
         file.parent.chmod(0o755)
 
 
 def test_missing_directory_is_rejected(tmp_path: Path) -> None:
-    refuse(f"embedded:?store={tmp_path / 'no' / 'shop.db'}", StoreError, "directory .*no' does not exist", tmp_path)
+    assert_rejected(f"embedded:?store={tmp_path / 'no' / 'shop.db'}", StoreError, "directory .*no' does not exist", tmp_path)
 
 
 def test_directory_as_store_path_is_rejected(tmp_path: Path) -> None:
     (tmp_path / "shop.db").mkdir()
-    refuse(f"embedded:?store={tmp_path / 'shop.db'}", StoreError, "not a regular file", tmp_path)
+    assert_rejected(f"embedded:?store={tmp_path / 'shop.db'}", StoreError, "not a regular file", tmp_path)
 
 
 def test_empty_file_is_initialized_as_store(connect: Connect, file: Path) -> None:
     file.touch()
     client = connect()
     client.send("a")
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
 
 
 @pytest.mark.parametrize(
@@ -370,7 +370,7 @@ def test_empty_file_is_initialized_as_store(connect: Connect, file: Path) -> Non
 def test_corrupt_row_is_named_in_error(connect: Connect, url: str, file: Path, damage: str) -> None:
     client = connect()
     client.send("a")
-    end(client)
+    close_store(client)
     with sqlite3.connect(file) as connection:
         connection.execute(f"UPDATE messages SET {damage}")
     connection.close()
@@ -391,13 +391,13 @@ def test_second_process_is_rejected_with_holder_pid(connect: Connect, url: str) 
     assert done.returncode == 1
     assert f"StoreInUseError: store {str(client.broker.store and client.broker.store.path)!r}" in done.stderr
     assert f"in use by process {os.getpid()}; stop that process" in done.stderr
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
 
 
 # -- write failures and concurrency ----------------------------------------------------------------------------------
 
 
-def fill(store: Store | None, pages: int = 0) -> None:
+def limit_disk(store: Store | None, pages: int = 0) -> None:
     """Simulate a full disk by limiting the database to `pages` more pages than it uses now."""
     assert store is not None
     used = store._connection.execute("PRAGMA page_count").fetchone()[0]
@@ -407,19 +407,19 @@ def fill(store: Store | None, pages: int = 0) -> None:
 def test_full_disk_fails_send_and_keeps_store_consistent(connect: Connect, file: Path) -> None:
     client = connect()
     client.send("before")
-    fill(client.broker.store)
+    limit_disk(client.broker.store)
     with pytest.raises(SendError, match="full") as raised:
         client.send(content("x" * 100_000, message_id="ID:big"))
     assert raised.value.unsent == ("ID:big",)
     assert isinstance(raised.value.__cause__, StoreError)
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
     receiver, arrivals = client.take(1)
     receiver.settle(arrivals, RETRY)
     client.session.flush(None)
-    fill(client.broker.store, 1000)
+    limit_disk(client.broker.store, 1000)
     client.send("after")
-    assert client.shown() == [("visible", 1), ("visible", 0)]
-    end(client)
+    assert client.states() == [("visible", 1), ("visible", 0)]
+    close_store(client)
     assert rows(file) == [("q", 1), ("q", 0)]
 
 
@@ -441,9 +441,9 @@ def test_failed_settlement_writes_are_retried_later(connect: Connect, file: Path
             client.session.flush(None)
         with pytest.raises(SendError, match="disk full"):
             client.send("fails")
-        assert client.shown("DLQ") == [("send", 0)]
+        assert client.states("DLQ") == [("send", 0)]
     client.send("d")  # this write includes the settlements that failed earlier
-    assert client.shown("DLQ") == [("visible", 0)]
+    assert client.states("DLQ") == [("visible", 0)]
     assert rows(file) == [("q", 0), ("DLQ", 0), ("q", 0)]
 
 
@@ -452,12 +452,12 @@ def test_concurrent_sends_share_group_commit(connect: Connect, monkeypatch: pyte
     store = client.broker.store
     assert store is not None
     write, batches = store.write, []
-    first, go_on = threading.Event(), threading.Event()
+    first, proceed = threading.Event(), threading.Event()
 
     def slow(changes: object) -> None:
         batches.append(changes)
         first.set()
-        assert go_on.wait(TIMEOUT)
+        assert proceed.wait(TIMEOUT)
         write(changes)  # type: ignore[arg-type]
 
     monkeypatch.setattr(store, "write", slow)
@@ -473,21 +473,21 @@ def test_concurrent_sends_share_group_commit(connect: Connect, monkeypatch: pyte
         thread.start()
     while len(client.admin.messages("q")) < 8:
         pass
-    go_on.set()
+    proceed.set()
     for thread in threads:
         thread.join(TIMEOUT)
     assert len(batches) == 2
-    assert client.shown() == [("visible", 0)] * 8
+    assert client.states() == [("visible", 0)] * 8
 
 
 def test_confirm_timeout_leaves_send_in_doubt(connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     client = connect()
     store = client.broker.store
     assert store is not None
-    write, go_on = store.write, threading.Event()
+    write, proceed = store.write, threading.Event()
 
     def slow(changes: object) -> None:
-        assert go_on.wait(TIMEOUT)
+        assert proceed.wait(TIMEOUT)
         write(changes)  # type: ignore[arg-type]
 
     monkeypatch.setattr(store, "write", slow)
@@ -495,9 +495,9 @@ def test_confirm_timeout_leaves_send_in_doubt(connect: Connect, monkeypatch: pyt
     with pytest.raises(SendError) as raised:
         sender.send([content("a", message_id="ID:slow")], room_deadline=None, confirm_timeout=0.02)
     assert raised.value.in_doubt == ("ID:slow",)
-    go_on.set()
+    proceed.set()
     client.session.flush(None)
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
 
 
 @pytest.mark.rule("RA-14")
@@ -535,7 +535,7 @@ def test_fork_disables_store_in_child_but_not_parent(connect: Connect, url: str,
                 code = 0 if "fork" in str(error) else 2
             client.transport.close(None)
             try:
-                EmbeddedBackend().connect(parse_url(url), _Deaf(), deadline=None)
+                EmbeddedBackend().connect(parse_url(url), _UnusedListener(), deadline=None)
                 code = 3
             except StoreInUseError:
                 pass
@@ -544,6 +544,6 @@ def test_fork_disables_store_in_child_but_not_parent(connect: Connect, url: str,
     assert os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]) == 0
     receiver.settle(arrivals, ACCEPT)
     client.send("b")
-    end(client)
+    close_store(client)
     assert rows(file) == [("q", 0)]
     assert not Path(f"{file}.lock").exists()

@@ -13,12 +13,12 @@ import pytest
 
 from jmsclient.errors import SendError, StoreError, StoreInUseError
 from jmsclient_embedded.store.database import Store
-from tests.support.embedded.client import Client, Connect, stored
+from tests.support.embedded.client import Client, Connect, query_store
 from tests.support.waiting import TIMEOUT
 
 pytestmark = pytest.mark.slow
 
-_COME = """
+_SEND_ONE = """
 import sys, jmsclient
 connection = jmsclient.connect(f"embedded:?store={sys.argv[1]}")
 with connection.create_session() as session:
@@ -44,7 +44,7 @@ def run(program: str, store: Path) -> subprocess.CompletedProcess[str]:
 
 
 def bodies(file: Path) -> list[str]:
-    return [content for (content,) in stored(file, "SELECT content FROM messages ORDER BY sequence")]
+    return [content for (content,) in query_store(file, "SELECT content FROM messages ORDER BY sequence")]
 
 
 def by_a_hard_link(file: Path) -> Path:
@@ -63,7 +63,7 @@ def test_second_process_is_rejected_despite_hard_link_or_missing_lock(connect: C
     client = connect(f"embedded:?store={file}")
     client.send("before")
     assert callable(come)
-    done = run(_COME, come(file))
+    done = run(_SEND_ONE, come(file))
     assert done.returncode == 1
     assert "StoreInUseError" in done.stderr
     client.send("after")
@@ -75,9 +75,9 @@ def test_second_process_is_rejected_despite_hard_link_or_missing_lock(connect: C
 def test_attach_works_without_lock_file(connect: Connect, file: Path) -> None:
     client = connect(f"embedded:?store={file}")
     without_its_lock(file)
-    done = run(_COME.replace("{sys.argv[1]}", "{sys.argv[1]}&attach=yes"), file)
+    done = run(_SEND_ONE.replace("{sys.argv[1]}", "{sys.argv[1]}&attach=yes"), file)
     assert done.returncode == 0, done.stderr
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
 
 
 def test_second_store_in_same_process_is_rejected(file: Path) -> None:
@@ -85,7 +85,7 @@ def test_second_store_in_same_process_is_rejected(file: Path) -> None:
     try:
         with pytest.raises(StoreInUseError):
             Store(by_a_hard_link(file))
-        assert run(_COME, file.with_name("link.db")).returncode == 1  # the failed open did not release the lock
+        assert run(_SEND_ONE, file.with_name("link.db")).returncode == 1  # the failed open did not release the lock
     finally:
         store.close()
 
@@ -93,7 +93,7 @@ def test_second_store_in_same_process_is_rejected(file: Path) -> None:
 def test_store_is_free_immediately_after_holder_is_killed(connect: Connect, file: Path) -> None:
     for _ in range(2):
         assert run(_SEND_AND_DIE, file).returncode == -signal.SIGKILL
-    assert connect(f"embedded:?store={file}").shown() == [("visible", 0)] * 6
+    assert connect(f"embedded:?store={file}").states() == [("visible", 0)] * 6
 
 
 def removed(file: Path) -> None:
@@ -147,7 +147,7 @@ def test_opening_by_another_name_does_not_lose_wal_writes(connect: Connect, file
         file.with_name("shop.db-wal").rename(other.with_name("link.db-wal"))
     else:
         connect(f"embedded:?store={file}").transport.close(None)
-    assert connect(f"embedded:?store={other}").shown() == [("visible", 0)] * 3
+    assert connect(f"embedded:?store={other}").states() == [("visible", 0)] * 3
 
 
 def test_copied_store_ignores_wal_of_original(connect: Connect, file: Path) -> None:
@@ -157,7 +157,7 @@ def test_copied_store_ignores_wal_of_original(connect: Connect, file: Path) -> N
     assert run(_SEND_AND_DIE, file).returncode == -signal.SIGKILL
     client = connect(f"embedded:?store={copy}")
     client.send("a")
-    assert client.shown() == [("visible", 0)]
+    assert client.states() == [("visible", 0)]
 
 
 def test_forked_child_exit_leaves_parent_broker_store_intact(file: Path) -> None:
@@ -195,7 +195,7 @@ os.kill(os.getpid(), 9)
 """
     done = run(program, file)
     assert done.returncode == -signal.SIGKILL, done.stderr
-    assert stored(file, "SELECT name FROM queues") == [("q",), ("r",)]
+    assert query_store(file, "SELECT name FROM queues") == [("q",), ("r",)]
 
 
 def test_attached_send_fails_after_store_file_is_removed(connect: Connect, file: Path) -> None:
@@ -203,7 +203,7 @@ def test_attached_send_fails_after_store_file_is_removed(connect: Connect, file:
     client: Client = connect(f"embedded:?store={file}")
     client.send("a")
     file.unlink()
-    program = _COME.replace("{sys.argv[1]}", "{sys.argv[1]}&attach=yes")
+    program = _SEND_ONE.replace("{sys.argv[1]}", "{sys.argv[1]}&attach=yes")
     done = run(program, file)
     assert done.returncode == 1
     assert "SendError" in done.stderr

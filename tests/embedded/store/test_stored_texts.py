@@ -30,26 +30,32 @@ from tests.support.random_cases import tries
 from tests.support.waiting import TIMEOUT
 
 NOW, WALL = 50.0, 1000.0
-HOW: tuple[dict[str, Any], ...] = ({}, {}, {}, {"unit_of_order": "u"}, {"bytes_threshold_high": 10, "bytes_threshold_low": 5})
+QUEUE_SETTINGS: tuple[dict[str, Any], ...] = (
+    {},
+    {},
+    {},
+    {"unit_of_order": "u"},
+    {"bytes_threshold_high": 10, "bytes_threshold_low": 5},
+)
 """Queue settings to draw from. Most of them do not require the queue to inspect each message."""
 
 
 def texts(*bodies: str, **headers: Any) -> Texts:
-    alike = {"destination": "queue:///q", "persistent": True, "priority": 4, "timestamp": 1.0, **headers}
-    return Texts(list(bodies), [f"ID:{body}" for body in bodies], **alike)
+    common = {"destination": "queue:///q", "persistent": True, "priority": 4, "timestamp": 1.0, **headers}
+    return Texts(list(bodies), [f"ID:{body}" for body in bodies], **common)
 
 
 # -- the queue -----------------------------------------------------------------------------------------------------------------
 
 
-class Side:
+class BatchQueueDriver:
     """A queue with one owner."""
 
-    def __init__(self, *, together: bool, **how: Any) -> None:
-        self.queue = MessageQueue("q", QueueSettings(**how))
+    def __init__(self, *, batched: bool, **queue_settings: Any) -> None:
+        self.queue = MessageQueue("q", QueueSettings(**queue_settings))
         self.owner = MessageOwner(self.queue, 1, "consumer-1")
         self.queue.owners[1] = self.owner
-        self._together = together
+        self._batched = batched
         self._sequence = itertools.count(1)
         self._sent: list[Any] = []
 
@@ -58,19 +64,19 @@ class Side:
         return first
 
     def begin(self, priority: int, number: int) -> None:
-        bodies = ["x" * one for one in range(number)]
-        if self._together:
+        bodies = ["x" * index for index in range(number)]
+        if self._batched:
             sent = texts(*bodies, priority=priority)
             self.queue.begin_texts(sent, self._reserve)
             self._sent.append(sent)
         else:
-            entries = [QueueEntry(next(self._sequence), content(one, priority=priority), stored=True) for one in bodies]
+            entries = [QueueEntry(next(self._sequence), content(body, priority=priority), stored=True) for body in bodies]
             self.queue.begin_send(entries)
             self._sent.append(entries)
 
     def end(self, index: int, stored: bool) -> None:
         sent = self._sent.pop(index)
-        if self._together:
+        if self._batched:
             self.queue.end_texts(sent, WALL) if stored else self.queue.fail_texts(sent)
         elif stored:
             self.queue.end_send(sent, WALL)
@@ -83,11 +89,11 @@ class Side:
     def put(self, priority: int) -> None:
         assert self.queue.put([content("bare", priority=priority, persistent=False)], self._sequence.__next__)
 
-    def take(self, most: int) -> list[tuple[int, bool, str]]:
-        granted, _ = self.queue.take(self.owner, most, WALL)
-        return [(one.sequence, one.stored, str(one.content.body())) for one in granted]
+    def take(self, max_count: int) -> list[tuple[int, bool, str]]:
+        granted, _ = self.queue.take(self.owner, max_count, WALL)
+        return [(entry.sequence, entry.stored, str(entry.content.body())) for entry in granted]
 
-    def give_back(self) -> None:
+    def requeue(self) -> None:
         self.queue.requeue([entry for entry in self.owner.held.values() if isinstance(entry, QueueEntry)], counted=True, now=NOW)
 
     def accept(self) -> None:
@@ -96,9 +102,9 @@ class Side:
     def pause(self, paused: bool) -> None:
         self.queue.pause_insertion(paused)
 
-    def look(self) -> list[tuple[int, str, bool, int]]:
+    def describe(self) -> list[tuple[int, str, bool, int]]:
         """Return a summary of every message that no owner holds."""
-        return sorted((one.sequence, one.state_name, one.stored, one.size) for one in self.queue.unheld())
+        return sorted((entry.sequence, entry.state_name, entry.stored, entry.size) for entry in self.queue.unheld())
 
     def check(self) -> None:
         check_queue(self.queue, [self.owner])
@@ -107,51 +113,51 @@ class Side:
 @settings(max_examples=tries(300))
 @given(st.data())
 def test_stored_text_batches_behave_like_individual_entries(data: st.DataObject) -> None:
-    how: dict[str, Any] = data.draw(st.sampled_from(HOW))
-    sides = [Side(together=True, **how), Side(together=False, **how)]
+    queue_settings: dict[str, Any] = data.draw(st.sampled_from(QUEUE_SETTINGS))
+    drivers = [BatchQueueDriver(batched=True, **queue_settings), BatchQueueDriver(batched=False, **queue_settings)]
     open_sends, paused = 0, False
     for _ in range(data.draw(st.integers(1, 25))):
-        steps = ["begin", "begin", "take", "take", "accept", "give_back", "look", "check", "add", "put", "pause"]
-        what = data.draw(st.sampled_from(steps + ["end"] * 4 * bool(open_sends)))
+        steps = ["begin", "begin", "take", "take", "accept", "requeue", "describe", "check", "add", "put", "pause"]
+        step = data.draw(st.sampled_from(steps + ["end"] * 4 * bool(open_sends)))
         arguments: tuple[Any, ...] = ()
-        if what == "begin":
+        if step == "begin":
             open_sends += 1
             arguments = (data.draw(st.integers(3, 5)), data.draw(st.integers(1, 4)))
-        elif what == "end":
+        elif step == "end":
             arguments = (data.draw(st.integers(0, open_sends - 1)), data.draw(st.integers(0, 3)) > 0)
             open_sends -= 1
-        elif what == "take":
+        elif step == "take":
             arguments = (data.draw(st.integers(1, 5)),)
-        elif what in ("add", "put"):
-            if what == "put" and (how or paused):
+        elif step in ("add", "put"):
+            if step == "put" and (queue_settings or paused):
                 continue
             arguments = (data.draw(st.integers(3, 5)),)
-        elif what == "pause":
+        elif step == "pause":
             paused = not paused
             arguments = (paused,)
-        one, other = (getattr(side, what)(*arguments) for side in sides)
-        assert one == other
-        assert sides[0].queue.statistics() == sides[1].queue.statistics()
-    for side in sides:
-        side.check()
-    assert sides[0].look() == sides[1].look()
+        from_batches, from_entries = (getattr(driver, step)(*arguments) for driver in drivers)
+        assert from_batches == from_entries
+        assert drivers[0].queue.statistics() == drivers[1].queue.statistics()
+    for driver in drivers:
+        driver.check()
+    assert drivers[0].describe() == drivers[1].describe()
 
 
 def test_stored_text_batch_is_not_expanded_until_taken() -> None:
-    side = Side(together=True)
+    driver = BatchQueueDriver(batched=True)
     sent = texts("a", "b", "c")
-    side.queue.begin_texts(sent, lambda count: 7)
-    assert side.queue.uncommitted == side.queue.stats.pending == 3
-    side.queue.end_texts(sent, WALL)
+    driver.queue.begin_texts(sent, lambda count: 7)
+    assert driver.queue.uncommitted == driver.queue.stats.pending == 3
+    driver.queue.end_texts(sent, WALL)
     assert sent.untouched
-    assert side.take(2) == [(7, True, "a"), (8, True, "b")]
-    assert side.queue.stats.visible == 1
+    assert driver.take(2) == [(7, True, "a"), (8, True, "b")]
+    assert driver.queue.stats.visible == 1
 
 
 # -- the broker ----------------------------------------------------------------------------------------------------------------
 
 
-class Disk:
+class BlockedDisk:
     """Blocks the store's writes until `unblock` is called, and fails them if `error` is set."""
 
     def __init__(self, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -159,21 +165,21 @@ class Disk:
         assert store is not None
         self.error: StoreError | None = None
         self._write = store.write
-        self._begun, self._go_on = threading.Event(), threading.Event()
-        monkeypatch.setattr(store, "write", self._held)
+        self._begun, self._unblocked = threading.Event(), threading.Event()
+        monkeypatch.setattr(store, "write", self._blocked_write)
 
-    def _held(self, changes: Any) -> None:
+    def _blocked_write(self, changes: Any) -> None:
         self._begun.set()
-        assert self._go_on.wait(TIMEOUT)
+        assert self._unblocked.wait(TIMEOUT)
         if self.error is not None:
             raise self.error
         self._write(changes)
 
-    def begun(self) -> None:
+    def wait_for_write(self) -> None:
         assert self._begun.wait(TIMEOUT)
 
-    def go_on(self) -> None:
-        self._go_on.set()
+    def unblock(self) -> None:
+        self._unblocked.set()
 
 
 @pytest.fixture
@@ -182,17 +188,17 @@ def url(tmp_path: Path) -> str:
 
 
 @pytest.fixture
-def disk(client: Client, monkeypatch: pytest.MonkeyPatch) -> Iterator[Disk]:
+def disk(client: Client, monkeypatch: pytest.MonkeyPatch) -> Iterator[BlockedDisk]:
     client.send("first")
-    disk = Disk(client, monkeypatch)
+    disk = BlockedDisk(client, monkeypatch)
     yield disk
     disk.error = None
-    disk.go_on()
+    disk.unblock()
     client.session.flush(None)
     check(client.broker)
 
 
-def sending(client: Client, *bodies: str) -> tuple[threading.Thread, list[JmsClientError]]:
+def start_send(client: Client, *bodies: str) -> tuple[threading.Thread, list[JmsClientError]]:
     """Start a send on a new thread. Return the thread and a list that receives the send's error."""
     errors: list[JmsClientError] = []
 
@@ -208,46 +214,46 @@ def sending(client: Client, *bodies: str) -> tuple[threading.Thread, list[JmsCli
 
 
 @pytest.mark.parametrize("looked_at", [False, True])
-def test_text_batch_becomes_visible_in_order_when_stored(client: Client, disk: Disk, looked_at: bool) -> None:
-    thread, errors = sending(client, "a", "b", "c")
-    disk.begun()
+def test_text_batch_becomes_visible_in_order_when_stored(client: Client, disk: BlockedDisk, looked_at: bool) -> None:
+    thread, errors = start_send(client, "a", "b", "c")
+    disk.wait_for_write()
     client.send(content("later", persistent=False))
     if looked_at:
-        assert client.shown() == [("visible", 0)] * 2 + [("send", 0)] * 3
+        assert client.states() == [("visible", 0)] * 2 + [("send", 0)] * 3
     assert client.stats().pending_by_kind.uncommitted_sent == 3
-    disk.go_on()
+    disk.unblock()
     thread.join(TIMEOUT)
     assert errors == []
     assert client.bodies() == ["first", "a", "b", "c", "later"]
 
 
 @pytest.mark.parametrize("looked_at", [False, True])
-def test_text_batch_is_discarded_when_write_fails(client: Client, disk: Disk, looked_at: bool) -> None:
-    thread, errors = sending(client, "a", "b")
-    disk.begun()
+def test_text_batch_is_discarded_when_write_fails(client: Client, disk: BlockedDisk, looked_at: bool) -> None:
+    thread, errors = start_send(client, "a", "b")
+    disk.wait_for_write()
     if looked_at:
-        client.shown()
+        client.states()
     disk.error = StoreError("disk full")
-    disk.go_on()
+    disk.unblock()
     thread.join(TIMEOUT)
     (error,) = errors
     assert isinstance(error, SendError)
     assert len(error.unsent) == 2
-    assert client.numbers() == (1, 0)
+    assert client.counts() == (1, 0)
     assert client.stats().messages_received == 1
     disk.error = None
     client.send("again")
     assert client.bodies() == ["first", "again"]
 
 
-def test_queue_deleted_during_write_discards_text_batch(client: Client, disk: Disk) -> None:
+def test_queue_deleted_during_write_discards_text_batch(client: Client, disk: BlockedDisk) -> None:
     sender = threading.Thread(target=client.send, args=("a", "b"), kwargs={"queue": "gone"})
     sender.start()
-    disk.begun()
+    disk.wait_for_write()
     assert client.stats("gone").messages_pending == 2
-    line = client.broker.dispatcher.queues["gone"]
-    client.broker.executor.call(lambda: setattr(line, "deleted", True))
-    disk.go_on()
+    dispatch_queue = client.broker.dispatcher.queues["gone"]
+    client.broker.executor.call(lambda: setattr(dispatch_queue, "deleted", True))
+    disk.unblock()
     sender.join(TIMEOUT)
     client.session.flush(None)
     assert client.stats("gone").messages_pending == 0
@@ -256,22 +262,22 @@ def test_queue_deleted_during_write_discards_text_batch(client: Client, disk: Di
     assert [row.content.body() for row in store.load()] == ["first"]
 
 
-def test_pause_during_write_withholds_text_batch(client: Client, disk: Disk) -> None:
-    thread, _ = sending(client, "a", "b")
-    disk.begun()
+def test_pause_during_write_withholds_text_batch(client: Client, disk: BlockedDisk) -> None:
+    thread, _ = start_send(client, "a", "b")
+    disk.wait_for_write()
     client.broker.executor.call(lambda: client.broker.dispatcher.queues["q"].queue.pause_insertion(True))
-    disk.go_on()
+    disk.unblock()
     thread.join(TIMEOUT)
-    assert client.shown() == [("visible", 0), ("paused", 0), ("paused", 0)]
+    assert client.states() == [("visible", 0), ("paused", 0), ("paused", 0)]
     client.broker.executor.call(lambda: client.broker.dispatcher.queues["q"].queue.pause_insertion(False))
     assert client.bodies() == ["first", "a", "b"]
 
 
-def test_selector_opened_during_write_receives_text_batch(client: Client, disk: Disk) -> None:
-    thread, _ = sending(client, "a", "b")
-    disk.begun()
+def test_selector_opened_during_write_receives_text_batch(client: Client, disk: BlockedDisk) -> None:
+    thread, _ = start_send(client, "a", "b")
+    disk.wait_for_write()
     _, sink = client.receiver(demand=5, selector="JMSPriority = 4")
-    disk.go_on()
+    disk.unblock()
     thread.join(TIMEOUT)
     sink.wait(3)
     assert sink.bodies == ["first", "a", "b"]
@@ -282,17 +288,17 @@ def test_text_batch_and_settlements_survive_restart(connect: Connect, url: str) 
     client.send("a", "b", "c", "ü", "d")
     client.send("e", "f")
     receiver, arrivals = client.take(7, hand_over=True)
-    assert all(one.tag.stored for one in arrivals)
+    assert all(arrival.tag.stored for arrival in arrivals)
     receiver.settle(arrivals[:1], ACCEPT)
     receiver.settle(arrivals[1:2], RETRY)
     client.transport.close(None)
     client = connect(url)
-    assert client.shown() == [("visible", 1)] * 6
-    found = client.take(6)[1]
-    assert [one.content.body() for one in found] == ["b", "c", "ü", "d", "e", "f"]
-    assert [one.content.message_id for one in found] == [one.content.message_id for one in arrivals[1:]]
-    for one in found:
-        assert [one.content.header(name) for name in ("destination", "priority", "timestamp", "persistent")] == [
+    assert client.states() == [("visible", 1)] * 6
+    redelivered = client.take(6)[1]
+    assert [arrival.content.body() for arrival in redelivered] == ["b", "c", "ü", "d", "e", "f"]
+    assert [arrival.content.message_id for arrival in redelivered] == [arrival.content.message_id for arrival in arrivals[1:]]
+    for arrival in redelivered:
+        assert [arrival.content.header(name) for name in ("destination", "priority", "timestamp", "persistent")] == [
             "queue:///q", 4, 1.0, True,
         ]  # fmt: skip
 
@@ -335,5 +341,5 @@ def test_send_many_and_delivery_counts_survive_sigkill(connect: Connect, url: st
     done = run_python("-c", _PROGRAM, url)
     assert done.returncode == -signal.SIGKILL, done.stderr
     client = connect(url)
-    assert client.shown() == [("visible", 1), ("visible", 0), ("visible", 0)]
+    assert client.states() == [("visible", 1), ("visible", 0), ("visible", 0)]
     assert client.bodies() == ["seen", "windowed", "waiting"]

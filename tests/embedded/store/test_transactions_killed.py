@@ -69,7 +69,7 @@ def run(file: Path, point: str | int, end: str) -> tuple[bool, int]:
 
 
 def bodies(client: Client, queue: str) -> list[object]:
-    return client.bodies(queue) if queue in [one.name for one in client.admin.destinations()] else []
+    return client.bodies(queue) if queue in [destination.name for destination in client.admin.destinations()] else []
 
 
 NOTHING = (["1", "2", "3", "4"], [], [])
@@ -82,14 +82,14 @@ def test_commit_is_atomic_when_process_is_killed(connect: Connect, tmp_path: Pat
     file = tmp_path / "shop.db"
     confirmed, _ = run(file, point, "commit")
     client = connect(f"embedded:?store={file}")
-    found = (bodies(client, "in"), bodies(client, "out"), bodies(client, "out2"))
-    assert found in (NOTHING, ALL)
+    actual = (bodies(client, "in"), bodies(client, "out"), bodies(client, "out2"))
+    assert actual in (NOTHING, ALL)
     if confirmed:
-        assert found == ALL
+        assert actual == ALL
     if isinstance(point, str):
-        assert (found == ALL) is (point == "after the end")
-    counts = [count for _, count in client.shown("in")]
-    assert counts == ([0, 0] if found == ALL else [1, 1, 0, 0])  # prefetched messages are not counted (IF-11)
+        assert (actual == ALL) is (point == "after the end")
+    counts = [count for _, count in client.states("in")]
+    assert counts == ([0, 0] if actual == ALL else [1, 1, 0, 0])  # prefetched messages are not counted (IF-11)
 
 
 @pytest.mark.rule("IF-28")
@@ -99,7 +99,7 @@ def test_kill_during_rollback_loses_no_messages(connect: Connect, tmp_path: Path
     run(file, point, "rollback")
     client = connect(f"embedded:?store={file}")
     assert (bodies(client, "in"), bodies(client, "out"), bodies(client, "out2")) == NOTHING
-    assert [count for _, count in client.shown("in")] == [1, 1, 0, 0]
+    assert [count for _, count in client.states("in")] == [1, 1, 0, 0]
 
 
 def test_numbered_kill_points_fall_inside_commit(tmp_path: Path) -> None:
@@ -125,13 +125,13 @@ def test_full_disk_rolls_back_session_commit(connect: Connect, tmp_path: Path) -
         with pytest.raises(TransactionRolledBackError, match="full"):
             session.commit()
         store._connection.execute("PRAGMA max_page_count = 1073741823")
-        assert client.numbers("out") == (0, 0)
+        assert client.counts("out") == (0, 0)
         again = [consumer.receive(5) for _ in range(2)]
-        assert [(one.text, one.delivery_count) for one in again if one is not None] == [("in1", 2), ("in2", 1)]
+        assert [(message.text, message.delivery_count) for message in again if message is not None] == [("in1", 2), ("in2", 1)]
         session.create_producer("out").send("x" * 100_000)
         session.commit()
-    wait_until(lambda: client.numbers("in") == (0, 0))
-    assert client.numbers("out") == (1, 0)
+    wait_until(lambda: client.counts("in") == (0, 0))
+    assert client.counts("out") == (1, 0)
     client.transport.close(None)
     again_client = connect(url)
     assert len(again_client.bodies("out")) == 1

@@ -16,7 +16,7 @@ from jmsclient.errors import (
     TransactionRolledBackError,
 )
 from jmsclient.transport.contract import ACCEPT
-from tests.support.embedded.client import Background, Client, Connect, content, stored
+from tests.support.embedded.client import Background, Client, Connect, content, query_store
 from tests.support.waiting import wait_until
 
 
@@ -40,7 +40,7 @@ def accept(client: Client, number: int, queue: str = "q") -> None:
 
 
 def rows(file: Path) -> list[str]:
-    return [one for (one,) in stored(file, "SELECT queue FROM messages ORDER BY sequence")]
+    return [queue for (queue,) in query_store(file, "SELECT queue FROM messages ORDER BY sequence")]
 
 
 @pytest.mark.rule("IF-28")
@@ -85,14 +85,14 @@ def test_full_disk_fails_commit_and_requeues_messages(connect: Connect, file: Pa
     with pytest.raises(TransactionRolledBackError, match="no space left"):
         tx.commit()
     monkeypatch.undo()
-    assert client.numbers("out") == (0, 0)
+    assert client.counts("out") == (0, 0)
     assert client.bodies() == ["in1", "in2", "in3"]
-    assert [count for _, count in client.shown()] == [1, 1, 0]
+    assert [count for _, count in client.states()] == [1, 1, 0]
     accept(tx, 3)
     tx.send("out", queue="out")
     tx.commit()
     assert rows(file) == ["out"]
-    assert (client.numbers(), client.numbers("out")) == ((0, 0), (1, 0))
+    assert (client.counts(), client.counts("out")) == ((0, 0), (1, 0))
 
 
 @pytest.mark.rule("IF-28")
@@ -105,25 +105,25 @@ def test_commit_being_written_survives_connection_loss(connect: Connect, file: P
     tx.send("out", queue="out")
     store = client.broker.store
     assert store is not None
-    write, begun, go_on = store.write, threading.Event(), threading.Event()
+    write, begun, proceed = store.write, threading.Event(), threading.Event()
 
     def slow(changes: Any) -> None:
         begun.set()
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         write(changes)
 
     monkeypatch.setattr(store, "write", slow)
     committing = Background(tx.commit)
     assert begun.wait(30)
-    (owner,) = {one.owner for one in client.admin.messages("q")}
+    (owner,) = {info.owner for info in client.admin.messages("q")}
     with pytest.raises(IllegalStateError, match="being committed"):
         client.admin.recover_stuck(str(owner))
     tx.transport.lose()
-    assert client.numbers() == (0, 1)
-    go_on.set()
+    assert client.counts() == (0, 1)
+    proceed.set()
     committing.result()
-    wait_until(lambda: client.numbers() == (0, 0))
-    assert client.numbers("out") == (1, 0)
+    wait_until(lambda: client.counts() == (0, 0))
+    assert client.counts("out") == (1, 0)
     assert rows(file) == ["out"]
 
 
@@ -134,18 +134,18 @@ def test_commit_timeout_is_in_doubt(connect: Connect, file: Path, monkeypatch: p
     tx.send("out", queue="out")
     store = client.broker.store
     assert store is not None
-    write, go_on = store.write, threading.Event()
+    write, proceed = store.write, threading.Event()
 
     def slow(changes: Any) -> None:
-        assert go_on.wait(60)
+        assert proceed.wait(60)
         write(changes)
 
     monkeypatch.setattr(store, "write", slow)
     with pytest.raises(TransactionInDoubtError):
         tx.session.commit(client.clock.deadline(0.1))
-    go_on.set()
+    proceed.set()
     tx.commit()
-    wait_until(lambda: client.numbers("out") == (1, 0))
+    wait_until(lambda: client.counts("out") == (1, 0))
 
 
 @pytest.mark.rule("IF-11")
@@ -157,7 +157,7 @@ def test_rollback_stores_delivery_count(connect: Connect, file: Path) -> None:
     tx.rollback()
     tx.transport.close(None)
     client.transport.close(None)
-    assert connect(url).shown() == [("visible", 1)]
+    assert connect(url).states() == [("visible", 1)]
 
 
 def test_uncommitted_sends_are_not_stored(connect: Connect, file: Path) -> None:
@@ -180,16 +180,16 @@ def test_transacted_session_redelivers_only_rolled_back_messages(client: Client,
         consumer = session.create_consumer("q", prefetch=prefetch)
 
         def take(number: int) -> list[tuple[str | None, int]]:
-            got = [consumer.receive(5) for _ in range(number)]
-            return [(message.text, message.delivery_count) for message in got if message is not None]
+            received = [consumer.receive(5) for _ in range(number)]
+            return [(message.text, message.delivery_count) for message in received if message is not None]
 
-        assert take(4) == [(str(one), 1) for one in range(1, 5)]
+        assert take(4) == [(str(index), 1) for index in range(1, 5)]
         session.commit()
         take(3)
         session.rollback()
-        assert take(8) == [(str(one), 2 if one < 8 else 1) for one in range(5, 13)]
+        assert take(8) == [(str(index), 2 if index < 8 else 1) for index in range(5, 13)]
         session.commit()
-    assert client.numbers() == (0, 0)
+    assert client.counts() == (0, 0)
     assert client.stats().messages_acknowledged == 12
 
 
@@ -208,8 +208,8 @@ def test_higher_priority_message_overtakes_redelivered_messages(client: Client, 
             consumer.close()
             consumer = session.create_consumer("q", prefetch=0)
         client.send(content("c", priority=9))
-        got = [consumer.receive(5) for _ in range(3)]
-        assert [message.text for message in got if message is not None] == ["c", "a", "b"]
+        received = [consumer.receive(5) for _ in range(3)]
+        assert [message.text for message in received if message is not None] == ["c", "a", "b"]
         session.commit()
 
 
@@ -230,14 +230,14 @@ def test_insertion_pause_withholds_messages_of_transacted_sessions(client: Clien
     wait_until(lambda: admin.statistics("q").pending_by_kind.unborn == 0)
     t2.rollback()
     assert consumer.receive(0.1) is None
-    assert client.numbers() == (0, 4)
+    assert client.counts() == (0, 4)
     admin.resume_insertion("q")
-    assert client.numbers() == (4, 0)
+    assert client.counts() == (4, 0)
     bodies = client.bodies()
     assert sorted(map(str, bodies)) == ["m1", "m2", "m3", "m4"]
     assert bodies.index("m1") < bodies.index("m2")
-    got = consumer.receive(5)
-    assert got is not None
-    assert (got.text, got.delivery_count) == ("m4", 2)
-    for one in (t1, t2):
-        one.close()
+    received = consumer.receive(5)
+    assert received is not None
+    assert (received.text, received.delivery_count) == ("m4", 2)
+    for other_session in (t1, t2):
+        other_session.close()

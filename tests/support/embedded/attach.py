@@ -28,7 +28,7 @@ from tests.support.waiting import TIMEOUT
 _numbers = itertools.count(1)
 
 
-class Attached:
+class AttachedClient:
     """A connection through the store's socket, with one session and shortcuts for sending and receiving."""
 
     def __init__(self, store: Path, parameters: str = "", *, client_id: str | None = None, transacted: bool = False) -> None:
@@ -39,7 +39,7 @@ class Attached:
     def send(self, *bodies: str, queue: str = "q", **headers: Any) -> list[str]:
         sender = self.session.open_sender(Queue(queue), None)
         messages = [content(body, message_id=f"ID:attached-{next(_numbers)}-{body}"[:60], **headers) for body in bodies]
-        return [one.message_id for one in sender.send(messages, room_deadline=None, confirm_timeout=TIMEOUT)]
+        return [message.message_id for message in sender.send(messages, room_deadline=None, confirm_timeout=TIMEOUT)]
 
     def receiver(
         self, queue: str = "q", *, demand: int = 0, on_batch: Callable[[list[Arrival]], None] | None = None, **spec: Any
@@ -54,13 +54,13 @@ class Attached:
         receiver, sink = self.receiver(queue, demand=count)
         return receiver, list(sink.wait(count))
 
-    def cut(self) -> None:
+    def disconnect(self) -> None:
         """Drop the connection without a clean close."""
         self.transport.connection.wire.abort()
 
 
 @contextmanager
-def holding(store: Path) -> Iterator[Client]:
+def open_store(store: Path) -> Iterator[Client]:
     """Open the store in this process and yield a client. On exit, check the broker's invariants and close it."""
     client = Client(f"embedded:{fresh_name()}?store={store}")
     yield client
@@ -69,13 +69,13 @@ def holding(store: Path) -> Iterator[Client]:
         close_broker(client.broker)
 
 
-def end(client: Client) -> None:
+def close_client(client: Client) -> None:
     """Close the holder's connection, which also closes the store."""
     client.session.close(None)
     client.transport.close(None)
 
 
-class Raw:
+class RawClient:
     """A plain socket connected to the store's holder, for sending arbitrary frames and bytes."""
 
     def __init__(self, store: Path, *, greet: bool = True) -> None:
@@ -84,13 +84,13 @@ class Raw:
         self.socket.connect(str(store.with_name(store.name + ".sock")))
         self._reader = FrameReader()
         if greet:
-            self.say(greeting({}, None))
-            assert "hello" in self.hear().header
+            self.send_frame(greeting({}, None))
+            assert "hello" in self.read_frame().header
 
-    def say(self, header: dict[str, Any], *pieces: bytes) -> None:
+    def send_frame(self, header: dict[str, Any], *pieces: bytes) -> None:
         self.socket.sendall(encode(header, pieces))
 
-    def hear(self) -> Frame:
+    def read_frame(self) -> Frame:
         """Return the next frame. Raise EOFError if the peer has closed the socket."""
         while True:
             data = self.socket.recv(65536)
@@ -112,20 +112,20 @@ class Raw:
     def close(self) -> None:
         self.socket.close()
 
-    def __enter__(self) -> Raw:
+    def __enter__(self) -> RawClient:
         return self
 
     def __exit__(self, *_: object) -> None:
         self.close()
 
 
-class Heard:
+class EventRecorder:
     """A context manager that records the events emitted inside its block."""
 
     def __init__(self) -> None:
         self.events: list[events.Event] = []
 
-    def __enter__(self) -> Heard:
+    def __enter__(self) -> EventRecorder:
         self._end = events.subscribe(self.events.append)
         return self
 
@@ -133,11 +133,11 @@ class Heard:
         self._end()
 
     def named(self, name: str) -> list[events.Event]:
-        return [one for one in self.events if one.name == name]
+        return [event for event in self.events if event.name == name]
 
 
 def threads_named(*parts: str) -> list[str]:
-    return [one.name for one in threading.enumerate() if all(part in one.name for part in parts)]
+    return [thread.name for thread in threading.enumerate() if all(part in thread.name for part in parts)]
 
 
 def fresh_name() -> str:

@@ -39,7 +39,7 @@ def content(body: str = "", **settings: Any) -> PlainContent:
     return PlainContent(kind=MessageKind.TEXT, body=body, **settings)
 
 
-def stored(store: Path, select: str) -> list[tuple[Any, ...]]:
+def query_store(store: Path, select: str) -> list[tuple[Any, ...]]:
     """Run the query `select` on a copy of the store and return the rows. The store may be open.
 
     The holder locks the database, so the query needs a copy. A subprocess makes the copy, because closing the file in this process
@@ -48,8 +48,8 @@ def stored(store: Path, select: str) -> list[tuple[Any, ...]]:
     files = [path for path in (store, store.with_name(f"{store.name}-wal")) if path.exists()]
     with TemporaryDirectory() as folder:
         if sys.platform == "win32":  # on Windows, closing a file keeps the locks of other handles
-            for one in files:
-                shutil.copyfile(one, Path(folder, one.name))
+            for path in files:
+                shutil.copyfile(path, Path(folder, path.name))
         else:
             subprocess.run(["cp", *map(str, files), folder], check=True, timeout=TIMEOUT)
         with closing(sqlite3.connect(Path(folder) / store.name)) as connection:
@@ -100,11 +100,11 @@ class Listener:
 
     def __init__(self) -> None:
         self.errors: list[Exception] = []
-        self.heard = threading.Event()
+        self.connection_lost = threading.Event()
 
     def lost(self, error: Exception) -> None:
         self.errors.append(error)
-        self.heard.set()
+        self.connection_lost.set()
 
 
 class Client:
@@ -135,9 +135,9 @@ class Client:
 
         Strings are sent as one batch, like `send_many`.
         """
-        ready: Sequence[PlainContent] = [one if isinstance(one, PlainContent) else content(one) for one in messages]
-        if all(isinstance(one, str) for one in messages):
-            bodies, ids = [str(one) for one in messages], [str(one.message_id) for one in ready]
+        ready: Sequence[PlainContent] = [message if isinstance(message, PlainContent) else content(message) for message in messages]
+        if all(isinstance(message, str) for message in messages):
+            bodies, ids = [str(message) for message in messages], [str(message.message_id) for message in ready]
             ready = Texts(bodies, ids, destination="queue:///q", persistent=True, priority=4, timestamp=1.0)
         sender = self.session.open_sender(parse_destination(queue), None)
         sender.send(ready, room_deadline=self.clock.deadline(room), confirm_timeout=TIMEOUT)
@@ -153,10 +153,10 @@ class Client:
         check(self.broker)
         return self.admin.statistics(queue)
 
-    def numbers(self, queue: str | Destination = "q") -> tuple[int, int]:
+    def counts(self, queue: str | Destination = "q") -> tuple[int, int]:
         """Return the numbers of current and pending messages."""
-        found = self.stats(queue)
-        return found.messages_current, found.messages_pending
+        stats = self.stats(queue)
+        return stats.messages_current, stats.messages_pending
 
     def receiver(
         self,
@@ -180,7 +180,7 @@ class Client:
         receiver, sink = self.receiver(queue, demand=count)
         arrivals = list(sink.wait(count))
         if hand_over:
-            hand(receiver, arrivals)
+            mark_handed_over(receiver, arrivals)
         return receiver, arrivals
 
     def bodies(self, queue: str | Destination = "q") -> list[object]:
@@ -190,13 +190,13 @@ class Client:
         browser.close(None)
         return sink.bodies
 
-    def shown(self, queue: str | Destination = "q") -> list[tuple[str, int]]:
+    def states(self, queue: str | Destination = "q") -> list[tuple[str, int]]:
         """Check the broker's invariants and return (state, delivery count) for each message."""
         check(self.broker)
-        return [(one.state, one.delivery_count) for one in self.admin.messages(queue)]
+        return [(info.state, info.delivery_count) for info in self.admin.messages(queue)]
 
 
-def hand(receiver: EmbeddedReceiver, arrivals: Sequence[Arrival]) -> None:
+def mark_handed_over(receiver: EmbeddedReceiver, arrivals: Sequence[Arrival]) -> None:
     """Mark messages as handed over, as the client does before it passes them to the application."""
     receiver.handing_over([arrival for arrival in arrivals if arrival.persistent])
     for arrival in arrivals:

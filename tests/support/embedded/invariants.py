@@ -38,74 +38,78 @@ if TYPE_CHECKING:
 def check(broker: Broker) -> None:
     """Check every queue of a broker. Raises AssertionError. Thread-safe."""
 
-    def look() -> None:
+    def run_checks() -> None:
         broker.admission.serve()  # blocked senders are otherwise admitted only when the lock is released
         _check_broker(broker)
 
-    broker.executor.call(look)
+    broker.executor.call(run_checks)
 
 
 def _check_broker(broker: Broker) -> None:
-    holders = broker.dispatcher.owners
-    for number, holder in holders.items():
-        assert holder.number == number, f"owner {holder.name} is listed as {number}"
-    for line in broker.dispatcher.queues.values():
-        owners = [one for one in holders.values() if one.queue is line.queue]
-        assert line.queue.owners == {one.number: one for one in owners}, f"J-3 {line.queue.name}: its owners are listed wrongly"
-        check_queue(line.queue, owners)
-        _check_turns(line)
-        _check_quota(line)
-        _check_stranded(line, broker.clock.wall())
-        timed = line.queue.expiring or line.queue.has_delayed
-        assert not timed or line in broker.dispatcher.timed_queues, f"J-14 {line.queue.name}: nobody looks at the clock for it"
+    message_owners = broker.dispatcher.owners
+    for number, owner in message_owners.items():
+        assert owner.number == number, f"owner {owner.name} is listed as {number}"
+    for dispatch_queue in broker.dispatcher.queues.values():
+        owners = [owner for owner in message_owners.values() if owner.queue is dispatch_queue.queue]
+        assert dispatch_queue.queue.owners == {owner.number: owner for owner in owners}, (
+            f"J-3 {dispatch_queue.queue.name}: its owners are listed wrongly"
+        )
+        check_queue(dispatch_queue.queue, owners)
+        _check_ready_consumers(dispatch_queue)
+        _check_quota(dispatch_queue)
+        _check_stranded(dispatch_queue, broker.clock.wall())
+        timed = dispatch_queue.queue.expiring or dispatch_queue.queue.has_delayed
+        assert not timed or dispatch_queue in broker.dispatcher.timed_queues, (
+            f"J-14 {dispatch_queue.queue.name}: nobody looks at the clock for it"
+        )
 
 
-def check_queue(queue: MessageQueue, holders: Iterable[MessageOwner]) -> None:
+def check_queue(queue: MessageQueue, message_owners: Iterable[MessageOwner]) -> None:
     """Check one queue and its owners. Raises AssertionError."""
     name = queue.name
     unheld = list(queue.unheld())
-    held = [entry for holder in holders for entry in _check_owner(holder)]
-    everything = unheld + held
-    assert len({entry.sequence for entry in everything}) == len(everything), f"J-4 {name}: a message is in two places"
+    held = [entry for owner in message_owners for entry in _check_owner(owner)]
+    all_entries = unheld + held
+    assert len({entry.sequence for entry in all_entries}) == len(all_entries), f"J-4 {name}: a message is in two places"
     for entry in unheld:
         assert entry.state is not MessageState.RECEIVE, f"J-3 {name}: {entry} is in receive and no one lists it"
         assert entry.state is not MessageState.GONE, f"J-4 {name}: {entry} is gone and still there"
         assert entry.owner is None, f"J-3 {name}: {entry} names an owner"
-    _check_counters(queue, everything)
+    _check_counters(queue, all_entries)
     _check_kinds(queue, held)
     _check_order(queue, unheld)
-    _check_units(queue, everything)
+    _check_units(queue, all_entries)
     for selection in queue.selections:
         selected = {entry.sequence for entry in unheld if entry.state is MessageState.VISIBLE and selection.matches(entry)}
         waiting = set(selection._waiting)
         assert waiting == selected, f"J-8 {name}: {waiting} waits, but {selected} is selected"
 
 
-def _check_owner(holder: MessageOwner) -> list[QueueEntry]:
-    entries = holder.entries()
-    for sequence, entry in zip(holder.held, entries, strict=True):
-        assert entry.sequence == sequence, f"J-3 {holder.name}: {entry} is listed as {sequence}"
-        assert entry.state is MessageState.RECEIVE, f"J-3 {holder.name}: {entry} is listed and not in receive"
-        assert entry.owner is holder, f"J-3 {holder.name}: {entry} names another owner"
+def _check_owner(owner: MessageOwner) -> list[QueueEntry]:
+    entries = owner.entries()
+    for sequence, entry in zip(owner.held, entries, strict=True):
+        assert entry.sequence == sequence, f"J-3 {owner.name}: {entry} is listed as {sequence}"
+        assert entry.state is MessageState.RECEIVE, f"J-3 {owner.name}: {entry} is listed and not in receive"
+        assert entry.owner is owner, f"J-3 {owner.name}: {entry} names another owner"
     return entries
 
 
-def _check_counters(queue: MessageQueue, everything: list[QueueEntry]) -> None:
+def _check_counters(queue: MessageQueue, all_entries: list[QueueEntry]) -> None:
     name, numbers = queue.name, queue.statistics()
-    current = [entry for entry in everything if entry.state in CURRENT]
-    pending = [entry for entry in everything if entry.state in PENDING]
-    sending = [entry for entry in everything if entry.state is MessageState.SEND]
+    current = [entry for entry in all_entries if entry.state in CURRENT]
+    pending = [entry for entry in all_entries if entry.state in PENDING]
+    sending = [entry for entry in all_entries if entry.state is MessageState.SEND]
     assert numbers.messages_current == len(current), f"J-2 {name}: {numbers} but {len(current)} current"
     assert numbers.messages_pending == len(pending), f"J-2 {name}: {numbers} but {len(pending)} pending"
     assert numbers.bytes_current == _size(current), f"J-2 {name}: {numbers} but {_size(current)} bytes current"
     assert numbers.bytes_pending == _size(pending), f"J-2 {name}: {numbers} but {_size(pending)} bytes pending"
     assert queue.uncommitted == len(sending), f"J-2 {name}: {queue.uncommitted} in send, but {len(sending)} found"
-    expiring = sum(entry.expires_at is not None for entry in everything if entry.state is not MessageState.SEND)
+    expiring = sum(entry.expires_at is not None for entry in all_entries if entry.state is not MessageState.SEND)
     assert queue.expiring == expiring, f"J-2 {name}: {queue.expiring} expiring, but {expiring} found"
     removed = queue.stats.acknowledged + queue.stats.expired + queue.stats.moved + queue.stats.deleted + queue.stats.discarded
-    there = len(everything) - len(sending)
-    assert numbers.messages_received == there + removed, f"J-1 {name}: {numbers} but {there} there and {removed} removed"
-    size = _size(everything) - _size(sending)
+    present = len(all_entries) - len(sending)
+    assert numbers.messages_received == present + removed, f"J-1 {name}: {numbers} but {present} there and {removed} removed"
+    size = _size(all_entries) - _size(sending)
     assert numbers.bytes_received == size + queue.stats.bytes_removed, f"J-1 {name}: {numbers} but {size} bytes there"
     assert queue.stats.high >= queue.stats.current, f"J-6 {name}: {numbers}"
     assert queue.stats.bytes_high >= queue.stats.bytes_current, f"J-6 {name}: {numbers}"
@@ -113,35 +117,35 @@ def _check_counters(queue: MessageQueue, everything: list[QueueEntry]) -> None:
 
 def _check_kinds(queue: MessageQueue, held: list[QueueEntry]) -> None:
     kinds = queue.pending_by_kind()
-    total = sum(getattr(kinds, one.name) for one in fields(kinds))
+    total = sum(getattr(kinds, field.name) for field in fields(kinds))
     assert total == queue.stats.pending, f"J-11 {queue.name}: {kinds} is not {queue.stats.pending} pending"
     transacted = sum(entry.owner is not None and entry.owner.transacted for entry in held)
     assert kinds.uncommitted_received == transacted, f"J-11 {queue.name}: {kinds}, but {transacted} held in transactions"
     assert queue.insertion_paused or not kinds.paused, f"J-10 {queue.name}: {kinds} although insertion is not paused"
 
 
-def _check_units(queue: MessageQueue, everything: list[QueueEntry]) -> None:
-    for entry in everything:
+def _check_units(queue: MessageQueue, all_entries: list[QueueEntry]) -> None:
+    for entry in all_entries:
         head = None if entry.unit is None else queue.units._heads.get(entry.unit)
         if entry.state is MessageState.ORDERED:
             assert head is not None, f"J-9 {queue.name}: {entry} waits behind nobody"
             assert head is not entry, f"J-9 {queue.name}: {entry} waits behind itself"
-            assert head in everything, f"J-9 {queue.name}: {entry} waits behind {head}, which is gone"
+            assert head in all_entries, f"J-9 {queue.name}: {entry} waits behind {head}, which is gone"
         elif entry.unit is not None and entry.state in (MessageState.VISIBLE, MessageState.RECEIVE):
             assert head is entry, f"J-9 {queue.name}: {entry} is not the head of its unit"
 
 
-def _check_quota(line: DispatchQueue) -> None:
-    quota, name = line.quota, line.queue.name
+def _check_quota(dispatch_queue: DispatchQueue) -> None:
+    quota, name = dispatch_queue.quota, dispatch_queue.queue.name
     if quota is None:
         return
-    assert line.queue in quota.members, f"J-12 {name}: it is no member of its quota"
+    assert dispatch_queue.queue in quota.members, f"J-12 {name}: it is no member of its quota"
     if quota.waiting and not any(queue.insertion_paused for queue in quota.members):
         assert quota.messages_maximum >= 0 or quota.bytes_maximum >= 0, f"J-12 {name}: a send waits for room that is not bounded"
-    waiting = [one for one in quota.waiting if isinstance(one, OngoingSend) and not one.is_paused]
-    for one in waiting[:1] if quota.policy == "fifo" else waiting:
-        content = one.contents[one.entered]
-        copies, size = len(one.route.queues_for(content, one.broker_session.origin)), getattr(content, "size", 0)
+    waiting = [waiter for waiter in quota.waiting if isinstance(waiter, OngoingSend) and not waiter.is_paused]
+    for waiter in waiting[:1] if quota.policy == "fifo" else waiting:
+        content = waiter.contents[waiter.entered]
+        copies, size = len(waiter.route.queues_for(content, waiter.broker_session.origin)), getattr(content, "size", 0)
         assert copies, f"J-12 {name}: a send waits for room that needs none"
         assert not quota.has_capacity(copies, size * copies), f"J-12 {name}: there is room, and a send waits for it"
 
@@ -154,29 +158,31 @@ def _check_order(queue: MessageQueue, unheld: list[QueueEntry]) -> None:
         assert in_order, f"J-5 {queue.name}: {before} stands before {after}"
     for new in queue._ready._entries():
         ready = [entry.sequence for entry in new]
-        assert all(one < other for one, other in pairwise(ready)), f"J-5 {queue.name}: new messages out of order"
+        assert all(first < other for first, other in pairwise(ready)), f"J-5 {queue.name}: new messages out of order"
 
 
-def _check_turns(line: DispatchQueue) -> None:
-    name = line.queue.name
-    assert len(set(line.ready_consumers)) == len(line.ready_consumers), f"J-7 {name}: a receiver stands in the turn twice"
-    for consumer in line.consumers:
+def _check_ready_consumers(dispatch_queue: DispatchQueue) -> None:
+    name = dispatch_queue.queue.name
+    assert len(set(dispatch_queue.ready_consumers)) == len(dispatch_queue.ready_consumers), (
+        f"J-7 {name}: a receiver stands in the turn twice"
+    )
+    for consumer in dispatch_queue.consumers:
         assert consumer.has_demand or not consumer.demand, f"J-7 {name}: {consumer.owner.name} has demand and stands in no turn"
-    for consumer in line.ready_consumers:
+    for consumer in dispatch_queue.ready_consumers:
         assert consumer.has_demand, f"J-7 {name}: {consumer.owner.name} stands in the turn and does not know"
         assert not consumer.closing, f"J-7 {name}: {consumer.owner.name} is closed and stands in the turn"
         assert consumer.demand > 0, f"J-7 {name}: {consumer.owner.name} stands in the turn without demand"
 
 
-def _check_stranded(line: DispatchQueue, wall: float) -> None:
-    if line.consumption_paused or not line.ready_consumers:
+def _check_stranded(dispatch_queue: DispatchQueue, wall: float) -> None:
+    if dispatch_queue.consumption_paused or not dispatch_queue.ready_consumers:
         return
-    fresh = [entry for entry in line.queue.browse() if entry.expires_at is None or entry.expires_at > wall]
-    for consumer in line.ready_consumers:
+    fresh = [entry for entry in dispatch_queue.queue.browse() if entry.expires_at is None or entry.expires_at > wall]
+    for consumer in dispatch_queue.ready_consumers:
         selection, number = consumer.owner.selection, consumer.owner.number
         for entry in fresh:
-            may_have = number not in (entry.excluded_owners or ()) if selection is None else selection.matches(entry)
-            assert not may_have, f"J-13 {line.queue.name}: {entry} waits, and {consumer.owner.name} wants it"
+            eligible = number not in (entry.excluded_owners or ()) if selection is None else selection.matches(entry)
+            assert not eligible, f"J-13 {dispatch_queue.queue.name}: {entry} waits, and {consumer.owner.name} wants it"
 
 
 def _size(entries: Iterable[QueueEntry]) -> int:

@@ -9,8 +9,8 @@ from jmsclient.transport.contract import RELEASE, Arrival
 from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.session import EmbeddedSession
 from jmsclient_embedded.transport import EmbeddedTransport
-from tests.support.embedded.reference.broker import Waiter
-from tests.support.embedded.reference.place import Message, Session, Taker
+from tests.support.embedded.reference.broker import ModelSend
+from tests.support.embedded.reference.place import ModelMessage, ModelReceiver, ModelSession
 
 
 class ModelSink:
@@ -28,7 +28,9 @@ class ModelSink:
 
     def recall(self) -> None:
         assert self.receiver is not None
-        unseen = [one for one in self.arrivals if not (one.settled or one.handed_over) and one.tag.delivery is one]
+        unseen = [
+            arrival for arrival in self.arrivals if not (arrival.settled or arrival.handed_over) and arrival.tag.delivery is arrival
+        ]
         self.receiver.settle(unseen, RELEASE)
         self.receiver.request(len(unseen))
 
@@ -37,56 +39,58 @@ class ModelSink:
 
 
 @dataclass(eq=False)
-class Reader:
+class ReceiverPair:
     """A real receiver and its counterpart in the model."""
 
     real: EmbeddedReceiver
     sink: ModelSink
-    taker: Taker
+    model: ModelReceiver
 
-    def held(self) -> list[Message]:
+    def held(self) -> list[ModelMessage]:
         """Return the receiver's unsettled messages in order of arrival."""
-        mine = [one for one in self.taker.place.in_state("receive") if one.owner is self.taker]
-        accepted = self.taker.session.accepted
-        return sorted((one for one in mine if one not in accepted), key=lambda one: self.sink.arrivals.index(one.arrival))  # type: ignore[arg-type]
+        owned = [entry for entry in self.model.queue.in_state("receive") if entry.owner is self.model]
+        accepted = self.model.session.accepted
+        return sorted(
+            (message for message in owned if message not in accepted), key=lambda message: self.sink.arrivals.index(message.arrival)
+        )  # type: ignore[arg-type]
 
 
 @dataclass(eq=False)
-class Actor:
+class SessionPair:
     """A real session and its counterpart in the model. `busy` is true while one of its sends is blocked by a quota."""
 
     real: EmbeddedSession
-    model: Session
+    model: ModelSession
     busy: bool = False
 
 
 @dataclass(eq=False)
-class Blocked:
+class BlockedSend:
     """A send that is blocked by a quota and runs on its own thread."""
 
-    waiter: Waiter
-    actor: Actor
+    waiter: ModelSend
+    session: SessionPair
     result: Future[None]
 
 
 @dataclass(eq=False)
-class Cast:
+class Participants:
     """The connections, sessions, receivers and blocked sends that exist until the next restart."""
 
     transports: list[EmbeddedTransport] = field(default_factory=list)
-    actors: list[Actor] = field(default_factory=list)
-    readers: list[Reader] = field(default_factory=list)
-    blocked: list[Blocked] = field(default_factory=list)
+    sessions: list[SessionPair] = field(default_factory=list)
+    receivers: list[ReceiverPair] = field(default_factory=list)
+    blocked: list[BlockedSend] = field(default_factory=list)
 
 
-class LookingSink:
+class IdSink:
     """A sink that records only message ids, for browsers and for receivers that are expected to be rejected."""
 
     def __init__(self) -> None:
         self.ids: list[str | None] = []
 
     def delivered(self, batch: list[Arrival]) -> None:
-        self.ids += [one.content.message_id for one in batch]
+        self.ids += [arrival.content.message_id for arrival in batch]
 
     def recall(self) -> None:
         pass

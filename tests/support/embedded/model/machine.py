@@ -28,16 +28,16 @@ from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.transport import EmbeddedBackend
 from tests.support.embedded.client import Listener
 from tests.support.embedded.invariants import check
-from tests.support.embedded.model.cast import Actor, Cast, ModelSink, Reader
-from tests.support.embedded.reference.broker import Reference, TopicModel
-from tests.support.embedded.reference.place import Message, Place, Session, Taker
+from tests.support.embedded.model.cast import ModelSink, Participants, ReceiverPair, SessionPair
+from tests.support.embedded.reference.broker import BrokerModel, TopicModel
+from tests.support.embedded.reference.place import ModelMessage, ModelQueue, ModelReceiver, ModelSession
 from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import TIMEOUT
 
 T = TypeVar("T")
 TOPIC = Topic("t")
 _numbers = itertools.count(1)
-_ENDED = {
+_ERROR_BY_ENDING = {
     "entered": None,
     "timeout": "ResourceAllocationError",
     "closed": "IllegalStateError",
@@ -55,13 +55,13 @@ class BrokerMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.clock = ManualClock()
-        self.model = Reference(self.clock, stored=self.stored)
+        self.model = BrokerModel(self.clock, stored=self.stored)
         self.folder = tempfile.TemporaryDirectory() if self.stored else None
         self.path = Path(self.folder.name) / "model.db" if self.folder else None
         self.pool = ThreadPoolExecutor(1)
         self.senders = ThreadPoolExecutor(8)
         self.ids = itertools.count(1)
-        self.cast = Cast()
+        self.participants = Participants()
         self.name = f"model-{next(_numbers)}"
         self.connect()
 
@@ -74,21 +74,21 @@ class BrokerMachine(RuleBasedStateMachine):
     def connect_one(self, client_id: str | None) -> None:
         url = f"embedded:{self.name}" + (f"?store={self.path}" if self.path else "")
         endpoint = parse_url(url, client_id=client_id, clock=self.clock)
-        self.cast.transports.append(EmbeddedBackend().connect(endpoint, Listener(), deadline=None))
+        self.participants.transports.append(EmbeddedBackend().connect(endpoint, Listener(), deadline=None))
 
     @property
     def broker(self) -> Broker:
-        return self.cast.transports[0].broker
+        return self.participants.transports[0].broker
 
     @property
     def admin(self) -> EmbeddedAdministration:
         return EmbeddedAdministration(self.broker)
 
     def teardown(self) -> None:
-        for actor in self.cast.actors:
-            actor.real.close(None)
-        for one in self.cast.blocked:
-            one.result.exception(TIMEOUT)
+        for session in self.participants.sessions:
+            session.real.close(None)
+        for send in self.participants.blocked:
+            send.result.exception(TIMEOUT)
         close_broker(self.broker)
         self.pool.shutdown()
         self.senders.shutdown()
@@ -97,49 +97,49 @@ class BrokerMachine(RuleBasedStateMachine):
 
     # -- one step -------------------------------------------------------------------------------------------------------
 
-    def do(self, call: Callable[[], T], *, elsewhere: bool = False) -> T:
+    def do(self, call: Callable[[], T], *, on_worker: bool = False) -> T:
         """Run `call` on the main thread, which delegates to the broker's thread, or on a worker thread if `on_worker` is true."""
-        return self.pool.submit(call).result(TIMEOUT) if elsewhere else call()
+        return self.pool.submit(call).result(TIMEOUT) if on_worker else call()
 
-    def refused(self, call: Callable[[], object], expect: type[Exception], why: str) -> None:
+    def assert_rejected(self, call: Callable[[], object], expect: type[Exception], reason: str) -> None:
         """Assert that `call` raises exactly `expect`. The next comparison checks that the call changed nothing."""
         error: Exception | None = None
         try:
             call()
         except expect as raised:
             error = raised
-        assert type(error) is expect, f"{why}: {error!r}, not {expect.__name__}"
+        assert type(error) is expect, f"{reason}: {error!r}, not {expect.__name__}"
 
-    def quiet(self) -> bool:
+    def wait_until_idle(self) -> bool:
         """Wait until the broker is idle, and return whether an expiry scan has run since the previous call."""
         end = time.monotonic() + TIMEOUT
         while True:
             self.broker.flush(None)
-            if self.broker.executor.call(self._nothing_on_its_way):
+            if self.broker.executor.call(self._is_idle):
                 break
             assert time.monotonic() < end, "it does not come to rest"
         before, self.scanned_at = self.scanned_at, self.broker._next_scan
         return before != self.scanned_at
 
-    def _nothing_on_its_way(self) -> bool:
+    def _is_idle(self) -> bool:
         broker = self.broker
         if broker.dispatcher.timed_queues:
             broker._process_due()
         commits = broker.store_writer._commits
         if commits.running is not None or commits.next.changes or broker._deferred.recalls:
             return False
-        consumers = [consumer for line in broker.dispatcher.queues.values() for consumer in line.consumers]
-        consumers += [one.real.consumer for one in self.cast.readers]
+        consumers = [consumer for dispatch_queue in broker.dispatcher.queues.values() for consumer in dispatch_queue.consumers]
+        consumers += [pair.real.consumer for pair in self.participants.receivers]
         return not any(consumer.is_pushing or consumer.idle_callbacks for consumer in consumers)
 
-    def then(self, change: Callable[[], T]) -> T:
+    def apply_to_model(self, change: Callable[[], T]) -> T:
         """Wait until the broker is idle, then apply `change` to the model and return its result."""
-        scanned = self.quiet()
+        scanned = self.wait_until_idle()
         result = change()
-        self.model.settle_down()
+        self.model.run_until_idle()
         if scanned:
             self.model.scan()
-            self.model.settle_down()
+            self.model.run_until_idle()
         self.finish_blocked()
         return result
 
@@ -147,7 +147,7 @@ class BrokerMachine(RuleBasedStateMachine):
 
     def block(self, call: Callable[[], None]) -> Future[None]:
         """Start a send that is expected to block, and wait until it is blocked."""
-        expected = sum(not one.waiter.ended for one in self.cast.blocked) + 1
+        expected = sum(not send.waiter.ended for send in self.participants.blocked) + 1
         result = self.senders.submit(call)
         end = time.monotonic() + TIMEOUT
         while not result.done() and len(self.broker.admission._waiting) < expected:
@@ -157,47 +157,49 @@ class BrokerMachine(RuleBasedStateMachine):
 
     def finish_blocked(self) -> None:
         """Assert that the sends whose wait has ended in the model have returned with the expected result."""
-        for one in [one for one in self.cast.blocked if one.waiter.ended]:
-            self.cast.blocked.remove(one)
-            one.actor.busy = False
-            error = one.result.exception(TIMEOUT)
-            expect = _ENDED[one.waiter.ended]
-            if expect is not None and one.waiter.entered:
+        for send in [send for send in self.participants.blocked if send.waiter.ended]:
+            self.participants.blocked.remove(send)
+            send.session.busy = False
+            error = send.result.exception(TIMEOUT)
+            expect = _ERROR_BY_ENDING[send.waiter.ended]
+            if expect is not None and send.waiter.entered:
                 expect = "SendError"
-            found = None if error is None else type(error).__name__
-            assert found == expect, f"T2, T3: a send of which {one.waiter.entered} entered ended with {error!r}, not {expect}"
-        assert not [one for one in self.cast.blocked if one.result.done()], "T1: a send returned that should still wait for room"
+            actual = None if error is None else type(error).__name__
+            assert actual == expect, f"T2, T3: a send of which {send.waiter.entered} entered ended with {error!r}, not {expect}"
+        assert not [send for send in self.participants.blocked if send.result.done()], (
+            "T1: a send returned that should still wait for room"
+        )
 
     # -- sessions, receivers and messages --------------------------------------------------------------------------------
 
-    def actor(self, number: int, *, transacted: bool) -> Actor:
+    def session(self, number: int, *, transacted: bool) -> SessionPair:
         """Return an idle session of the requested kind on the connection that `number` selects, creating it if necessary."""
         connection = number % 2
         free = [
-            one
-            for one in self.cast.actors
-            if one.model.connection == connection and one.model.transacted is transacted and not one.busy
+            pair
+            for pair in self.participants.sessions
+            if pair.model.connection == connection and pair.model.transacted is transacted and not pair.busy
         ]
         if free:
             return free[number // 2 % len(free)]
-        real = self.cast.transports[connection].open_session(transacted=transacted, deadline=None)
-        made = Actor(real, Session(real.broker_session.name, transacted, connection))
-        self.cast.actors.append(made)
-        return made
+        real = self.participants.transports[connection].open_session(transacted=transacted, deadline=None)
+        pair = SessionPair(real, ModelSession(real.broker_session.name, transacted, connection))
+        self.participants.sessions.append(pair)
+        return pair
 
-    def reader(self, number: int) -> Reader | None:
-        found = [one for one in self.cast.readers if not self.actor_of(one).busy]
-        return found[number % len(found)] if found else None
+    def receiver(self, number: int) -> ReceiverPair | None:
+        candidates = [pair for pair in self.participants.receivers if not self.session_of(pair).busy]
+        return candidates[number % len(candidates)] if candidates else None
 
-    def actor_of(self, reader: Reader) -> Actor:
-        return next(one for one in self.cast.actors if one.model is reader.taker.session)
+    def session_of(self, receiver: ReceiverPair) -> SessionPair:
+        return next(pair for pair in self.participants.sessions if pair.model is receiver.model.session)
 
     def content(
         self,
         *,
         persistent: bool,
         priority: int = 4,
-        life: float | None = None,
+        time_to_live: float | None = None,
         delay: float | None = None,
         colour: str = "red",
         size: int = 3,
@@ -210,18 +212,23 @@ class BrokerMachine(RuleBasedStateMachine):
             message_id=f"m{number}",
             persistent=persistent,
             priority=priority,
-            expiration=None if life is None else wall + life,
+            expiration=None if time_to_live is None else wall + time_to_live,
             delivery_time=None if delay is None else wall + delay,
             timestamp=wall,
             properties={"colour": colour, "unit": f"u{number % 2}"},
         )
 
-    def message(self, content: PlainContent, settings: QueueSettings) -> Message:
+    def message(self, content: PlainContent, settings: QueueSettings) -> ModelMessage:
         """Return the model's message for `content`, with the destination's overrides applied."""
         wall = self.clock.wall()
-        persistent, priority, expires_at, birth = content.persistent, content.priority, content.expiration, content.delivery_time
+        persistent, priority, expires_at, delivery_time = (
+            content.persistent,
+            content.priority,
+            content.expiration,
+            content.delivery_time,
+        )
         if settings.time_to_deliver_override >= 0:
-            birth = wall + settings.time_to_deliver_override
+            delivery_time = wall + settings.time_to_deliver_override
         if settings.time_to_live_override >= 0:
             expires_at = wall + settings.time_to_live_override if settings.time_to_live_override else None
         if settings.priority_override >= 0:
@@ -229,70 +236,78 @@ class BrokerMachine(RuleBasedStateMachine):
         if settings.delivery_mode_override is not None:
             persistent = settings.delivery_mode_override == "persistent"
         colour, unit = str(content.properties()["colour"]), str(content.properties()["unit"])
-        return Message(str(content.message_id), priority or 0, persistent, content.size, colour, unit, expires_at, birth)
+        return ModelMessage(
+            str(content.message_id), priority or 0, persistent, content.size, colour, unit, expires_at, delivery_time
+        )
 
-    def open_reader(self, actor: Actor, place: Place, spec: ReceiverSpec, colour: str | None) -> Reader:
+    def open_receiver_pair(
+        self, session: SessionPair, model_queue: ModelQueue, spec: ReceiverSpec, colour: str | None
+    ) -> ReceiverPair:
         sink = ModelSink()
-        real = sink.receiver = actor.real.open_receiver(spec, sink, None)
-        taker = Taker(real.consumer.owner.name, place, actor.model, colour, lambda: sink.arrivals, spec.pre_settled)
-        reader = Reader(real, sink, taker)
-        self.cast.readers.append(reader)
-        return reader
+        real = sink.receiver = session.real.open_receiver(spec, sink, None)
+        model_receiver = ModelReceiver(
+            real.consumer.owner.name, model_queue, session.model, colour, lambda: sink.arrivals, spec.pre_settled
+        )
+        receiver = ReceiverPair(real, sink, model_receiver)
+        self.participants.receivers.append(receiver)
+        return receiver
 
     def topic(self) -> TopicModel:
         return self.model.topics[TOPIC.name]
 
-    def places_of(self, where: Destination | None) -> list[Place]:
-        if where is None:
-            return self.model.everywhere()
-        return list(self.topic().subscriptions) if isinstance(where, Topic) else [self.model.places[where.name]]
+    def queues_of(self, destination: Destination | None) -> list[ModelQueue]:
+        if destination is None:
+            return self.model.all_queues()
+        return list(self.topic().subscriptions) if isinstance(destination, Topic) else [self.model.queues[destination.name]]
 
-    def flags(self, where: Destination | None) -> set[str]:
+    def flags(self, destination: Destination | None) -> set[str]:
         """Return the pauses set directly on a destination, or on the broker if `destination` is None."""
-        if where is None:
+        if destination is None:
             return self.model.server
-        return self.topic().flags if isinstance(where, Topic) else self.model.places[where.name].flags
+        return self.topic().flags if isinstance(destination, Topic) else self.model.queues[destination.name].flags
 
     # -- the comparison -------------------------------------------------------------------------------------------------------
 
-    def books(self) -> None:
+    def compare_with_model(self) -> None:
         """Check the invariants (IF-7, IF-8) and assert that the broker's observable state matches the model."""
-        self.do(self._compare, elsewhere=True)
+        self.do(self._compare, on_worker=True)
 
     def _compare(self) -> None:
         check(self.broker)
-        for reader in self.cast.readers:
-            unknown = [one.content.message_id for one in reader.sink.arrivals[reader.taker.seen :]]
-            assert not unknown, f"T10: {unknown} came to {reader.taker.name}, which should not have them"
-        for place in self.model.places.values():
-            blocked = sum(one.waiter.place is place and not one.waiter.ended for one in self.cast.blocked)
-            self._compare_place(place, blocked)
+        for receiver in self.participants.receivers:
+            unknown = [arrival.content.message_id for arrival in receiver.sink.arrivals[receiver.model.seen :]]
+            assert not unknown, f"T10: {unknown} came to {receiver.model.name}, which should not have them"
+        for model_queue in self.model.queues.values():
+            blocked = sum(send.waiter.queue is model_queue and not send.waiter.ended for send in self.participants.blocked)
+            self._compare_queue(model_queue, blocked)
         self._compare_topic()
 
-    def _compare_place(self, place: Place, blocked: int) -> None:
+    def _compare_queue(self, model_queue: ModelQueue, blocked: int) -> None:
         shown = [
-            (one.message_id, one.state, one.owner, one.delivery_count, one.priority, one.persistent, one.size)
-            for one in self.admin.messages(Queue(place.name))
+            (info.message_id, info.state, info.owner, info.delivery_count, info.priority, info.persistent, info.size)
+            for info in self.admin.messages(Queue(model_queue.name))
         ]
-        visible = sum(one[1] == "visible" for one in shown)
-        expect = place.described()
-        assert shown[:visible] == expect[:visible], f"J-5 {place.name}: what is visible\n{shown}\nis not\n{expect}"
-        assert sorted(map(repr, shown)) == sorted(map(repr, expect)), f"J-4 {place.name}: there is\n{shown}\nnot\n{expect}"
-        found, wanted = self.admin.statistics(Queue(place.name)), place.statistics(blocked)
-        assert found == wanted, f"J-2 {place.name}: the numbers\n{found}\nare not\n{wanted}"
+        visible = sum(row[1] == "visible" for row in shown)
+        expect = model_queue.describe()
+        assert shown[:visible] == expect[:visible], f"J-5 {model_queue.name}: what is visible\n{shown}\nis not\n{expect}"
+        assert sorted(map(repr, shown)) == sorted(map(repr, expect)), f"J-4 {model_queue.name}: there is\n{shown}\nnot\n{expect}"
+        stats, wanted = self.admin.statistics(Queue(model_queue.name)), model_queue.statistics(blocked)
+        assert stats == wanted, f"J-2 {model_queue.name}: the numbers\n{stats}\nare not\n{wanted}"
 
     def _compare_topic(self) -> None:
         if TOPIC.name not in self.model.topics:
             return
         topic = self.topic()
-        lines = self.broker.topics.topics[TOPIC.name].queues
-        found = sorted([str(one.content.message_id) for one in line.queue.browse()] for line in lines)
-        wanted = sorted([one.id for one in place.visible] for place in topic.subscriptions)
-        assert found == wanted, f"J-5 the subscriptions show {found}, not {wanted}"
-        infos = sorted(repr((one.message_id, one.state, one.owner, one.delivery_count)) for one in self.admin.messages(TOPIC))
-        expect = sorted(repr(one[:4]) for place in topic.subscriptions for one in place.described())
+        dispatch_queues = self.broker.topics.topics[TOPIC.name].queues
+        actual = sorted(
+            [str(entry.content.message_id) for entry in dispatch_queue.queue.browse()] for dispatch_queue in dispatch_queues
+        )
+        wanted = sorted([message.id for message in model_queue.visible] for model_queue in topic.subscriptions)
+        assert actual == wanted, f"J-5 the subscriptions show {actual}, not {wanted}"
+        infos = sorted(repr((info.message_id, info.state, info.owner, info.delivery_count)) for info in self.admin.messages(TOPIC))
+        expect = sorted(repr(row[:4]) for model_queue in topic.subscriptions for row in model_queue.describe())
         assert infos == expect, f"J-4 the topic has\n{infos}\nnot\n{expect}"
-        numbers, parts = self.admin.statistics(TOPIC), [place.statistics(0) for place in topic.subscriptions]
+        numbers, parts = self.admin.statistics(TOPIC), [model_queue.statistics(0) for model_queue in topic.subscriptions]
         for name in (
             "messages_current",
             "messages_pending",
@@ -306,9 +321,9 @@ class BrokerMachine(RuleBasedStateMachine):
             )
 
 
-def ids_of(messages: Sequence[Message]) -> list[str]:
-    return [one.id for one in messages]
+def ids_of(messages: Sequence[ModelMessage]) -> list[str]:
+    return [message.id for message in messages]
 
 
-def nothing() -> None:
+def no_change() -> None:
     pass

@@ -14,16 +14,16 @@ from jmsclient.errors import (
     ResourceAllocationError,
     SendError,
 )
-from tests.support.embedded.model.cast import Blocked
-from tests.support.embedded.model.machine import TOPIC, BrokerMachine, nothing
-from tests.support.embedded.reference.broker import DEFINED, Room, TopicModel, Waiter, settings_of
+from tests.support.embedded.model.cast import BlockedSend
+from tests.support.embedded.model.machine import TOPIC, BrokerMachine, no_change
+from tests.support.embedded.reference.broker import DEFINED_QUEUES, ModelQuota, ModelSend, TopicModel, settings_of
 
-QUEUES = st.sampled_from(DEFINED)
+QUEUES = st.sampled_from(DEFINED_QUEUES)
 NUMBER = st.integers(0, 7)
 COLOURS = st.sampled_from(["red", "blue"])
 SOMETIMES = st.sampled_from([False, False, False, True])
 PAUSES = st.sampled_from(["production", "insertion", "consumption"])
-WHERE = st.sampled_from([Queue("q1"), Queue("q2"), Queue("q3"), TOPIC, None])
+PAUSE_TARGETS = st.sampled_from([Queue("q1"), Queue("q2"), Queue("q3"), TOPIC, None])
 MAXIMA = st.sampled_from([-1, -1, 3, 5, 0])
 
 SETTINGS = st.fixed_dictionaries(
@@ -50,9 +50,9 @@ class SendingSteps(BrokerMachine):
     """Adds the initial setup and the steps that send."""
 
     @initialize(
-        one=SETTINGS,
-        two=SETTINGS,
-        three=SETTINGS,
+        q1_settings=SETTINGS,
+        q2_settings=SETTINGS,
+        q3_settings=SETTINGS,
         overrides=OVERRIDES,
         policy=st.sampled_from(["discard", "log", "redirect"]),
         maxima=st.tuples(MAXIMA, st.sampled_from([-1, -1, 90])),
@@ -60,9 +60,9 @@ class SendingSteps(BrokerMachine):
     )
     def begin(
         self,
-        one: dict[str, object],
-        two: dict[str, object],
-        three: dict[str, object],
+        q1_settings: dict[str, object],
+        q2_settings: dict[str, object],
+        q3_settings: dict[str, object],
         overrides: dict[str, object],
         policy: str,
         maxima: tuple[int, int],
@@ -71,21 +71,21 @@ class SendingSteps(BrokerMachine):
         """Create the destinations: q1 with overrides and an expiration policy, q2 and q3 with a shared quota, and the topic t."""
         messages, size = maxima
         self.admin.create_quota("room", messages_maximum=messages, bytes_maximum=size, policy="fifo" if fifo else "preemptive")
-        given = {
-            "q1": {**one, **overrides, "expiration_policy": policy},
-            "q2": {**two, "quota": "room"},
-            "q3": {**three, "quota": "room"},
+        options = {
+            "q1": {**q1_settings, **overrides, "expiration_policy": policy},
+            "q2": {**q2_settings, "quota": "room"},
+            "q3": {**q3_settings, "quota": "room"},
         }
-        room = self.room = Room(messages, size, fifo)
-        for name, settings in given.items():
+        model_quota = self.model_quota = ModelQuota(messages, size, fifo)
+        for name, settings in options.items():
             self.admin.create_queue(name, **settings)  # type: ignore[arg-type]
-            place = self.model.place(name, settings_of(**settings))
+            model_queue = self.model.queue(name, settings_of(**settings))
             if name != "q1":
-                self.model.rooms[place] = room
-                room.members.append(place)
+                self.model.quotas[model_queue] = model_quota
+                model_quota.members.append(model_queue)
         self.admin.create_topic(TOPIC.name, redelivery_limit=1)
         self.model.topics[TOPIC.name] = TopicModel()
-        self.quiet()
+        self.wait_until_idle()
 
     # -- sending ----------------------------------------------------------------------------------------------------------
 
@@ -93,48 +93,48 @@ class SendingSteps(BrokerMachine):
         number=NUMBER,
         queue=QUEUES,
         transacted=SOMETIMES,
-        how_many=st.integers(1, 3),
+        count=st.integers(1, 3),
         persistent=st.booleans(),
         priority=st.sampled_from([4, 4, 4, 9]),
-        life=st.sampled_from([None, None, None, 1.5, 4.0, 40.0]),
+        time_to_live=st.sampled_from([None, None, None, 1.5, 4.0, 40.0]),
         delay=st.sampled_from([None, None, None, 1.0, 5.0]),
         colour=COLOURS,
         size=st.integers(0, 12),
         wait=st.sampled_from([0.0, 3.0, None]),
-        elsewhere=st.booleans(),
+        on_worker=st.booleans(),
     )
     def send(
         self,
         number: int,
         queue: str,
         transacted: bool,
-        how_many: int,
+        count: int,
         persistent: bool,
         priority: int,
-        life: float | None,
+        time_to_live: float | None,
         delay: float | None,
         colour: str,
         size: int,
         wait: float | None,
-        elsewhere: bool,
+        on_worker: bool,
     ) -> None:
         """Send up to three messages to a queue (T1 to T7, IF-31)."""
-        given = {"priority": priority, "life": life, "delay": delay, "colour": colour, "size": size}
-        parts = [{**given, "persistent": persistent ^ (index == 1)} for index in range(how_many)]
-        self.put(number, queue, parts, transacted=transacted, wait=wait, elsewhere=elsewhere)
+        options = {"priority": priority, "time_to_live": time_to_live, "delay": delay, "colour": colour, "size": size}
+        parts = [{**options, "persistent": persistent ^ (index == 1)} for index in range(count)]
+        self.put(number, queue, parts, transacted=transacted, wait=wait, on_worker=on_worker)
 
     def put(
-        self, number: int, queue: str, parts: list[dict[str, Any]], *, transacted: bool, wait: float | None, elsewhere: bool
+        self, number: int, queue: str, parts: list[dict[str, Any]], *, transacted: bool, wait: float | None, on_worker: bool
     ) -> None:
         """Send one message for each of `parts`, in one call."""
         contents = [self.content(**part) for part in parts]
-        actor = self.actor(number, transacted=transacted)
-        place = self.model.place(queue)
-        messages = [self.message(one, place.settings) for one in contents]
-        verdict = self.model.verdict(queue, messages, may_wait=wait != 0.0)
-        if verdict == "waits" and len(self.cast.blocked) >= (1 if self.stored else 4):
+        session = self.session(number, transacted=transacted)
+        model_queue = self.model.queue(queue)
+        messages = [self.message(message, model_queue.settings) for message in contents]
+        verdict = self.model.predict_send(queue, messages, may_wait=wait != 0.0)
+        if verdict == "waits" and len(self.participants.blocked) >= (1 if self.stored else 4):
             return  # the store order of two blocked sends is unspecified, and the thread pool is limited
-        sender = actor.real.open_sender(Queue(queue), None)
+        sender = session.real.open_sender(Queue(queue), None)
         deadline = None if wait is None else self.clock.monotonic() + wait
 
         def call() -> None:
@@ -142,15 +142,15 @@ class SendingSteps(BrokerMachine):
 
         if verdict == "waits":
             result = self.block(call)
-            actor.busy = True
-            waiter = Waiter(place, actor.model, [], deadline)
-            self.cast.blocked.append(Blocked(waiter, actor, result))
-            blocked = self.cast.blocked[-1]
+            session.busy = True
+            waiter = ModelSend(model_queue, session.model, [], deadline)
+            self.participants.blocked.append(BlockedSend(waiter, session, result))
+            blocked = self.participants.blocked[-1]
 
             def wait_too() -> None:
-                blocked.waiter = self.model.send(queue, messages, actor.model, deadline, may_wait=True)
+                blocked.waiter = self.model.send(queue, messages, session.model, deadline, may_wait=True)
 
-            self.then(wait_too)
+            self.apply_to_model(wait_too)
             return
         errors = {
             "paused": DestinationPausedError,
@@ -159,29 +159,32 @@ class SendingSteps(BrokerMachine):
             "part": SendError,
         }
         if verdict in errors:
-            self.refused(lambda: self.do(call, elsewhere=elsewhere), errors[verdict], f"IF-31, T3: a send that is {verdict}")
+            self.assert_rejected(
+                lambda: self.do(call, on_worker=on_worker), errors[verdict], f"IF-31, T3: a send that is {verdict}"
+            )
         else:
-            self.do(call, elsewhere=elsewhere)
+            self.do(call, on_worker=on_worker)
         if verdict in ("enters", "part"):
-            self.then(lambda: self.model.send(queue, messages, actor.model, deadline, may_wait=False))
+            self.apply_to_model(lambda: self.model.send(queue, messages, session.model, deadline, may_wait=False))
         else:
-            self.then(nothing)
+            self.apply_to_model(no_change)
 
-    @rule(number=NUMBER, transacted=SOMETIMES, how_many=st.integers(1, 3), persistent=st.booleans(), colour=COLOURS)
-    def publish(self, number: int, transacted: bool, how_many: int, persistent: bool, colour: str) -> None:
+    @rule(number=NUMBER, transacted=SOMETIMES, count=st.integers(1, 3), persistent=st.booleans(), colour=COLOURS)
+    def publish(self, number: int, transacted: bool, count: int, persistent: bool, colour: str) -> None:
         """Publish to the topic, which copies each message to every matching subscription."""
         contents = [
-            self.content(persistent=persistent, priority=4, life=None, delay=None, colour=colour, size=3) for _ in range(how_many)
+            self.content(persistent=persistent, priority=4, time_to_live=None, delay=None, colour=colour, size=3)
+            for _ in range(count)
         ]
-        actor = self.actor(number, transacted=transacted)
-        sender = actor.real.open_sender(TOPIC, None)
-        messages = [self.message(one, settings_of()) for one in contents]
+        session = self.session(number, transacted=transacted)
+        sender = session.real.open_sender(TOPIC, None)
+        messages = [self.message(message, settings_of()) for message in contents]
         flags = self.topic().flags | self.model.server
         if flags & {"production", "insertion"}:
-            self.refused(
+            self.assert_rejected(
                 lambda: sender.send(contents, room_deadline=None, confirm_timeout=None), DestinationPausedError, "the pause table"
             )
-            self.then(nothing)
+            self.apply_to_model(no_change)
         else:
             sender.send(contents, room_deadline=None, confirm_timeout=None)
-            self.then(lambda: self.model.publish(TOPIC.name, messages, actor.model))
+            self.apply_to_model(lambda: self.model.publish(TOPIC.name, messages, session.model))

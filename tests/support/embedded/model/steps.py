@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import invariant, rule
 
 from jmsclient.transport.contract import Outcome, Verb
-from tests.support.embedded.client import hand
-from tests.support.embedded.model.cast import Cast
-from tests.support.embedded.model.machine import nothing
+from tests.support.embedded.client import mark_handed_over
+from tests.support.embedded.model.cast import Participants
+from tests.support.embedded.model.machine import no_change
 from tests.support.embedded.model.managing import ManagingSteps
 from tests.support.embedded.model.sending import NUMBER
 from tests.support.embedded.shutdown import close_broker
@@ -25,9 +25,9 @@ class Steps(ManagingSteps):
     """The state machine with all steps for an in-memory broker."""
 
     @invariant()
-    def all_is_as_the_model_says(self) -> None:
+    def matches_model(self) -> None:
         if self.model.topics:
-            self.books()
+            self.compare_with_model()
 
 
 class StoredSteps(Steps):
@@ -38,48 +38,48 @@ class StoredSteps(Steps):
     @rule()
     def close_and_open(self) -> None:
         """Close all connections and reopen the store."""
-        for transport in self.cast.transports:
+        for transport in self.participants.transports:
             transport.close(None)
-        self.model_sessions_end()
-        self.begin_anew()
+        self.close_model_sessions()
+        self.restart()
 
     @rule(number=NUMBER, seen=st.booleans(), released=st.booleans())
     def crash(self, number: int, seen: bool, released: bool) -> None:
         """Simulate SIGKILL by reopening a copy of the store's files. Messages may be handed over and released first (IF-11)."""
-        reader = self.holding(number)
-        if reader is not None and seen:
-            held = reader.held()
-            arrivals = [one.arrival for one in held if one.arrival is not None]
-            hand(reader.real, arrivals)
+        receiver = self.receiver_with_messages(number)
+        if receiver is not None and seen:
+            held = receiver.held()
+            arrivals = [message.arrival for message in held if message.arrival is not None]
+            mark_handed_over(receiver.real, arrivals)
             if released:
-                reader.real.settle(arrivals, Outcome(verb=Verb.RELEASE, delay=60.0))
-                self.then(lambda: self.model.settle(held, Verb.RELEASE, 60.0))
-        self.then(nothing)
+                receiver.real.settle(arrivals, Outcome(verb=Verb.RELEASE, delay=60.0))
+                self.apply_to_model(lambda: self.model.settle(held, Verb.RELEASE, 60.0))
+        self.apply_to_model(no_change)
         assert self.folder is not None
         assert self.path is not None
         copied = self.path.with_name(f"crash-{next(self.ids)}.db")
         for file in self.path.parent.glob(f"{self.path.name}*"):
             if not file.name.endswith((".lock", ".sock", "-shm")):
                 shutil.copy(file, copied.with_name(file.name.replace(self.path.name, copied.name)))
-        for transport in self.cast.transports:
+        for transport in self.participants.transports:
             transport.close(None)
-        for one in self.cast.blocked:
-            one.result.exception(TIMEOUT)
+        for send in self.participants.blocked:
+            send.result.exception(TIMEOUT)
         self.path = copied
-        for room in set(self.model.rooms.values()):
-            room.waiters.clear()
-        self.begin_anew()
+        for model_quota in set(self.model.quotas.values()):
+            model_quota.waiters.clear()
+        self.restart()
 
-    def model_sessions_end(self) -> None:
+    def close_model_sessions(self) -> None:
         for connection in (0, 1):
-            for actor in [one for one in self.cast.actors if one.model.connection == connection]:
-                self.model.close_session(actor.model)
-                self.model.settle_down()
+            for session in [pair for pair in self.participants.sessions if pair.model.connection == connection]:
+                self.model.close_session(session.model)
+                self.model.run_until_idle()
         self.finish_blocked()
 
-    def begin_anew(self) -> None:
+    def restart(self) -> None:
         close_broker(self.broker)
-        self.cast = Cast()
+        self.participants = Participants()
         self.connect()
         self.model.restart()
-        self.then(nothing)
+        self.apply_to_model(no_change)

@@ -9,176 +9,192 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 from jmsclient_embedded.broker.settlement import LIMIT_REASON
-from tests.support.embedded.reference.delivery import DEFINED, Delivery, settings_of
-from tests.support.embedded.reference.place import UNHELD, Message, Place, Session, Taker
-from tests.support.embedded.reference.room import Room, TopicModel, Waiter
+from tests.support.embedded.reference.delivery import DEFINED_QUEUES, DeliveryModel, settings_of
+from tests.support.embedded.reference.place import UNHELD, ModelMessage, ModelQueue, ModelReceiver, ModelSession
+from tests.support.embedded.reference.room import ModelQuota, ModelSend, TopicModel
 
-__all__ = ["DEFINED", "Reference", "Room", "TopicModel", "Waiter", "settings_of"]
+__all__ = ["DEFINED_QUEUES", "BrokerModel", "ModelQuota", "TopicModel", "ModelSend", "settings_of"]
 
 
-class Reference(Delivery):
+class BrokerModel(DeliveryModel):
     """The complete reference model of the broker."""
 
     # -- transactions, receivers and sessions ----------------------------------------------------------------------------
 
-    def commit(self, session: Session) -> bool:
+    def commit(self, session: ModelSession) -> bool:
         """Commit in send order (T5, T12). Return False if the transaction had to be rolled back instead."""
         if session.broken:
             self.rollback(session, 0.0, planned=False)
             return False
         for _, messages in session.sent:
-            for one in messages:
-                one.sequence = next(self.sequence)
-        for place, messages in session.sent:
-            self._unhide(place, messages)
-            place.enter(messages, self.clock.wall())
+            for message in messages:
+                message.sequence = next(self.sequence)
+        for queue, messages in session.sent:
+            self._unhide(queue, messages)
+            queue.enter(messages, self.clock.wall())
         accepted = self._by_place(session.accepted)
-        for place, messages in accepted.items():
-            place.leave(messages, "messages_acknowledged")
-        touched = [*(place for place, _ in session.sent), *accepted]
+        for queue, messages in accepted.items():
+            queue.leave(messages, "messages_acknowledged")
+        touched = [*(queue for queue, _ in session.sent), *accepted]
         session.sent, session.accepted = [], []
-        for place in dict.fromkeys(touched):
-            self.grant(place)
+        for queue in dict.fromkeys(touched):
+            self.grant(queue)
         return True
 
-    def rollback(self, session: Session, delay: float, *, planned: bool = True) -> None:
+    def rollback(self, session: ModelSession, delay: float, *, planned: bool = True) -> None:
         """Roll back, requeueing all accepted messages before any is dispatched again (T6, T14)."""
-        for place, messages in session.sent:
-            self._unhide(place, messages)
+        for queue, messages in session.sent:
+            self._unhide(queue, messages)
         accepted = self._by_place(session.accepted)
         session.sent, session.accepted, session.broken = [], [], False
-        for place, messages in accepted.items():
-            self.give_back(place, messages, counted=True, delay=delay, planned=planned)
-        for place in accepted:
-            self.grant(place)
+        for queue, messages in accepted.items():
+            self.requeue(queue, messages, counted=True, delay=delay, planned=planned)
+        for queue in accepted:
+            self.grant(queue)
 
-    def _by_place(self, messages: Sequence[Message]) -> dict[Place, list[Message]]:
-        found: dict[Place, list[Message]] = {}
-        for one in messages:
-            assert one.owner is not None
-            found.setdefault(one.owner.place, []).append(one)
-        return found
+    def _by_place(self, messages: Sequence[ModelMessage]) -> dict[ModelQueue, list[ModelMessage]]:
+        groups: dict[ModelQueue, list[ModelMessage]] = {}
+        for message in messages:
+            assert message.owner is not None
+            groups.setdefault(message.owner.queue, []).append(message)
+        return groups
 
-    def open(self, taker: Taker) -> None:
-        place = taker.place
-        place.takers.append(taker)
-        taker.session.takers.append(taker)
-        place.add_to("consumers_total", 1)
-        place.numbers["consumers_high"] = max(place.numbers.get("consumers_high", 0), len(place.takers))
+    def open(self, receiver: ModelReceiver) -> None:
+        queue = receiver.queue
+        queue.receivers.append(receiver)
+        receiver.session.receivers.append(receiver)
+        queue.add_to("consumers_total", 1)
+        queue.counters["consumers_high"] = max(queue.counters.get("consumers_high", 0), len(queue.receivers))
 
-    def close(self, taker: Taker) -> None:
+    def close(self, receiver: ModelReceiver) -> None:
         """Close a receiver. Its messages pass to its session (IF-9), and a non-durable subscription ends."""
-        if taker.open:
-            taker.open = False
-            taker.demand = 0
-            taker.place.takers.remove(taker)
-            if taker.place.name not in self.places and not taker.place.stored and not taker.place.takers:
-                self.end_subscription(taker.place)
+        if receiver.open:
+            receiver.open = False
+            receiver.demand = 0
+            receiver.queue.receivers.remove(receiver)
+            if receiver.queue.name not in self.queues and not receiver.queue.stored and not receiver.queue.receivers:
+                self.end_subscription(receiver.queue)
 
-    def end_subscription(self, place: Place) -> None:
+    def end_subscription(self, queue: ModelQueue) -> None:
         """Remove a subscription and delete its unheld messages. Held messages are deleted when they are settled."""
         for topic in self.topics.values():
-            if place in topic.subscriptions:
-                topic.subscriptions.remove(place)
-        place.leave(place.in_state(*UNHELD), "messages_deleted")
-        place.gone = True
+            if queue in topic.subscriptions:
+                topic.subscriptions.remove(queue)
+        queue.leave(queue.in_state(*UNHELD), "messages_deleted")
+        queue.deleted = True
 
-    def close_session(self, session: Session, how: str = "closed") -> None:
+    def close_session(self, session: ModelSession, how: str = "closed") -> None:
         """Roll back and requeue the session's messages without delay, counting only those handed over (IF-9, IF-14)."""
-        for room in set(self.rooms.values()):
-            for waiter in [one for one in room.waiters if one.session is session]:
+        for quota in set(self.quotas.values()):
+            for waiter in [waiter for waiter in quota.waiters if waiter.session is session]:
                 waiter.ended = how
-                room.waiters.remove(waiter)
-        for taker in session.takers:
-            self.close(taker)
-        for place, messages in session.sent:
-            self._unhide(place, messages)
+                quota.waiters.remove(waiter)
+        for receiver in session.receivers:
+            self.close(receiver)
+        for queue, messages in session.sent:
+            self._unhide(queue, messages)
         session.sent, session.accepted, session.broken = [], [], False
         touched = []
-        for taker in session.takers:
-            held = [one for one in taker.place.in_state("receive") if one.owner is taker]
-            held.sort(key=lambda one: taker.arrived().index(one.arrival))  # type: ignore[arg-type]
-            seen, unseen = [one for one in held if one.handed_over], [one for one in held if not one.handed_over]
-            self.give_back(taker.place, seen, counted=True, delay=0.0, planned=False)
-            self.give_back(taker.place, unseen, counted=False, delay=0.0, planned=False)
-            touched.append(taker.place)
-        for place in dict.fromkeys(touched):
-            self.grant(place)
+        for receiver in session.receivers:
+            held = [entry for entry in receiver.queue.in_state("receive") if entry.owner is receiver]
+            held.sort(key=lambda message: receiver.arrived().index(message.arrival))  # type: ignore[arg-type]
+            seen, unseen = (
+                [message for message in held if message.handed_over],
+                [message for message in held if not message.handed_over],
+            )
+            self.requeue(receiver.queue, seen, counted=True, delay=0.0, planned=False)
+            self.requeue(receiver.queue, unseen, counted=False, delay=0.0, planned=False)
+            touched.append(receiver.queue)
+        for queue in dict.fromkeys(touched):
+            self.grant(queue)
 
     # -- pauses and time ----------------------------------------------------------------------------------------------------
 
-    def pause(self, flags: set[str], places: Sequence[Place], what: str, *, paused: bool) -> bool:
+    def pause(self, flags: set[str], queues: Sequence[ModelQueue], kind: str, *, paused: bool) -> bool:
         """Set or clear a pause that applies to `queues`, and return whether it changed."""
-        if (what in flags) is paused:
+        if (kind in flags) is paused:
             return False
-        before = {place: place.paused("consumption") for place in places}
-        (flags.add if paused else flags.remove)(what)
-        for place in places:
-            if not place.paused("insertion"):
-                for one in sorted(place.in_state("paused"), key=lambda one: one.sequence):
-                    place.show(one)
-            if place.paused("consumption") and not before[place]:
-                self._recall(place)
-            self.grant(place)
+        before = {queue: queue.paused("consumption") for queue in queues}
+        (flags.add if paused else flags.remove)(kind)
+        for queue in queues:
+            if not queue.paused("insertion"):
+                for message in sorted(queue.in_state("paused"), key=lambda message: message.sequence):
+                    queue.make_visible(message)
+            if queue.paused("consumption") and not before[queue]:
+                self._recall(queue)
+            self.grant(queue)
         return True
 
-    def _recall(self, place: Place) -> None:
+    def _recall(self, queue: ModelQueue) -> None:
         """Requeue the messages that were not handed over and restore the receivers' demand (T13, IF-20)."""
-        for taker in place.takers:
+        for receiver in queue.receivers:
             unseen = [
-                one
-                for one in place.in_state("receive")
-                if one.owner is taker and not one.handed_over and one not in taker.session.accepted
+                message
+                for message in queue.in_state("receive")
+                if message.owner is receiver and not message.handed_over and message not in receiver.session.accepted
             ]
-            taker.demand += len(unseen)
-            self.give_back(place, unseen, counted=False, delay=0.0, planned=False)
+            receiver.demand += len(unseen)
+            self.requeue(queue, unseen, counted=False, delay=0.0, planned=False)
 
     def scan(self) -> None:
         """Expire every unheld message whose expiration has passed (T16)."""
         wall = self.clock.wall()
-        for place in self.everywhere():
-            gone = [one for one in place.in_state(*UNHELD) if one.expires_at is not None and one.expires_at <= wall]
-            if gone:
-                self.expire(place, sorted(gone, key=lambda one: one.sequence))
-                self.grant(place)
+        for queue in self.all_queues():
+            expired_messages = [
+                message for message in queue.in_state(*UNHELD) if message.expires_at is not None and message.expires_at <= wall
+            ]
+            if expired_messages:
+                self.expire(queue, sorted(expired_messages, key=lambda message: message.sequence))
+                self.grant(queue)
 
-    def fall_due(self) -> None:
+    def release_due(self) -> None:
         """Make the delayed messages that are due visible, earliest first (T8)."""
         now, wall = self.clock.monotonic(), self.clock.wall()
-        for place in self.everywhere():
-            delayed = place.in_state("delayed")
-            again = [(one.due, one.sequence, one) for one in delayed if one.due is not None and one.due <= now]
-            born = [(one.birth, one.sequence, one) for one in delayed if one.due is None and (one.birth or 0.0) <= wall]
-            for *_, one in (*sorted(again, key=lambda one: one[:2]), *sorted(born, key=lambda one: one[:2])):
-                place.show(one)
-            if again or born:
-                self.grant(place)
+        for queue in self.all_queues():
+            delayed = queue.in_state("delayed")
+            redelivered = [
+                (message.due, message.sequence, message) for message in delayed if message.due is not None and message.due <= now
+            ]
+            scheduled = [
+                (message.delivery_time, message.sequence, message)
+                for message in delayed
+                if message.due is None and (message.delivery_time or 0.0) <= wall
+            ]
+            for *_, message in (*sorted(redelivered, key=lambda item: item[:2]), *sorted(scheduled, key=lambda item: item[:2])):
+                queue.make_visible(message)
+            if redelivered or scheduled:
+                self.grant(queue)
 
-    def time_out(self) -> list[Waiter]:
+    def time_out(self) -> list[ModelSend]:
         """Fail and return the blocked sends whose deadline has passed (T3)."""
         now = self.clock.monotonic()
-        over = [
-            one for room in set(self.rooms.values()) for one in room.waiters if one.deadline is not None and one.deadline <= now
+        expired = [
+            waiter
+            for quota in set(self.quotas.values())
+            for waiter in quota.waiters
+            if waiter.deadline is not None and waiter.deadline <= now
         ]
-        for waiter in over:
-            self.rooms[waiter.place].waiters.remove(waiter)
+        for waiter in expired:
+            self.quotas[waiter.queue].waiters.remove(waiter)
             waiter.ended = "timeout"
-        return over
+        return expired
 
     # -- management -----------------------------------------------------------------------------------------------------------
 
-    def take_away(self, places: Sequence[Place], chosen: Callable[[Message], bool], target: Place | None) -> list[Message]:
+    def remove_chosen(
+        self, queues: Sequence[ModelQueue], chosen: Callable[[ModelMessage], bool], target: ModelQueue | None
+    ) -> list[ModelMessage]:
         """Delete the chosen unheld messages, or move them unchanged to `target`, and return them (T17)."""
-        everything: list[Message] = []
-        for place in places:
-            done = [one for one in place.in_state(*UNHELD) if chosen(one)]
-            done.sort(key=lambda one: one.sequence)
+        everything: list[ModelMessage] = []
+        for queue in queues:
+            done = [message for message in queue.in_state(*UNHELD) if chosen(message)]
+            done.sort(key=lambda message: message.sequence)
             copies = []
-            for one in done:
-                copy = one.copy()
-                copy.stored = one.stored
+            for message in done:
+                copy = message.copy()
+                copy.stored = message.stored
                 copies.append(copy)
-            place.leave(done, "messages_deleted" if target is None else "messages_moved")
+            queue.leave(done, "messages_deleted" if target is None else "messages_moved")
             if target is not None and done:
                 self.transfer(target, copies)
             everything += done
@@ -194,30 +210,28 @@ class Reference(Delivery):
         """
         self.server.clear()
         self.unwritten = []
-        exceeded: dict[Place, list[Message]] = {}
+        exceeded: dict[ModelQueue, list[ModelMessage]] = {}
         for topic in self.topics.values():
             topic.flags.clear()
-            topic.subscriptions = [one for one in topic.subscriptions if one.stored]
-        for place in self.everywhere():
-            there = [one for one in place.messages if one.stored and one.state != "send"]
-            place.messages, place.takers = [], []
-            place.flags.clear()
-            place.heads.clear()
-            place.numbers.clear()
-            for one in sorted(there, key=lambda one: one.sequence):
-                interrupted = one.handed_over
-                one.count += interrupted
-                one.owner, one.arrival, one.due, one.barred = None, None, None, []
-                if interrupted and 0 <= self.limit(place) < one.count:
-                    exceeded.setdefault(place, []).append(one)
+            topic.subscriptions = [subscription for subscription in topic.subscriptions if subscription.stored]
+        for queue in self.all_queues():
+            present = [message for message in queue.messages if message.stored and message.state != "send"]
+            queue.messages, queue.receivers = [], []
+            queue.flags.clear()
+            queue.heads.clear()
+            queue.counters.clear()
+            for message in sorted(present, key=lambda message: message.sequence):
+                interrupted = message.handed_over
+                message.count += interrupted
+                message.owner, message.arrival, message.due, message.excluded = None, None, None, []
+                if interrupted and 0 <= self.limit(queue) < message.count:
+                    exceeded.setdefault(queue, []).append(message)
                 else:
-                    place.enter([one], self.clock.wall())
-        for name in [name for name, place in self.places.items() if name not in DEFINED and not place.numbers]:
-            del self.places[name]
-        for place, messages in exceeded.items():
-            place.messages += messages
-            place.add_to("messages_received", len(messages))
-            place.add_to("bytes_received", sum(one.size for one in messages))
-            self.redirect(
-                place, messages, f"{LIMIT_REASON}: the process ended before it was settled", unwanted="messages_discarded"
-            )
+                    queue.enter([message], self.clock.wall())
+        for name in [name for name, queue in self.queues.items() if name not in DEFINED_QUEUES and not queue.counters]:
+            del self.queues[name]
+        for queue, messages in exceeded.items():
+            queue.messages += messages
+            queue.add_to("messages_received", len(messages))
+            queue.add_to("bytes_received", sum(message.size for message in messages))
+            self.redirect(queue, messages, f"{LIMIT_REASON}: the process ended before it was settled", counter="messages_discarded")

@@ -20,7 +20,7 @@ UNHELD = ("visible", "ordered", "delayed", "paused")
 
 
 @dataclass(eq=False)
-class Message:
+class ModelMessage:
     """A message on one queue of the model."""
 
     id: str
@@ -30,7 +30,7 @@ class Message:
     colour: str
     group: str
     expires_at: float | None
-    birth: float | None
+    delivery_time: float | None
     sequence: int = 0
     stored: bool = False
     """Whether the message has a row in the store and survives a restart."""
@@ -39,50 +39,52 @@ class Message:
     state: str = "new"
     due: float | None = None
     """The monotonic time at which the redelivery delay ends."""
-    why: int = 0
+    failure_size: int = 0
     """The size in bytes of the failure properties of a dead letter, which is included in `size`."""
     in_transaction: bool = False
     """Whether the message was sent in a transaction that is still open."""
-    owner: Taker | None = None
+    owner: ModelReceiver | None = None
     arrival: Arrival | None = None
-    barred: list[Taker] = field(default_factory=list)
+    excluded: list[ModelReceiver] = field(default_factory=list)
 
-    def copy(self) -> Message:
-        made = Message(self.id, self.priority, self.persistent, self.size, self.colour, self.group, self.expires_at, self.birth)
-        made.why = self.why
-        return made
+    def copy(self) -> ModelMessage:
+        copied = ModelMessage(
+            self.id, self.priority, self.persistent, self.size, self.colour, self.group, self.expires_at, self.delivery_time
+        )
+        copied.failure_size = self.failure_size
+        return copied
 
     @property
     def handed_over(self) -> bool:
         return self.arrival is not None and self.arrival.handed_over
 
     @property
-    def shown_as(self) -> str:
-        part_of_one = self.in_transaction if self.state == "send" else self.owner is not None and self.owner.session.transacted
-        return self.state + ("+transaction" if part_of_one else "")
+    def display_name(self) -> str:
+        in_transaction = self.in_transaction if self.state == "send" else self.owner is not None and self.owner.session.transacted
+        return self.state + ("+transaction" if in_transaction else "")
 
 
 @dataclass(eq=False)
-class Session:
+class ModelSession:
     """A session of the model, with the messages that its open transaction has sent and accepted."""
 
     name: str
     transacted: bool
     connection: int
-    takers: list[Taker] = field(default_factory=list)
-    sent: list[tuple[Place, list[Message]]] = field(default_factory=list)
-    accepted: list[Message] = field(default_factory=list)
+    receivers: list[ModelReceiver] = field(default_factory=list)
+    sent: list[tuple[ModelQueue, list[ModelMessage]]] = field(default_factory=list)
+    accepted: list[ModelMessage] = field(default_factory=list)
     broken: bool = False
     """Whether an operator has settled a message of the transaction, so that it can only roll back."""
 
 
 @dataclass(eq=False)
-class Taker:
+class ModelReceiver:
     """A receiver of the model. `arrived` returns all deliveries to the sink of the real receiver."""
 
     name: str
-    place: Place
-    session: Session
+    queue: ModelQueue
+    session: ModelSession
     colour: str | None
     arrived: Callable[[], Sequence[Arrival]]
     pre_settled: bool = False
@@ -96,29 +98,29 @@ class Taker:
         arrived = self.arrived()
         return None if self.seen >= len(arrived) else str(arrived[self.seen].content.message_id)
 
-    def may_have(self, message: Message) -> bool:
-        return self not in message.barred and (self.colour is None or self.colour == message.colour)
+    def is_eligible(self, message: ModelMessage) -> bool:
+        return self not in message.excluded and (self.colour is None or self.colour == message.colour)
 
     @property
-    def shown_as(self) -> str:
+    def display_name(self) -> str:
         """The owner name of the receiver's messages, which is the session's name after the receiver closes (IF-9)."""
         return self.name if self.open else self.session.name
 
 
 @dataclass(eq=False)
-class Place:
+class ModelQueue:
     """A queue, or one subscription of a topic."""
 
     name: str
     settings: QueueSettings
     stored: bool = True
-    messages: list[Message] = field(default_factory=list)
+    messages: list[ModelMessage] = field(default_factory=list)
     flags: set[str] = field(default_factory=set)
     above: tuple[set[str], ...] = ()
-    takers: list[Taker] = field(default_factory=list)
-    heads: dict[str, Message] = field(default_factory=dict)
-    numbers: dict[str, int] = field(default_factory=dict)
-    gone: bool = False
+    receivers: list[ModelReceiver] = field(default_factory=list)
+    heads: dict[str, ModelMessage] = field(default_factory=dict)
+    counters: dict[str, int] = field(default_factory=dict)
+    deleted: bool = False
     destination: str | None = None
     """The URI of the topic, if this queue is a subscription."""
 
@@ -126,28 +128,28 @@ class Place:
     def address(self) -> str:
         return self.destination or f"queue:///{self.name}"
 
-    def paused(self, what: str) -> bool:
-        return any(what in flags for flags in (self.flags, *self.above))
+    def paused(self, kind: str) -> bool:
+        return any(kind in flags for flags in (self.flags, *self.above))
 
-    def add_to(self, what: str, number: int) -> None:
-        self.numbers[what] = self.numbers.get(what, 0) + number
+    def add_to(self, counter: str, number: int) -> None:
+        self.counters[counter] = self.counters.get(counter, 0) + number
 
     # -- adding and removing messages ------------------------------------------------------------------------------------
 
-    def enter(self, messages: Sequence[Message], wall: float) -> None:
+    def enter(self, messages: Sequence[ModelMessage], wall: float) -> None:
         """Add messages to the queue and count them as received (T5, T7)."""
-        for one in messages:
-            self.messages.append(one)
+        for message in messages:
+            self.messages.append(message)
             self.add_to("messages_received", 1)
-            self.add_to("bytes_received", one.size)
-            one.in_transaction = False
-            one.unit = one.group if self.settings.unit_of_order is not None else None
-            if one.birth is not None and one.birth > wall:
-                one.state = "delayed"
+            self.add_to("bytes_received", message.size)
+            message.in_transaction = False
+            message.unit = message.group if self.settings.unit_of_order is not None else None
+            if message.delivery_time is not None and message.delivery_time > wall:
+                message.state = "delayed"
             else:
-                self.show(one)
+                self.make_visible(message)
 
-    def show(self, message: Message) -> None:
+    def make_visible(self, message: ModelMessage) -> None:
         """Make a message visible, unless an insertion pause or its unit of order withholds it."""
         message.due = None
         if self.paused("insertion"):
@@ -156,76 +158,76 @@ class Place:
         message.state = "visible"
         if message.unit is not None and self.heads.setdefault(message.unit, message) is not message:
             message.state = "ordered"
-        self.numbers["messages_high"] = max(self.numbers.get("messages_high", 0), len(self.current))
-        self.numbers["bytes_high"] = max(self.numbers.get("bytes_high", 0), sum(one.size for one in self.current))
+        self.counters["messages_high"] = max(self.counters.get("messages_high", 0), len(self.current))
+        self.counters["bytes_high"] = max(self.counters.get("bytes_high", 0), sum(message.size for message in self.current))
 
-    def leave(self, messages: Sequence[Message], how: str) -> None:
+    def leave(self, messages: Sequence[ModelMessage], how: str) -> None:
         """Remove messages and make the next message of each affected unit visible (IF-34)."""
-        for one in messages:
-            self.messages.remove(one)
-            one.state, one.owner, one.arrival = "gone", None, None
+        for message in messages:
+            self.messages.remove(message)
+            message.state, message.owner, message.arrival = "gone", None, None
             self.add_to(how, 1)
-            self.add_to("bytes_removed", one.size)
-        for one in messages:
-            if one.unit is not None and self.heads.get(one.unit) is one:
-                del self.heads[one.unit]
-                behind = [other for other in self.in_state("ordered") if other.unit == one.unit]
+            self.add_to("bytes_removed", message.size)
+        for message in messages:
+            if message.unit is not None and self.heads.get(message.unit) is message:
+                del self.heads[message.unit]
+                behind = [other for other in self.in_state("ordered") if other.unit == message.unit]
                 if behind:
                     first = min(behind, key=lambda other: other.sequence)
                     first.state = "visible"
-                    self.heads[one.unit] = first
+                    self.heads[message.unit] = first
 
     # -- queries ---------------------------------------------------------------------------------------------------------
 
-    def in_state(self, *states: str) -> list[Message]:
-        return [one for one in self.messages if one.state in states]
+    def in_state(self, *states: str) -> list[ModelMessage]:
+        return [message for message in self.messages if message.state in states]
 
     @property
-    def current(self) -> list[Message]:
+    def current(self) -> list[ModelMessage]:
         return self.in_state("visible", "ordered")
 
     @property
-    def visible(self) -> list[Message]:
+    def visible(self) -> list[ModelMessage]:
         """The visible messages in delivery order: by priority, then in send order."""
-        return sorted(self.in_state("visible"), key=lambda one: (-one.priority, one.sequence))
+        return sorted(self.in_state("visible"), key=lambda message: (-message.priority, message.sequence))
 
-    def described(self) -> list[tuple[object, ...]]:
+    def describe(self) -> list[tuple[object, ...]]:
         """Return each message as administration lists it, with the visible messages first and in order."""
-        others = [one for one in self.messages if one.state != "visible"]
+        others = [message for message in self.messages if message.state != "visible"]
         return [
             (
-                one.id,
-                one.shown_as,
-                None if one.owner is None else one.owner.shown_as,
-                one.count + one.handed_over,
-                one.priority,
-                one.persistent,
-                one.size,
+                message.id,
+                message.display_name,
+                None if message.owner is None else message.owner.display_name,
+                message.count + message.handed_over,
+                message.priority,
+                message.persistent,
+                message.size,
             )
-            for one in (*self.visible, *others)
+            for message in (*self.visible, *others)
         ]
 
     def statistics(self, blocked: int) -> DestinationStatistics:
-        pending = [one for one in self.messages if one.state not in ("visible", "ordered")]
+        pending = [message for message in self.messages if message.state not in ("visible", "ordered")]
         held = self.in_state("receive")
-        transacted = [one for one in held if one.owner is not None and one.owner.session.transacted]
+        transacted = [message for message in held if message.owner is not None and message.owner.session.transacted]
         delayed = self.in_state("delayed")
         kinds = PendingByKind(
-            unborn=sum(one.due is None for one in delayed),
+            unborn=sum(message.due is None for message in delayed),
             uncommitted_sent=len(self.in_state("send")),
             uncommitted_received=len(transacted),
             unacknowledged=len(held) - len(transacted),
-            redelivery_delay=sum(one.due is not None for one in delayed),
+            redelivery_delay=sum(message.due is not None for message in delayed),
             paused=len(self.in_state("paused")),
         )
         insertion = self.paused("insertion")
-        counted: dict[str, Any] = dict(self.numbers)
+        counted: dict[str, Any] = dict(self.counters)
         return DestinationStatistics(
             messages_current=len(self.current),
             messages_pending=len(pending),
-            bytes_current=sum(one.size for one in self.current),
-            bytes_pending=sum(one.size for one in pending),
-            consumers_current=len(self.takers),
+            bytes_current=sum(message.size for message in self.current),
+            bytes_pending=sum(message.size for message in pending),
+            consumers_current=len(self.receivers),
             pending_by_kind=kinds,
             blocked_senders=blocked,
             production_paused=self.paused("production"),
