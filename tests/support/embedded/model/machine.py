@@ -28,9 +28,9 @@ from jmsclient_embedded.settings import QueueSettings
 from jmsclient_embedded.transport import EmbeddedBackend
 from tests.support.embedded.client import Listener
 from tests.support.embedded.invariants import check
-from tests.support.embedded.model.cast import ModelSink, Participants, ReceiverPair, SessionPair
+from tests.support.embedded.model.participants import ModelSink, Participants, ReceiverPair, SessionPair
 from tests.support.embedded.reference.broker import BrokerModel, TopicModel
-from tests.support.embedded.reference.place import ModelMessage, ModelQueue, ModelReceiver, ModelSession
+from tests.support.embedded.reference.queue import ModelMessage, ModelQueue, ModelReceiver, ModelSession
 from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import TIMEOUT
 

@@ -17,12 +17,12 @@ from jmsclient.errors import (
     InvalidDestinationError,
 )
 from jmsclient.transport.contract import ReceiverSpec, Verb
-from tests.support.embedded.model.cast import IdSink
 from tests.support.embedded.model.machine import TOPIC, ids_of, no_change
+from tests.support.embedded.model.participants import IdSink
 from tests.support.embedded.model.receiving import ReceivingSteps
 from tests.support.embedded.model.sending import MAXIMA, NUMBER, PAUSE_TARGETS, PAUSES, QUEUES, SETTINGS, SOMETIMES
 from tests.support.embedded.reference.broker import DEFINED_QUEUES, ModelQuota, settings_of
-from tests.support.embedded.reference.place import ModelMessage
+from tests.support.embedded.reference.queue import ModelMessage
 from tests.support.waiting import TIMEOUT
 
 

@@ -16,11 +16,11 @@ from jmsclient.errors import (
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.transport import simulate_connection_loss
 from tests.support.embedded.client import mark_handed_over
-from tests.support.embedded.model.cast import IdSink, ReceiverPair, SessionPair
 from tests.support.embedded.model.machine import TOPIC, no_change
+from tests.support.embedded.model.participants import IdSink, ReceiverPair, SessionPair
 from tests.support.embedded.model.sending import NUMBER, QUEUES, SOMETIMES, SendingSteps
 from tests.support.embedded.reference.broker import DEFINED_QUEUES, settings_of
-from tests.support.embedded.reference.place import ModelQueue
+from tests.support.embedded.reference.queue import ModelQueue
 
 
 class ReceivingSteps(SendingSteps):

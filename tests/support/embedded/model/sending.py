@@ -14,8 +14,8 @@ from jmsclient.errors import (
     ResourceAllocationError,
     SendError,
 )
-from tests.support.embedded.model.cast import BlockedSend
 from tests.support.embedded.model.machine import TOPIC, BrokerMachine, no_change
+from tests.support.embedded.model.participants import BlockedSend
 from tests.support.embedded.reference.broker import DEFINED_QUEUES, ModelQuota, ModelSend, TopicModel, settings_of
 
 QUEUES = st.sampled_from(DEFINED_QUEUES)

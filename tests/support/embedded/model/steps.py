@@ -13,9 +13,9 @@ from hypothesis.stateful import invariant, rule
 
 from jmsclient.transport.contract import Outcome, Verb
 from tests.support.embedded.client import mark_handed_over
-from tests.support.embedded.model.cast import Participants
 from tests.support.embedded.model.machine import no_change
 from tests.support.embedded.model.managing import ManagingSteps
+from tests.support.embedded.model.participants import Participants
 from tests.support.embedded.model.sending import NUMBER
 from tests.support.embedded.shutdown import close_broker
 from tests.support.waiting import TIMEOUT

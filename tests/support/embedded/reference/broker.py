@@ -10,8 +10,8 @@ from collections.abc import Callable, Sequence
 
 from jmsclient_embedded.broker.settlement import LIMIT_REASON
 from tests.support.embedded.reference.delivery import DEFINED_QUEUES, DeliveryModel, settings_of
-from tests.support.embedded.reference.place import UNHELD, ModelMessage, ModelQueue, ModelReceiver, ModelSession
-from tests.support.embedded.reference.room import ModelQuota, ModelSend, TopicModel
+from tests.support.embedded.reference.queue import UNHELD, ModelMessage, ModelQueue, ModelReceiver, ModelSession
+from tests.support.embedded.reference.quota import ModelQuota, ModelSend, TopicModel
 
 __all__ = ["DEFINED_QUEUES", "BrokerModel", "ModelQuota", "TopicModel", "ModelSend", "settings_of"]
 

@@ -16,8 +16,8 @@ from jmsclient.transport.contract import Verb
 from jmsclient_embedded.broker.dead_letters import DELIVERIES, EXPIRED_REASON, FAILED_AT, ORIGINAL_DESTINATION, REASON
 from jmsclient_embedded.broker.settlement import LIMIT_REASON, REJECTED_REASON
 from jmsclient_embedded.settings import QueueSettings
-from tests.support.embedded.reference.place import ModelMessage, ModelQueue, ModelReceiver, ModelSession
-from tests.support.embedded.reference.room import ModelQuota, ModelSend, TopicModel
+from tests.support.embedded.reference.queue import ModelMessage, ModelQueue, ModelReceiver, ModelSession
+from tests.support.embedded.reference.quota import ModelQuota, ModelSend, TopicModel
 
 DEFINED_QUEUES = ("q1", "q2", "q3")
 """The queues that administration creates. Any other queue exists only while it is used."""

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-from tests.support.embedded.reference.place import ModelMessage, ModelQueue, ModelSession
+from tests.support.embedded.reference.queue import ModelMessage, ModelQueue, ModelSession
 
 
 @dataclass(eq=False)

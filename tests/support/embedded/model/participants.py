@@ -10,7 +10,7 @@ from jmsclient_embedded.local.receiver import EmbeddedReceiver
 from jmsclient_embedded.local.session import EmbeddedSession
 from jmsclient_embedded.transport import EmbeddedTransport
 from tests.support.embedded.reference.broker import ModelSend
-from tests.support.embedded.reference.place import ModelMessage, ModelReceiver, ModelSession
+from tests.support.embedded.reference.queue import ModelMessage, ModelReceiver, ModelSession
 
 
 class ModelSink:
