@@ -21,7 +21,7 @@ from jmsclient_embedded.transport import EmbeddedBackend
 from tests.support.embedded.client import Client, Connect, content, mark_handed_over, query_store
 from tests.support.embedded.invariants import check
 from tests.support.fork_server import run_python
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 
 @pytest.fixture
@@ -471,8 +471,7 @@ def test_concurrent_sends_share_group_commit(connect: Connect, monkeypatch: pyte
     assert first.wait(TIMEOUT)
     for thread in threads[1:]:
         thread.start()
-    while len(client.admin.messages("q")) < 8:
-        pass
+    wait_until(lambda: len(client.admin.messages("q")) >= 8)
     proceed.set()
     for thread in threads:
         thread.join(TIMEOUT)
