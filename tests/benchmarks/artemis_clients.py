@@ -12,7 +12,7 @@ from collections.abc import Callable
 from functools import cache
 from typing import Any, NamedTuple
 
-from artemis_places import CLIENT, BenchArtemis, broker, java, new_queue, pinned_to
+from artemis_setup import CLIENT, BenchArtemis, broker, java, new_queue, pinned_to
 from bench_pairs import QUICK, Size, require_proton, run_in_thread
 
 import jmsclient

@@ -15,7 +15,8 @@ from typing import Any
 import bench_aio
 import bench_amqp
 import bench_artemis
-import bench_artemis_open
+import bench_artemis_untargeted
+import bench_backlog
 import bench_console
 import bench_durable
 import bench_embedded
@@ -26,7 +27,6 @@ import bench_selector
 import bench_sql
 import bench_testing
 import bench_trigger
-import bench_waiting
 import bench_workers
 from bench_pairs import PAIRS, QUICK, BenchmarkSkipped, Ratio, Size, measure
 from rich.console import Console
@@ -37,7 +37,7 @@ RATIOS = (
     *bench_durable.RATIOS,
     *bench_selector.RATIOS,
     *bench_trigger.RATIOS,
-    *bench_waiting.RATIOS,
+    *bench_backlog.RATIOS,
     *bench_testing.RATIOS,
     *bench_workers.RATIOS,
     *bench_sql.RATIOS,
@@ -47,7 +47,7 @@ RATIOS = (
     *bench_amqp.RATIOS,
     *bench_artemis.RATIOS,
     *bench_aio.RATIOS,
-    *bench_artemis_open.RATIOS,
+    *bench_artemis_untargeted.RATIOS,
     *bench_jvm.RATIOS,
 )
 

@@ -13,7 +13,7 @@ from itertools import islice
 import artemis_clients as clients
 import bench_embedded
 from artemis_clients import WINDOW, Stopwatch, ThroughputMeasurement
-from artemis_places import CLIENT, new_queue, pinned_to
+from artemis_setup import CLIENT, new_queue, pinned_to
 from bench_pairs import Measurement, Ratio, Size, run_in_thread
 
 import jmsclient

@@ -13,7 +13,7 @@ from contextlib import ExitStack, closing, contextmanager
 from functools import cache, partial
 from importlib.util import find_spec
 
-from artemis_places import broker
+from artemis_setup import broker
 from bench_pairs import BenchmarkSkipped, Ratio, Size
 from bench_trigger import flushed, redis_port
 

@@ -14,7 +14,7 @@ import time
 from functools import cache, partial
 from pathlib import Path
 
-from artemis_places import CLIENT, broker, java, new_queue, pinned_to
+from artemis_setup import CLIENT, broker, java, new_queue, pinned_to
 from bench_pairs import BenchmarkSkipped, Ratio, Size, run_in_thread
 
 import jmsclient

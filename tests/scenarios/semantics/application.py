@@ -17,9 +17,9 @@ from typing import Any
 
 from jmsclient import ConsumerOptions, Message, MessageConsumer, QueueBrowser, Session, Topic
 from jmsclient.destination import Destination
+from tests.scenarios.semantics.cases import Case, Mode, ReceiveStyle, SourceKind, Window
 from tests.scenarios.semantics.model import Delivery
 from tests.scenarios.semantics.providers import Provider
-from tests.scenarios.semantics.table import Case, Mode, ReceiveStyle, SourceKind, Window
 
 IDLE_TIMEOUT = 30.0
 """Seconds after which an idle consumer releases its buffered messages."""

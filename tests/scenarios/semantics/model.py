@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from math import inf
 
-from tests.scenarios.semantics.table import Case, Mode, ReceiveStyle, SourceKind, Window
+from tests.scenarios.semantics.cases import Case, Mode, ReceiveStyle, SourceKind, Window
 
 INITIAL_BACKOFF = 0.1
 """Seconds before redelivery after a listener's second failure. The delay then doubles up to `MAX_BACKOFF` (IF-12)."""

@@ -18,9 +18,9 @@ from jmsclient.jms.connection import connect_to
 from jmsclient.testing import ManualClock
 from jmsclient.transport.registry import parse_url
 from jmsclient_embedded.transport import EmbeddedTransport
-from tests.scenarios.semantics.faces import ApiAdapter, synchronous
+from tests.scenarios.semantics.api_adapters import ApiAdapter, synchronous
+from tests.scenarios.semantics.cases import SourceKind
 from tests.scenarios.semantics.model import Delivery
-from tests.scenarios.semantics.table import SourceKind
 from tests.support.embedded.invariants import check
 
 Counts = Literal["exact", "derived", "none"]

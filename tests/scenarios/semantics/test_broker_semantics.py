@@ -8,10 +8,10 @@ from contextlib import closing
 import pytest
 
 from jmsclient import UnsupportedFeatureError
-from tests.scenarios.semantics.faces import asynchronous
+from tests.scenarios.semantics.api_adapters import asynchronous
+from tests.scenarios.semantics.cases import ASYNCIO_PAIRS, PAIRS, Case, required_features
 from tests.scenarios.semantics.providers import BROKERS, Broker, BrokerProfile
-from tests.scenarios.semantics.story import run_scenario
-from tests.scenarios.semantics.table import ASYNCIO_PAIRS, PAIRS, Case, required_features
+from tests.scenarios.semantics.scenario import run_scenario
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # a broker's first test may download it
 

@@ -6,8 +6,8 @@ from itertools import combinations
 
 import pytest
 
+from tests.scenarios.semantics.cases import ALL_CASES, Case
 from tests.scenarios.semantics.covering import covering
-from tests.scenarios.semantics.table import ALL_CASES, Case
 
 
 @pytest.mark.parametrize("strength", [2, 3])

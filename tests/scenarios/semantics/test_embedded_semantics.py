@@ -6,11 +6,11 @@ from pathlib import Path
 
 import pytest
 
+from tests.scenarios.semantics.api_adapters import asynchronous
+from tests.scenarios.semantics.cases import ASYNCIO_CASES, ASYNCIO_PAIRS, PAIRS, TRIPLES, Case
 from tests.scenarios.semantics.covering import covering
-from tests.scenarios.semantics.faces import asynchronous
 from tests.scenarios.semantics.providers import embedded
-from tests.scenarios.semantics.story import run_scenario
-from tests.scenarios.semantics.table import ASYNCIO_CASES, ASYNCIO_PAIRS, PAIRS, TRIPLES, Case
+from tests.scenarios.semantics.scenario import run_scenario
 
 
 @pytest.mark.parametrize("case", TRIPLES, ids=str)

@@ -11,10 +11,10 @@ from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, precondition, rule, run_state_machine_as_test
 
-from tests.scenarios.semantics.faces import asynchronous
+from tests.scenarios.semantics.api_adapters import asynchronous
+from tests.scenarios.semantics.cases import ALL_CASES, Buffering, Case, Event, Feature, ReceiveStyle, SourceKind, Window
+from tests.scenarios.semantics.harness import ModelHarness
 from tests.scenarios.semantics.providers import BROKERS, Broker, Provider, embedded
-from tests.scenarios.semantics.stage import ModelHarness
-from tests.scenarios.semantics.table import ALL_CASES, Buffering, Case, Event, Feature, ReceiveStyle, SourceKind, Window
 
 CASES = [
     case

@@ -146,7 +146,7 @@ def nothing_is_lost(state: FinalState) -> Iterator[str]:
             yield f"{order.name} is neither done, nor parked, nor a dead letter"
 
 
-def nothing_runs_twice_unseen(state: FinalState) -> Iterator[str]:
+def no_unpermitted_second_run(state: FinalState) -> Iterator[str]:
     """Check that no order takes effect twice without permission (TR-36 to TR-39).
 
     An erased history cannot recognise a sender's second copy or the other member of an XOR join (TR-53).
@@ -158,7 +158,7 @@ def nothing_runs_twice_unseen(state: FinalState) -> Iterator[str]:
             yield f"{', '.join(runs)} took effect, and a further run was permitted {order.permits} times"
 
 
-def sends_follow_their_run(state: FinalState) -> Iterator[str]:
+def sends_match_run_outcome(state: FinalState) -> Iterator[str]:
     """Check that no message arrives twice or from a failed or timed-out run, and that transactions are atomic (TR-37)."""
     config = state.config
     for run in state.application.runs:
@@ -193,7 +193,7 @@ def sends_keep_their_order(state: FinalState) -> Iterator[str]:
                 yield f"{names[later[0]]} arrived before {names[earlier[-1]]}"
 
 
-def a_batch_sends_in_order(state: FinalState) -> Iterator[str]:
+def batches_send_in_order(state: FinalState) -> Iterator[str]:
     """Check that a call's messages are sent in batch order, even after a stop, unless some become In Doubt."""
     config, runs = state.config, {run.name: run for run in state.application.runs}
     if not config.ordered or config.outbox or state.may_send_again or state.faults & LEASE_EXPIRY_FAULTS:
@@ -209,7 +209,7 @@ def a_batch_sends_in_order(state: FinalState) -> Iterator[str]:
             latest[run.call[0]] = position
 
 
-def sends_pass_the_middleware(state: FinalState) -> Iterator[str]:
+def sends_pass_through_middleware(state: FinalState) -> Iterator[str]:
     """Check that changes by `around_send` arrive, even from an outbox or a parked copy. Session sends bypass middleware."""
     if "change" in state.config.middleware and state.config.parameter != "session":
         yield from (
@@ -220,7 +220,7 @@ def sends_pass_the_middleware(state: FinalState) -> Iterator[str]:
         )
 
 
-def the_outbox_leaves_no_doubt(state: FinalState) -> Iterator[str]:
+def outbox_sends_once_per_order(state: FinalState) -> Iterator[str]:
     """Check that with an outbox only one run per order sends, that it sends everything, and that only faults repeat messages."""
     if not state.config.outbox or state.deployment.history.losses:
         return
@@ -242,7 +242,7 @@ def only_failures_are_dead_letters(state: FinalState) -> Iterator[str]:
             yield f"{name} is a dead letter, and its handler never raised"
 
 
-def no_doubt_without_cause(state: FinalState) -> Iterator[str]:
+def in_doubt_has_a_cause(state: FinalState) -> Iterator[str]:
     """Check that no order becomes In Doubt without a cause (TR-35, TR-43, TR-46)."""
     in_doubt = state.deployment.history.ever_parked | {name for name, reason in state.dead_letters if reason.startswith("in_doubt")}
     if in_doubt := sorted(name for name in in_doubt if not state.may_be_in_doubt(state.application.orders[name])):
@@ -279,7 +279,7 @@ def _successive_orders(state: FinalState) -> list[tuple[Order, Order]]:
     return [pair for pair in combinations(candidates, 2) if is_promised(*pair)]
 
 
-def the_rate_limit_holds(state: FinalState) -> Iterator[str]:
+def rate_limit_holds(state: FinalState) -> Iterator[str]:
     """Check that no process exceeds its rate limit, except within a batch or for a retry that waited for a free handler."""
     config = state.config
     if config.rate_limit is None or not state.faults <= HARMLESS_FAULTS | REFUSAL_FAULTS:
@@ -300,7 +300,7 @@ def _is_queued_retry(run: Run, runs: list[Run]) -> bool:
     return run is not run.order.runs[0] and any(0 <= run.started - other.ended < 0.2 for other in slow)
 
 
-def a_halt_keeps_its_word(state: FinalState) -> Iterator[str]:
+def stops_are_prompt_and_final(state: FinalState) -> Iterator[str]:
     """Check that `stop` and `disable` return soon after their grace period, and that no handler starts after a stop (TR-61)."""
     for halt in (halt for host in state.deployment.hosts for halt in host.halts):
         if halt.ended - halt.started > halt.grace + 5 and not state.faults & DELAY_FAULTS:
@@ -310,7 +310,7 @@ def a_halt_keeps_its_word(state: FinalState) -> Iterator[str]:
             yield f"{', '.join(late)} began after {halt.worker.name} had stopped"
 
 
-def workers_end_well(state: FinalState) -> Iterator[str]:
+def workers_report_no_errors(state: FinalState) -> Iterator[str]:
     """Check that workers report no errors, except timeouts while closing."""
     for host in state.deployment.hosts:
         errors = [
@@ -319,27 +319,27 @@ def workers_end_well(state: FinalState) -> Iterator[str]:
         yield from (f"a worker on {host.name} reports {error!r}" for error in errors)
 
 
-def no_false_alarm(state: FinalState) -> Iterator[str]:
+def no_false_loss_events(state: FinalState) -> Iterator[str]:
     """Check that no event reports a lost message unless read ahead is on (RA-16, IF-39)."""
     if not state.config.read_ahead:
         yield from (event.text for event in state.deployment.events if event.name in ("discarded", "taken_message_gone"))
 
 
 INVARIANTS = (
-    workers_end_well,
+    workers_report_no_errors,
     nothing_is_lost,
-    nothing_runs_twice_unseen,
-    sends_follow_their_run,
+    no_unpermitted_second_run,
+    sends_match_run_outcome,
     sends_keep_their_order,
-    a_batch_sends_in_order,
-    sends_pass_the_middleware,
-    the_outbox_leaves_no_doubt,
+    batches_send_in_order,
+    sends_pass_through_middleware,
+    outbox_sends_once_per_order,
     only_failures_are_dead_letters,
-    no_doubt_without_cause,
+    in_doubt_has_a_cause,
     order_is_kept,
-    the_rate_limit_holds,
-    a_halt_keeps_its_word,
-    no_false_alarm,
+    rate_limit_holds,
+    stops_are_prompt_and_final,
+    no_false_loss_events,
 )
 
 

@@ -14,7 +14,7 @@ from collections.abc import Callable
 
 import artemis_clients as clients
 from artemis_clients import WINDOW, CachedMeasurement, ThroughputMeasurement
-from artemis_places import CLIENT, new_queue, pinned_to
+from artemis_setup import CLIENT, new_queue, pinned_to
 from bench_artemis import pair
 from bench_pairs import Ratio, Size, run_in_thread
 

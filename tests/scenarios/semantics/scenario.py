@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.scenarios.semantics.cases import Case, Event, Feature, ReceiveStyle, SourceKind
+from tests.scenarios.semantics.harness import ModelHarness
 from tests.scenarios.semantics.model import Delivery
 from tests.scenarios.semantics.providers import Provider
-from tests.scenarios.semantics.stage import ModelHarness
-from tests.scenarios.semantics.table import Case, Event, Feature, ReceiveStyle, SourceKind
 
 SHORT, LONG = 10.0, 150.0
 """Seconds. SHORT is a delay, and LONG is a time to live that ends while the application processes the message."""

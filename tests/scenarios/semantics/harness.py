@@ -14,9 +14,9 @@ from typing import Any
 from jmsclient import Queue, Topic
 from jmsclient.destination import Destination
 from tests.scenarios.semantics.application import APPLICATIONS
+from tests.scenarios.semantics.cases import Buffering, Case, SourceKind
 from tests.scenarios.semantics.model import Delivery, Model
 from tests.scenarios.semantics.providers import Provider
-from tests.scenarios.semantics.table import Buffering, Case, SourceKind
 
 LIMIT = 2
 """The redelivery limit of destinations that have one."""
