@@ -71,7 +71,7 @@ def test_invalid_or_remote_pid_is_not_reported_dead(pid: str) -> None:
 def test_no_owner_is_reported_dead_without_pid_scope(monkeypatch: pytest.MonkeyPatch) -> None:
     name = this_process()
     monkeypatch.setattr(owner, "pid_scope", lambda pid: "")
-    monkeypatch.setattr(owner, "_name", owner._name.__wrapped__)
+    monkeypatch.setattr(owner, "_process_name", owner._process_name.__wrapped__)
     assert this_process() == name.partition("/")[0]
     assert not is_dead(f"host:{os.getpid()}/.1")
 
