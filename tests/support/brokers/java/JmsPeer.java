@@ -20,7 +20,7 @@ import org.apache.qpid.jms.JmsConnectionFactory;
 
 /**
  * JmsPeer send|receive URI USER QUEUE COUNT : sends one message of each JMS kind, or prints one line per received message.
- * BROKER_PASSWORD holds the password. test_java.py parses the output: tab-separated names and values with their Java types.
+ * BROKER_PASSWORD holds the password. test_qpid_jms_interop.py parses the output: tab-separated names and values with their Java types.
  */
 public class JmsPeer {
     public static void main(String[] arguments) throws Exception {
