@@ -305,7 +305,7 @@ def raise_in_receiver(name: str, *, first: bool) -> Injector:
     otherwise afterwards.
     """
 
-    def strike(consumer: Any, patch: pytest.MonkeyPatch) -> None:
+    def inject(consumer: Any, patch: pytest.MonkeyPatch) -> None:
         receiver = consumer._core.intake._receiver
         real = getattr(receiver, name)
 
@@ -317,7 +317,7 @@ def raise_in_receiver(name: str, *, first: bool) -> Injector:
 
         patch.setattr(receiver, name, interrupt)
 
-    return strike
+    return inject
 
 
 def raise_in_wait(consumer: Any, patch: pytest.MonkeyPatch) -> None:
@@ -349,7 +349,7 @@ INJECTORS: dict[str, Injector] = {
     "before the drain": raise_in_receiver("drain", first=True),
     "after the drain": raise_in_receiver("drain", first=False),
 }
-INJECTOR_CASES = [pytest.param(strike, 0.001 if "drain" in name else TIMEOUT, id=name) for name, strike in INJECTORS.items()]
+INJECTOR_CASES = [pytest.param(inject, 0.001 if "drain" in name else TIMEOUT, id=name) for name, inject in INJECTORS.items()]
 """Each injector with its `receive` timeout.
 
 The drain cases need a short timeout, because `receive` drains only after it expires.
@@ -357,14 +357,14 @@ The drain cases need a short timeout, because `receive` drains only after it exp
 
 
 @pytest.mark.rule("IF-4")
-@pytest.mark.parametrize(("strike", "timeout"), INJECTOR_CASES)
+@pytest.mark.parametrize(("inject", "timeout"), INJECTOR_CASES)
 def test_interrupted_receive_leaves_no_demand(
-    client: Client, url: str, strike: Injector, timeout: float, monkeypatch: pytest.MonkeyPatch
+    client: Client, url: str, inject: Injector, timeout: float, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Another consumer must get the next message. Demand left by the interrupted `receive` would strand that message."""
     with connect_publicly(url) as connection, connection.create_session() as session:
         consumer = session.create_consumer("q", prefetch=0)
-        strike(consumer, monkeypatch)
+        inject(consumer, monkeypatch)
         with pytest.raises(InjectedError):
             consumer.receive(timeout)
         wait_until(lambda: not any(consumer.demand for consumer in client.broker.dispatcher.get_queue("q").consumers))
@@ -379,14 +379,14 @@ def test_interrupted_receive_leaves_no_demand(
 
 
 @pytest.mark.rule("IF-4")
-@pytest.mark.parametrize(("strike", "timeout"), INJECTOR_CASES)
-def test_receive_after_interruption_gets_next_message(client: Client, url: str, strike: Injector, timeout: float) -> None:
+@pytest.mark.parametrize(("inject", "timeout"), INJECTOR_CASES)
+def test_receive_after_interruption_gets_next_message(client: Client, url: str, inject: Injector, timeout: float) -> None:
     """Cleaning up the interrupted `receive` must not cancel the demand of the next `receive`."""
     with connect_publicly(url) as connection, connection.create_session() as session:
         consumer = session.create_consumer("q", prefetch=0)
         for number in range(10):
             with pytest.MonkeyPatch.context() as patch:
-                strike(consumer, patch)
+                inject(consumer, patch)
                 with pytest.raises(InjectedError):
                     consumer.receive(timeout)
 

@@ -117,7 +117,7 @@ class ManagingSteps(ReceivingSteps):
             result = calls[action]()
             removed = self.apply_to_model(lambda: self.model.remove_chosen(queues, chosen, target if action == "move" else None))
             assert sorted(result.done) == sorted(ids_of(removed)), f"IF-35: {result} but {ids_of(removed)}"  # type: ignore[attr-defined]
-            assert sorted(result.assert_rejected) == held, f"IF-35: {result} but {held} cannot"  # type: ignore[attr-defined]
+            assert sorted(result.refused) == held, f"IF-35: {result} but {held} cannot"  # type: ignore[attr-defined]
 
     @rule(
         number=NUMBER,
