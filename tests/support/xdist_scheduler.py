@@ -61,7 +61,7 @@ class BrokerGroupScheduling(LoadFileScheduling):
 
     def _needs_a_broker(self, path: str) -> bool:
         text = Path(self._root, path).read_text(encoding="utf-8")
-        if "@everywhere" in text:  # see tests/support/aio.py
+        if "@on_all_brokers" in text:  # see tests/support/aio.py
             return True
         return "mark.real" in text and ("amqp" in path or "broker" in path or "artemis" in text)
 
