@@ -68,12 +68,12 @@ class MetricsAggregator(Collector):
 
     def _add(self, number: int, family: Metric) -> None:
         self._descriptions[family.name] = family.documentation, family.type
-        _, seen = self._last_seen[number]
+        _, last_values = self._last_seen[number]
         for sample in family.samples:
             series = _Series(family.name, sample.name, tuple(sample.labels.items()))
             if family.type in _CUMULATIVE_TYPES and "quantile" not in sample.labels:
-                self._totals[series] += sample.value - seen.get(series, 0.0)
-                seen[series] = sample.value
+                self._totals[series] += sample.value - last_values.get(series, 0.0)
+                last_values[series] = sample.value
             elif family.name.startswith(tuple(_GAUGE_COMBINERS)):
                 self._gauges[series].append(sample.value)
             else:
@@ -82,7 +82,7 @@ class MetricsAggregator(Collector):
     def collect(self) -> Iterable[Metric]:
         yield GaugeMetricFamily("jmsclient_processes", "Worker processes that responded", value=self._processes)
         yield CounterMetricFamily("jmsclient_process_restarts", "Worker processes that had to be replaced", value=self._restarts)
-        families = {name: Metric(name, *described) for name, described in self._descriptions.items()}
+        families = {name: Metric(name, *description) for name, description in self._descriptions.items()}
         gauges = {series: _combine_gauge(series.family, values) for series, values in self._gauges.items()}
         for series, value in (self._totals | gauges).items():
             families[series.family].add_sample(series.name, dict(series.labels), value)

@@ -164,10 +164,10 @@ class Journal:
         if self._file is None:
             return True
         try:
-            at_path, opened = os.stat(self.path), os.fstat(self._file)
+            path_stat, file_stat = os.stat(self.path), os.fstat(self._file)
         except FileNotFoundError:
             return True
-        return (at_path.st_dev, at_path.st_ino) != (opened.st_dev, opened.st_ino)
+        return (path_stat.st_dev, path_stat.st_ino) != (file_stat.st_dev, file_stat.st_ino)
 
     def _open(self) -> None:
         self._file = open_for_append(self.path)

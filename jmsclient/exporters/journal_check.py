@@ -72,7 +72,7 @@ class JournalCheck:
 
     def __init__(self, *, history_ttl: float = 86400.0) -> None:
         self._history_ttl = history_ttl
-        self._parts: dict[str, list[list[Line]]] = {}  # for each process run, its lines from each file
+        self._parts_by_run: dict[str, list[list[Line]]] = {}  # for each process run, its lines from each file
         self._report = Report()
         self._last_times: dict[str, float] = {}  # the time of each process run's last line
         self._closed: set[str] = set()
@@ -95,7 +95,7 @@ class JournalCheck:
                 self._closed.add(run)
             lines_by_run.setdefault(run, []).append(line)
         for run, part in lines_by_run.items():
-            self._parts.setdefault(run, []).append(part)
+            self._parts_by_run.setdefault(run, []).append(part)
         return sum(map(len, lines_by_run.values()))
 
     def _ordered_lines(self) -> list[tuple[float, int, Line]]:
@@ -104,7 +104,7 @@ class JournalCheck:
         A process's files are sorted by their first line, because a shell glob lists the older, rotated files last.
         """
         ordered: list[tuple[float, int, Line]] = []
-        for run, parts in self._parts.items():
+        for run, parts in self._parts_by_run.items():
             latest = -math.inf
             for part in sorted(parts, key=lambda lines: lines[0]["time"]):
                 for line in part:

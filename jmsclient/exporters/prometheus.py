@@ -121,13 +121,13 @@ class TriggerCounters(Collector):
         buffer_counters = buffers(self._worker)
         for name in BUFFER_COUNTERS:
             buffer_family = _buffer_family(name)
-            for trigger, numbers in buffer_counters.items():
-                buffer_family.add_metric([trigger], numbers[name])
+            for trigger, buffer_values in buffer_counters.items():
+                buffer_family.add_metric([trigger], buffer_values[name])
             yield buffer_family
-        current = gauges(self._worker)
+        gauge_values = gauges(self._worker)
         for name in GAUGES:
             gauge = _gauge_family(name)
-            for trigger, values in current.items():
+            for trigger, values in gauge_values.items():
                 if name in values:
                     gauge.add_metric([trigger], values[name])
             yield gauge
@@ -135,10 +135,10 @@ class TriggerCounters(Collector):
         for labels, standstill in standstills(self._worker).items():
             gauge.add_metric(labels, 0.0 if standstill is None else standstill.seconds)
         yield gauge
-        if unsent := outboxes(self._worker):
+        if outbox_values := outboxes(self._worker):
             for name in OUTBOX_GAUGES:
                 gauge = _outbox_family(name)
-                for trigger, values in unsent.items():
+                for trigger, values in outbox_values.items():
                     gauge.add_metric([trigger], values[name])
                 yield gauge
 
@@ -159,8 +159,8 @@ def _outbox_family(name: str) -> GaugeMetricFamily:
 
 
 def _family(name: str) -> CounterMetricFamily:
-    seconds = name.endswith("_time")
-    metric = name.removesuffix("_time") + "_seconds" if seconds else name
+    is_duration = name.endswith("_time")
+    metric = name.removesuffix("_time") + "_seconds" if is_duration else name
     return CounterMetricFamily(f"jmsclient_trigger_{metric}", DESCRIPTIONS[name], labels=["trigger"])
 
 

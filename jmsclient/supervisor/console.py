@@ -49,17 +49,17 @@ class ChildStatuses:
         self._snapshots: dict[str, ProcessSnapshot] = {}
 
     def __call__(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
-        slots = [item for item in self._slots if request is None or request["trigger"] in item.assignment.triggers]
+        slots = [slot for slot in self._slots if request is None or request["trigger"] in slot.assignment.triggers]
         snapshots, failures = [], []
-        for slot, future in [(item, start_query(partial(_query_child, item, request))) for item in slots]:
+        for slot, future in [(slot, start_query(partial(_query_child, slot, request))) for slot in slots]:
             try:
                 snapshots.append(future.result())
             except JmsClientError as error:
                 failures.append(f"process {slot.number}: {'no response' if isinstance(error, StoreError) else error}")
         with self._lock:
-            earlier = {run: _with_current_state(item) for run, item in self._snapshots.items()}
-            self._snapshots = {run: item for run, item in earlier.items() if time.time() - item.at < STATUS_TTL}
-            self._snapshots |= {item.status["run"]: item for item in snapshots}
+            earlier = {run_id: _with_current_state(snapshot) for run_id, snapshot in self._snapshots.items()}
+            self._snapshots = {run_id: snapshot for run_id, snapshot in earlier.items() if time.time() - snapshot.at < STATUS_TTL}
+            self._snapshots |= {snapshot.status["run"]: snapshot for snapshot in snapshots}
             return snapshots if request else list(self._snapshots.values()), failures
 
 

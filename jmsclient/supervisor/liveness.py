@@ -48,7 +48,7 @@ class LivenessMonitor:
     def __init__(self, file: Path) -> None:
         file.unlink(missing_ok=True)
         self._file = file
-        self._touched = self._missed = 0
+        self._last_mtime = self._missed_checks = 0
         self._check_at = 0.0
 
     def has_failed(self, now: float) -> bool:
@@ -57,9 +57,9 @@ class LivenessMonitor:
             return False
         self._check_at = now + CHECK_INTERVAL
         try:
-            touched = self._file.stat().st_mtime_ns
+            mtime = self._file.stat().st_mtime_ns
         except OSError:
             return False
-        self._missed = self._missed + 1 if touched == self._touched else 0
-        self._touched = touched
-        return self._missed == MAX_MISSED_CHECKS
+        self._missed_checks = self._missed_checks + 1 if mtime == self._last_mtime else 0
+        self._last_mtime = mtime
+        return self._missed_checks == MAX_MISSED_CHECKS

@@ -46,21 +46,21 @@ class Supervisor:
     def __enter__(self) -> Self:
         settings = config_of(self.worker).settings()
         urls = attach_urls(self.worker)
-        with ExitStack() as opened:
+        with ExitStack() as resources:
             if settings["journal"] is not None:  # the embedded broker emits its events in this process
                 journal = SharedJournal(settings["journal"])
                 journal.start()
-                opened.callback(journal.stop)
+                resources.callback(journal.stop)
             if urls:
-                opened.enter_context(connect(settings["url"]))
-            folder = opened.enter_context(TemporaryDirectory(prefix="jmsclient-"))
+                resources.enter_context(connect(settings["url"]))
+            folder = resources.enter_context(TemporaryDirectory(prefix="jmsclient-"))
             for number, names in enumerate(distribute_triggers(self.worker, settings["workers"]), 1):
                 assignment = Assignment(triggers=dict.fromkeys(names, "enabled"), urls=urls, socket_prefix=f"{folder}/{number}")
                 self.slots.append(ProcessSlot(number, self._command, assignment))
-            opened.enter_context(ControlSocket(self.slots[0].assignment.parent_socket, partial(remember_request, self.slots)))
+            resources.enter_context(ControlSocket(self.slots[0].assignment.parent_socket, partial(remember_request, self.slots)))
             if settings["control"] is not None:
-                opened.enter_context(ControlSocket(settings["control"], partial(forward_to_children, self.slots)))
-            self._resources = opened.pop_all()
+                resources.enter_context(ControlSocket(settings["control"], partial(forward_to_children, self.slots)))
+            self._resources = resources.pop_all()
         return self
 
     def __exit__(self, *exc_info: object) -> None:

@@ -39,15 +39,15 @@ def distribute_triggers(worker: Worker, processes: int) -> list[list[str]]:
     return [share for share in shares if share] or [[]]  # without triggers, start one child, which reports the error
 
 
-def _single_process_reason(declared: Mapping[str, Any]) -> str | None:
-    history = declared["history"]
-    if any(isinstance(destination, Topic) for destination in destinations_of(declared)):
+def _single_process_reason(arguments: Mapping[str, Any]) -> str | None:
+    history = arguments["history"]
+    if any(isinstance(destination, Topic) for destination in destinations_of(arguments)):
         return "each process would get every message of its topic; use a queue to run it in all processes"
-    if declared.get("order_by"):
+    if arguments.get("order_by"):
         return (
-            f"it orders messages by key; to run it in all processes, replace order_by={declared['order_by']!r} with ordered=False"
+            f"it orders messages by key; to run it in all processes, replace order_by={arguments['order_by']!r} with ordered=False"
         )
-    if declared["concurrency"] == 1 and declared.get("ordered", True):
+    if arguments["concurrency"] == 1 and arguments.get("ordered", True):
         return "it keeps its messages in order; set ordered=False to run it in all processes"
     if history is not None and (history.lower().startswith("memory:") if isinstance(history, str) else not history.durable):
         return "its history is in memory and cannot be shared; set history='sqlite:FILE' to run it in all processes"

@@ -162,9 +162,9 @@ class Lane:
         """Close a lane that was not started."""
         self.pipeline.stop(0.0)
         self.pipeline.start()
-        self.leave()
+        self.retire()
 
-    def leave(self) -> None:
+    def retire(self) -> None:
         """Close a stopped lane while the trigger's other lanes keep running."""
         self.join()
         self.pipeline.leave_group()

@@ -180,4 +180,4 @@ class LanePool:
                 self._stopping.remove(number)
                 self._lanes = others
                 self._closed_buffers.update(asdict(lane.buffer))
-            lane.leave()
+            lane.retire()

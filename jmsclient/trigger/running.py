@@ -34,8 +34,7 @@ from jmsclient.trigger.lane import Lane
 from jmsclient.trigger.lane_pool import LanePool
 from jmsclient.trigger.pipeline.loop import Pipeline
 from jmsclient.trigger.pipeline.shutdown import TriggerReport
-from jmsclient.trigger.pipeline.suspension import APPLICATION
-from jmsclient.trigger.pipeline.suspension import REASON as RETRY_FAILURE
+from jmsclient.trigger.pipeline.suspension import APPLICATION, RETRY_FAILURE
 from jmsclient.trigger.state.counters import Counters, total
 from jmsclient.trigger.state.lane_group import LaneGroup
 from jmsclient.trigger.state.rate_limiter import RateLimiter
@@ -308,7 +307,7 @@ class RunningTrigger:
         for pool in self._pools:
             pool.set_suspended(False, lambda pipeline: pipeline.resume(actor))
 
-    def _set_completed(self) -> None:
+    def _on_set_complete(self) -> None:
         """Make the first lane poll for decided copies, because a join set may have become complete."""
         for lane in self._lanes[:1]:
             lane.pipeline.poll_decided()
@@ -323,7 +322,7 @@ class RunningTrigger:
             failed=self._on_failed,
             retries_exhausted=self._on_retries_exhausted,
             recovered=self._on_recovered,
-            set_completed=self._set_completed,
+            on_set_complete=self._on_set_complete,
             rate_limiter=self._rate_limiter,
             stuck_calls=self._stuck_calls,
         )

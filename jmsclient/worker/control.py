@@ -40,7 +40,7 @@ class TriggerRequest:
 
         Raises ConfigurationError for an unknown trigger, and KeyError, TypeError or ValueError for a malformed request.
         """
-        verb, names = str(message["do"]), [match_trigger(str(item), known) for item in message["triggers"]]
+        verb, names = str(message["do"]), [match_trigger(str(name), known) for name in message["triggers"]]
         for name in names:
             if name not in known:
                 raise ConfigurationError(
@@ -81,7 +81,7 @@ def handle_request(worker: HasTriggers, message: Any) -> dict[str, Any]:
         for trigger in chosen:
             _change_state(trigger, request)
         _wait_for_state(chosen, VERBS[request.do])
-    return {"triggers": [_summary(item) for item in chosen]}
+    return {"triggers": [_summary(trigger) for trigger in chosen]}
 
 
 def _change_state(trigger: RunningTrigger, request: TriggerRequest) -> None:
@@ -97,7 +97,7 @@ def _wait_for_state(triggers: list[RunningTrigger], state: str) -> None:
     A pipeline changes its state asynchronously. A trigger may also stay suspended for another reason, such as a history outage.
     """
     end = time.monotonic() + 1.0
-    while any(item.state != state for item in triggers) and time.monotonic() < end:
+    while any(trigger.state != state for trigger in triggers) and time.monotonic() < end:
         time.sleep(0.005)
 
 

@@ -56,8 +56,8 @@ class Heartbeat:
     def __init__(self, run: ReportingRun, interval: float | None, on_request: Callable[[OperatorRequest], None]) -> None:
         self._on_request = on_request
         self._worker_run = run
-        histories = [item.declaration.history for item in run.triggers.values()]
-        self._boards = {item.notices for item in histories if item is not None and item.notices is not None}
+        histories = [trigger.declaration.history for trigger in run.triggers.values()]
+        self._boards = {history.notices for history in histories if history is not None and history.notices is not None}
         self._interval = interval or 0.0
         self._run_id = run_id(run)
         self._results: FIFOCache[str, str] = FIFOCache(100)

@@ -173,8 +173,10 @@ class WorkerRun:
             self._check_history(
                 history, strict=any(declared.options.strict for declared in declarations if declared.history is history)
             )
-        durable = (declared.outbox and declared.history is not None and declared.history.durable for declared in declarations)
-        if not settings["url"] and (config.outbox is not None or any(durable)):
+        durable_outboxes = (
+            declared.outbox and declared.history is not None and declared.history.durable for declared in declarations
+        )
+        if not settings["url"] and (config.outbox is not None or any(durable_outboxes)):
             raise ConfigurationError(NO_BROKER)
         if config.outbox is not None:  # the lifespan may have set it
             self._start_relay(config.outbox.store, APPLICATION)

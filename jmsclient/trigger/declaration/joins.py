@@ -97,13 +97,13 @@ def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
     A topic that matched a wildcard stays, unless it is another of the join's destinations. No dead letter is sent to a topic.
     """
     stored = decode(envelope)
-    declared = stored.header("destination") or ""
-    matched = (
+    sent_to = stored.header("destination") or ""
+    matches_wildcard = (
         isinstance(source, Topic)
-        and declared.startswith("topic:")
-        and all(declared != destination.address for destination in join.destinations)
+        and sent_to.startswith("topic:")
+        and all(sent_to != destination.address for destination in join.destinations)
     )
-    if matched or declared == source.address:
+    if matches_wildcard or sent_to == source.address:
         return envelope
     content = stored.plain()
     content.destination = source.address

@@ -230,8 +230,8 @@ class Publisher:
         self._pools[atomic].send(partial(self._open_session, transacted=atomic), destination, send)
 
     def _open_session(self, *, transacted: bool) -> PooledSession:
-        opened = self._transport.open_session(transacted=transacted, deadline=self._clock.deadline(SEND_TIMEOUT))
-        session = PooledSession(opened, self._clock)
+        transport_session = self._transport.open_session(transacted=transacted, deadline=self._clock.deadline(SEND_TIMEOUT))
+        session = PooledSession(transport_session, self._clock)
         self._opened.append(session.senders)
         return session
 

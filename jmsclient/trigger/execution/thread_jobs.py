@@ -53,7 +53,7 @@ class LoopTracker:
 
     def create_future(self) -> asyncio.Future[Any]:
         jobs = _JOBS.get()
-        if jobs is not None and (caller := sys._getframe(1)).f_code is asyncio.wrap_future.__code__ and not _is_lookup(caller):
+        if jobs is not None and (caller := sys._getframe(1)).f_code is asyncio.wrap_future.__code__ and not _is_dns_lookup(caller):
             job = caller.f_locals["future"]
             jobs.futures.add(job)
             job.add_done_callback(jobs.futures.discard)
@@ -80,9 +80,9 @@ def tracking_thread_jobs(loop: asyncio.AbstractEventLoop, handler: object) -> It
         _JOBS.reset(token)
 
 
-def _is_lookup(wrap_future: FrameType) -> bool:
+def _is_dns_lookup(wrap_future_frame: FrameType) -> bool:
     """Return whether `run_in_executor` is starting a DNS lookup, which has no side effects."""
-    function = wrap_future.f_back and wrap_future.f_back.f_locals.get("func")
+    function = wrap_future_frame.f_back and wrap_future_frame.f_back.f_locals.get("func")
     return function is socket.getaddrinfo or function is socket.getnameinfo
 
 

@@ -47,8 +47,8 @@ class InlineMode:
     The watching thread calls `take_over`; the current pipeline thread calls the rest.
     """
 
-    def __init__(self, seconds: Callable[[], float] = time.perf_counter) -> None:
-        self._timer = seconds
+    def __init__(self, timer: Callable[[], float] = time.perf_counter) -> None:
+        self._timer = timer
         self.active = False
         """Whether the pipeline's thread runs the next group."""
         self.calls = 0

@@ -162,14 +162,14 @@ class HandlerTimeout:
         except Exception as error:
             if not limit.expired():
                 raise
-            waited_at = (error.__cause__ or error).__traceback__  # the cancellation's traceback shows where the handler waited
+            traceback = (error.__cause__ or error).__traceback__  # the cancellation's traceback shows where the handler waited
             if has_running_thread or thread_jobs.are_running():
                 text = f"{self._text}, and a blocking call that it started may still take effect"
-                abandoned = HandlerAbandonedError(text).with_traceback(waited_at)
+                abandoned = HandlerAbandonedError(text).with_traceback(traceback)
                 job.call.fail(abandoned, state=ABANDONED)
                 raise abandoned from None
             if isinstance(error, TimeoutError):
-                raise HandlerTimeoutError(self._text).with_traceback(waited_at) from None
+                raise HandlerTimeoutError(self._text).with_traceback(traceback) from None
             raise
         finally:
             handle.cancel()

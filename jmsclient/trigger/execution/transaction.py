@@ -220,10 +220,10 @@ class HandlerTransaction:
         """
         self.revoke_access()
         self.lane_session.rollback_requested = False
-        ended, self._commit_failed = self._commit_failed, False
+        commit_failed, self._commit_failed = self._commit_failed, False
         if self._closed:
             return  # closing the session has rolled back
-        if ended and isinstance(error, TransactionRolledBackError | TransactionInDoubtError):
+        if commit_failed and isinstance(error, TransactionRolledBackError | TransactionInDoubtError):
             return  # only if the commit raised it; from a send, this error just means that the link was lost
         try:
             self.session.transaction.force_rollback()

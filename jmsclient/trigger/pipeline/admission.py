@@ -74,7 +74,7 @@ class AdmissionControl:
             throttle.wake_at = None
         if self.is_paused():
             return
-        free = self.free_slots() if throttle is None else throttle.permits(now, self.free_slots())
+        free = self.free_slots() if throttle is None else throttle.acquire_permits(now, self.free_slots())
         may_run = None if self._key_order is None else self._key_order.create_filter()
         if self._may_take_decided() and (not self.one_per_commit or self._flow_control.pause_fetching()):
             for arrival in self._decided.take(free, may_run):
@@ -84,7 +84,7 @@ class AdmissionControl:
             self._flow_control.request(now, free)
         arrivals = self._deferred.take(now, free)
         if throttle is not None and not arrivals:
-            free = throttle.fill(now, free)
+            free = throttle.limit_to_batches(now, free)
         if free > len(arrivals) and not self._is_buffer_blocked():
             if self._key_order is None or may_run is None:
                 arrivals += self._flow_control.set_hold_deadlines(self._intake.take(free - len(arrivals)))

@@ -98,7 +98,7 @@ def build_pipeline(
         fallback=source.error_destination,
         rejects=lambda: capabilities().reject == "dead_letter",
         suspend=suspension.suspend_all_lanes,
-        set_completed=lane_group.set_completed,
+        on_set_complete=lane_group.on_set_complete,
     )
     failure_policy = duplicate_policy.failure_policy
     policy_runner = PolicyRunner(

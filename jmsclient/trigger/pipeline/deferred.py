@@ -122,12 +122,12 @@ class DeferredMessages:
                 self._in_flight.queue_settlement(arrival, RELEASE)
         elif self._copies and self._max_hold < math.inf and self._first_release() <= now:
             self._release(now)
-        due = not len(self) or bool(self._copies and (self._ended_keys or self._copies[0][0] <= now))
+        any_due = not len(self) or bool(self._copies and (self._ended_keys or self._copies[0][0] <= now))
         while self._failed and self._failed[0][0] <= now:
             _, _, item, outcome = heapq.heappop(self._failed)
             self._in_flight.release(item, outcome)
-            due = True
-        if self._has_paused_fetching and may_fetch and due:
+            any_due = True
+        if self._has_paused_fetching and may_fetch and any_due:
             self._has_paused_fetching = False
             self._intake.start()
 

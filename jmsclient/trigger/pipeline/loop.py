@@ -36,8 +36,7 @@ from jmsclient.trigger.pipeline.policy_runner import PolicyRunner
 from jmsclient.trigger.pipeline.results import CallResults
 from jmsclient.trigger.pipeline.sends import PendingSends
 from jmsclient.trigger.pipeline.shutdown import Shutdown, TriggerReport
-from jmsclient.trigger.pipeline.suspension import APPLICATION, MonitorPoller, Suspension
-from jmsclient.trigger.pipeline.suspension import REASON as RETRY_FAILURE
+from jmsclient.trigger.pipeline.suspension import APPLICATION, RETRY_FAILURE, MonitorPoller, Suspension
 from jmsclient.trigger.pipeline.waker import Waker
 from jmsclient.trigger.policies.failures import FailurePolicy
 from jmsclient.trigger.state.call_record import RUNNING
@@ -289,7 +288,7 @@ class Pipeline:
             else:
                 admission.fetch_between_commits()
         if admission.throttle is not None:
-            admission.throttle.finish(parts.ready)
+            admission.throttle.refund_unused(parts.ready)
         if not self._dispatch():
             return False
         if not self._is_finished and not executor.finished and not admission.could_take() and not parts.shutdown.has_ended():
@@ -333,8 +332,8 @@ class Pipeline:
         parts.leases.tick(now)
         parts.policy_runner.tick(now)
         parts.decided.tick(now)
-        releases = parts.admission.is_paused() and not parts.suspension.release_counts()
-        parts.deferred.tick(now, release_all=releases, may_fetch=not parts.shutdown.requested and not parts.suspension)
+        release_all = parts.admission.is_paused() and not parts.suspension.release_counts()
+        parts.deferred.tick(now, release_all=release_all, may_fetch=not parts.shutdown.requested and not parts.suspension)
         # Releasing the first message of an ordered sequence also releases the messages behind it.
         if not parts.in_flight.released_heads:
             parts.flow_control.tick(now)
@@ -345,7 +344,7 @@ class Pipeline:
         # A message that is due but cannot be taken would make the loop spin.
         can_take = not parts.waker.in_handler and admission.free_slots() > 0 and not admission.is_paused()
         wake_at = admission.throttle.wake_at if can_take and admission.throttle is not None else None
-        due = (
+        deadlines = (
             parts.leases.deadlines()
             + ([] if wake_at is None else [wake_at])
             + parts.policy_runner.deadlines()
@@ -353,8 +352,8 @@ class Pipeline:
             + parts.outage.deadlines()
             + parts.monitor.deadlines()
         )
-        due += parts.decided.deadlines() + parts.flow_control.deadlines() + parts.shutdown.deadlines()
-        return max(0.0, min(due) - self._clock.monotonic()) if due else None
+        deadlines += parts.decided.deadlines() + parts.flow_control.deadlines() + parts.shutdown.deadlines()
+        return max(0.0, min(deadlines) - self._clock.monotonic()) if deadlines else None
 
     def _dispatch(self) -> bool:
         """Start the calls that are ready. Return False if they ran on this thread and another has taken over the loop."""

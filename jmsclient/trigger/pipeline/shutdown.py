@@ -233,8 +233,8 @@ class Shutdown:
         """
         if self._transaction is None:
             return False
-        waiting = (RETURNED, SENDING, RUNNING) if self._transaction.is_in_session_call() else (RETURNED, SENDING)
-        items = [item for item in self._in_flight.running.values() if item.call.state in waiting]
+        waiting_states = (RETURNED, SENDING, RUNNING) if self._transaction.is_in_session_call() else (RETURNED, SENDING)
+        items = [item for item in self._in_flight.running.values() if item.call.state in waiting_states]
         error = TransactionRolledBackError(STOPPED_WAITING)
         call = items[0].call if items else None  # a transacted lane runs one call at a time
         if not isinstance(call, SharedCallRecord) or not call.fail_before_commit(error):
@@ -300,8 +300,8 @@ class Shutdown:
         if self._sends:  # another loop iteration parks their messages
             self._sends.withdraw(force=now >= self._cancelled_at + CLEANUP_TIMEOUT)
             return False
-        waiting = self._executor.cancellable or self._executor.finished
-        return not waiting or now >= self._cancelled_at + CLEANUP_TIMEOUT
+        has_calls = self._executor.cancellable or self._executor.finished
+        return not has_calls or now >= self._cancelled_at + CLEANUP_TIMEOUT
 
     def _close_receiver(self) -> None:
         """Release all messages to the broker after the grace period, and let the running handlers continue."""

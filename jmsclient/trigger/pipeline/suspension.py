@@ -26,7 +26,7 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.lane_group import LaneGroup
 
 APPLICATION = "application"
-REASON = "retry_failure"
+RETRY_FAILURE = "retry_failure"
 
 
 class Suspension:
@@ -85,7 +85,7 @@ class Suspension:
 
     def retries_exhausted(self, reason: str) -> None:
         """Suspend this lane because retries are exhausted."""
-        self.begin(REASON, f"retries are exhausted ({reason})")
+        self.begin(RETRY_FAILURE, f"retries are exhausted ({reason})")
 
     def suspend_all_lanes(self, reason: str) -> None:
         """Suspend the whole trigger because retries are exhausted in this lane.
@@ -151,7 +151,7 @@ class MonitorPoller:
         """Start a call of the monitor function if one is due, or collect the result of the running call."""
         if self._function is None:
             return
-        if REASON not in self._suspension or self._in_flight.stopping:
+        if RETRY_FAILURE not in self._suspension or self._in_flight.stopping:
             self._call_at = None
             self._call_count = 0
             return

@@ -31,7 +31,7 @@ class Throttle:
         self.wake_at: float | None = None
         """The time at which to try again, if the last iteration was throttled."""
 
-    def permits(self, now: float, free: int) -> int:
+    def acquire_permits(self, now: float, free: int) -> int:
         """Return how many of `free` messages the rate limit allows."""
         if self._limiter is None or free <= 0:
             return free
@@ -40,7 +40,7 @@ class Throttle:
             self.wake_at = min(self._limiter.next_at, now + RECHECK_INTERVAL)
         return self._granted
 
-    def fill(self, now: float, free: int) -> int:
+    def limit_to_batches(self, now: float, free: int) -> int:
         """Return how many of `free` messages to take from the buffer: only full batches, until `batch_wait` is over."""
         buffered = self._in_flight.intake.buffered
         if not self._batch_wait or self._in_flight.stopping:
@@ -60,7 +60,7 @@ class Throttle:
         self._fill_until = None
         self.wake_at = now
 
-    def finish(self, ready: Sequence[WorkItem | ResolverCall]) -> None:
+    def refund_unused(self, ready: Sequence[WorkItem | ResolverCall]) -> None:
         """Refund the permits that start no call, such as those of Duplicates. Retries have reserved their own."""
         if self._limiter is not None and self._granted:
             started = sum(isinstance(job, ResolverCall) or not job.retries for job in ready)

@@ -71,7 +71,7 @@ class DeadLetterLoop:
         """Return the properties that count this round."""
         return {ROUNDS: self.rounds + 1} if self._is_rabbitmq else {}
 
-    def renewal_properties(self) -> dict[str, PropertyValue]:
+    def replacement_properties(self) -> dict[str, PropertyValue]:
         """Return the properties for a copy that is sent to the message's own queue. They preserve its rounds and its origin."""
         return {ROUNDS: self.rounds or None, ORIGINAL_DESTINATION: self._properties().get(ORIGINAL_DESTINATION)}
 

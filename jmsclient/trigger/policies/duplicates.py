@@ -61,7 +61,7 @@ class DuplicatePolicy:
         fallback: Destination | None = None,
         rejects: Callable[[], bool],
         suspend: Callable[[str], None],
-        set_completed: Callable[[], None],
+        on_set_complete: Callable[[], None],
     ) -> None:
         self._context = context
         self._in_flight = in_flight
@@ -79,7 +79,7 @@ class DuplicatePolicy:
         )
         self.failure_policy = FailurePolicy(context, in_flight, self.disposal, suspend=suspend)
         self._join_policy = JoinPolicy(
-            context, in_flight, self.disposal, self.failure_policy, in_doubt=self.in_doubt, set_completed=set_completed
+            context, in_flight, self.disposal, self.failure_policy, in_doubt=self.in_doubt, on_set_complete=on_set_complete
         )
         self.join_spec: JoinSpec | None = (
             declaration.join if declaration.join is not None and declaration.join.collects_sets else None
@@ -159,7 +159,7 @@ class DuplicatePolicy:
                     return FinalAction.ACCEPT
                 return (yield from self.in_doubt(item, "send_in_doubt"))
             case InDoubt(reason="redelivered") | AskResolver(reason="redelivered") if self._may_be_first_delivery(item):
-                return (yield from self._renew(item, decision))
+                return (yield from self._replace_with_copy(item, decision))
             case InDoubt(reason=reason):
                 return (yield from self.in_doubt(item, reason))
             case InProgress(until=until):
@@ -174,7 +174,7 @@ class DuplicatePolicy:
         """
         return not item.unrecorded and self.disposal.loop_of(item).may_be_first_delivery
 
-    def _renew(self, item: WorkItem, decision: InDoubt | AskResolver) -> PolicySteps:
+    def _replace_with_copy(self, item: WorkItem, decision: InDoubt | AskResolver) -> PolicySteps:
         """Replace a message whose redelivered flag is unreliable with a copy on the same queue, whose flag is reliable.
 
         The original's first delivery cannot be distinguished from a redelivery, so neither is ever passed to a handler. The
@@ -182,7 +182,9 @@ class DuplicatePolicy:
         """
         self._in_flight.replacing += 1
         try:
-            refusal = yield SendCopy(Queue(self._declaration.destination.name), self.disposal.loop_of(item).renewal_properties())
+            refusal = yield SendCopy(
+                Queue(self._declaration.destination.name), self.disposal.loop_of(item).replacement_properties()
+            )
         finally:
             self._in_flight.replacing -= 1
         if refusal is None:
@@ -380,11 +382,11 @@ class DuplicatePolicy:
         runs_in_progress = self._declaration.in_progress == "in_doubt" and self._declaration.policy == "run"
         if runs_in_progress and isinstance(decision, InProgress):  # the policy would run a message that has to be parked
             return (yield from self.disposal.park(item, "in_progress"))
-        settled = isinstance(decision, Duplicate | InProgress)
+        is_conclusive = isinstance(decision, Duplicate | InProgress)
         # With `in_progress="in_doubt"`, InProgress would retry the same parking at once.
-        if not settled and self._declaration.in_progress == "in_doubt":
+        if not is_conclusive and self._declaration.in_progress == "in_doubt":
             return Defer(ENTRY_CHANGED_DELAY)
-        return (yield from self._apply_decision(item, decision if settled else InProgress(ENTRY_CHANGED_DELAY)))
+        return (yield from self._apply_decision(item, decision if is_conclusive else InProgress(ENTRY_CHANGED_DELAY)))
 
     # -- reporting -----------------------------------------------------------------------------------------------------
 

@@ -39,8 +39,8 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
         verb, decide = "list", "decide ID"
     else:
         verb, decide = "show", "decide"
-        shown = quote_argument(printable(parked_id), "ID")  # the command accepts an id as it is shown
-        arguments = [*arguments, "--", shown] if parked_id.startswith("-") else [shown, *arguments]
+        quoted_id = quote_argument(printable(parked_id), "ID")  # the command accepts an id as it is shown
+        arguments = [*arguments, "--", quoted_id] if parked_id.startswith("-") else [quoted_id, *arguments]
     note = "" if url.startswith("sqlite:") else " (use the worker's full history URL, with any credentials and options)"
     resend = f"`{decide} --send-again` to resend its messages, " if reason == "send_in_doubt" else ""
     return (

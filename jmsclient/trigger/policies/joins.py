@@ -22,7 +22,7 @@ from jmsclient.trigger.state.work_item import WorkItem
 class JoinPolicy:
     """Adds messages to join sets.
 
-    `in_doubt` handles a message whose slot is taken. `set_completed` is called when a set may be complete.
+    `in_doubt` handles a message whose slot is taken. `on_set_complete` is called when a set may be complete.
     """
 
     def __init__(
@@ -33,7 +33,7 @@ class JoinPolicy:
         failure_policy: FailurePolicy,
         *,
         in_doubt: Callable[[WorkItem, str], PolicySteps],
-        set_completed: Callable[[], None],
+        on_set_complete: Callable[[], None],
     ) -> None:
         self._context = context
         self._in_flight = in_flight
@@ -43,7 +43,7 @@ class JoinPolicy:
         self._disposal = disposal
         self._failure_policy = failure_policy
         self._in_doubt = in_doubt
-        self._set_completed = set_completed
+        self._on_set_complete = on_set_complete
 
     def join(self, item: WorkItem, join: JoinSpec) -> PolicySteps:
         """Add the message to the set of its activation id, instead of running it.
@@ -74,7 +74,7 @@ class JoinPolicy:
         text = f"joins {activation}" if reply.done else f"is not the first message of activation {activation}: not run"
         self._emit("joined" if reply.done else "not_first", item, logging.INFO, text, answer=activation)
         if len(members(reply.entry)) + 1 >= command.needed:
-            self._set_completed()
+            self._on_set_complete()
         return MarkCompleted("joined")
 
     def _slot(self, item: WorkItem, join: JoinSpec) -> str:

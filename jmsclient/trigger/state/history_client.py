@@ -59,7 +59,7 @@ class HistoryClient:
     def __init__(self, history: DocumentHistory, clock: Clock) -> None:
         self._history = history
         self._clock = clock
-        self._spent = 0.0
+        self._seconds_spent = 0.0
         self._waiting: list[QueuedCommands] = []
         self._command_count = 0  # the number of commands in `_waiting`
         self._sent: deque[tuple[list[QueuedCommands], Sent]] = deque()
@@ -85,8 +85,8 @@ class HistoryClient:
         The commands may be split over several calls to the store. `on_replies` is called once per call, and `on_unconfirmed` once
         per message.
         """
-        start, number = 0, len(items)
-        while self._command_count + number - start >= self._send_threshold:
+        start, count = 0, len(items)
+        while self._command_count + count - start >= self._send_threshold:
             # Adds none if background writes already fill the group.
             end = start + max(0, int(self._send_threshold) - self._command_count)
             if end > start:
@@ -95,8 +95,8 @@ class HistoryClient:
             start = end
         if start == 0:
             self._enqueue(batch, items, on_replies, on_unconfirmed)
-        elif start < number:
-            self._enqueue(batch.part(start, number), items[start:], on_replies, on_unconfirmed)
+        elif start < count:
+            self._enqueue(batch.part(start, count), items[start:], on_replies, on_unconfirmed)
 
     def _enqueue(self, *queued: *QueuedCommands) -> None:
         self._waiting.append(queued)
@@ -104,7 +104,7 @@ class HistoryClient:
 
     def time_spent(self) -> float:
         """Return the seconds spent waiting for the store since the previous call of this method."""
-        spent, self._spent = self._spent, 0.0
+        spent, self._seconds_spent = self._seconds_spent, 0.0
         return spent
 
     @property
@@ -159,7 +159,7 @@ class HistoryClient:
                 self._send_threshold = math.inf
                 raise
             finally:
-                self._spent += self._clock.monotonic() - started
+                self._seconds_spent += self._clock.monotonic() - started
             for (_, items, on_replies, _), batch_replies in zip(group, replies, strict=True):
                 on_replies(items, batch_replies)
             if self._history.sends_ahead and not self._sent:
@@ -169,7 +169,7 @@ class HistoryClient:
         group, self._waiting, self._command_count = self._waiting, [], 0
         started = self._clock.monotonic()
         self._sent.append((group, self._history.begin([queued[0] for queued in group])))
-        self._spent += self._clock.monotonic() - started
+        self._seconds_spent += self._clock.monotonic() - started
         if self._send_threshold < math.inf:
             self._send_threshold = (
                 min(MIN_GROUP_SIZE << len(self._sent), MAX_GROUP_SIZE) if len(self._sent) < MAX_CALLS_IN_FLIGHT else math.inf

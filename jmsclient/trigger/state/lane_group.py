@@ -122,7 +122,7 @@ class LaneGroup:
     failed: Callable[[], None]
     retries_exhausted: Callable[[str], None]
     recovered: Callable[[], None]
-    set_completed: Callable[[], None]
+    on_set_complete: Callable[[], None]
     occupied: Callable[[], None] = lambda: None
     begins_suspended_by: str | None = None
     """The actor that suspended the trigger before it started, or None. The lanes of such a trigger request no messages."""

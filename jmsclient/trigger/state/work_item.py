@@ -61,8 +61,8 @@ def body_hash(message: Message, parts: bool | Callable[[Message], bytes | str] =
     """Return the SHA-256 hash of the body, or of the data that the function `parts` selects from the message (TR-47)."""
     if isinstance(parts, bool):
         return hashlib.sha256(message.kind.value.encode() + b"\0" + encode_body(message.content.body())).digest()
-    chosen = parts(message)
-    return hashlib.sha256(chosen.encode("utf-8", "surrogatepass") if isinstance(chosen, str) else chosen).digest()
+    data = parts(message)
+    return hashlib.sha256(data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data).digest()
 
 
 class WorkItem:

@@ -123,7 +123,7 @@ PLANTED = {
     ),
     "lost-send-is-not-rolled-back": PlantedFault(
         "trigger.execution.transaction:HandlerTransaction.failed",
-        "ended and ",
+        "commit_failed and ",
         "",
         "sends_match_run_outcome",
         {**SENDING, "transacted": True, "faults": [stall_link], "points": ["send"], "seconds": 40},

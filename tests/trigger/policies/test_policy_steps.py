@@ -110,7 +110,7 @@ class PolicyDriver:
             error_destination=error_destination,
             rejects=lambda: rejects,
             suspend=lambda reason: self.steps.append("suspended"),
-            set_completed=lambda: self.steps.append("set completed"),
+            on_set_complete=lambda: self.steps.append("set completed"),
         )
         content = PlainContent(kind=MessageKind.TEXT, body="tea", message_id="1", properties=properties or {})
         self.arrival = Arrival(None, None, content, delivery_count=count, persistent=True, size=1)  # type: ignore[arg-type]
