@@ -11,6 +11,7 @@ import pytest
 from jmsclient.clock import MAX_WAIT, SYSTEM_CLOCK, SystemWakeup, checked_timeout
 
 
+@pytest.mark.rule("IF-1")
 @pytest.mark.parametrize(
     ("timeout", "expected"),
     [
@@ -28,6 +29,7 @@ def test_timeout_is_normalised_to_seconds_or_none(timeout: float | None, expecte
     assert checked_timeout(timeout) == expected
 
 
+@pytest.mark.rule("IF-1")
 @pytest.mark.parametrize("timeout", [-1, -0.001, math.nan, -math.inf, "1", True, b"1", [1]], ids=repr)
 def test_invalid_timeout_raises_value_error_naming_the_value(timeout: object) -> None:
     with pytest.raises(ValueError, match="grace=") as caught:

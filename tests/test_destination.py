@@ -42,6 +42,7 @@ def rows(words: dict[Any, list[Any]]) -> list[tuple[Any, Any]]:
     return [(spelling, member) for member, spellings in words.items() for spelling in spellings]
 
 
+@pytest.mark.rule("RA-2")
 @pytest.mark.parametrize(("spelling", "member"), rows(ALLOWED), ids=repr)
 @pytest.mark.parametrize("key", ["readAheadAllowed", "READAHEADALLOWED", "raald", "RAALD"])
 def test_read_ahead_allowed_accepts_names_aliases_and_numbers(key: str, spelling: Any, member: Any) -> None:
@@ -49,6 +50,7 @@ def test_read_ahead_allowed_accepts_names_aliases_and_numbers(key: str, spelling
     assert parse_destination(f"queue:///Q?{key}={spelling}").read_ahead_allowed is member
 
 
+@pytest.mark.rule("RA-2")
 @pytest.mark.parametrize(("spelling", "member"), rows(POLICY), ids=repr)
 @pytest.mark.parametrize("key", ["readAheadClosePolicy", "RACP", "racp"])
 def test_close_policy_accepts_names_aliases_and_numbers(key: str, spelling: Any, member: Any) -> None:
@@ -56,12 +58,14 @@ def test_close_policy_accepts_names_aliases_and_numbers(key: str, spelling: Any,
     assert parse_destination(f"topic:///T?{key}={spelling}").read_ahead_close_policy is member
 
 
+@pytest.mark.rule("RA-2")
 @pytest.mark.parametrize(("spelling", "member"), rows(PERSISTENCE), ids=repr)
 def test_persistence_accepts_names_and_numbers(spelling: Any, member: Any) -> None:
     assert Queue("Q", persistence=spelling).persistence is member
     assert parse_destination(f"queue:///Q?persistence={spelling}").persistence is member
 
 
+@pytest.mark.rule("RA-2")
 @pytest.mark.parametrize(
     ("option", "value", "named"),
     [
@@ -80,11 +84,13 @@ def test_invalid_option_error_names_property_and_allowed_values(option: str, val
         Queue("Q", **{option: value})
 
 
+@pytest.mark.rule("RA-2")
 @pytest.mark.parametrize("text", ["queue:///Q", "queue://Q", "queue://QM/Q", "Q", "QUEUE:///Q", " Q "])
 def test_equivalent_queue_uris_parse_to_same_queue(text: str) -> None:
     assert parse_destination(text) == Queue("Q")
 
 
+@pytest.mark.rule("RA-2")
 @pytest.mark.parametrize(
     ("text", "error_text"),
     [
@@ -129,6 +135,7 @@ destinations: st.SearchStrategy[Destination] = st.builds(
 )
 
 
+@pytest.mark.rule("RA-2")
 @given(destinations)
 def test_destination_round_trips_through_its_uri(destination: Destination) -> None:
     again = parse_destination(str(destination))

@@ -31,6 +31,7 @@ def test_send_error_keeps_the_three_kinds_of_ids() -> None:
     assert str(error) == "broken (1 confirmed, 2 in doubt, 0 unsent)"
 
 
+@pytest.mark.rule("RA-19")
 def test_close_timeout_keeps_its_fields_when_pickled() -> None:
     error = pickle.loads(pickle.dumps(CloseTimeout("not done", left=3, listener_running=True)))
     assert (error.left, error.listener_running, str(error)) == (3, True, "not done")
@@ -42,5 +43,6 @@ def test_transient_error_carries_optional_retry_after() -> None:
     assert str(TransientError()) == ""
 
 
+@pytest.mark.rule("IF-1")
 def test_configuration_error_is_a_value_error() -> None:
     assert issubclass(ConfigurationError, ValueError)

@@ -46,6 +46,7 @@ def test_invalid_option_error_names_setting_and_value(kind: Any, setting: str, v
     assert repr(value) in str(caught.value)
 
 
+@pytest.mark.rule("RA-10", "RA-11", "RA-13", "RA-9")
 def test_options_have_documented_defaults() -> None:
     options = ConsumerOptions()
     assert (options.read_ahead_messages, options.buffer_bytes, options.read_ahead_refill) == (1000, 8 * 1024 * 1024, 75)

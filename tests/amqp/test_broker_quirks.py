@@ -28,7 +28,8 @@ def provider(connection: Connection) -> str:
     return connection.metadata.provider_name.lower()
 
 
-def test_if_11_delivery_count_after_connection_loss_depends_on_broker(
+@pytest.mark.rule("IF-11")
+def test_delivery_count_after_connection_loss_depends_on_broker(
     url: str, queue: Queue, connect_to: Callable[..., Client], connection: Connection
 ) -> None:
     """The application never saw these messages. A broker may count them always or sometimes, flag them, or report no count."""
@@ -96,7 +97,8 @@ def test_mixed_persistence_keeps_order_if_supported(connection: Connection, queu
         assert [number for number in numbers if number % 3 == kind] == list(range(kind, 20, 3)), "each kind keeps its own"
 
 
-def test_if_18_receive_0_queries_broker_if_drain_is_supported(connection: Connection, queue: Queue) -> None:
+@pytest.mark.rule("IF-18")
+def test_receive_0_queries_broker_if_drain_is_supported(connection: Connection, queue: Queue) -> None:
     session = connection.create_session()
     consumer = session.create_consumer(queue, prefetch=0)
     assert consumer.receive(0) is None

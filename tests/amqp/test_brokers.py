@@ -79,7 +79,8 @@ def bodies(consumer: Any, count: int) -> list[Any]:
 # -- product detection and login ---------------------------------------------------------------------------------------
 
 
-def test_if_29_capabilities_match_broker_product(connection: Connection) -> None:
+@pytest.mark.rule("IF-29")
+def test_capabilities_match_broker_product(connection: Connection) -> None:
     product = connection.metadata.provider_name.lower()
     rows = {
         "apache-activemq-artemis": {"transactions": True, "reject": "dead_letter", "drain": "yes", "delayed_delivery": True},
@@ -303,7 +304,8 @@ def test_browser_lists_messages_without_consuming_if_supported(connection: Conne
     assert bodies(session.create_consumer(queue), 30) == [str(number) for number in range(30)]
 
 
-def test_if_28_transactions_commit_and_roll_back_if_supported(connection: Connection, queue: str) -> None:
+@pytest.mark.rule("IF-28")
+def test_transactions_commit_and_roll_back_if_supported(connection: Connection, queue: str) -> None:
     if not supports(connection, "transactions"):
         with pytest.raises(UnsupportedFeatureError, match="does not support transactions"):
             connection.create_session(AcknowledgeMode.TRANSACTED)
@@ -601,8 +603,9 @@ def test_connection_loss_before_commit_rolls_back(artemis: Any, connect_to: Call
     assert sink.arrivals == []
 
 
+@pytest.mark.rule("IF-40")
 @pytest.mark.timeout(300, method="thread")  # the test raises from its own signal handler
-def test_if_40_signal_handler_exceptions_leave_no_message_unacknowledged(artemis_url: str, queue: str) -> None:
+def test_signal_handler_exceptions_leave_no_message_unacknowledged(artemis_url: str, queue: str) -> None:
     count = 4000
     received: list[int] = []
     message: Message | None = None

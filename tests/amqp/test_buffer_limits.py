@@ -101,11 +101,12 @@ def buffered_bytes_when_idle(consumer: MessageConsumer) -> int:
     raise AssertionError("it never ended")
 
 
+@pytest.mark.rule("RA-9")
 @pytest.mark.parametrize("taken", [True, False], ids=["taken", "kept"])
 @pytest.mark.parametrize(
     "sizes", [[MIB] * 200, [100] * 700 + [MIB] * 200, [100, 3 * MIB] * 60], ids=["large", "small first", "mixed"]
 )
-def test_ra_9_consumer_buffer_stays_bounded_under_flood(peer: Peer, taken: bool, sizes: list[int]) -> None:
+def test_consumer_buffer_stays_bounded_under_flood(peer: Peer, taken: bool, sizes: list[int]) -> None:
     flood = Flood(peer, sizes)
     with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
         consumer = connection.create_session().create_consumer(
@@ -132,12 +133,13 @@ def peak_page_bytes(browser: jmsclient.QueueBrowser, count: int) -> int:
     return peak
 
 
+@pytest.mark.rule("RA-9")
 @pytest.mark.parametrize(
     "sizes",
     [[MIB] * 200, SMALL_PAGES + [MIB] * 200, SMALL_PAGES + [3 * MIB] * 60 + [100] * 300],
     ids=["large", "small first", "small again"],
 )
-def test_ra_9_browser_page_stays_bounded_under_flood(peer: Peer, sizes: list[int]) -> None:
+def test_browser_page_stays_bounded_under_flood(peer: Peer, sizes: list[int]) -> None:
     """The browser sizes a page from earlier messages. If larger messages arrive, it withdraws the remaining credit."""
     flood = Flood(peer, sizes)
     with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
@@ -152,9 +154,10 @@ def connection(url: str) -> Iterator[Connection]:
         yield connection
 
 
+@pytest.mark.rule("RA-9")
 @pytest.mark.real
 @pytest.mark.parametrize("taken", [True, False], ids=["taken", "kept"])
-def test_ra_9_consumer_buffer_stays_bounded_when_message_size_grows(connection: Connection, taken: bool) -> None:
+def test_consumer_buffer_stays_bounded_when_message_size_grows(connection: Connection, taken: bool) -> None:
     """The client withdraws credit and grants it again without losing or duplicating a message, and without stalling."""
     queue = f"queue:///live.flood.{secrets.token_hex(4)}"
     session = connection.create_session()
@@ -182,8 +185,9 @@ def test_ra_9_consumer_buffer_stays_bounded_when_message_size_grows(connection: 
     assert consumer.receive(0.0) is None
 
 
+@pytest.mark.rule("RA-9")
 @pytest.mark.real
-def test_ra_9_browser_page_stays_bounded_when_message_size_grows(connection: Connection) -> None:
+def test_browser_page_stays_bounded_when_message_size_grows(connection: Connection) -> None:
     """The browser returns each message once and in order, although it withdraws credit."""
     if not connection.capabilities.browse:
         return

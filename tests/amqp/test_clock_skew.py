@@ -42,9 +42,10 @@ def connect_ahead(url: str) -> Callable[[float], Connection]:
     return connect
 
 
+@pytest.mark.rule("RA-11")
 @pytest.mark.parametrize("sender", [-HOUR, 0.0, HOUR], ids=["sender behind", "sender right", "sender ahead"])
 @pytest.mark.parametrize("receiver", [-HOUR, 0.0, HOUR], ids=["receiver behind", "receiver right", "receiver ahead"])
-def test_ra_11_time_to_live_is_unaffected_by_clock_skew(
+def test_time_to_live_is_unaffected_by_clock_skew(
     connect_ahead: Callable[[float], Connection], sender: float, receiver: float
 ) -> None:
     queue = f"queue:///live.{secrets.token_hex(6)}"
@@ -61,8 +62,9 @@ def test_ra_11_time_to_live_is_unaffected_by_clock_skew(
         assert now + 30.0 < message.expiration <= now + 60.0
 
 
+@pytest.mark.rule("IF-30")
 @pytest.mark.parametrize("sender", [-HOUR, HOUR], ids=["sender behind", "sender ahead"])
-def test_if_30_delivery_delay_is_unaffected_by_clock_skew(connect_ahead: Callable[[float], Connection], sender: float) -> None:
+def test_delivery_delay_is_unaffected_by_clock_skew(connect_ahead: Callable[[float], Connection], sender: float) -> None:
     queue = f"queue:///live.{secrets.token_hex(6)}"
     with connect_ahead(sender) as sending:
         session = sending.create_session()
@@ -79,7 +81,8 @@ def test_if_30_delivery_delay_is_unaffected_by_clock_skew(connect_ahead: Callabl
         assert message.delivery_time == pytest.approx(message.timestamp + 0.7, abs=0.002)
 
 
-def test_ra_11_time_on_queue_does_not_extend_expiration(connect_ahead: Callable[[float], Connection]) -> None:
+@pytest.mark.rule("RA-11")
+def test_time_on_queue_does_not_extend_expiration(connect_ahead: Callable[[float], Connection]) -> None:
     queue = f"queue:///live.{secrets.token_hex(6)}"
     with connect_ahead(0.0) as connection:
         session = connection.create_session()

@@ -21,8 +21,9 @@ os.kill(os.getpid(), 9)
 """
 
 
+@pytest.mark.rule("IF-10")
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="no fork here")
-def test_if_10_forked_child_does_not_keep_parent_connection_open() -> None:
+def test_forked_child_does_not_keep_parent_connection_open() -> None:
     with Peer() as peer:
         arguments = [sys.executable, "-c", PROGRAM, peer.url]
         with subprocess.Popen(arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as program:

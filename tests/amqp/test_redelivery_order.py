@@ -17,7 +17,8 @@ pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may 
 ROUNDS = 60
 
 
-def test_if_20_repeated_recover_keeps_order(artemis_url: str) -> None:
+@pytest.mark.rule("IF-20")
+def test_repeated_recover_keeps_order(artemis_url: str) -> None:
     """If the broker gets new credit before the outcomes, about one round in ten delivers later messages first."""
     queue = f"queue:///live.order.{secrets.token_hex(6)}"
     texts = [str(number) for number in range(20)]
@@ -35,7 +36,8 @@ def test_if_20_repeated_recover_keeps_order(artemis_url: str) -> None:
             session.acknowledge()
 
 
-def test_if_27_session_close_does_not_stall(artemis_url: str) -> None:
+@pytest.mark.rule("IF-27")
+def test_session_close_does_not_stall(artemis_url: str) -> None:
     """Artemis sometimes processes an end frame only when more data arrives, or after two seconds."""
     durations: list[float] = []
     with jmsclient.connect(artemis_url) as connection:
@@ -47,7 +49,8 @@ def test_if_27_session_close_does_not_stall(artemis_url: str) -> None:
     assert max(durations) < max(1.9, 100 * statistics.median(durations))  # a stall takes two seconds
 
 
-def test_if_14_rollback_keeps_order_for_non_durable_subscriber(classic_url: str) -> None:
+@pytest.mark.rule("IF-14")
+def test_rollback_keeps_order_for_non_durable_subscriber(classic_url: str) -> None:
     """ActiveMQ Classic would redeliver the transaction's messages after the prefetched messages that the client released."""
     topic = f"topic:///live.order.{secrets.token_hex(6)}"
     texts = [str(number) for number in range(20)]
@@ -65,7 +68,8 @@ def test_if_14_rollback_keeps_order_for_non_durable_subscriber(classic_url: str)
             session.commit()
 
 
-def test_if_28_idle_release_does_not_undo_open_transaction(classic_url: str) -> None:
+@pytest.mark.rule("IF-28")
+def test_idle_release_does_not_undo_open_transaction(classic_url: str) -> None:
     """ActiveMQ Classic keeps a released message for its link. Reopening the link would silently undo the transaction."""
     queue = f"queue:///live.order.{secrets.token_hex(6)}"
     with jmsclient.connect(classic_url) as connection:
@@ -84,7 +88,8 @@ def test_if_28_idle_release_does_not_undo_open_transaction(classic_url: str) -> 
         assert consumer.receive(0.5) is None
 
 
-def test_if_28_commit_racing_with_close_raises_rolled_back(artemis_url: str) -> None:
+@pytest.mark.rule("IF-28")
+def test_commit_racing_with_close_raises_rolled_back(artemis_url: str) -> None:
     """The session closes after `commit` has checked that it is open. The commit must not succeed on an empty transaction."""
     with jmsclient.connect(artemis_url) as connection:
         session: Any = connection.create_session(AcknowledgeMode.TRANSACTED)

@@ -89,6 +89,7 @@ def test_at_most_once_is_refused_in_explicit_acknowledge_modes(connection: Conne
         session.create_consumer("Q", at_most_once=True)
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.parametrize("outcome", ["released", "rejected", "modified", "received", "foo", ""])
 def test_default_outcome_requires_at_most_once(connection: Connection, outcome: str) -> None:
     with connection.create_session() as session:

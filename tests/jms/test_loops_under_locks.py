@@ -49,6 +49,7 @@ def loops_under_locks(source: str) -> list[int]:
     return lines
 
 
+@pytest.mark.rule("IF-40")
 def test_no_loop_runs_in_a_frame_that_holds_a_lock() -> None:
     violations = {path: lines for path in SOURCES if (lines := loops_under_locks((ROOT / path).read_text(encoding="utf-8")))}
     assert {path: lines for path, lines in violations.items() if path not in NOT_ON_MAIN} == {}

@@ -59,6 +59,7 @@ CASES: dict[str, tuple[bool, dict[str, Any], AcknowledgeMode, DefaultReadAhead, 
 }  # fmt: skip
 
 
+@pytest.mark.rule("RA-5")
 @pytest.mark.parametrize(("takes_all", "flags", "mode", "default", "consumer"), CASES.values(), ids=CASES)
 def test_takes_all_is_set_only_for_non_persistent_read_ahead_destination(
     specs: list[ReceiverSpec],
@@ -79,6 +80,7 @@ def test_takes_all_is_set_only_for_non_persistent_read_ahead_destination(
         assert not specs[-1].pre_settled, "what the caller asks for is another thing than what may be done"
 
 
+@pytest.mark.rule("RA-16")
 @pytest.mark.parametrize("kind", ["at_most_once", "declared"])
 def test_presettled_persistent_messages_count_as_discarded_on_close(
     connection: Connection, put: Callable[..., list[str]], kind: str

@@ -360,6 +360,7 @@ def test_receive_with_prefetch_times_out_despite_slow_drain(monkeypatch: pytest.
         assert [message.text for message in texts if message is not None] == [str(number) for number in range(30)]
 
 
+@pytest.mark.rule("IF-18")
 def test_receive_without_prefetch_raises_if_drain_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without prefetch, leftover demand would fetch a message that no receive is waiting for (IF-18)."""
     timeouts = slow_drains(monkeypatch, 1)

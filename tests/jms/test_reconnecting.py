@@ -601,6 +601,7 @@ def test_features_missing_after_failover_are_refused() -> None:
             transacted.create_producer("R").send("r")
 
 
+@pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("consume_with", ["receive", "iterate", "listen"])
 @pytest.mark.parametrize("first", [True, False], ids=["to one that does not", "to one that records"])
 def test_delivery_recording_follows_current_broker_after_failover(
@@ -643,6 +644,7 @@ def test_delivery_recording_follows_current_broker_after_failover(
     assert recorded == [(True, "a" if first else "b")]
 
 
+@pytest.mark.rule("RA-13")
 def test_idle_release_continues_after_failover_to_broker_that_counts_releases() -> None:
     lesser = replace(DEFAULT_CAPABILITIES, release_without_count=False)
     clock = ManualClock()

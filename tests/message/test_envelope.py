@@ -133,6 +133,7 @@ def test_newer_format_version_is_reported() -> None:
         decode(bytes(data))
 
 
+@pytest.mark.rule("IF-19")
 @pytest.mark.parametrize(
     ("kind", "data"),
     [

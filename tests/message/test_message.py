@@ -159,6 +159,7 @@ def test_undecodable_body_raises_on_every_read() -> None:
     assert message.properties["a"] == 1
 
 
+@pytest.mark.rule("IF-39")
 def test_acknowledge_delegates_to_session_callback() -> None:
     acknowledged: list[Message] = []
     message = Message.received(PlainContent(kind=MessageKind.TEXT, body="x"), delivery_count=1, acknowledge=acknowledged.append)
@@ -170,6 +171,7 @@ def test_repr_omits_body_and_property_values() -> None:
     assert "hush" not in repr(Message("hush", properties={"secret": "hush"}))
 
 
+@pytest.mark.rule("RA-9")
 @pytest.mark.parametrize(
     ("body", "size"),
     [(None, 0), ("abc", 3), ("größe", 7), ("\ud800", 3), (b"abc", 3), ({"ab": "c", "d": 1}, 12), ([True, b"xy"], 10)],

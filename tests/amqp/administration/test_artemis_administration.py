@@ -162,7 +162,8 @@ def test_removing_messages_requires_paused_consumption(
     assert admin.statistics(name).messages_current == 2
 
 
-def test_if_35_move_reports_moved_and_refused_ids(connection: Connection, admin: Administration, name: str, target: str) -> None:
+@pytest.mark.rule("IF-35")
+def test_move_reports_moved_and_refused_ids(connection: Connection, admin: Administration, name: str, target: str) -> None:
     ids = send(connection, name, 4)
     later = send(connection, name, 1, delivery_delay=3600)
     consumer = connection.create_session(AcknowledgeMode.CLIENT).create_consumer(name, prefetch=0)
@@ -178,7 +179,8 @@ def test_if_35_move_reports_moved_and_refused_ids(connection: Connection, admin:
     assert {entry.message_id for entry in admin.messages(target)} == {*ids[1:], *later}
 
 
-def test_if_35_large_move_counts_every_message(connection: Connection, admin: Administration, name: str, target: str) -> None:
+@pytest.mark.rule("IF-35")
+def test_large_move_counts_every_message(connection: Connection, admin: Administration, name: str, target: str) -> None:
     connection.create_session().create_producer(name).send_many([str(n) for n in range(450)])
     admin.pause_consumption(name)
     result = admin.move(name, target)
@@ -214,7 +216,8 @@ def test_delete_selector_supports_jms_header_fields(
     assert admin.statistics(name).messages_current == 4 - len(chosen)
 
 
-def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
+@pytest.mark.rule("IF-35")
+def test_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(full := f"full.{name}", messages_maximum=2)
     ids = send(connection, name, 5)
     send(connection, full, 1)
@@ -251,7 +254,8 @@ def test_drain_skips_messages_held_by_consumers(connection: Connection, admin: A
     assert admin.messages(name) == []
 
 
-def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
+@pytest.mark.rule("IF-7")
+def test_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, artemis_url: str
 ) -> None:
     """The queue is paused, moved and resumed while two consumers run. Each message is either consumed or moved, once."""
@@ -321,7 +325,8 @@ def test_recover_stuck_rejects_unknown_owner(admin: Administration) -> None:
 # -- creating and deleting destinations --------------------------------------------------------------------------------
 
 
-def test_if_13_create_queue_applies_settings_to_existing_queue(connection: Connection, admin: Administration, name: str) -> None:
+@pytest.mark.rule("IF-13")
+def test_create_queue_applies_settings_to_existing_queue(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(name, redelivery_limit=1, error_destination=f"dead.{name}", consumption_paused_at_startup=True)
     assert admin.statistics(name).consumption_paused
     admin.resume_consumption(name)
@@ -343,7 +348,8 @@ def test_create_queue_keeps_omitted_settings(connection: Connection, admin: Admi
     assert (settings["maxSizeMessages"], settings["addressFullMessagePolicy"], settings["maxDeliveryAttempts"]) == (2, "FAIL", 4)
 
 
-def test_if_35_topic_move_covers_every_subscription(connection: Connection, admin: Administration, name: str, target: str) -> None:
+@pytest.mark.rule("IF-35")
+def test_topic_move_covers_every_subscription(connection: Connection, admin: Administration, name: str, target: str) -> None:
     topic = f"topic:///news.{name}"
     session = connection.create_session()
     for subscription in ("a", "b"):

@@ -115,7 +115,8 @@ def test_messages_are_listed_with_state_and_owner(connection: Connection, admin:
 # -- moving and deleting -------------------------------------------------------------------------------------------------
 
 
-def test_if_35_move_skips_messages_held_by_consumers(connection: Connection, admin: Administration, name: str, target: str) -> None:
+@pytest.mark.rule("IF-35")
+def test_move_skips_messages_held_by_consumers(connection: Connection, admin: Administration, name: str, target: str) -> None:
     sent = send(connection, name, 5)
     session = connection.create_session(AcknowledgeMode.CLIENT)
     consumer = session.create_consumer(name, prefetch=0)
@@ -131,14 +132,16 @@ def test_if_35_move_skips_messages_held_by_consumers(connection: Connection, adm
     wait_until(lambda: ids(admin, name) == [])
 
 
-def test_if_35_large_move_counts_every_message(connection: Connection, admin: Administration, name: str, target: str) -> None:
+@pytest.mark.rule("IF-35")
+def test_large_move_counts_every_message(connection: Connection, admin: Administration, name: str, target: str) -> None:
     connection.create_session().create_producer(name).send_many([str(n) for n in range(450)])
     result = admin.move(name, target)
     assert (len(result.done), result.unnamed, result.refused) == (200, 250, ())
     assert admin.statistics(target).messages_current == 450
 
 
-def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
+@pytest.mark.rule("IF-35")
+def test_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(full := f"full.{name}", messages_maximum=2)
     sent = send(connection, name, 6)
     result = admin.move(name, full)
@@ -167,7 +170,8 @@ def test_delete_skips_held_messages_and_creates_no_dead_letters(connection: Conn
     assert not [destination for destination in admin.destinations() if "deleted" in destination.name]
 
 
-def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
+@pytest.mark.rule("IF-7")
+def test_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, broker_j_url: str
 ) -> None:
     consumed: list[str | None] = []
@@ -229,7 +233,8 @@ def test_holder_reports_host_and_pid_and_can_be_recovered(
 # -- creating and deleting destinations --------------------------------------------------------------------------------
 
 
-def test_if_13_create_queue_applies_settings_to_existing_queue(connection: Connection, admin: Administration, name: str) -> None:
+@pytest.mark.rule("IF-13")
+def test_create_queue_applies_settings_to_existing_queue(connection: Connection, admin: Administration, name: str) -> None:
     admin.create_queue(name, redelivery_limit=1, error_destination=f"dead.{name}")
     (sent,) = send(connection, name, 1)
     session = connection.create_session(AcknowledgeMode.CLIENT)

@@ -72,7 +72,8 @@ def test_statistics_report_ready_messages_and_consumers(connection: Connection, 
     )
 
 
-def test_if_35_move_preserves_content_and_order(connection: Connection, admin: Administration, name: str, target: str) -> None:
+@pytest.mark.rule("IF-35")
+def test_move_preserves_content_and_order(connection: Connection, admin: Administration, name: str, target: str) -> None:
     """A message that a consumer holds stays in the source queue."""
     sent = send(connection, name, 250, properties={"small": Byte(7), "text": "ü"}, persistent=False, priority=7, type="order")
     holding = connection.create_session(AcknowledgeMode.CLIENT)
@@ -108,7 +109,8 @@ def test_requeued_dead_letter_can_be_dead_lettered_again(connection: Connection,
         assert admin.move(f"dead.{retried}", retried).done == (sent,)
 
 
-def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
+@pytest.mark.rule("IF-35")
+def test_move_to_full_target_leaves_excess_in_source(connection: Connection, admin: Administration, name: str) -> None:
     """The target accepts a few messages above its limit, because the broker enforces the limit with a delay."""
     admin.create_queue(full := f"full.{secrets.token_hex(6)}", messages_maximum=2)
     sent = connection.create_session().create_producer(Queue(name)).send_many([str(n) for n in range(400)])
@@ -121,7 +123,8 @@ def test_if_35_move_to_full_target_leaves_excess_in_source(connection: Connectio
     assert {entry.message_id for entry in remaining} == {*sent} - {*result.done}
 
 
-def test_if_7_move_with_active_consumers_loses_and_duplicates_nothing(
+@pytest.mark.rule("IF-7")
+def test_move_with_active_consumers_loses_and_duplicates_nothing(
     connection: Connection, admin: Administration, name: str, target: str, rabbitmq4_url: str
 ) -> None:
     consumed: list[str | None] = []

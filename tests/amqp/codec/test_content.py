@@ -109,8 +109,9 @@ BROKEN_BODIES = {
 }
 
 
+@pytest.mark.rule("IF-19")
 @pytest.mark.parametrize("raw", BROKEN_BODIES.values(), ids=BROKEN_BODIES.keys())
-def test_if_19_undecodable_body_raises_on_access(raw: bytes) -> None:
+def test_undecodable_body_raises_on_access(raw: bytes) -> None:
     decoded = content(raw)
     with pytest.raises(MessageFormatError):
         decoded.body()
@@ -130,14 +131,16 @@ BROKEN_FRAMES = {
 }
 
 
+@pytest.mark.rule("IF-19")
 @pytest.mark.parametrize("raw", BROKEN_FRAMES.values(), ids=BROKEN_FRAMES.keys())
-def test_if_19_malformed_sections_are_detected_before_delivery(raw: bytes) -> None:
+def test_malformed_sections_are_detected_before_delivery(raw: bytes) -> None:
     with pytest.raises(MessageFormatError):
         content(raw)
 
 
+@pytest.mark.rule("IF-19")
 @given(st.binary(max_size=100))
-def test_if_19_random_bytes_raise_only_message_format_error(raw: bytes) -> None:
+def test_random_bytes_raise_only_message_format_error(raw: bytes) -> None:
     try:
         decoded = content(raw)
         expiry = absolute_expiry(raw, decoded.sections)
@@ -391,7 +394,8 @@ def test_header_is_decoded_the_same_with_and_without_cache(raw: bytes, expected:
         assert headers.header_at(raw + value(NULL), sections.header) == expected
 
 
-def test_if_19_decoding_does_not_depend_on_previous_message() -> None:
+@pytest.mark.rule("IF-19")
+def test_decoding_does_not_depend_on_previous_message() -> None:
     """The cache skips a prefix shared with the previous message. Results and errors must be the same as without the cache."""
     durable, again = described(0x70, encode_list([b"\x41"])), described(0x70, encode_list([b"\x42", NULL, NULL, NULL, b"\x52\x02"]))
     annotations, other = (described(0x72, encode_map([symbol("x-opt-jms-msg-type"), bytes((0x51, kind))])) for kind in (3, 5))
@@ -439,6 +443,7 @@ def test_if_19_decoding_does_not_depend_on_previous_message() -> None:
     assert good > len(messages)
 
 
+@pytest.mark.rule("RA-11")
 @given(
     absolute=st.one_of(st.none(), st.integers(1, 1 << 40)),
     created=st.one_of(st.none(), st.integers(0, 1 << 40)),
@@ -447,7 +452,7 @@ def test_if_19_decoding_does_not_depend_on_previous_message() -> None:
     message_id=st.text(st.characters(exclude_categories=["Cs"]), max_size=5),
     ttl=st.one_of(st.none(), st.integers(1, 1 << 31)),
 )
-def test_ra_11_expiry_comes_from_ttl_or_absolute_time(
+def test_expiry_comes_from_ttl_or_absolute_time(
     absolute: int | None, created: int | None, group: bool, encoding: str, message_id: str, ttl: int | None
 ) -> None:
     fields = [
@@ -479,8 +484,9 @@ EXPIRATIONS = [
 ]
 
 
+@pytest.mark.rule("RA-11")
 @pytest.mark.parametrize(("ttl", "absolute", "created", "counts_down", "shown"), EXPIRATIONS)
-def test_ra_11_expiration_header_tolerates_sender_clock_skew(
+def test_expiration_header_tolerates_sender_clock_skew(
     ttl: int | None, absolute: int | None, created: int | None, counts_down: bool, shown: float | None
 ) -> None:
     header = described(0x70, encode_list([b"\x41", NULL, NULL if ttl is None else uint(ttl * 1000)]))

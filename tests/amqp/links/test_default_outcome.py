@@ -43,9 +43,10 @@ def settlements(peer: Peer) -> list[tuple[int, int, list[Any]]]:
     ]
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.parametrize("end", ["the consumer closes", "its session closes"])
 @pytest.mark.parametrize(("outcome", "state", "fields"), WIRE_STATES)
-def test_do_1_close_settles_delivered_messages_with_default_outcome(
+def test_close_settles_delivered_messages_with_default_outcome(
     peer: Peer, connect: Connect, outcome: str, state: int, fields: list[Any], end: str
 ) -> None:
     client = connect(peer.url)
@@ -73,8 +74,9 @@ def test_do_1_close_settles_delivered_messages_with_default_outcome(
     assert sorted(settlements(peer)[1:]) == expected
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("outcome", "error"), [("received", InvalidFieldError), ("declared", NotImplementedOutcomeError)])
-def test_do_1_invalid_default_outcome_closes_consumer(peer: Peer, connect: Connect, outcome: str, error: type[Exception]) -> None:
+def test_invalid_default_outcome_closes_consumer(peer: Peer, connect: Connect, outcome: str, error: type[Exception]) -> None:
     client = connect(peer.url)
     receiver, sink = client.receive(pre_settled=True, default_outcome=outcome)
     receiver.request(5)
@@ -85,7 +87,8 @@ def test_do_1_invalid_default_outcome_closes_consumer(peer: Peer, connect: Conne
     assert sink.arrivals == []
 
 
-def test_do_1_accepted_default_outcome_uses_presettled_link(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("DO-1")
+def test_accepted_default_outcome_uses_presettled_link(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     for outcome in ("accepted", "amqp:accepted:list", None):
         receiver, _ = client.receive(pre_settled=True, default_outcome=outcome)
@@ -108,11 +111,12 @@ def texts(consumer: Any, count: int) -> list[str | None]:
     return [message.text for message in received]
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.real
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
 @pytest.mark.parametrize("outcome", ["released", "rejected", "modified", "modified(failed)"])
-def test_do_1_messages_are_delivered_once_and_stay_on_queue(
+def test_messages_are_delivered_once_and_stay_on_queue(
     connection: jmsclient.Connection, queue: str, outcome: str, mode: AcknowledgeMode
 ) -> None:
     session = connection.create_session(mode)
@@ -125,9 +129,10 @@ def test_do_1_messages_are_delivered_once_and_stay_on_queue(
     assert sorted(texts(other, 20), key=str) == sorted(sent)
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.real
 @pytest.mark.timeout(300)
-def test_do_1_failing_listener_gets_each_message_once(connection: jmsclient.Connection, queue: str) -> None:
+def test_failing_listener_gets_each_message_once(connection: jmsclient.Connection, queue: str) -> None:
     session = connection.create_session()
     sent = [str(number) for number in range(10)]
     session.create_producer(queue).send_many(sent)
@@ -147,10 +152,11 @@ def test_do_1_failing_listener_gets_each_message_once(connection: jmsclient.Conn
     assert sorted(texts(session.create_consumer(queue), 10), key=str) == sent
 
 
+@pytest.mark.rule("DO-1")
 @pytest.mark.real
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize(("outcome", "error"), [("foo", InvalidFieldError), ("declared", NotImplementedOutcomeError)])
-def test_do_1_unsupported_default_outcome_raises_and_keeps_message(
+def test_unsupported_default_outcome_raises_and_keeps_message(
     connection: jmsclient.Connection, queue: str, outcome: str, error: type[Exception]
 ) -> None:
     session = connection.create_session()

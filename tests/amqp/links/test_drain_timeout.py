@@ -111,8 +111,9 @@ def partly_filled_receiver(client: Client, peer: Peer, **spec: Any) -> tuple[Any
     return receiver, sink, link
 
 
+@pytest.mark.rule("IF-18")
 @pytest.mark.parametrize(("query", "limit"), [("", 60.0), ("&drain_timeout=5", 5.0)])
-def test_if_18_drain_timeout_fails_link(silent_peer: Peer, connect: Connect, clock: ManualClock, query: str, limit: float) -> None:
+def test_drain_timeout_fails_link(silent_peer: Peer, connect: Connect, clock: ManualClock, query: str, limit: float) -> None:
     client = connect(f"{silent_peer.url}?idle_timeout=0{query}", clock=clock)
     receiver, sink, _ = partly_filled_receiver(client, silent_peer)
     draining = DrainThread(receiver)
@@ -139,7 +140,8 @@ def test_if_18_drain_timeout_fails_link(silent_peer: Peer, connect: Connect, clo
     assert client.receive()[0] is not receiver  # the session is still usable
 
 
-def test_if_18_transfer_after_drain_timeout_is_not_delivered(silent_peer: Peer, connect: Connect, clock: ManualClock) -> None:
+@pytest.mark.rule("IF-18")
+def test_transfer_after_drain_timeout_is_not_delivered(silent_peer: Peer, connect: Connect, clock: ManualClock) -> None:
     """The broker is only slow. It sends a message before it receives the detach."""
     client = connect(f"{silent_peer.url}?idle_timeout=0", clock=clock)
     receiver, sink, link = partly_filled_receiver(client, silent_peer)
@@ -183,7 +185,8 @@ def test_partial_transfer_extends_drain_timeout(silent_peer: Peer, connect: Conn
     assert silent_peer.last.frames_of(DETACH) == []
 
 
-def test_if_18_open_transaction_postpones_drain_timeout(silent_peer: Peer, connect: Connect, clock: ManualClock) -> None:
+@pytest.mark.rule("IF-18")
+def test_open_transaction_postpones_drain_timeout(silent_peer: Peer, connect: Connect, clock: ManualClock) -> None:
     """A detach could undo or apply work of the transaction, so the link is detached only after the commit."""
     client = connect(f"{silent_peer.url}?idle_timeout=0", clock=clock, transacted=True)
     receiver, _, _ = partly_filled_receiver(client, silent_peer)
@@ -199,7 +202,8 @@ def test_if_18_open_transaction_postpones_drain_timeout(silent_peer: Peer, conne
     silent_peer.last.wait_for(lambda: silent_peer.last.frames_of(DETACH), "the link was not given up")
 
 
-def test_if_28_accept_after_detach_rolls_back_commit(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-28")
+def test_accept_after_detach_rolls_back_commit(peer: Peer, connect: Connect) -> None:
     """The broker has requeued the message, so it would be redelivered after a successful commit."""
     client = connect(peer.url, transacted=True)
     receiver, sink, link = partly_filled_receiver(client, peer)
@@ -214,10 +218,9 @@ def test_if_28_accept_after_detach_rolls_back_commit(peer: Peer, connect: Connec
     assert discharges == [0x42, 0x41, 0x42], "rolled back at the broker too, and the next begins anew"
 
 
+@pytest.mark.rule("IF-27")
 @pytest.mark.parametrize("how", ["receiver", "session"])
-def test_if_27_close_without_deadline_ends_at_drain_timeout(
-    silent_peer: Peer, connect: Connect, clock: ManualClock, how: str
-) -> None:
+def test_close_without_deadline_ends_at_drain_timeout(silent_peer: Peer, connect: Connect, clock: ManualClock, how: str) -> None:
     client = connect(f"{silent_peer.url}?idle_timeout=0", clock=clock)
     receiver, _, _ = partly_filled_receiver(client, silent_peer)
     target = receiver if how == "receiver" else client.session
@@ -231,7 +234,8 @@ def test_if_27_close_without_deadline_ends_at_drain_timeout(
     silent_peer.last.wait_for(lambda: silent_peer.last.frames_of(DETACH), "no detach")
 
 
-def test_if_18_zero_disables_drain_timeout(silent_peer: Peer, connect: Connect, clock: ManualClock) -> None:
+@pytest.mark.rule("IF-18")
+def test_zero_disables_drain_timeout(silent_peer: Peer, connect: Connect, clock: ManualClock) -> None:
     client = connect(f"{silent_peer.url}?idle_timeout=0&drain_timeout=0", clock=clock)
     receiver, _, _ = partly_filled_receiver(client, silent_peer)
     draining = DrainThread(receiver)
@@ -303,7 +307,8 @@ def wait_for_new_link(peer: Peer, clock: ManualClock, connection: Connection) ->
         time.sleep(0.002)  # lets the peer read the attach before the manual clock times it out
 
 
-def test_if_18_consumer_reattaches_after_drain_timeout(silent_peer: Peer, clock: ManualClock, emitted: list[events.Event]) -> None:
+@pytest.mark.rule("IF-18")
+def test_consumer_reattaches_after_drain_timeout(silent_peer: Peer, clock: ManualClock, emitted: list[events.Event]) -> None:
     with connected(silent_peer, clock) as connection:
         consumer = connection.create_session().create_consumer("q", prefetch=10)
         receiving = ReceiveThread(consumer, 0.0)
@@ -327,7 +332,8 @@ def test_if_18_consumer_reattaches_after_drain_timeout(silent_peer: Peer, clock:
     assert sent_outcomes(conversation) == {0: RELEASED, 1: RELEASED, 2: ACCEPTED}
 
 
-def test_if_18_consumer_without_prefetch_reattaches_after_drain_timeout(silent_peer: Peer, clock: ManualClock) -> None:
+@pytest.mark.rule("IF-18")
+def test_consumer_without_prefetch_reattaches_after_drain_timeout(silent_peer: Peer, clock: ManualClock) -> None:
     with connected(silent_peer, clock) as connection:
         consumer = connection.create_session().create_consumer("q", prefetch=0)
         receiving = ReceiveThread(consumer, 0.0)
@@ -341,7 +347,8 @@ def test_if_18_consumer_without_prefetch_reattaches_after_drain_timeout(silent_p
         assert receiving.wait() == "hello"
 
 
-def test_if_18_request_timeout_ends_receive_before_drain_timeout(silent_peer: Peer, clock: ManualClock) -> None:
+@pytest.mark.rule("IF-18")
+def test_request_timeout_ends_receive_before_drain_timeout(silent_peer: Peer, clock: ManualClock) -> None:
     """`request_timeout` limits the call, and `drain_timeout` limits the link. The next receive continues on a new link."""
     with connected(silent_peer, clock, request_timeout=30.0) as connection:
         consumer = connection.create_session().create_consumer("q", prefetch=0)
@@ -359,7 +366,8 @@ def test_if_18_request_timeout_ends_receive_before_drain_timeout(silent_peer: Pe
         assert receiving.wait() == "hello"
 
 
-def test_if_18_drain_timeout_without_reconnect_suggests_new_consumer(silent_peer: Peer, clock: ManualClock) -> None:
+@pytest.mark.rule("IF-18")
+def test_drain_timeout_without_reconnect_suggests_new_consumer(silent_peer: Peer, clock: ManualClock) -> None:
     with connected(silent_peer, clock, "&reconnect=no") as connection:
         session = connection.create_session()
         consumer = session.create_consumer("q", prefetch=0)
@@ -378,7 +386,8 @@ def test_if_18_drain_timeout_without_reconnect_suggests_new_consumer(silent_peer
         assert receiving.wait() == "hello"
 
 
-def test_ra_7_browser_raises_on_drain_timeout(silent_peer: Peer, clock: ManualClock) -> None:
+@pytest.mark.rule("RA-7")
+def test_browser_raises_on_drain_timeout(silent_peer: Peer, clock: ManualClock) -> None:
     with connected(silent_peer, clock) as connection:
         browser = connection.create_session().create_browser("q")
         failed: list[Exception] = []
@@ -397,7 +406,8 @@ def test_ra_7_browser_raises_on_drain_timeout(silent_peer: Peer, clock: ManualCl
         assert len(failed) == 1
 
 
-def test_if_18_drain_timeout_counts_delivered_message_as_failed(
+@pytest.mark.rule("IF-18")
+def test_drain_timeout_counts_delivered_message_as_failed(
     silent_peer: Peer, clock: ManualClock, emitted: list[events.Event]
 ) -> None:
     """A late acknowledge of that message does not affect other messages."""

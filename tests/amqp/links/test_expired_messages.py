@@ -62,7 +62,8 @@ def send(url: str, queue: str) -> None:
         session.create_producer(queue).send("lasts")
 
 
-def test_if_19_receive_drops_expired_messages_once_and_honors_timeout(
+@pytest.mark.rule("IF-19")
+def test_receive_drops_expired_messages_once_and_honors_timeout(
     url: str, queue: str, skewed_connection: Connection, clock: JumpingClock
 ) -> None:
     """If the client released an expired message, the broker would redeliver it immediately, in an endless loop."""
@@ -85,7 +86,8 @@ def test_if_19_receive_drops_expired_messages_once_and_honors_timeout(
     assert (counters.fetched, counters.expired, counters.released, counters.delivered) == (12, 10, 0, 2)
 
 
-def test_if_19_trigger_drops_expired_messages_once(url: str, queue: str, clock: JumpingClock) -> None:
+@pytest.mark.rule("IF-19")
+def test_trigger_drops_expired_messages_once(url: str, queue: str, clock: JumpingClock) -> None:
     worker = Worker(url)
     config_of(worker).clock = clock
     seen: list[str] = []
@@ -111,7 +113,8 @@ def test_if_19_trigger_drops_expired_messages_once(url: str, queue: str, clock: 
         assert (seen, counters().fetched, counters().expired) == (["first", "lasts"], 12, 10)
 
 
-def test_if_19_browser_skips_expired_messages(url: str, queue: str, skewed_connection: Connection, clock: JumpingClock) -> None:
+@pytest.mark.rule("IF-19")
+def test_browser_skips_expired_messages(url: str, queue: str, skewed_connection: Connection, clock: JumpingClock) -> None:
     if skewed_connection.capabilities.browse:
         send(url, queue)
         browser = iter(skewed_connection.create_session().create_browser(queue))

@@ -90,7 +90,8 @@ def deliver(client: Client, peer: Peer, *messages: bytes, **spec: Any) -> tuple[
 # -- attach -------------------------------------------------------------------------------------------------------------
 
 
-def test_if_26_attach_declares_settle_modes_outcomes_and_capabilities(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-26")
+def test_attach_declares_settle_modes_outcomes_and_capabilities(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     client.receive()
     client.session.open_sender(Topic("t"), client.deadline())
@@ -104,7 +105,8 @@ def test_if_26_attach_declares_settle_modes_outcomes_and_capabilities(peer: Peer
     assert source[8] is None, "the engine cannot send a default outcome, so none is relied on (DO-2, IF-24)"
 
 
-def test_if_26_selector_not_echoed_by_broker_is_refused(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-26")
+def test_selector_not_echoed_by_broker_is_refused(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     client.receive(selector="a = 1")
     filters = peer.last.frames_of(ATTACH)[0][5].value[7]
@@ -181,8 +183,9 @@ SETTLEMENTS: list[tuple[Outcome, Any]] = [
 ]
 
 
+@pytest.mark.rule("IF-23")
 @pytest.mark.parametrize(("outcome", "state"), SETTLEMENTS, ids=[row[0].verb.value for row in SETTLEMENTS])
-def test_if_23_outcome_maps_to_amqp_delivery_state(peer: Peer, connect: Connect, outcome: Outcome, state: Any) -> None:
+def test_outcome_maps_to_amqp_delivery_state(peer: Peer, connect: Connect, outcome: Outcome, state: Any) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, MESSAGE, MESSAGE)
     receiver.settle(sink.arrivals, outcome)
@@ -213,7 +216,8 @@ def test_presettled_deliveries_get_no_disposition(peer: Peer, connect: Connect) 
     assert peer.last.frames_of(DISPOSITION) == []
 
 
-def test_if_25_taking_consumer_requests_presettled_transfers(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-25")
+def test_taking_consumer_requests_presettled_transfers(peer: Peer, connect: Connect) -> None:
     """Read ahead from a destination that is declared non-persistent needs no dispositions."""
     client = connect(peer.url)
     event_names: list[str] = []
@@ -234,15 +238,17 @@ def test_if_25_taking_consumer_requests_presettled_transfers(peer: Peer, connect
     assert event_names.count("persistent_taken") == 1, "the declaration is wrong, and that is told once"
 
 
+@pytest.mark.rule("IF-25")
 @pytest.mark.parametrize("provider", ["rabbitmq", "activemq", "generic"])
-def test_if_25_presettling_is_not_requested_if_close_would_lose_messages(peer: Peer, connect: Connect, provider: str) -> None:
+def test_presettling_is_not_requested_if_close_would_lose_messages(peer: Peer, connect: Connect, provider: str) -> None:
     """Some brokers cannot drain, and others settle messages before sending them. A clean close would lose those messages."""
     client = connect(f"{peer.url}?provider={provider}")
     client.receive(takes_all=True)
     assert not peer.last.frames_of(ATTACH)[-1][3]
 
 
-def test_if_22_every_settlement_has_an_outcome() -> None:
+@pytest.mark.rule("IF-22")
+def test_every_settlement_has_an_outcome() -> None:
     """Only one call in the backend settles received deliveries, and it always passes a state."""
     found: list[str] = []
     for path in Path(amqp.__file__).parent.rglob("*.py"):
@@ -310,7 +316,8 @@ def test_aborted_message_is_dropped_and_credit_is_restored(peer: Peer, connect: 
     assert sink.bodies == ["hello"]
 
 
-def test_if_19_undecodable_messages_do_not_stall_consumer(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-19")
+def test_undecodable_messages_do_not_stall_consumer(peer: Peer, connect: Connect) -> None:
     peer.product = "without a dead letter queue"
     client = connect(peer.url)
     receiver, sink = client.receive()
@@ -335,7 +342,8 @@ def test_if_19_undecodable_messages_do_not_stall_consumer(peer: Peer, connect: C
 # -- drain and close ----------------------------------------------------------------------------------------------------
 
 
-def test_if_17_excess_transfers_do_not_reduce_later_credit(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-17")
+def test_excess_transfers_do_not_reduce_later_credit(peer: Peer, connect: Connect) -> None:
     """Otherwise the credit counts of the two sides would drift apart until no message arrives."""
     client = connect(peer.url)
     receiver, sink, link = deliver(client, peer, *[MESSAGE] * 2)
@@ -351,7 +359,8 @@ def test_if_17_excess_transfers_do_not_reduce_later_credit(peer: Peer, connect: 
     receiver.settle(sink.arrivals, ACCEPT)
 
 
-def test_if_18_drain_adds_no_credit_and_respects_deadline(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-18")
+def test_drain_adds_no_credit_and_respects_deadline(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink = client.receive()
     receiver.request(5)
@@ -373,8 +382,9 @@ def test_if_18_drain_adds_no_credit_and_respects_deadline(peer: Peer, connect: C
     assert not peer.last.frames_of(FLOW)[-1][8]
 
 
+@pytest.mark.rule("IF-18")
 @pytest.mark.parametrize("how", ["drain", "close"])
-def test_if_18_ignored_drain_is_repeated(peer: Peer, connect: Connect, how: str) -> None:
+def test_ignored_drain_is_repeated(peer: Peer, connect: Connect, how: str) -> None:
     """Artemis ignores a drain that arrives while it is answering the previous drain."""
     client = connect(peer.url)
     receiver, _ = client.receive()
@@ -393,7 +403,8 @@ def test_if_18_ignored_drain_is_repeated(peer: Peer, connect: Connect, how: str)
     assert [(frame[6], frame[8]) for frame in drains] == [(5, True), (5, True)], "the same again, and no more credit"
 
 
-def test_if_27_close_drains_settles_detaches_and_ends_in_order(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-27")
+def test_close_drains_settles_detaches_and_ends_in_order(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, link = deliver(client, peer, MESSAGE, MESSAGE)
     receiver.request(3)
@@ -411,7 +422,8 @@ def test_if_27_close_drains_settles_detaches_and_ends_in_order(peer: Peer, conne
     assert dispositions(peer.last) == [(1, 1, True, Described(0x26, [])), (0, 0, True, FAILED)]
 
 
-def test_if_27_closed_receiver_detaches_after_last_settlement(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-27")
+def test_closed_receiver_detaches_after_last_settlement(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     receiver, sink, _ = deliver(client, peer, MESSAGE)
     receiver.close(client.deadline())
@@ -514,8 +526,9 @@ def test_peer_detach_is_reported_to_sink(peer: Peer, connect: Connect) -> None:
     assert client.send("still")[0].message_id == "ID:still"
 
 
+@pytest.mark.rule("IF-18")
 @pytest.mark.parametrize("how", ["detach", "end", "cut"])
-def test_if_18_link_loss_during_drain_raises(peer: Peer, connect: Connect, how: str) -> None:
+def test_link_loss_during_drain_raises(peer: Peer, connect: Connect, how: str) -> None:
     """Messages may have been in flight, so the drain must not report that none were available."""
     client = connect(peer.url)
 
@@ -551,7 +564,8 @@ def test_peer_ending_session_keeps_connection_usable(peer: Peer, connect: Connec
     client.send("a")
 
 
-def test_if_10_peer_close_is_reported_as_connection_loss(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-10")
+def test_peer_close_is_reported_as_connection_loss(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     client.receive()
     peer.last.send(0, CLOSE, error("amqp:connection:forced", "going down"))
@@ -571,8 +585,9 @@ NOT_ACCEPTED = {
 }
 
 
+@pytest.mark.rule("IF-30")
 @pytest.mark.parametrize(("state", "reason"), NOT_ACCEPTED.values(), ids=NOT_ACCEPTED.keys())
-def test_if_30_outcome_other_than_accepted_raises_send_error(peer: Peer, connect: Connect, state: bytes, reason: str) -> None:
+def test_outcome_other_than_accepted_raises_send_error(peer: Peer, connect: Connect, state: bytes, reason: str) -> None:
     client = connect(peer.url)
 
     def decide(conversation: Conversation, frame: Frame) -> None:
@@ -701,7 +716,8 @@ def test_delayed_delivery_requires_offered_capability(peer: Peer, connect: Conne
 # -- transactions -------------------------------------------------------------------------------------------------------
 
 
-def test_if_28_accepts_and_sends_carry_transaction_id(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-28")
+def test_accepts_and_sends_carry_transaction_id(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     receiver, sink, _ = deliver(client, peer, MESSAGE, MESSAGE)
     receiver.settle(sink.arrivals[:1], ACCEPT)
@@ -764,7 +780,8 @@ def test_connection_loss_before_commit_rolls_back(peer: Peer, connect: Connect) 
         client.session.commit(client.deadline())
 
 
-def test_if_28_coordinator_loss_before_commit_rolls_back(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-28")
+def test_coordinator_loss_before_commit_rolls_back(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
     coordinator = next(link for link in peer.last.links.values() if "coordinator" in link.name)
@@ -776,7 +793,8 @@ def test_if_28_coordinator_loss_before_commit_rolls_back(peer: Peer, connect: Co
     client.session.commit(client.deadline())
 
 
-def test_if_28_rejected_commit_rolls_back(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-28")
+def test_rejected_commit_rolls_back(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
 
@@ -792,7 +810,8 @@ def test_if_28_rejected_commit_rolls_back(peer: Peer, connect: Connect) -> None:
         client.session.commit(client.deadline())
 
 
-def test_if_28_in_doubt_send_forces_rollback(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-28")
+def test_in_doubt_send_forces_rollback(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     peer.on[TRANSFER] = lambda conversation, frame: None
     with pytest.raises(SendError):
@@ -805,7 +824,8 @@ def test_if_28_in_doubt_send_forces_rollback(peer: Peer, connect: Connect) -> No
     )
 
 
-def test_if_28_session_close_rolls_back_open_transaction(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-28")
+def test_session_close_rolls_back_open_transaction(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url, transacted=True)
     client.send("a")
     client.session.close(client.deadline())

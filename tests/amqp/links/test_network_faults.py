@@ -243,7 +243,8 @@ def test_large_message_survives_receive_timeout_on_slow_network(url: str, queue:
     assert digests == [hashlib.sha256(body).hexdigest() for body in (large, b"small", b"small")]
 
 
-def test_if_18_lost_drain_redelivers_buffer_in_order_uncounted(url: str, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("IF-18")
+def test_lost_drain_redelivers_buffer_in_order_uncounted(url: str, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client detaches the link, releases its buffer, and receives the messages again on a new link."""
     texts = [str(number) for number in range(5)]
     with jmsclient.connect(f"{url}{'&' if '?' in url else '?'}drain_timeout=1") as connection:
@@ -264,8 +265,9 @@ def test_if_18_lost_drain_redelivers_buffer_in_order_uncounted(url: str, queue: 
     assert remaining_bodies(url, queue) == []
 
 
+@pytest.mark.rule("RA-7")
 @pytest.mark.parametrize("reconnect", ["yes", "no"])
-def test_ra_7_browser_raises_on_connection_loss(url: str, queue: str, start_proxy: StartProxy, reconnect: str) -> None:
+def test_browser_raises_on_connection_loss(url: str, queue: str, start_proxy: StartProxy, reconnect: str) -> None:
     proxy = start_proxy(url)
     count = 250
     through = f"{proxy.url}{'&' if '?' in proxy.url else '?'}reconnect={reconnect}"

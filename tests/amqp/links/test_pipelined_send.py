@@ -116,7 +116,8 @@ def attached_producer(connection: jmsclient.Connection) -> MessageProducer:
     return producer
 
 
-def test_if_30_next_batch_is_sent_before_previous_is_confirmed(peer: Peer, connection: jmsclient.Connection) -> None:
+@pytest.mark.rule("IF-30")
+def test_next_batch_is_sent_before_previous_is_confirmed(peer: Peer, connection: jmsclient.Connection) -> None:
     confirmer = DelayedConfirmer(peer)
     producer = attached_producer(connection)
     confirmer.confirm_threshold = 10_000
@@ -145,10 +146,9 @@ def test_pipelined_bytes_are_bounded(peer: Peer, connection: jmsclient.Connectio
     assert confirmer.max_pending == BATCH_SIZE
 
 
+@pytest.mark.rule("IF-30")
 @pytest.mark.parametrize("refused", [10, BATCH_SIZE + 24, 3 * BATCH_SIZE + 5], ids=["first part", "second part", "last part"])
-def test_if_30_send_error_reports_outcome_of_each_pipelined_message(
-    peer: Peer, connection: jmsclient.Connection, refused: int
-) -> None:
+def test_send_error_reports_outcome_of_each_pipelined_message(peer: Peer, connection: jmsclient.Connection, refused: int) -> None:
     sent = bodies(4 * BATCH_SIZE)
     confirmer = DelayedConfirmer(peer, rejects=[sent[refused]])
     producer = attached_producer(connection)

@@ -39,9 +39,10 @@ def numbers(consumer: MessageConsumer, count: int) -> list[int]:
 # -- prefetch windows on real brokers ----------------------------------------------------------------------------------
 
 
+@pytest.mark.rule("IF-17")
 @pytest.mark.real
 @pytest.mark.parametrize("window", [1, 7, 100])
-def test_if_17_credit_plus_buffer_stays_within_prefetch(connection: Connection, queue: str, window: int) -> None:
+def test_credit_plus_buffer_stays_within_prefetch(connection: Connection, queue: str, window: int) -> None:
     fill(connection, queue, 300)
     consumer = connection.create_session().create_consumer(queue, prefetch=window)
     peak, stop = [0], threading.Event()
@@ -60,8 +61,9 @@ def test_if_17_credit_plus_buffer_stays_within_prefetch(connection: Connection, 
     assert 0 < peak[0] <= window + beyond
 
 
+@pytest.mark.rule("IF-17")
 @pytest.mark.real
-def test_if_17_zero_prefetch_grants_credit_only_during_receive(connection: Connection, queue: str) -> None:
+def test_zero_prefetch_grants_credit_only_during_receive(connection: Connection, queue: str) -> None:
     """The credit is withdrawn when the receive ends, so neither consumer holds a message that the other could receive."""
     session = connection.create_session()
     first, other = (session.create_consumer(queue, prefetch=0) for _ in range(2))
@@ -75,8 +77,9 @@ def test_if_17_zero_prefetch_grants_credit_only_during_receive(connection: Conne
     assert (first._core.intake.counters.granted, other._core.intake.counters.granted) == (0, 0)
 
 
+@pytest.mark.rule("IF-20")
 @pytest.mark.real
-def test_if_20_unread_prefetch_is_requeued_in_order(connection: Connection, queue: str) -> None:
+def test_unread_prefetch_is_requeued_in_order(connection: Connection, queue: str) -> None:
     """ActiveMQ Classic sometimes delivers later messages first, so its order is not checked."""
     fill(connection, queue, 30)
     session = connection.create_session()
@@ -98,8 +101,9 @@ def test_if_20_unread_prefetch_is_requeued_in_order(connection: Connection, queu
         assert header_counts == {0}, "Classic, which is not believed, does not count it either when a link is closed"
 
 
+@pytest.mark.rule("IF-20")
 @pytest.mark.real
-def test_if_20_stopped_connection_keeps_buffered_messages(connection: Connection, queue: str) -> None:
+def test_stopped_connection_keeps_buffered_messages(connection: Connection, queue: str) -> None:
     fill(connection, queue, 10)
     consumer = connection.create_session().create_consumer(queue, prefetch=5)
     consumer._core.intake.request_window()  # as `receive` would
@@ -111,8 +115,9 @@ def test_if_20_stopped_connection_keeps_buffered_messages(connection: Connection
     assert numbers(consumer, 10) == list(range(10))
 
 
+@pytest.mark.rule("IF-21")
 @pytest.mark.real
-def test_if_21_idle_consumer_releases_buffered_messages(connection: Connection, queue: str) -> None:
+def test_idle_consumer_releases_buffered_messages(connection: Connection, queue: str) -> None:
     """Other consumers get the messages even if the release raises the delivery count. An event names the queue (RA-13)."""
     fill(connection, queue, 5)
     emitted: list[events.Event] = []
@@ -145,9 +150,10 @@ def remaining_numbers(url: str, queue: str) -> list[int]:
         return received
 
 
+@pytest.mark.rule("IF-39")
 @pytest.mark.real
 @pytest.mark.parametrize("mode", [AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK])
-def test_if_39_received_messages_are_acknowledged_automatically(url: str, queue: str, mode: AcknowledgeMode) -> None:
+def test_received_messages_are_acknowledged_automatically(url: str, queue: str, mode: AcknowledgeMode) -> None:
     with jmsclient.connect(url) as connection:
         fill(connection, queue, 6)
         consumer = connection.create_session(mode).create_consumer(queue)
@@ -155,8 +161,9 @@ def test_if_39_received_messages_are_acknowledged_automatically(url: str, queue:
     assert remaining_numbers(url, queue) == [4, 5]
 
 
+@pytest.mark.rule("IF-39")
 @pytest.mark.real
-def test_if_39_exception_in_consumer_loop_redelivers_current_message(url: str, queue: str) -> None:
+def test_exception_in_consumer_loop_redelivers_current_message(url: str, queue: str) -> None:
     with jmsclient.connect(url) as connection:
         fill(connection, queue, 4)
 
@@ -178,8 +185,9 @@ def test_if_39_exception_in_consumer_loop_redelivers_current_message(url: str, q
     assert remaining_numbers(url, queue) == []
 
 
+@pytest.mark.rule("IF-39")
 @pytest.mark.real
-def test_if_39_individual_acknowledge_covers_only_one_message(url: str, queue: str) -> None:
+def test_individual_acknowledge_covers_only_one_message(url: str, queue: str) -> None:
     with jmsclient.connect(url) as connection:
         fill(connection, queue, 4)
         session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
@@ -218,7 +226,8 @@ def settled_count(conversation: Conversation) -> int:
     )
 
 
-def test_if_39_auto_mode_accepts_before_receive_returns(peer: Peer) -> None:
+@pytest.mark.rule("IF-39")
+def test_auto_mode_accepts_before_receive_returns(peer: Peer) -> None:
     with jmsclient.connect(peer.url) as connection:
         consumer = connection.create_session().create_consumer("q")
         conversation = deliver(peer, consumer, 3)
@@ -227,7 +236,8 @@ def test_if_39_auto_mode_accepts_before_receive_returns(peer: Peer) -> None:
             wait_until(lambda count=count: settled_count(conversation) == count)  # type: ignore[misc]  # without a further call
 
 
-def test_if_39_consumer_loop_accepts_on_next_iteration(peer: Peer) -> None:
+@pytest.mark.rule("IF-39")
+def test_consumer_loop_accepts_on_next_iteration(peer: Peer) -> None:
     with jmsclient.connect(peer.url) as connection:
         session = connection.create_session()
         consumer = session.create_consumer("q")
@@ -242,7 +252,8 @@ def test_if_39_consumer_loop_accepts_on_next_iteration(peer: Peer) -> None:
         assert settled_count(conversation) == 3, "at close it is"
 
 
-def test_if_39_message_is_accepted_when_listener_returns(peer: Peer) -> None:
+@pytest.mark.rule("IF-39")
+def test_message_is_accepted_when_listener_returns(peer: Peer) -> None:
     entered, resume = threading.Event(), threading.Event()
 
     def listener(message: Message) -> None:
@@ -261,7 +272,8 @@ def test_if_39_message_is_accepted_when_listener_returns(peer: Peer) -> None:
         wait_until(lambda: settled_count(conversation) == 1)
 
 
-def test_if_39_dups_ok_batches_accepts_and_flushes_before_waiting(peer: Peer) -> None:
+@pytest.mark.rule("IF-39")
+def test_dups_ok_batches_accepts_and_flushes_before_waiting(peer: Peer) -> None:
     with jmsclient.connect(peer.url) as connection:
         consumer = connection.create_session(AcknowledgeMode.DUPS_OK).create_consumer("q", prefetch=100)
         conversation = deliver(peer, consumer, 10)
@@ -272,7 +284,8 @@ def test_if_39_dups_ok_batches_accepts_and_flushes_before_waiting(peer: Peer) ->
         assert len(conversation.frames_of(DISPOSITION)) <= 2, "neighbours by one frame"
 
 
-def test_if_17_rabbitmq_gets_new_credit_only_after_outstanding_credit_is_used(peer: Peer, connect: Callable[..., Client]) -> None:
+@pytest.mark.rule("IF-17")
+def test_rabbitmq_gets_new_credit_only_after_outstanding_credit_is_used(peer: Peer, connect: Callable[..., Client]) -> None:
     """RabbitMQ 3 ignores transfers in flight when it gets new credit. It sent four messages for requests of one and two."""
     client = connect(f"{peer.url}?provider=rabbitmq")
     receiver, sink = client.receive()

@@ -49,8 +49,9 @@ def consumer_of(connection: Connection, queue: Queue, **options: Any) -> Message
     return consumer
 
 
+@pytest.mark.rule("RA-16")
 @pytest.mark.parametrize("policy", ["deliver_all", "deliver_current"])
-def test_ra_16_synchronous_close_reports_discarded_taken_messages(connection: Connection, policy: str) -> None:
+def test_synchronous_close_reports_discarded_taken_messages(connection: Connection, policy: str) -> None:
     queue = non_persistent_queue(policy)
     fill(connection, queue)
     consumer = consumer_of(connection, queue)
@@ -62,7 +63,8 @@ def test_ra_16_synchronous_close_reports_discarded_taken_messages(connection: Co
     assert report.discarded <= OPTIONS.read_ahead_messages, "at most a window (IF-25)"
 
 
-def test_ra_17_quiesced_and_emptied_consumer_loses_nothing(connection: Connection) -> None:
+@pytest.mark.rule("RA-17")
+def test_quiesced_and_emptied_consumer_loses_nothing(connection: Connection) -> None:
     queue = non_persistent_queue("deliver_all")
     fill(connection, queue)
     consumer = consumer_of(connection, queue)
@@ -75,7 +77,8 @@ def test_ra_17_quiesced_and_emptied_consumer_loses_nothing(connection: Connectio
     assert sorted([*range(waiting + 1), *remaining_numbers(connection, queue)]) == list(range(COUNT))
 
 
-def test_ra_18_deliver_all_delivers_every_taken_message_to_listener(connection: Connection) -> None:
+@pytest.mark.rule("RA-18")
+def test_deliver_all_delivers_every_taken_message_to_listener(connection: Connection) -> None:
     queue = non_persistent_queue("deliver_all")
     fill(connection, queue)
     received, reached, resume = [], threading.Event(), threading.Event()
@@ -97,7 +100,8 @@ def test_ra_18_deliver_all_delivers_every_taken_message_to_listener(connection: 
     assert Counter([*received, *remaining_numbers(connection, queue)]) == Counter(range(COUNT)), "nothing lost, nothing twice"
 
 
-def test_ra_18_deliver_current_reports_remaining_messages_as_discarded(connection: Connection) -> None:
+@pytest.mark.rule("RA-18")
+def test_deliver_current_reports_remaining_messages_as_discarded(connection: Connection) -> None:
     queue = non_persistent_queue("deliver_current")
     fill(connection, queue)
     received, reached, resume = [], threading.Event(), threading.Event()
@@ -119,7 +123,8 @@ def test_ra_18_deliver_current_reports_remaining_messages_as_discarded(connectio
     assert len(received) + reports[0].discarded + len(remaining_numbers(connection, queue)) == COUNT
 
 
-def test_ra_20_close_on_stopped_connection_discards_without_delivering(connection: Connection) -> None:
+@pytest.mark.rule("RA-20")
+def test_close_on_stopped_connection_discards_without_delivering(connection: Connection) -> None:
     queue = non_persistent_queue("deliver_all")
     fill(connection, queue)
     received: list[int] = []
@@ -139,7 +144,8 @@ def test_ra_20_close_on_stopped_connection_discards_without_delivering(connectio
     assert before + report.discarded + len(remaining_numbers(connection, queue)) == COUNT
 
 
-def test_if_9_session_close_accounts_for_every_message(connection: Connection) -> None:
+@pytest.mark.rule("IF-9")
+def test_session_close_accounts_for_every_message(connection: Connection) -> None:
     queue = non_persistent_queue("deliver_all")
     fill(connection, queue)
     session = connection.create_session(AcknowledgeMode.DUPS_OK)

@@ -39,7 +39,8 @@ def ignore_transfer(conversation: Conversation, frame: Frame) -> None:
     """Ignore a transfer, so that it is never confirmed."""
 
 
-def test_if_30_outcomes_match_messages_after_timed_out_send(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-30")
+def test_outcomes_match_messages_after_timed_out_send(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
     peer.on[TRANSFER] = ignore_transfer
@@ -59,7 +60,8 @@ def test_if_30_outcomes_match_messages_after_timed_out_send(peer: Peer, connect:
     assert send(client, sender, "g") == ["ID:g"]
 
 
-def test_if_30_late_outcome_does_not_affect_next_send(peer: Peer, connect: Connect) -> None:
+@pytest.mark.rule("IF-30")
+def test_late_outcome_does_not_affect_next_send(peer: Peer, connect: Connect) -> None:
     client = connect(peer.url)
     sender = client.session.open_sender(QUEUE, client.deadline())
     peer.on[TRANSFER] = ignore_transfer
@@ -162,7 +164,8 @@ def test_messages_reported_unsent_never_reach_stalled_peer(peer: Peer, connect: 
     assert send(client, sender, "after") == ["ID:after"]
 
 
-def test_if_30_large_batch_is_written_in_chunks(peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.rule("IF-30")
+def test_large_batch_is_written_in_chunks(peer: Peer, connect: Connect, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client reads the first outcomes before it writes the last messages, and the order is kept."""
     monkeypatch.setattr(sending, "MAX_WRITE_BYTES", 3000)
     peer.credit = 1000

@@ -25,8 +25,9 @@ NAMES = [
 ]
 
 
+@pytest.mark.rule("IF-29")
 @pytest.mark.parametrize(("name", "provider"), NAMES)
-def test_if_29_product_name_in_open_frame_selects_profile(name: str, provider: str) -> None:
+def test_product_name_in_open_frame_selects_profile(name: str, provider: str) -> None:
     assert select_profile(Peer(product=name, version="1"), None).provider == provider
 
 
@@ -70,9 +71,10 @@ def test_modified_outcome_is_not_sent_if_unsupported(verb: Verb) -> None:
     assert state_of(Outcome(verb=verb), profiles.RABBITMQ_3).code != MODIFIED
 
 
+@pytest.mark.rule("IF-19")
 @pytest.mark.parametrize("verb", [Verb.EXPIRE, Verb.RETRY_ELSEWHERE])
 @pytest.mark.parametrize("product", PROFILES, ids=lambda product: product.provider)
-def test_if_19_undeliverable_here_is_sent_only_if_supported(verb: Verb, product: profiles.ProductProfile) -> None:
+def test_undeliverable_here_is_sent_only_if_supported(verb: Verb, product: profiles.ProductProfile) -> None:
     """Some brokers defer or do not support modified(failed, undeliverable-here).
 
     On those brokers an expired message is accepted, because a released message would be redelivered immediately.

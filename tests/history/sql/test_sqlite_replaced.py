@@ -33,6 +33,7 @@ def claim(history: SqliteHistory, id_: str, *, count: int = 1, ttl: float = 60.0
     return history.exchange([command])[0]
 
 
+@pytest.mark.rule("TR-49")
 def test_removed_file_makes_history_unavailable_and_is_not_recreated(history: SqliteHistory, file: Path) -> None:
     claim(history, "a")
     file.rename(file.with_name("elsewhere.db"))
@@ -45,6 +46,7 @@ def test_removed_file_makes_history_unavailable_and_is_not_recreated(history: Sq
     assert (reply.done, reply.cautious, reply.entry is not None) == (False, False, True)
 
 
+@pytest.mark.rule("TR-53")
 def test_replaced_file_puts_history_in_cautious_mode(history: SqliteHistory, file: Path) -> None:
     events: list[Event] = []
     unsubscribe = subscribe(events.append)
