@@ -1,7 +1,8 @@
 """Combines the Prometheus metrics of several processes into those of one worker (OP-7). Needs prometheus-client.
 
-A process's last counts stay in the sums, because Prometheus treats a decrease as a restart and would count the rest again.
-Unknown gauges cannot be summed, so they get the process number as a label.
+The counts of a process that has exited stay in the sums. Prometheus would treat a decrease as a counter reset, and count the
+remaining total a second time. Gauges that the application defines get the process number as a label, because it is not known how to
+combine them.
 """
 
 from __future__ import annotations

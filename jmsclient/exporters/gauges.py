@@ -19,7 +19,7 @@ GAUGES = {
 """The unit and description of each gauge."""
 QUERY_TIMEOUT = 2.0
 REFRESH_INTERVAL = 10.0
-"""Seconds for which a result is reused, because the query reads every parked message."""
+"""Seconds for which the In Doubt gauges are cached, because their query reads every parked message."""
 
 _lock = threading.Lock()
 _queries: WeakKeyDictionary[RunningTrigger, CachedQuery[dict[str, float]]] = WeakKeyDictionary()
@@ -39,7 +39,10 @@ def gauges(worker: HasTriggers) -> dict[str, dict[str, float]]:
 
 
 def _refresh(trigger: RunningTrigger) -> QueryRun[dict[str, float]] | None:
-    """Query in the background, so that an unresponsive history cannot make a scrape time out."""
+    """Refresh the trigger's In Doubt gauges in the background, so that an unresponsive history cannot make a scrape time out.
+
+    Return None if the trigger has no history.
+    """
     history = trigger.declaration.history
     if history is None:
         return None

@@ -84,7 +84,7 @@ class Journal:
             return
         self._unsubscribe()
         self._unsubscribe = None
-        # Bypasses the limit on pending events.
+        # Append directly, so that the closing event is written even if `MAX_PENDING_EVENTS` is reached.
         self._pending.append((self._clock.wall(), Event(name=CLOSED, area="journal", text="")))
         self._stopping = True
         self._wakeup.wake()

@@ -39,7 +39,7 @@ class JournalFinding:
 class _IdState:
     """The journal lines seen so far for one id of one trigger."""
 
-    running: Line | None = None  # the line that started a run with no known end
+    running: Line | None = None  # the line that started a handler run whose end has not been seen
     claimed: Line | None = None
     completed: Line | None = None
     recorded: bool = False
@@ -48,7 +48,11 @@ class _IdState:
 
 @dataclass(slots=True)
 class Report:
-    """The result of a journal check. `runs` counts the processes, and `cut` those that were killed or are still running."""
+    """The result of a journal check.
+
+    `runs` is the number of processes that wrote to the journal. `cut` is the number of processes that did not close it, because
+    they were killed or are still running.
+    """
 
     lines: int = 0
     unreadable: int = 0
@@ -153,10 +157,11 @@ class JournalCheck:
                 self._on_acknowledged(state, line)
 
     def _on_new(self, state: _IdState, timestamp: float, line: Line) -> None:
-        """Record the start of a run, and report it if the id has run before.
+        """Record the start of a handler run, and add a finding if the id has run before.
 
-        A second run is allowed after an unfinished one if the claim replaced a history entry (`retrying`, an abandoned `processing`
-        or a decided `in_doubt`). It is allowed after a completed one only if the entry was `forgotten` or `dead_lettered`.
+        Two kinds of repetition are legitimate. An unfinished run may be repeated if the new claim replaced a history entry
+        (`retrying`, an abandoned `processing` or a decided `in_doubt`). A completed run may be repeated only if the replaced entry
+        was `forgotten` or `dead_lettered`.
         """
         claim, state.claimed = state.claimed, None
         took_over = claim is not None and claim.get("over") is not None

@@ -1,4 +1,4 @@
-"""Measures sends through the tracing hooks, with or without a tracer behind them."""
+"""Measures the duration and message count of sends. It uses the tracing hooks, whether or not tracing is enabled."""
 
 from __future__ import annotations
 

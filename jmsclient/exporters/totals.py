@@ -16,7 +16,10 @@ COUNTERS = (*NAMES, "sweeper_removed")
 
 
 BUFFER_COUNTERS = tuple(counter.name for counter in fields(BufferCounters))
-"""The names of the prefetch buffer's metrics. Those in `jmsclient.prefetch.buffer.NOW` are gauges, which can decrease."""
+"""The names of the prefetch buffer's metrics.
+
+The names in `jmsclient.prefetch.buffer.GAUGE_NAMES` are gauges, which can decrease.
+"""
 
 
 DESCRIPTIONS = {

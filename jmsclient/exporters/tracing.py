@@ -25,7 +25,7 @@ from jmsclient.message.conversion import checked_properties
 from jmsclient.transport.contract import Arrival, Outcome, Peer, Verb
 
 DASH = "__dash__"
-"""The replacement for hyphens, which JMS property names cannot contain. OpenTelemetry's Java agent uses the same one."""
+"""The replacement for hyphens, which JMS property names cannot contain. OpenTelemetry's Java agent uses the same text."""
 SYSTEMS = ("activemq", "rabbitmq")
 """The values of `messaging.system` that are detected from the broker's product name."""
 SETTLEMENTS = {

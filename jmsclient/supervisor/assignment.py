@@ -14,7 +14,7 @@ _VARIABLE = "_JMSCLIENT_ASSIGNMENT"
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Assignment:
-    """The part of a worker that one child runs."""
+    """The triggers that one child process runs, and the URLs and socket paths that it uses."""
 
     triggers: dict[str, TriggerState]
     """The child's triggers with their initial states."""
@@ -23,7 +23,9 @@ class Assignment:
     socket_prefix: str
 
     def socket(self, purpose: str) -> str:
-        """Return the path of one of the child's sockets. Each purpose has its own, so that a slow request blocks no other kind."""
+        """Return the path of the child's socket for `purpose`. Separate sockets keep a slow request from blocking other kinds of
+        request.
+        """
         return f"{self.socket_prefix}.{purpose}"
 
     @property

@@ -41,7 +41,10 @@ def console_socket(worker: Worker, assignment: Assignment) -> ControlSocket:
 
 
 class ChildStatuses:
-    """The `ProcessQuery` of a parent process. An unresponsive or dead child is shown with its last status. Thread-safe."""
+    """Queries the children's status for the console, as a `ProcessQuery`. Thread-safe.
+
+    An unresponsive or dead child is shown with its last known status.
+    """
 
     def __init__(self, slots: Sequence[ProcessSlot]) -> None:
         self._slots = slots

@@ -26,7 +26,7 @@ TriggerSummary = dict[str, Any]
 
 
 def remember_request(slots: Sequence[ProcessSlot], request: OperatorRequest) -> dict[str, Any]:
-    """Record the request in each slot that has its trigger, even if the slot awaits a restart. Return an empty response."""
+    """Apply the request to the children that start later, in each slot that runs its trigger. Return an empty response."""
     for slot in slots:
         if request["trigger"] in slot.assignment.triggers:
             for verb in _VERBS[request["act"]]:

@@ -16,7 +16,10 @@ from jmsclient.worker.health import Health
 
 CHECK_INTERVAL = 1.0
 MAX_MISSED_CHECKS = 60
-"""Checks are counted, not timed, so that suspending the parent together with its children kills none of them."""
+"""The number of consecutive checks that a child may miss before it is killed.
+
+The limit is a count instead of a duration, so that no child is killed after the parent and its children were suspended together.
+"""
 
 
 @contextmanager
@@ -52,7 +55,7 @@ class LivenessMonitor:
         self._check_at = 0.0
 
     def has_failed(self, now: float) -> bool:
-        """Return True once, when the child has missed too many checks."""
+        """Check the liveness file if a check is due. Return True only at the check that reaches `MAX_MISSED_CHECKS`."""
         if now < self._check_at:
             return False
         self._check_at = now + CHECK_INTERVAL

@@ -75,7 +75,7 @@ def _wait_for_change(changes: Iterator[list[str]], child: ChildProcess, signals:
 def _display_path(path: str) -> str:
     try:
         return os.path.relpath(path)
-    except ValueError:  # on another Windows drive
+    except ValueError:  # the path is on another Windows drive
         return path
 
 
@@ -100,7 +100,8 @@ def _watch_changes(folder: Path) -> Generator[list[str], None, None]:
         for changed in watch(
             folder,
             *extra_folders,
-            watch_filter=None,  # With a filter, `watch` yields nothing for as long as a store in the folder is being written.
+            # Filter afterwards. With its own filter, `watch` does not yield while an ignored file, such as a store, keeps changing.
+            watch_filter=None,
             debounce=POLL_MILLISECONDS,
             rust_timeout=POLL_MILLISECONDS,
             yield_on_timeout=True,

@@ -20,7 +20,10 @@ RESTART_POLICY = ReconnectPolicy(initial_delay=0.5, max_delay=30.0)
 MISCONFIGURED = 2
 """The exit code of a child with invalid settings."""
 STARTUP_PERIOD = 90.0
-"""Seconds after the first start in which `MISCONFIGURED` is fatal. Later it may mean a full disk, so the child is restarted."""
+"""Seconds after the first child's start during which the exit code `MISCONFIGURED` stops the whole worker.
+
+Later, that code may have a temporary cause such as a full disk, so the child is restarted.
+"""
 _TRANSITIONS: dict[tuple[TriggerState, str], TriggerState] = {
     ("enabled", "suspend"): "suspended",
     ("suspended", "resume"): "enabled",
@@ -46,12 +49,12 @@ class ProcessSlot:
         self._command = command
         self._backoff = Backoff(RESTART_POLICY, random.random)
         self._restart_at = self._started = 0.0
-        # Held while a child starts. When `remember` returns, a child that got the old assignment is therefore already in `child`,
-        # and the caller can forward the request to it.
+        # The lock is held while a child starts. A child therefore either starts with the assignment that `remember` has updated, or
+        # is already in `child` when `remember` returns, so that the caller can forward the request to it.
         self._lock = threading.Lock()
 
     def supervise(self, now: float) -> None:
-        """Schedule a restart if the child has exited, start it when that is due, and kill it if it is frozen.
+        """Schedule a restart if the child has exited, start a new child when the restart is due, and kill a frozen child.
 
         Args:
             now: The monotonic time in seconds.

@@ -27,7 +27,9 @@ class New:
 
 @dataclass(frozen=True, slots=True)
 class Duplicate:
-    """The decision to acknowledge the message without running it. If `unfinished`, its dead-lettering must finish first."""
+    """The decision to acknowledge the message without running it. `unfinished` means that it must first be dead-lettered, because
+    an earlier attempt to do so was interrupted.
+    """
 
     unfinished: bool = False
     status: ClassVar[Status | None] = Status.DUPLICATE
@@ -51,7 +53,7 @@ class InProgress:
 
 @dataclass(frozen=True, slots=True)
 class AskResolver:
-    """The decision to call the resolver. `attempt` is the number of the run if it returns NEW."""
+    """The decision to call the resolver. `attempt` is the attempt number to use if the resolver returns NEW."""
 
     reason: str
     attempt: int = 1

@@ -87,7 +87,10 @@ class Delivery:
         self.history_entry = history_entry
         """The history entry before this run, or None."""
         self.fencing_token = fencing_token
-        """Increases with each owner of the message, so that other services can reject an earlier one. 0 without a history."""
+        """A number that increases with each claim of the message, so that other services can reject an earlier owner.
+
+        It is 0 if the trigger has no history.
+        """
         self.failure: Exception | None = None
         """The error passed to `fail`."""
         self.transaction: HistoryTransaction | None = None

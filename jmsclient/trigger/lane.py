@@ -200,7 +200,7 @@ class Lane:
 
 
 def _check_timeout(declaration: Declaration) -> None:
-    """Refuse a timeout that could leave the history locked, because no thread can end another's SQLite transaction."""
+    """Reject `timeout` with a SQLite history transaction, because an abandoned handler would keep the database locked."""
     if declaration.timeout is None or declaration.history is None or not declaration.same_transaction:
         return
     with suppress(HistoryUnavailableError):  # a database that is down is not a SQLite file, and the trigger will start suspended

@@ -33,7 +33,10 @@ OpenLane = Callable[[int, LaneGroup], Lane]
 
 
 class LanePool:
-    """Opens and closes the lanes of one destination, at most one per entry in `numbers`. The first stays open. Thread-safe."""
+    """Opens and closes the lanes of one destination, at most one per entry in `numbers`. Thread-safe.
+
+    The first lane of an elastic pool is permanent, and the others are spare. In any other pool, all lanes are permanent.
+    """
 
     def __init__(
         self, trigger: str, numbers: Sequence[int], open_lane: OpenLane, group: LaneGroup, clock: Clock, *, is_elastic: bool
@@ -95,13 +98,13 @@ class LanePool:
             request(lane.pipeline)
 
     def freeze(self) -> None:
-        """Add and remove no more lanes, so that the caller can stop them all. Safe in a signal handler."""
+        """Stop adding and removing lanes, so that the caller can stop all of them. Safe in a signal handler."""
         with self._lock:
             self._is_frozen = True
         self._wakeup.wake()
 
     def _record_load(self) -> None:
-        """Record that a lane is occupied. Called by its pipeline."""
+        """Update the peak load, and open a spare lane if one is needed. Called by a pipeline whose lane is occupied."""
         if self._peak == len(self._numbers):
             return
         occupied = self._count_occupied()

@@ -270,7 +270,7 @@ class RunningTrigger:
         }
 
     def stuck_handlers(self, now: float) -> str | None:
-        """Return why timed-out handlers call for a restart, or None (not for applications)."""
+        """Return the reason why timed-out handlers require a restart of the process, or None (not for applications)."""
         return self._stuck_calls.problem(now, self.declaration.options.max_abandoned_threads)
 
     def reset_counters(self) -> dict[str, float]:

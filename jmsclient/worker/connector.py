@@ -27,12 +27,12 @@ SLOW_CONNECT_THRESHOLD = 5.0
 """Seconds after which an unresponsive broker is treated as unavailable. The connection attempt continues."""
 
 
-class StoppedEarly(Exception):  # noqa: N818  # not an error
+class StoppedEarly(Exception):  # noqa: N818  # signals a normal stop, so the name has no Error suffix
     """A stop was requested before the worker had finished starting."""
 
 
 class Connector:
-    """Connects for one start of the worker `name`, allowing `timeout` seconds per attempt.
+    """Opens the broker connection for one start of a worker. `timeout` is the limit in seconds for each attempt.
 
     `stop` is safe from any thread or signal handler.
     """

@@ -27,7 +27,9 @@ class TriggerSettings(TypedDict, total=False):
     """The keyword arguments of `Worker.trigger` and `Worker.join`. Each may be left out; times are seconds."""
 
     name: str | None
-    """The trigger's id in the history, to be kept when the function is renamed. Default: its destination."""
+    """The trigger's id in the history. Keep it stable, because entries under another name are not found. Default: the trigger's
+    destination.
+    """
     selector: str | None
     """A JMS selector that messages must match."""
     history: str | DocumentHistory | None
@@ -54,7 +56,7 @@ class TriggerSettings(TypedDict, total=False):
     lease: float
     """How long a claim lasts after its worker stops renewing it. Default: 30."""
     micro_batch: int
-    """Messages claimed at once per handler. A crash can leave that many In Doubt. Default: 1."""
+    """The number of messages claimed at once per handler. A crash can leave that many In Doubt. Default: 1."""
     retry: Retry | int | None
     """A `Retry`, or the number of retries after a TransientError, ConnectionError or TimeoutError. Default: none."""
     on_retry_failure: OnRetryFailure
@@ -83,11 +85,13 @@ class TriggerSettings(TypedDict, total=False):
     """The business key for duplicate detection: a JMESPath expression such as "body.order_id", or a function of the message or its
     body. Default: the `uuid` property, else the message id."""
     timeout: float | None
-    """How long one handler call may take. An async handler is cancelled; a plain one's message becomes In Doubt. Default: None."""
+    """The time limit for one handler call. After it, an async handler is cancelled, and the message of a plain handler becomes In
+    Doubt. Default: None.
+    """
     rate_limit: str | None
     """The maximum rate at which this process starts messages, such as "10/s", "100/m" or "1000/h". Default: None."""
     middleware: Sequence[Middleware]
-    """Runs around handler calls and sends, inside the worker's middleware. The first is outermost."""
+    """The middleware around handler calls and sends. It runs inside the worker's middleware, and the first entry is outermost."""
     monitor: Callable[[], bool] | None
     """Returns True when a trigger suspended by `on_retry_failure` may resume."""
     transacted: bool

@@ -19,10 +19,12 @@ class WorkerEnvironment(TypedDict):
     error_destination: Destination | None
     """The error destination for triggers that have none. None selects the broker's default."""
     history_for: Callable[..., DocumentHistory]
-    """Takes a history or its URL, the namespace and optionally a test database, and returns the history to use instead. The worker
-    does not close it."""
+    """A function that returns the replacement for a history.
+
+    It takes the history or its URL, the namespace and optionally a test database. The worker does not close the replacement.
+    """
     outbox: NotRequired[Outbox | None]
-    """The outbox to relay. The worker's own is never relayed, because that would move real messages to the test's broker."""
+    """The outbox to relay. The worker's own outbox is never relayed, because that would move real messages to the test's broker."""
 
 
 class DeclaredTrigger(NamedTuple):

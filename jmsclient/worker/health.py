@@ -118,9 +118,9 @@ class Health:
             history.lookup_many("probe", [("probe", "probe")])
 
     def _loop_timeout(self, trigger: RunningTrigger) -> float:
-        """Return the seconds after which a loop counts as stuck.
+        """Return the seconds after which a pipeline's loop counts as stuck.
 
-        They include the broker's and the history's timeouts, because restarting the worker would not fix a slow server.
+        The limit includes the broker's and the history's timeouts, because restarting the worker would not fix a slow server.
         """
         return LOOP_TIMEOUT + config_of(self._worker).options.request_timeout + trigger.declaration.options.operation_timeout
 

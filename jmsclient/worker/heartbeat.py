@@ -21,11 +21,11 @@ from jmsclient.history.notices import NoticeBoard
 from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
 
 HEARTBEATS, REQUESTS = "heartbeats.1", "requests.1"
-"""The notice subjects. Increase their version when the format changes, so that different releases cannot misread each other."""
+"""The notice subjects. Increase their version when the format changes, so that no release misreads another's notices."""
 WATCHED = "watched"
-"""The name of the notice that indicates that a console has a viewer."""
+"""The name of the notice that a console posts while a user is viewing it."""
 WATCHED_INTERVAL = 1.0
-"""Seconds before the first heartbeat, and between heartbeats while a console has a viewer."""
+"""Seconds before the first heartbeat, and between heartbeats while a user is viewing a console."""
 STATUS_TTL = 600.0
 """Seconds for which the last status of a killed worker is kept."""
 STOP_TIMEOUT = 1.0
@@ -83,7 +83,7 @@ class Heartbeat:
                 board.post(HEARTBEATS, self._run_id, "", 0.0)
 
     def _send_heartbeat(self, board: NoticeBoard) -> bool:
-        """Execute new requests and post a heartbeat. Return whether a console has a viewer or has posted a request."""
+        """Execute new operator requests and post a heartbeat. Return whether a console is being viewed or has posted a request."""
         try:
             requests = board.read(REQUESTS)
             for notice in sorted(requests, key=lambda request: -request.age):

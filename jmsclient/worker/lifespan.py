@@ -35,7 +35,7 @@ class AsyncLifespan:
         self._exit_requested = asyncio.Event()
         self._exiting = threading.Event()
         self.ended: Future[None] = Future()
-        """Completes early if the lifespan fails while the worker runs, for example in its task group."""
+        """The future of the lifespan's end. It completes early if the lifespan fails while the worker runs, as in a task group."""
 
     def __enter__(self) -> ApplicationLoop:
         if self._host is None:

@@ -11,7 +11,7 @@ from jmsclient.transport.contract import Transport
 
 
 class Relays(dict[str, Relay]):
-    """The running relays by trigger name. Those of one store share a monitor."""
+    """The running outbox relays by trigger name. Relays that use the same store share one `monitor`."""
 
     def start(self, store: OutboxStore, trigger: str, transport: Transport, clock: Clock, on_failed: Callable[[], None]) -> Relay:
         """Start a trigger's relay. Raises ConfigurationError if the store is not set up."""

@@ -67,7 +67,7 @@ class Router:
         """Add another router's triggers, including those that it declares later.
 
         Args:
-            router: Its triggers keep their names, and so their history.
+            router: The router to add. Its triggers keep their names, and therefore their history entries.
 
         Raises:
             ConfigurationError: A trigger's name is taken, or the router is already included. No trigger is added.
@@ -76,7 +76,7 @@ class Router:
 
 
 def registry_of(router: Router) -> TriggerRegistry:
-    """Return the triggers of the argument of `include`. Raises ConfigurationError if it is not a router."""
+    """Return the router's trigger registry. Raises ConfigurationError if the argument is not a `Router`."""
     if not isinstance(router, Router):
         raise ConfigurationError(f"include() takes a Router, not a {type(router).__name__}")
     return router._registry

@@ -95,7 +95,8 @@ class WorkerRun:
         self._blocking = thread is not None
         self._clock = config.clock
         self._default_grace: float | None = None  # read at the start, because a signal handler must not read the settings file
-        self._requested_graces: list[float] = []  # append-only, so that a request cannot overwrite that of a nested signal
+        # The list is append-only, so that a stop request cannot overwrite the request of a signal handler that interrupts it.
+        self._requested_graces: list[float] = []
         self._wakeup = self._clock.wakeup()
         self._finished = self._clock.wakeup()
         self._report = StopReport(())
@@ -195,7 +196,7 @@ class WorkerRun:
 
     def _declarations(self) -> list[Declaration]:
         definitions, tables, declarations = self._config.definitions, TriggerTables(), []
-        if not self._config.initial_states:  # a child of `--workers` has only some of the triggers
+        if not self._config.initial_states:  # skip the warning in a child of `--workers`, which has only some of the triggers
             for warning in tables.unmatched(definitions.values()):
                 logger_of("worker").warning("%s", warning)
         for name, definition in definitions.items():
@@ -270,7 +271,7 @@ class WorkerRun:
             )
             emit("worker", "history_not_there", text, level=logging.WARNING, worker=self._name)
             if not strict and not isinstance(error, HistorySetupError):
-                return  # the history checks itself once it responds
+                return  # the history checks its own settings once the store responds
         history.check(strict=strict)
 
     def _start_trigger(self, declaration: Declaration) -> None:
@@ -345,7 +346,7 @@ class WorkerRun:
         self._finished.wake()
 
     def join(self) -> StopReport:
-        """Wait for `finish`, and return the report of the stop."""
+        """Wait until `Worker.run` returns on its thread, and return the stop report."""
         self._finished.wait()
         self._finished.wake()  # wake the next waiting thread
         return self._report

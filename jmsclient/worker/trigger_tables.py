@@ -49,7 +49,7 @@ class TriggerTables:
         self.destinations = DestinationSettings.read()
 
     def of(self, definition: TriggerDefinition) -> dict[str, TableValue]:
-        """Return a trigger's values by key, including those that the code overrides."""
+        """Return the values that the tables set for a trigger, by key, even if the code overrides them."""
         return matching(self.values, *_names(definition))
 
     def source(self, definition: TriggerDefinition) -> SettingsSource:
@@ -63,7 +63,7 @@ class TriggerTables:
 
     @contextmanager
     def citing_origins(self, definition: TriggerDefinition) -> Iterator[None]:
-        """Add the origins of the settings that a ConfigurationError mentions."""
+        """Extend a ConfigurationError from the block with the origin of each table value that it mentions."""
         try:
             yield
         except ConfigurationError as error:

@@ -1,7 +1,7 @@
-"""The public `Worker`. Its settings are in `WorkerConfig`, and the resources of one start in `WorkerRun`.
+"""The public `Worker` class. `WorkerConfig` holds its settings, and `WorkerRun` holds the resources of one start.
 
-A worker installs no signal handlers (`shutdown` does), and its threads are named and joined. `trigger`, `start` and `run` belong
-to one thread. Any thread may call `stop`, and a signal handler may call `request_stop`.
+A worker installs no signal handlers (see `shutdown.py`). Its threads have names, and are joined when it stops. Call `trigger`,
+`start` and `run` from a single thread. Any thread may call `stop`, and a signal handler may call `request_stop`.
 
 Other packages reach the internals only through the four functions at the end of this module.
 
@@ -153,7 +153,7 @@ class Worker:
         """Add a router's triggers, including those that it declares later. A running worker gets them at its next start.
 
         Args:
-            router: Its triggers keep their names, and so their history.
+            router: The router to add. Its triggers keep their names, and therefore their history entries.
 
         Raises:
             ConfigurationError: A trigger's name is taken, or the router is already included. No trigger is added.

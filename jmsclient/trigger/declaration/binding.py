@@ -125,7 +125,10 @@ def bind_key_function(setting: str, function: Any) -> Callable[[Message], Any]:
 
 
 def _with_result_check(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Wrap a plain function so that it raises ConfigurationError if it returns a coroutine or generator. Leave async ones as is."""
+    """Wrap a plain function so that it raises ConfigurationError if it returns a coroutine or generator.
+
+    Return an async function unchanged.
+    """
     if is_async(function) or wraps_async(function):
         return function
 
@@ -167,7 +170,7 @@ class BatchCall:
     def row(self, message: Message, delivery: Delivery) -> tuple[Any, ...]:
         """Return the arguments for one message. Raises MessageFormatError if its body cannot be converted."""
         if not self._takes_body:
-            _ = message.body  # in the handler, a body that cannot be parsed would fail the whole batch
+            _ = message.body  # parse the body now, because a parse error inside the handler would fail the whole batch
         return tuple(argument(message, delivery) for argument in self._arguments)
 
     def __call__(self, rows: Sequence[tuple[Any, ...]]) -> Any:

@@ -115,7 +115,10 @@ def _union_converter(members: tuple[Any, ...]) -> Convert | None:
 
 
 def body_argument(convert: Convert) -> Callable[[Message, object], Any]:
-    """Return a function that converts a message's body. Bytes that do not fit as they are get decompressed and decoded first."""
+    """Return a function that applies `convert` to a message's body.
+
+    If the raw body of a BYTES message cannot be converted, the function decompresses it, decodes it as text and tries again.
+    """
 
     def argument(message: Message, _: object) -> Any:
         body = message.content.body()
@@ -165,7 +168,7 @@ def _library_converter(
                 return from_json(body.removeprefix(BOM) if isinstance(body, str) else body)
             return from_values(_to_builtin(body, dict))
         except error_type as error:
-            problem = describe(error)  # the error itself may contain values
+            problem = describe(error)  # keep only the description, because the error itself may contain values from the body
         except (UnicodeError, RecursionError):
             problem = "it has invalid characters or is nested too deeply"
         values = _to_builtin(body, dict)

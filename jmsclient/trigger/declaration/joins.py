@@ -1,7 +1,8 @@
 """Join settings, and the message sets that joins read from the history.
 
-OR runs every message, XOR the first of an activation, and AND the complete set. An AND or XOR message is checked for
-duplicates, stored in its activation's set and acknowledged (see `policies/joins.py`).
+An OR join runs the handler for every message. An XOR join runs it for the first message with each activation id, and an AND join
+for the complete set of messages with that id. An AND or XOR message is checked for duplicates, stored in its set and acknowledged
+(see `policies/joins.py`).
 
 Rules: TR-63.
 """
@@ -92,9 +93,10 @@ def messages(message: Message) -> Sequence[Message]:
 
 
 def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
-    """Return a member's envelope with the destination that it was consumed from, in place of the one that its sender wrote.
+    """Return a member's envelope with its destination header set to `source`, the destination that it was consumed from.
 
-    A topic that matched a wildcard stays, unless it is another of the join's destinations. No dead letter is sent to a topic.
+    If `source` is a topic, it may be a wildcard, so the topic that the sender wrote is kept unless it is another of the join's
+    destinations. Keeping it is safe, because no dead letter is sent to a topic.
     """
     stored = decode(envelope)
     sent_to = stored.header("destination") or ""

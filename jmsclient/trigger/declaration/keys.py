@@ -32,7 +32,7 @@ MAX_KEY_DEPTH = 10
 MAX_LIST_KEY_LENGTH = 1_000_000
 
 _MAX_ORDER_KEY_LENGTH = 10_000
-"""Longer keys are hashed, because every buffered message keeps its key."""
+"""The length above which an order key is hashed, to save memory, because every buffered message holds its key."""
 _FIELDS = ("body", "properties", "correlation_id", "message_id", "type")
 _EXPRESSION = re.compile(rf"^({'|'.join(_FIELDS)})($|\.)|[\[(|]")
 _RELATIVE_NODES = ("subexpression", "index_expression", "projection", "value_projection", "filter_projection", "pipe")
@@ -40,7 +40,7 @@ _RELATIVE_NODES = ("subexpression", "index_expression", "projection", "value_pro
 
 
 def key_function(setting: str, source: object) -> KeyFunction:
-    """Compile a function or a JMESPath expression. Raises ConfigurationError."""
+    """Return the key function for `source`, which is a function or a JMESPath expression. Raises ConfigurationError."""
     if isinstance(source, str):
         return _compile(setting, source)
     extract = bind_key_function(setting, source)
@@ -55,14 +55,17 @@ def is_expression(order_by: object) -> bool:
 def may_compute_key(arrival: Arrival, max_deliveries: int) -> bool:
     """Return whether it is safe to compute the message's key.
 
-    A message is normally dead-lettered on the first delivery beyond `max_deliveries`. If it arrives yet again, computing its key
-    may be the cause of the worker crashes.
+    A message is normally dead-lettered on the first delivery beyond `max_deliveries`. If it is delivered again after that,
+    computing its key may be crashing the worker.
     """
     return arrival.delivery_count <= max_deliveries + 1
 
 
 def order_key_function(source: object, max_deliveries: int) -> OrderKeyFunction:
-    """Compile `order_by`: a function, an expression or a property's name. None orders nothing. Raises ConfigurationError."""
+    """Return the key function for an `order_by` setting: a function, an expression or a property name.
+
+    If `source` is None, no message has a key. Raises ConfigurationError.
+    """
     if source is None:
         return lambda _: None
     if not isinstance(source, str):
@@ -89,7 +92,7 @@ def _computed_key(function: KeyFunction, max_deliveries: int, arrival: Arrival) 
                 key = function(Message.received(arrival.content, arrival.delivery_count))
                 arrival.order_key = key if len(key) <= _MAX_ORDER_KEY_LENGTH else stored_id(key)
             except MessageLimitError as error:
-                arrival.exceeded_limit = str(error)  # the traceback would keep the parsed body alive
+                arrival.exceeded_limit = str(error)  # store only the text, because the traceback would keep the parsed body alive
             except Exception:  # noqa: BLE001  # reported later by the event `no_order_key`
                 return None
     return arrival.order_key
@@ -119,7 +122,7 @@ def _as_text(value: object, label: str, depth: int = 0) -> str:
 
 
 def _list_as_text(values: Sequence[object], label: str, depth: int) -> str:
-    """Convert a composite key to text. Each level escapes the one inside it again, which can double the length."""
+    """Convert a composite key to JSON text. The size is limited, because escaping can double the length at each nesting level."""
     if depth > MAX_KEY_DEPTH:
         raise MessageLimitError(f"{label}: the key is a list that is nested more than {MAX_KEY_DEPTH} levels deep")
     parts, length = [], 0
@@ -191,4 +194,7 @@ def _parse_json(body: object) -> object:
 
 
 _json_body = body_argument(_parse_json)
-"""Decompresses and decodes bytes as for a handler's parameter, so that an expression sees the same values."""
+"""Returns a message's body as parsed JSON.
+
+Bytes are decompressed and decoded as for a handler, so that both see the same values.
+"""

@@ -88,7 +88,10 @@ class Declaration:
     buffers: Mapping[Destination, ConsumerOptions] = field(default_factory=dict)
     """The buffer sizes by physical destination."""
     loop: ApplicationLoop | None = None
-    """The application's event loop, inside `async with worker`. With None, each lane runs `async def` functions on its own loop."""
+    """The application's event loop inside `async with worker`.
+
+    If it is None, each lane creates a loop for `async def` functions.
+    """
     parallel_lanes: int = 1
     """The number of lanes that consume the destination in parallel, if this declaration describes one of these lanes."""
 

@@ -98,7 +98,7 @@ class AsyncHandlerTransaction(HandlerTransaction):
         return self._state is not None and not self._state.in_use
 
     def wait_for_sends(self) -> None:
-        state = self._state  # no deadline here, because each send times out by itself while its event loop runs
+        state = self._state  # no deadline is needed, because each send has its own timeout as long as its event loop runs
         while state is not None and not state.ordered.last_completion.done() and state.calls.loop.is_running():
             concurrent.futures.wait([state.ordered.last_completion], timeout=1.0)
 

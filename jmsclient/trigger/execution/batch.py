@@ -1,6 +1,7 @@
 """Groups messages into handler calls, and builds the arguments of a call.
 
-Each message of a batch is still claimed, completed and acknowledged individually. One whose body cannot be converted fails alone.
+Each message of a batch is still claimed, completed and acknowledged individually. A message whose body cannot be converted fails
+without affecting the others.
 
 Rules: TR-48.
 """
@@ -20,7 +21,7 @@ SendRequests = list[tuple[str, PendingMessage]]
 
 
 class WorkBatch:
-    """The messages of one batch call, which share its record."""
+    """The messages of one batch handler call, which share one `CallRecord`."""
 
     __slots__ = ("call", "items")
 
@@ -73,7 +74,7 @@ class MessageArguments:
         return [(token, pending) for pending in self._delivery.mark_returned()]
 
     def raise_failure(self) -> None:
-        """Raise the error of `Delivery.fail`."""
+        """Raise the error that the handler passed to `Delivery.fail`, if any."""
         if self._delivery.failure is not None:
             raise self._delivery.failure
 
@@ -100,7 +101,7 @@ class BatchArguments:
         return [item for item, _ in self._members if item.token not in self._errors]
 
     def close(self) -> SendRequests:
-        """Close the deliveries, and return the sends of those that the handler did not fail."""
+        """Close the deliveries, and return their sends, except for the deliveries on which the handler called `fail`."""
         requests: SendRequests = []
         for item, delivery in self._members:
             sent = delivery.mark_returned()
@@ -111,7 +112,7 @@ class BatchArguments:
         return requests
 
     def raise_failure(self) -> None:
-        """If the handler failed every message, raise the first error as that of the call, so that its transaction is undone."""
+        """Raise the first message's error if every message has failed, so that the call's transaction is rolled back."""
         if not self.items:
             error = self._errors[self._members[0][0].token]
             for item, delivery in self._members:

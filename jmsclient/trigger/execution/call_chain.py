@@ -1,4 +1,4 @@
-"""Wraps handler calls in middleware, log context and timeout, from the inside out. An unused layer is left out."""
+"""Wraps handler calls in middleware (innermost), the log context and the timeout (outermost). Unused layers are omitted."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class CallChain:
         self.rebuild()
 
     def rebuild(self) -> None:
-        """Wrap the calls for the current instruments."""
+        """Build `execute` and `execute_async` for the current tracing and log context settings."""
         self.tracer, self.log_context = instruments.tracer, instruments.log_context
         execute, execute_async = self._innermost
         tracing = () if self.tracer is None else (TracingMiddleware(self._peer),)

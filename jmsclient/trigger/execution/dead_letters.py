@@ -1,7 +1,7 @@
 """Sends dead letters in the background, so that a full error destination does not block the trigger.
 
-Copies are sent in order, on a thread that exists while any are pending. The pipeline applies the results, so only it uses the
-history and settles. `send`, `watch` and `stop` require the pipeline lock.
+Copies are sent in order, on a thread that exists while any are pending. That thread never uses the history or settles a message: it
+passes its results to the pipeline. `send`, `tick` and `stop` require the pipeline lock.
 
 Rules: TR-45.
 """
@@ -26,7 +26,7 @@ from jmsclient.trigger.state.work_item import history_id
 ORIGINAL_DESTINATION = origin.ORIGINAL_DESTINATION
 TRIGGER = origin.TRIGGER
 KEY = "JMS_jmsclient_key"
-"""The business key from `id_from`, as the history stores it."""
+"""The property that holds the business key from `id_from`, in the form in which the history stores it."""
 REASON = "JMS_jmsclient_reason"
 ERROR_TYPE = "JMS_jmsclient_error_type"
 ERROR_TEXT = "JMS_jmsclient_error_text"

@@ -39,7 +39,8 @@ def _check_error_destination(name: str, destination: Destination, transport: Tra
 
 def _check_delivery_limit(declaration: Declaration, limit: int | None) -> None:
     name, address, max_deliveries = declaration.name, declaration.destination.address, declaration.max_deliveries
-    if limit is not None and limit <= max_deliveries:  # the trigger gives up on the delivery after the last allowed one
+    # The trigger dead-letters a message only on delivery number `max_deliveries + 1`.
+    if limit is not None and limit <= max_deliveries:
         text = (
             f"trigger {name!r}: the provider removes a message from {address} after {limit} deliveries (BOTHRESH on IBM MQ), "
             f"before max_deliveries={max_deliveries} applies; set that limit to 0 or above {max_deliveries}, "

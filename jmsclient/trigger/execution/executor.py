@@ -55,8 +55,8 @@ Arguments = MessageArguments | BatchArguments
 class HandlerExecutor:
     """Runs one lane's handler and resolver.
 
-    `call` runs the handler. After it returns, `prepare` builds each outgoing message and `send` takes them all. Call
-    `begin`, `start`, `cancel` and `stop` from one thread at a time.
+    The argument `call` runs the handler. After the handler returns, `prepare` builds each outgoing message, and `send` receives all
+    of them. Call `begin`, `start`, `cancel` and `stop` from one thread at a time.
     """
 
     def __init__(
@@ -345,7 +345,7 @@ class HandlerExecutor:
             call.advance(COMMITTED)
 
     def _fail(self, call: CallRecord, error: BaseException) -> None:
-        """Fail the call. A lost transaction counts as a transaction failure, even if the error surfaced inside the handler."""
+        """Fail the call. If the transaction was lost, record a transaction failure, even if the handler itself raised the error."""
         transaction = self._transaction
         if transaction is None or not transaction.has_failed(error):
             call.fail(error)

@@ -60,7 +60,7 @@ class HandlerSessionGuard(SessionGuard):
         self._listener_thread = thread
 
     def grant_access(self, thread: int) -> None:
-        """Admit calls from the current context, on `thread` or, for 0, on any thread."""
+        """Allow session calls from the current context on the thread with the id `thread`. The id 0 allows any thread."""
         self._run = run = object()
         _RUN.set(run)
         self._handler_thread = thread
@@ -90,16 +90,19 @@ class LaneSession:
         self.core = SessionCore(connection, AcknowledgeMode.TRANSACTED, redelivery_delay=0.0, guard=self.guard)
         self.rollback_requested = False
         self._requested: Counter[object] = Counter()  # counts the current handler's producers by destination and settings
-        # Weak, because the session keeps open producers alive.
+        # The references are weak, because the session itself keeps its open producers alive.
         self._open_producers: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()
 
     def grant_access(self, thread: int) -> None:
-        """Give the next handler call in this context access to the session, on `thread` or, for 0, on any thread."""
+        """Give the next handler call in this context access to the session.
+
+        For `thread`, see `HandlerSessionGuard.grant_access`.
+        """
         self._requested.clear()
         self.guard.grant_access(thread)
 
     def revoke_access(self, deadline: float | None) -> None:
-        """Refuse further calls, and wait until `deadline` for a running one."""
+        """Refuse further session calls, and wait until `deadline` for a running call to end."""
         self.guard.revoke()
         sleeper = SystemWakeup()
         while self.guard.active_thread and self.core.context.clock.remaining(deadline) != 0.0:
@@ -110,7 +113,7 @@ class LaneSession:
         self.rollback_requested = True
 
     def open_producer(self, destination: str | Destination | None, **settings: Any) -> ProducerCore:
-        """Return an equal producer that an earlier handler left open, or a new one.
+        """Return a producer with the same destination and settings that an earlier handler left open, or create a producer.
 
         The session outlives all handlers, so without reuse it would gain a link to the broker with every message.
         """
@@ -118,7 +121,8 @@ class LaneSession:
         self.guard.check_owner(get_ident())
         arguments = (None if destination is None else str(parse_destination(destination)), *settings.items())
         self._requested[arguments] += 1
-        key = (arguments, self._requested[arguments])  # no handler gets one producer twice, because it may close either
+        # A handler that creates two equal producers gets distinct objects, because it may close one and keep using the other.
+        key = (arguments, self._requested[arguments])
         producer = self._open_producers.get(key)
         if producer is None or producer.closed or producer.closing:
             producer = self._open_producers[key] = ProducerCore(self.core, destination, **settings)

@@ -25,9 +25,12 @@ LOOP_TIMEOUT = 0.25
 UNKNOWN_LINE = "an unknown line"
 
 _EXECUTOR_FILE = inspect.getfile(HandlerExecutor)
-"""The innermost frame in this file is the handler's caller. A dump of a thread's stack identifies frames only by file and name."""
+"""The executor's source file, whose innermost frame is the handler's caller. Stack dumps identify frames only by file and name."""
 _AWAITED_ARGUMENT = await_contained.__code__.co_varnames[0]
-"""The variable that holds the handler's coroutine. `await_contained` drives it with `send`, so `cr_await` does not lead to it."""
+"""The name of the parameter of `await_contained` that holds the handler's coroutine.
+
+That function drives the coroutine with `send`, so the coroutine cannot be reached through `cr_await`.
+"""
 _LIBRARY_PATH = os.path.join(os.path.dirname(os.path.dirname(os.path.dirname(__file__))), "")
 _INSTALLED_PATHS = (_LIBRARY_PATH, sysconfig.get_path("stdlib"), sysconfig.get_path("purelib"))
 

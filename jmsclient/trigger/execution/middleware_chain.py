@@ -1,7 +1,7 @@
 """Runs middleware around handler calls and sends.
 
-The executor stores a call's error in its record. The chain raises that error through the middleware, and the record decides whether
-the middleware's result replaces it.
+The executor stores a handler's error in the `CallRecord` instead of raising it. The chain re-raises that error inside the
+middleware. `CallRecord.overrule` then decides whether the middleware may replace or suppress the error.
 """
 
 from __future__ import annotations
@@ -127,7 +127,7 @@ def with_send_middleware(prepare: Prepare, middleware: Sequence[Middleware]) -> 
     hooks = [layer.around_send for layer in middleware if type(layer).around_send is not Middleware.around_send]
 
     def wrapped(token: str, pending: PendingMessage) -> OutgoingMessage:
-        # A forwarded message is read-only.
+        # Copy the message, because a received message that the handler forwards is read-only.
         writable = replace(pending, message=with_overrides(pending.message, {}, None, None, None))
         with ExitStack() as stack:
             try:

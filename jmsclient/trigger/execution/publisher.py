@@ -45,7 +45,10 @@ class PooledSession:
         self._clock = clock
 
     def send_atomically(self, destination: Destination, contents: Sequence[PlainContent], deadline: float | None) -> None:
-        """Send and commit on a transacted session. Raises as `Sender.send` does, with all messages unsent or all in doubt."""
+        """Send the messages and commit them on this transacted session.
+
+        Raises the errors of `Sender.send`. After a SendError, the messages are either all unsent or all in doubt.
+        """
         ids = [str(content.message_id) for content in contents]
         self._roll_back()  # in case the last rollback failed
         self._uncommitted = True
@@ -109,9 +112,11 @@ class Publisher:
         call.publication = self._publication(call)
 
     def send_and_wait(self, call: CallRecord, items: Sequence[WorkItem]) -> None:
-        """Send from inside a history transaction, which must not stay open for a whole outage.
+        """Send the call's messages from inside a history transaction, and wait for their confirmation.
 
-        Raises SendInDoubtError, or the broker's error if it refuses all messages permanently."""
+        Give up after `SEND_TIMEOUT` without progress, because the transaction must not stay open for a whole outage. Raises
+        SendInDoubtError, or the broker's error if the broker refuses all messages permanently.
+        """
         if call.is_follow_up:  # the transaction has ended
             self.send_later(call, items)
             return
@@ -127,9 +132,13 @@ class Publisher:
             raise publication.error
 
     def send_in_transaction(self, senders: SenderCache, call: CallRecord, items: Sequence[WorkItem]) -> None:
-        """Send on a transacted session. Raises what `Sender.send` does, and TransactionRolledBackError for an outage.
+        """Send the call's messages on a transacted session. Errors of `Sender.send` propagate.
 
-        Raises RolledBackError if only some messages of a batch cause a refusal. These fail, and the others are redelivered."""
+        Raises:
+            TransactionRolledBackError: The broker is unavailable.
+            RolledBackError: The broker refused the sends of only some received messages of a batch. Those messages fail, and the
+                others are redelivered.
+        """
         call.advance(SENDING)
         tracer = instruments.tracer
         for part in by_destination(call.outgoing):
@@ -146,7 +155,10 @@ class Publisher:
                 raise RolledBackError(f"a send for another message of its batch was refused: {error}") from error
 
     def _send_when_resumed(self, senders: SenderCache, part: PublicationPart, call: CallRecord) -> None:
-        """Send in a transaction, which stays open while the destination is paused: a rollback would use up deliveries."""
+        """Send in a transaction, and retry while the destination is paused.
+
+        The transaction stays open during the pause, because each rollback would count against the delivery limit.
+        """
         delay = 0.0
         while True:
             try:

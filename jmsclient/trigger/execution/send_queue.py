@@ -24,7 +24,7 @@ from jmsclient.trigger.execution.threads import IDLE_TIMEOUT
 from jmsclient.trigger.state.publication import Publication, SendInDoubtError, SendWithdrawnError
 
 MAX_THREADS = 4
-"""The maximum number of concurrent sends, each on its own session. One thread is always kept free of retries."""
+"""The maximum number of concurrent sends, each on its own session. One thread is reserved for first attempts."""
 ATTEMPT_TIMEOUT = 0.5
 """Seconds that one attempt waits for credit or a connection before it yields its thread."""
 SEND_TIMEOUT = 30.0
@@ -63,7 +63,10 @@ class SendBacklog:
 
 
 class SendQueue:
-    """A trigger's queue of outgoing messages. Calls `mode` for each attempt, because a failover may change the broker product."""
+    """A trigger's queue of outgoing messages.
+
+    `mode` is called before each attempt, because a failover may change the broker product.
+    """
 
     def __init__(self, trigger: str, clock: Clock, send: SendBatch, mode: Callable[[], SendMode]) -> None:
         self._trigger = trigger

@@ -16,7 +16,7 @@ from jmsclient.events import emit
 from jmsclient.jms.sending.send_errors import is_permanent
 
 STANDSTILL_TTL = 10.0
-"""Seconds for which a standstill is remembered after a failed attempt. Without a new attempt by then, no send is waiting."""
+"""Seconds for which a standstill is remembered after a failed attempt. If no new attempt follows, the send was given up."""
 
 
 @dataclass(slots=True)

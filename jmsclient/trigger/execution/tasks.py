@@ -1,7 +1,7 @@
 """Runs `async def` handlers as tasks, up to `concurrency` at once.
 
-The event loop may be the application's. This module never blocks or stops that loop or touches its other tasks, and tolerates
-cancellation of its own.
+The event loop may be the application's. This module never blocks or stops that loop or touches its other tasks. The application may
+cancel the handler tasks at any time.
 
 Rules: TR-72, TR-73.
 """
@@ -141,7 +141,8 @@ class HandlerLoop:
             error = job.call.error
             if job.call.state is FAILED and self._is_interruption(error, task):
                 job.call.advance(CANCELLED)
-        self._done(job)  # before counting it as ended, so that a stop that sees no active handler also sees the finished job
+        # Report the job before counting it as ended, so that a stop that sees no active handler also sees the finished job.
+        self._done(job)
         self._ended += 1
         if isinstance(error, KeyboardInterrupt) and self._is_interruption(error, task):
             raise error  # Ctrl-C happened to interrupt the handler, but is meant for the application

@@ -35,7 +35,8 @@ class ThreadJobs:
 
     def __init__(self, handler: object) -> None:
         self._handler = handler
-        self.futures: set[Future[Any]] = set()  # other threads discard from it, which is atomic
+        # Other threads remove futures from this set without a lock, because `discard` is atomic.
+        self.futures: set[Future[Any]] = set()
         self.tasks: set[asyncio.Task[Any]] = set()
 
     def are_running(self) -> bool:
@@ -96,9 +97,8 @@ def _waits_for_thread(coroutine: object) -> bool:
     # This library's own threads only serve the connection.
     if frames and not frames[-1].f_globals.get("__name__", "").startswith("jmsclient."):
         values += getattr(frames[-1].f_locals.get("self"), "__dict__", {}).values()
-    threads: list[Any] = [
-        value for value in values if issubclass(type(value), threading.Thread)
-    ]  # isinstance would evaluate a lazy proxy
+    # Avoid `isinstance`, which would evaluate a lazy proxy.
+    threads: list[Any] = [value for value in values if issubclass(type(value), threading.Thread)]
     return any(thread.is_alive() and thread is not threading.current_thread() for thread in threads)
 
 

@@ -29,7 +29,10 @@ MIN_FAST_GROUPS = 4
 CHECK_INTERVAL = 0.01
 """Seconds between the watcher's checks of the pipeline's thread."""
 MAX_CHECKS_PER_GROUP = 10
-"""The number of checks after which the watcher takes over even from fast calls, because a group delays leases and stops."""
+"""The number of checks during one group after which the watcher takes over the loop, even if each call is fast.
+
+A long group would otherwise delay lease renewals and stop requests.
+"""
 IDLE_TIMEOUT = 20.0
 """Seconds without work after which a handler thread ends."""
 
@@ -239,7 +242,7 @@ class HandlerThreads:
             if command is ThreadCommand.WATCH:
                 command = self._watch()
             if command is ThreadCommand.END:
-                self._commands.put(command)  # for the next thread
+                self._commands.put(command)  # pass the command on to the next thread
                 return
             self._waking = False
             self._run_all()
@@ -273,7 +276,8 @@ class HandlerThreads:
         name = f"jmsclient-{self._name}-handler-{number}"
         # A daemon, because a handler that never returns must not keep the process alive after the grace period.
         thread = threading.Thread(target=self._serve, args=(IDLE_TIMEOUT,), name=name, daemon=True)
-        self._threads[thread] = number  # before it starts, for `owns_current_thread`
+        # Register the thread before it starts, so that `owns_current_thread` is true from its first job.
+        self._threads[thread] = number
         try:
             thread.start()
         except RuntimeError:
@@ -332,6 +336,7 @@ class HandlerThreads:
                     return command
                 with self._lock:
                     self._spare_threads += 1  # this command did not use up a waiting thread
-                # Clear before `active` is read again; while inline mode is active, the inline thread needs no help.
+                # Clear the flag before `active` is read again, so that no wakeup is lost. The command itself can be ignored,
+                # because the pipeline's thread runs the jobs while inline mode is active.
                 self._waking = False
         return ThreadCommand.WORK

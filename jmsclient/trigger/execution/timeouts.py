@@ -1,8 +1,8 @@
-"""Enforces a trigger's `timeout`: cancels an async handler, and abandons the thread of a plain one.
+"""Enforces a trigger's `timeout`: cancels an async handler, and abandons the thread of a plain handler.
 
-A plain call runs on a separate thread while the usual one waits for it, so abandoning it needs no help from the pipeline.
-The call's record decides the race between the handler's return and the deadline. If the deadline wins, nothing is sent or
-committed.
+A plain handler runs on a separate `CallThread` while the executor's thread waits for it, so abandoning the call needs no help from
+the pipeline. The call's record decides the race between the handler's return and the deadline. If the deadline wins, nothing is
+sent or committed.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ class HandlerTimeout:
         return isinstance(thread, CallThread) and thread.idle is self._idle
 
     def stop(self, timeout: float | None) -> None:
-        """End the idle threads. The others end when their call returns."""
+        """End the idle threads. A busy thread ends when its call returns."""
         self._stopped = True
         while thread := self._idle_thread():
             thread.calls.put(None)
@@ -129,7 +129,7 @@ class HandlerTimeout:
             self.stop(0.0)
 
     async def execute_async(self, execute: Callable[[Job], Awaitable[None]], job: Job) -> None:
-        """Run `execute(job)`, and let the liveness check notice if it blocks the loop or ignores its cancellation."""
+        """Run `execute(job)`, and record its deadline so that the liveness check detects a call that cannot be cancelled."""
         if not isinstance(job, ResolverCall):
             self._stuck.deadlines[job] = self._clock.monotonic() + self._seconds
         try:
@@ -138,9 +138,10 @@ class HandlerTimeout:
             self._stuck.deadlines.pop(job, None)
 
     async def wait_for(self, coroutine: Coroutine[Any, Any, object], job: HandlerJob) -> None:
-        """Await an async handler. Raises HandlerTimeoutError after cancelling it.
+        """Await an async handler. If it exceeds the timeout, cancel it and raise HandlerTimeoutError.
 
-        A cancellation does not stop a thread, so the call is abandoned if the handler has left a job on one."""
+        If a thread is still working for the handler, abandon the call instead, because cancellation does not stop a thread.
+        """
         loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
         deadline = self._clock.monotonic() + self._seconds
         handle: asyncio.TimerHandle
@@ -187,7 +188,7 @@ class HandlerTimeout:
 
 
 def _traceback_of(thread: threading.Thread) -> TracebackType | None:
-    """Return a traceback that shows where a thread is. Its frames are stand-ins, because live ones are not safe to read."""
+    """Return a traceback of the thread's current stack. It uses dummy frames, because live frames are not safe to read."""
     stack = dropwhile(lambda frame: frame.filename == threading.__file__, thread_stacks().get(thread.ident or 0, []))
     traceback = None
     for frame in reversed(list(stack)):

@@ -222,9 +222,10 @@ class HandlerTransaction:
         self.lane_session.rollback_requested = False
         commit_failed, self._commit_failed = self._commit_failed, False
         if self._closed:
-            return  # closing the session has rolled back
+            return  # closing the session has already rolled the transaction back
         if commit_failed and isinstance(error, TransactionRolledBackError | TransactionInDoubtError):
-            return  # only if the commit raised it; from a send, this error just means that the link was lost
+            # These errors end the transaction only if the commit raised them. From a send, they just mean that the link was lost.
+            return
         try:
             self.session.transaction.force_rollback()
         except JmsClientError as failure:  # the connection is lost, which also ends the transaction

@@ -1,4 +1,4 @@
-"""Decides how many messages a loop iteration takes, and from where, and passes them on to be claimed.
+"""Decides how many messages each loop iteration takes and from which source, and submits them to `ClaimBatcher`.
 
 Requires the pipeline lock. Rules: TR-62, TR-67, TR-71.
 """
@@ -110,7 +110,7 @@ class AdmissionControl:
         return buffered or self._intake.idle or self._may_take_decided()
 
     def fetch_between_commits(self) -> None:
-        """Let an unoccupied `one_per_commit` lane fetch again, unless a decided copy comes first or the trigger is stopping."""
+        """Resume fetching in an idle `one_per_commit` lane, unless a decided copy is waiting or the trigger is stopping."""
         if not (self._decided or self._shutdown.requested):
             self._flow_control.resume_fetching()
 
@@ -127,7 +127,10 @@ class AdmissionControl:
         return capacity - len(self._ready) - len(self._claim_batcher.waiting)
 
     def is_paused(self) -> bool:
-        """Return whether a suspension forbids taking messages. A stop still runs taken messages until its grace period ends."""
+        """Return whether no message may be started now.
+
+        That is the case during a suspension that blocks the buffer or, if the trigger is stopping, after the grace period.
+        """
         return self._shutdown.grace_is_over if self._in_flight.stopping else self._suspension.blocks_buffer
 
     def _may_take_decided(self) -> bool:

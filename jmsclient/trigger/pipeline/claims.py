@@ -1,7 +1,7 @@
-"""Claims arriving messages in groups, and passes New ones straight to the handlers.
+"""Claims arriving messages in groups, and passes New messages straight to the handlers.
 
-Messages without duplicate detection are not claimed. Other results go to `DuplicatePolicy`, except Duplicates whose events have
-no listener.
+Messages without duplicate detection are not claimed. Duplicates are acknowledged directly if their events have no listener. All
+other results go to `DuplicatePolicy`.
 
 Requires the pipeline lock. Rules: TR-31, TR-32, TR-38, TR-47.
 """
@@ -74,7 +74,7 @@ class ClaimBatcher:
     def submit(self, arrivals: Iterable[Arrival]) -> None:
         """Claim the messages that need a history check, in groups with equal id source and delivery count.
 
-        Decide the rest at once.
+        Decide on the other messages at once.
         """
         group: list[WorkItem] = []
         source, count = None, 0
@@ -121,7 +121,7 @@ class ClaimBatcher:
     def _business_key(self, arrival: Arrival) -> tuple[str, str]:
         """Return the history id that `id_from` gives a message, and its source. Raises MessageFormatError if there is none."""
         assert self._id_from is not None
-        arrival.content.properties()  # later steps rely on readable properties
+        arrival.content.properties()  # raise now if the properties are unreadable, because later steps assume that they can be read
         try:
             key = self._id_from(Message.received(arrival.content, arrival.delivery_count))
         except MessageFormatError:
@@ -130,7 +130,8 @@ class ClaimBatcher:
             raise MessageFormatError(f"id_from raised {type(error).__name__}: {describe_error(error)}") from error
         if not is_usable_id(key):
             raise MessageFormatError("id_from: the key is a placeholder such as the nil UUID, or is not valid text")
-        if self._declaration.join is not None:  # an order and its payment may have the same key
+        # Prefix the destination, because the members of a set, such as an order and its payment, may have the same key.
+        if self._declaration.join is not None:
             key = f"{self._declaration.destination.address} {key}"
         return stored_id(key), "key"
 

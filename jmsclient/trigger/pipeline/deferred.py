@@ -1,4 +1,6 @@
-"""Holds unsettled messages outside the buffer: copies to check again later, and failed messages awaiting release.
+"""Holds unsettled messages outside the buffer.
+
+These are copies of running messages, which are checked again later, and failed messages that wait to be released.
 
 Requires the pipeline lock. Rules: IF-12, TR-67.
 """

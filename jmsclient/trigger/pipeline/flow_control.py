@@ -96,7 +96,7 @@ class FlowControl:
         return [self._check_at] if self._overdue.interval and self._intake.buffered else []
 
     def tick(self, now: float) -> None:
-        """Release overdue messages, or repeat a timed-out drain, if either is due."""
+        """Release the messages that have been buffered too long, or retry a drain that timed out."""
         if self._overdue.interval and now >= self._check_at and self._intake.buffered:
             self._release_overdue(now)
         elif self._intake.demand_unknown and self._may_starve() and now >= self._drain_at:
@@ -157,11 +157,13 @@ class FlowControl:
     def request(self, now: float, free: int) -> None:
         """Request messages for `free` idle handlers, and restore the demand if it was withdrawn."""
         if self._max_hold:
-            self._max_hold = self._overdue.max_hold_time  # a message may have shown the destination's own limit
+            # The limit can change, because an arriving message may reveal the destination's own hold limit.
+            self._max_hold = self._overdue.max_hold_time
             self._oldest_arrived_at = self._clock.monotonic() - self._intake.oldest_age
         if self._pacer.is_active:
             self._pacer.update(now, free)
-            if self._rate_limited and not self._intake.buffered:  # a low rate prefetches nothing
+            # A low rate limit allows no prefetch, so request a message only when it can run.
+            if self._rate_limited and not self._intake.buffered:
                 self._intake.top_up()
         # All buffered messages may have been released (RA-15).
         if self._intake.idle or (self._max_hold and not self._intake.buffered):

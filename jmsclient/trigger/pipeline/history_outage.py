@@ -31,7 +31,10 @@ from jmsclient.trigger.state.in_flight import InFlight
 FIRST_PROBE_DELAY = 1.0
 MAX_PROBE_DELAY = 30.0
 MAX_SUSPENDED_PROBE_DELAY = 2.0
-"""A suspended trigger probes more often. A probe can block the pipeline, which costs throughput only if messages are running."""
+"""The longest delay in seconds between the probes of a suspended trigger.
+
+It is shorter than `MAX_PROBE_DELAY`, because a probe that blocks the pipeline costs no throughput during a suspension.
+"""
 RECORD_TIMEOUT = 60.0
 """Seconds for which a message waits for its history write, if its trigger continues without the history."""
 REASON = "history_unavailable"
@@ -64,7 +67,7 @@ class HistoryOutage:
         self._probe_delay = FIRST_PROBE_DELAY
         self._refuses_writes = False
         self._record_until: dict[str, float] = {}
-        """The time until which each finished message waits for its history write, by token."""
+        """For each finished message, by token, the monotonic time at which it stops waiting for its history write."""
 
     def deadlines(self) -> list[float]:
         if self._status.probe_at is not None:
@@ -123,13 +126,17 @@ class HistoryOutage:
             self._settle_overdue(self._clock.monotonic())
 
     def _record_cause(self, error: HistoryUnavailableError, is_first: bool) -> None:
-        """Update the standstill. If an outage began with another error, such as a lost connection, log once that the database now
-        responds but accepts no writes, because that needs a different remedy."""
+        """Record the error as the cause of the lane's standstill.
+
+        If the outage began with another error, such as a lost connection, and the database now responds but accepts no writes, log
+        that once, because it needs a different remedy.
+        """
         standstills = self._suspension.lane_group.history_standstills
         standstills.setdefault(self, Standstill(self._clock, "")).cause = str(error)
         if not self._refuses_writes and any(map(is_write_outage, causes(error))):
             self._refuses_writes = True
-            if not is_first and next(iter(standstills.copy())) is self:  # one lane logs for all
+            # Only the first affected lane logs, so that the trigger logs once.
+            if not is_first and next(iter(standstills.copy())) is self:
                 self._emit("history_refuses_writes", f"the history responds, but accepts no writes ({error})", logging.WARNING)
 
     def _settle_overdue(self, now: float) -> None:

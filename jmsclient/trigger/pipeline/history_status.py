@@ -29,7 +29,10 @@ class HistoryStatus:
         return self.probe_at is not None and not self._suspends
 
     def add_unclaimed(self, item: WorkItem) -> None:
-        """Record a claim that the history did not confirm. A parked message stays in the history."""
+        """Remember a message whose claim the history did not confirm.
+
+        Release a parked copy instead, because the history keeps it.
+        """
         if item.parked is not None:
             self._in_flight.release(item, RELEASE)
         else:

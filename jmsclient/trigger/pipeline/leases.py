@@ -1,4 +1,4 @@
-"""Renews the lease of each claimed message every third of its duration.
+"""Renews the lease of each claimed message at intervals of one third of the lease duration.
 
 Requires the pipeline lock. Rules: TR-39, TR-40.
 """

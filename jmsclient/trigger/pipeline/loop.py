@@ -121,7 +121,7 @@ class Pipeline:
     def active_messages(self) -> int:
         """The number of messages that have left the buffer and are not finished, including those that wait for a retry."""
         parts = self._parts
-        # Read in the order in which a message moves, so that none is missed.
+        # Count the claims before the running messages, so that a message that moves between them is not missed.
         return len(parts.claim_batcher.waiting) + len(parts.in_flight.running)
 
     @property
@@ -225,13 +225,13 @@ class Pipeline:
         """Wait until the pipeline has stopped."""
         if self._thread.ident is not None:
             self._finished.wait()
-            self._finished.wake()  # for any other waiting thread
+            self._finished.wake()  # pass the wakeup on to any other waiting thread
         if not self._parts.in_flight.running:
             self._thread.join()
         return self._parts.shutdown.report()
 
     def leave_group(self) -> None:
-        """After `join`, remove this lane from the state that it shares with the others."""
+        """Remove this lane from the state that the trigger's lanes share. Call this after `join`."""
         parts = self._parts
         parts.lane_group.copy_waiters.remove_lane(parts.in_flight.running)
         parts.lane_group.suspended.forget(parts.suspension)
@@ -298,7 +298,10 @@ class Pipeline:
         return True
 
     def _watchdog_step(self) -> float | None:
-        """Run due requests and timers for the watchdog, during an inline handler. Return the seconds until the next timer."""
+        """Run the due requests and timers on the watchdog's thread while the pipeline's thread is in a handler.
+
+        Return the seconds until the next timer, or None if there is none or the step was skipped.
+        """
         parts = self._parts
         if not parts.waker.in_handler or not self._lock.acquire(blocking=False):
             return None
@@ -334,7 +337,7 @@ class Pipeline:
         parts.decided.tick(now)
         release_all = parts.admission.is_paused() and not parts.suspension.release_counts()
         parts.deferred.tick(now, release_all=release_all, may_fetch=not parts.shutdown.requested and not parts.suspension)
-        # Releasing the first message of an ordered sequence also releases the messages behind it.
+        # Skip flow control while an ordered message is being released, because that also releases the messages behind it.
         if not parts.in_flight.released_heads:
             parts.flow_control.tick(now)
 

@@ -1,8 +1,8 @@
 """Polls the history for parked messages with a decision, and feeds them into the pipeline.
 
-Each becomes an arrival with its parked id, so the usual path claims, runs, retries and completes it. Settling does not remove
-it from the history: until it is completed, any worker's next poll finds it again. The stored sends of a batch go out one parked
-message after another, whichever workers take them.
+Each message becomes an arrival with its parked id, and is then claimed, run, retried and completed like any other. Settling the
+arrival does not remove the message from the history: until it is completed, any worker's next poll finds it again. If the messages
+of a batch were parked with unconfirmed sends, those sends are repeated in the batch's order, even across workers.
 
 Requires the pipeline lock. Rules: TR-34.
 """

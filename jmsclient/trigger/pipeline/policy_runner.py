@@ -113,7 +113,7 @@ class PolicyRunner:
                 del self._waits[item]
                 self._resume(item, True)
         for call, due in list(self._resolver_deadlines.items()):
-            if due <= now:  # the resolver keeps its thread until it returns, but the message moves on
+            if due <= now:  # the resolver keeps its thread until it returns, but the policy continues without its result
                 del self._resolver_deadlines[call]
                 call.timed_out = True
                 self._resume(call.item, call)

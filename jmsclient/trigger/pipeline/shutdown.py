@@ -129,7 +129,7 @@ class Shutdown:
     def wait_until_released(self) -> None:
         """Wait until all messages have been released to the broker."""
         self.all_released.wait()
-        self.all_released.wake()  # for any other waiting thread
+        self.all_released.wake()  # pass the wakeup on to any other waiting thread
 
     def report(self) -> TriggerReport:
         """Close the receiver if it is still open, and return the stop's report."""
@@ -178,9 +178,9 @@ class Shutdown:
         return self._requested_at + DEFAULT_GRACE if self._deadline is None else self._deadline
 
     def filter_taken(self, arrivals: list[Arrival]) -> list[Arrival]:
-        """Return the taken messages, which still run.
+        """Return the arrivals that read ahead has already acknowledged, which run even during a stop.
 
-        The others arrived after demand was withdrawn, and are released at the end.
+        The others arrived after demand was withdrawn. Keep them until the pipeline ends and releases them.
         """
         self._late_arrivals += [arrival for arrival in arrivals if not arrival.settled]
         return [arrival for arrival in arrivals if arrival.settled]
@@ -250,11 +250,12 @@ class Shutdown:
     def release_all(self, ready: Iterable[WorkItem | ResolverCall]) -> None:
         """Settle the pipeline's remaining messages when it ends, for whatever reason (TR-66).
 
-        Running messages are left to the closing of the receiver, which counts their delivery.
+        Running messages are not settled here. Closing the receiver returns them to the broker, which counts their delivery.
         """
         try:
             self._in_flight.settle()
-            taken = self._taken_in_flight()  # before the release below, which marks the other messages as settled too
+            # Collect these first, because the release below marks the other messages as settled too.
+            taken = self._taken_in_flight()
             unstarted = [item.arrival for item in self._claim_batcher.waiting.values()]
             unstarted += [job.item.arrival if isinstance(job, ResolverCall) else job.arrival for job in ready]
             unstarted += self._deferred.take_all() + self._late_arrivals
@@ -297,7 +298,7 @@ class Shutdown:
             self._cancelled_at = now
             self._cut_short = bool(self._intake.buffered_taken)
             self._executor.cancel()
-        if self._sends:  # another loop iteration parks their messages
+        if self._sends:  # the next loop iteration parks the messages whose sends are withdrawn
             self._sends.withdraw(force=now >= self._cancelled_at + CLEANUP_TIMEOUT)
             return False
         has_calls = self._executor.cancellable or self._executor.finished

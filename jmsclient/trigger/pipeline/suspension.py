@@ -76,7 +76,7 @@ class Suspension:
                 reason=reason,
                 actor=actor,
             )
-        # After the event, so that a thread that sees all lanes suspended can rely on the event having been emitted.
+        # Add the reason after emitting the event, so that the event has been emitted by the time all lanes appear suspended.
         self._reasons.append(reason)
         if reason == APPLICATION:
             self._demand.drain()

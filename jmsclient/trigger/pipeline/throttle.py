@@ -12,11 +12,14 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 RECHECK_INTERVAL = 1.0
-"""The longest wait for a permit in seconds, because another lane may refund one."""
+"""The longest wait for a permit, in seconds. The wait is limited because another lane may refund a permit."""
 
 
 class Throttle:
-    """Limits how many messages one loop iteration takes. Call `permits` and `fill` before taking, and `finish` after claiming."""
+    """Limits how many messages one loop iteration takes.
+
+    Call `acquire_permits` and `limit_to_batches` before taking messages, and `refund_unused` after claiming them.
+    """
 
     def __init__(self, context: TriggerContext, in_flight: InFlight) -> None:
         declaration = context.declaration
@@ -32,7 +35,7 @@ class Throttle:
         """The time at which to try again, if the last iteration was throttled."""
 
     def acquire_permits(self, now: float, free: int) -> int:
-        """Return how many of `free` messages the rate limit allows."""
+        """Acquire permits for up to `free` messages, and return how many the rate limit allows."""
         if self._limiter is None or free <= 0:
             return free
         self._granted = self._limiter.acquire(now, free)
@@ -61,7 +64,9 @@ class Throttle:
         self.wake_at = now
 
     def refund_unused(self, ready: Sequence[WorkItem | ResolverCall]) -> None:
-        """Refund the permits that start no call, such as those of Duplicates. Retries have reserved their own."""
+        """Refund the permits of messages that start no call, such as Duplicates. Retries are not counted, because they reserve
+        separate permits.
+        """
         if self._limiter is not None and self._granted:
             started = sum(isinstance(job, ResolverCall) or not job.retries for job in ready)
             self._limiter.refund(max(0, self._granted - started))

@@ -1,4 +1,4 @@
-"""Wakes the thread that runs a pipeline's loop, or the watchdog that stands in for it."""
+"""Wakes the thread that runs a pipeline's loop, and also the watchdog while that thread is in a handler."""
 
 from __future__ import annotations
 

@@ -69,7 +69,7 @@ class WindDown:
         return last_start if self._waiting() else min(last_start, self._drained_at)
 
     def end(self, deadline: float) -> None:
-        """Warn about the messages that have to be released after all."""
+        """End the wind-down, and warn if unprocessed messages have to be released."""
         waiting = self._waiting()
         count = waiting + self._intake.buffer.released - self._released_before
         if not count:

@@ -1,6 +1,7 @@
-"""Recognizes messages that reach a trigger through a RabbitMQ dead letter exchange: delayed messages, and rounds of a retry loop.
+"""Recognizes messages that reach a trigger through a RabbitMQ dead letter exchange, either after a delay or in a retry loop.
 
-RabbitMQ 4 records each passage as a *death*. A worker's copies have no deaths, so it counts their rounds in a property.
+RabbitMQ 4 adds a *death* record to a message each time it dead-letters the message. The copies that a worker sends have no such
+records, so the worker counts their rounds through the loop in a property.
 
 Rules: TR-58.
 """
@@ -45,7 +46,8 @@ class DeadLetterLoop:
     @property
     def rounds(self) -> int:
         """The number of times that the message has failed on this queue and returned through the loop."""
-        # RabbitMQ 3 records no deaths, and a renewed message has none either.
+        # Having no death records rules out a loop only if the delivery count is exact. RabbitMQ 3 records no deaths, and a copy
+        # that replaced a message on its own queue has none either.
         if not self._deaths and not self._arrival.count_derived:
             return 0
         counts = [

@@ -70,7 +70,10 @@ IN_DOUBT = "in_doubt: "
 COPY_REFUSED = "JMS_jmsclient_copy_refused"
 """The property of a parked message that records why no error destination accepted it."""
 OWN_KEY_REASONS = ("id_reused", "unknown_version")
-"""The reasons to park under a separate key, because another message or another format version occupies the id's own entry."""
+"""The In Doubt reasons for which a message is parked under a separate key.
+
+In these cases, another message or another format version occupies the history entry of its id.
+"""
 _UNACCEPTABLE = (MessageFormatError, MessageTooLargeError)
 _TOKEN = re.compile(r"[\w-]{1,64}", re.ASCII)
 """The format of a valid token. Tokens are checked because any sender can set the property, and some stores reject some text."""
@@ -281,7 +284,7 @@ class Disposal:
         entry = item.entry
         if entry is None or entry.state is not State.PROCESSING or entry.lease_alive:
             return None
-        # A different message has reused the id (TR-47).
+        # The entry belongs to a different message if the id was reused with another body (TR-47).
         is_other_message = item.body_hash is not None and entry.body_hash not in (None, item.body_hash)
         return None if is_other_message else entry.token
 
@@ -386,7 +389,8 @@ class Disposal:
         properties = failure_properties(item.message, address, reason, error, self._clock.wall(), self._failed_run_token(item))
         if item.source == "key":
             properties[KEY] = item.id
-        elif address is not None and KEY in readable(item.arrival.content).properties():  # left by an earlier failure
+        # Clear the key that an earlier failure left.
+        elif address is not None and KEY in readable(item.arrival.content).properties():
             properties[KEY] = ""
         return {**properties, TRIGGER: self._declaration.name, **self.loop_of(item).dead_letter_properties()}
 
@@ -450,7 +454,8 @@ def _origin(item: WorkItem, source: Destination) -> str:
 
     For a composite destination (`a,b`), return the message's own queue, because otherwise every member queue would get a copy.
     """
-    if isinstance(source, Topic) and source.queue_manager:  # on IBM MQ, that part of a URI is the topic's first level
+    # On IBM MQ, the queue manager part of a topic URI is the first level of the topic's name.
+    if isinstance(source, Topic) and source.queue_manager:
         return Topic(source.name, queue_manager=source.queue_manager).route
     if "," not in source.name:
         return source.address

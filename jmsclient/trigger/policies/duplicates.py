@@ -97,7 +97,7 @@ class DuplicatePolicy:
         """
         if reply is not None and reply.done:
             previous_state = reply.entry.called if reply.entry is not None else None
-            # Not a retry: an operator decided to run the message, or its worker died.
+            # Earlier runs do not count as retries if an operator decided to run the message, or if its worker died.
             if previous_state not in (None, State.RETRYING.value):
                 item.earlier_runs = item.attempt - 1
             self._emit("claimed", item, DETAIL_LEVEL, "is claimed", over=previous_state, fencing_token=reply.fencing_token)
@@ -138,7 +138,7 @@ class DuplicatePolicy:
         match decision:
             case New():
                 return (yield from self._handle_new(item))
-            # Wait, to avoid sending two dead letters.
+            # Another delivery is sending the dead letter. Wait for it, so that the dead letter is not sent twice.
             case Duplicate(unfinished=True) if self._in_flight.is_being_dead_lettered(item):
                 return (yield from self._handle_in_progress(item, self._declaration.options.in_progress_delay))
             case Duplicate(unfinished=True):
@@ -228,7 +228,7 @@ class DuplicatePolicy:
             return (yield from self.failure_policy.timed_out(item))
         self._counters.new += 1
         text = f"is New: attempt {item.attempt}" + (", but the history may have lost its entry" if item.history_lost else "")
-        # Shows whether the message may have run before (TR-36).
+        # The event includes the entry's previous state, which shows whether the message may have run before (TR-36).
         previous_state = item.entry.called if item.entry is not None else None
         self._emit(
             "new",
@@ -273,7 +273,7 @@ class DuplicatePolicy:
         text = f"cannot be checked because the history is unavailable; applying history_unavailable={policy}"
         self._emit("history_unavailable", item, logging.WARNING, text)
         item.unrecorded = True
-        # Otherwise a requeued dead letter would look like a Duplicate.
+        # Record the failed run's token. Without it, a requeued dead letter would later be classified as a Duplicate.
         item.failed_run = failed_run(item.arrival.content.properties())
         decision: Decision
         if policy == "in_doubt":
@@ -352,7 +352,7 @@ class DuplicatePolicy:
         # Another process has changed the entry since the poll.
         if item.parked is not None and reason in ("parked", "unknown_version"):
             return Redeliver(RELEASE)
-        # The timed-out handler may still be running.
+        # Keep a message parked after a timeout under any policy, because its handler may still be running.
         timed_out = reason == "parked" and item.entry is not None and item.entry.reason == "timeout"
         policy = self._declaration.policy if item.parked is None and not timed_out else "park"
         if policy == "run" and reason == "join_taken":  # a member cannot run alone, and its slot in the set is occupied
@@ -368,7 +368,8 @@ class DuplicatePolicy:
             case "acknowledge":
                 return FinalAction.ACCEPT
             case "redeliver":  # count the delivery, so that the broker's limit ends the redeliveries
-                if reason == "join_taken":  # no handler has run, and the next delivery would wait for the lease
+                # End the claim, because no handler has run and the next delivery would otherwise wait for the lease.
+                if reason == "join_taken":
                     yield from self.disposal.release(item, State.RETRYING)
                 return Redeliver(replace(RETRY, reason=reason), REDELIVERY_DELAY, counted=True)
             case "run":

@@ -79,16 +79,15 @@ class FailurePolicy:
         self._counters.failed += 1
         failure = in_flight.failures.record(item.arrival, error)
         is_redelivered = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.consumes_error_destination)
-        level = (
-            DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
-        )  # log a repeated error quietly only if the message will be redelivered
+        # Lower the level of a repeated error only if the message will be redelivered.
+        level = DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
         text = f"failed: {type(error).__name__}: {describe_error(error)}{self._explain_no_retry(item, error)}"
         traceback_error = error if failure.with_traceback and not _is_invalid_body_error(error) else None
         self._emit("handler_failed", item, level, text, error=error, traceback_of=traceback_error, at=frames_of(error))
         match on_error:
             case "dead_letter":
                 return (yield from self._disposal.dead_letter(item, "handler_failed", error))
-            # No broker would limit or delay a parked copy, so park it for a new decision.
+            # Park a failed parked copy again for a new decision, because no broker would limit or delay its redeliveries.
             case "redeliver" if item.parked is not None:
                 return (yield from self._disposal.park(item, "failed"))
             case "redeliver":
@@ -122,7 +121,7 @@ class FailurePolicy:
             return (yield from self._disposal.park(item, "timeout"))
         if policy == "acknowledge":
             return MarkCompleted("given_up")
-        # This completes the entry, so that no worker takes the claim over for a copy of the message.
+        # Dead-lettering completes the entry, so that no worker can take over the claim for a copy of the message.
         return (yield from self._disposal.dead_letter(item, f"{IN_DOUBT}timeout", error))
 
     # -- retries (TR-57) -----------------------------------------------------------------------------------------------
@@ -250,9 +249,8 @@ class FailurePolicy:
                 "commit_rolled_back", item, logging.WARNING, f"was rolled back and will be redelivered ({error})", error=error
             )
             yield from self._disposal.release(item, State.RETRYING, reason=ROLLED_BACK)
-        return (
-            FinalAction.SETTLED if item.arrival.settled else Redeliver(RETRY)
-        )  # the message is settled only if the commit had begun
+        # The message is settled only if the commit had begun.
+        return FinalAction.SETTLED if item.arrival.settled else Redeliver(RETRY)
 
 
 def _is_invalid_body_error(error: BaseException) -> bool:

@@ -96,5 +96,5 @@ class HistoryFailurePolicy:
             committed = reply.entry is not None and reply.entry.state is State.COMPLETED
             return MarkCompleted("done") if committed else FinalAction.LEASE_LOST
         item.attempt = max(item.attempt, attempt + 1)
-        item.earlier_runs += item.attempt - attempt  # this is not one of the handler's retries
+        item.earlier_runs += item.attempt - attempt  # a rerun after a failed transaction does not count against the retry limit
         return FinalAction.RUN

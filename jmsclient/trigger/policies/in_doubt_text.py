@@ -35,11 +35,11 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
     url = history.display_url or "URL"
     options = {"trigger": trigger, "namespace": history.namespace, "history": url}
     arguments = [f"--{name} {quote_argument(value, name.upper())}" for name, value in options.items()]
-    if parked_id is None:  # it gets an id when it is parked
+    if parked_id is None:  # a message without an id gets one only when it is parked
         verb, decide = "list", "decide ID"
     else:
         verb, decide = "show", "decide"
-        quoted_id = quote_argument(printable(parked_id), "ID")  # the command accepts an id as it is shown
+        quoted_id = quote_argument(printable(parked_id), "ID")  # the command accepts the escaped form of an id
         arguments = [*arguments, "--", quoted_id] if parked_id.startswith("-") else [quoted_id, *arguments]
     note = "" if url.startswith("sqlite:") else " (use the worker's full history URL, with any credentials and options)"
     resend = f"`{decide} --send-again` to resend its messages, " if reason == "send_in_doubt" else ""

@@ -83,7 +83,8 @@ class SendPolicy:
         call = item.call = CallRecord()
         call.outgoing = [OutgoingMessage(item.token, destination, content) for destination, content in outgoing]
         call.publication = Publication(call.outgoing)
-        call.publication.maybe_sent = True  # so a refusal parks it again, and does not count as a failure of the handler
+        # If the broker refuses the send, park the message again instead of counting a handler failure.
+        call.publication.maybe_sent = True
         return FinalAction.RUN
 
 

@@ -88,7 +88,7 @@ class CallRecord:
     Work items refer to their record. The record does not refer back to them.
     """
 
-    # Defaults belong to the class, so that a call stores only what it changes.
+    # The defaults are class attributes, so that an instance stores only the values that change.
     state = CLAIMED
     error: BaseException | None = None
     failed_in: CallPhase | None = None
@@ -114,9 +114,10 @@ class CallRecord:
         self.state = state
 
     def fail(self, error: BaseException, phase: CallPhase | None = None, *, state: CallState = FAILED) -> bool:
-        """End the call with an error and drop its outgoing messages. Return False if it is too late for that.
+        """End the call with an error and drop its outgoing messages. Return False if the call can no longer fail.
 
-        `phase` defaults to that of the present state."""
+        By default, `phase` is derived from the current state.
+        """
         if state not in TRANSITIONS[self.state]:
             return False
         self.failed_in = phase or _PHASES.get(self.state, CallPhase.HANDLER)

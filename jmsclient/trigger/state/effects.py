@@ -21,8 +21,8 @@ class QueryHistory:
     """Sends a history command. The policy receives the `Reply`.
 
     If another owner holds the entry, the policy ends and the message is released. With `resend`, the command is repeated until the
-    history responds. Without it, an outage ends the policy: `without_history` starts, or the trigger is suspended and the message
-    released.
+    history responds. Without `resend`, an outage ends the policy. Then either `DuplicatePolicy.without_history` takes over, or the
+    trigger is suspended and the message is released.
 
     Rules: TR-39.
     """

@@ -1,8 +1,8 @@
 """Batches a trigger's history commands and passes each reply to its callback.
 
-An unconfirmed command is resent with the same token, which is idempotent. A claim may instead report the failure to its caller;
-it is then released once the store responds. Fields common to a trigger's commands are specified once.
-A group that the store refuses is halved until the refused command is found, so that its message fails alone.
+An unconfirmed command is resent with the same token, which is idempotent. An unconfirmed claim may instead be reported to its
+caller. That claim is then released once the store responds, in case it did succeed. If the store refuses a group of commands, the
+group is halved until the refused command is found, so that only its message fails.
 
 Requires the pipeline lock. Rules: TR-38, TR-39, TR-50, TR-53.
 """
@@ -47,7 +47,10 @@ DEAD_OWNER_DELAY = 5.0
 """Seconds within which a process's last writes before its death are sure to reach the history (TR-69)."""
 MAX_BACKGROUND_WRITES = 1000
 MIN_GROUP_SIZE = 64
-"""The number of queued commands that are sent early, while more are collected. It doubles per call, up to `MAX_GROUP_SIZE`."""
+"""The number of queued commands at which a group is sent without waiting for `exchange`.
+
+The threshold doubles with each call in flight, up to `MAX_GROUP_SIZE`.
+"""
 MAX_GROUP_SIZE = 128
 MAX_CALLS_IN_FLIGHT = 8
 """The maximum number of concurrent calls to the store, each of which needs a connection."""
@@ -87,7 +90,7 @@ class HistoryClient:
         """
         start, count = 0, len(items)
         while self._command_count + count - start >= self._send_threshold:
-            # Adds none if background writes already fill the group.
+            # The part is empty if background writes already fill the group.
             end = start + max(0, int(self._send_threshold) - self._command_count)
             if end > start:
                 self._enqueue(batch.part(start, end), items[start:end], on_replies, on_unconfirmed)
@@ -337,7 +340,10 @@ class HistoryCommands:
 
 
 def unclaimed_completion(declaration: Declaration, item: WorkItem) -> Complete:
-    """Return a completion that stores the outgoing messages of an unclaimed message. Its own entry makes it idempotent."""
+    """Return a completion that stores the outgoing messages of an unclaimed message.
+
+    The completion creates an entry under the message's token, which makes it idempotent.
+    """
     token, ttl = f"{item.token}-sequel" if item.call.is_follow_up else item.token, declaration.history_ttl
     return Complete(trigger=declaration.name, id=token, source="outbox", token=token, history_ttl=ttl, outgoing=item.outgoing)
 

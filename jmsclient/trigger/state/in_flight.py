@@ -39,9 +39,9 @@ DETAIL_LEVEL = logging.DEBUG
 class UnseenMessages:
     """Remembers a lane's messages that no handler had seen when the connection was lost (TR-53).
 
-    Some brokers count them as delivered, which would make them In Doubt if the history is new or has lost data. The backend's
-    thread calls `lost`, the pipeline's `explains`. `history` is None if the trigger can run without one; `explains` then
-    returns False.
+    Some brokers count these messages as delivered, which would make them In Doubt if the history is new or has lost data. The
+    backend's thread calls `lost`, and the pipeline's thread calls `explains`. `history` is None if the trigger can run without a
+    history. `explains` then returns False.
     """
 
     def __init__(self, trigger: str, history: DocumentHistory | None) -> None:
@@ -189,9 +189,8 @@ class InFlight:
         self.untrack(item)
         if self.copy_waiters.callbacks:
             self._notify_copies(item)
-        if (
-            item.arrival.settled and not self._context.declaration.transacted
-        ):  # taken or pre-settled, so the broker no longer has the message (IF-39)
+        # The broker no longer has a message that was taken or pre-settled (IF-39).
+        if item.arrival.settled and not self._context.declaration.transacted:
             text = f"is lost ({outcome.reason or 'its trigger is stopping'}): read ahead had already acknowledged it"
             self.emit(
                 "taken_message_gone",
@@ -293,16 +292,16 @@ class InFlight:
     def _write_after_release(self) -> None:
         """Queue the history commands that must wait until the broker has processed the settlements.
 
-        If the connection is lost first, drop the commands. Either the message is then redelivered, or its dead letter exists.
+        If the connection is lost first, drop the commands. That is safe, because the broker has then either dead-lettered the
+        message or will redeliver it.
         """
         commands, self._after_release = self._after_release, []
         assert self._context.history is not None
         with suppress(JmsClientError):
             self.flush(self._context.clock.monotonic() + FLUSH_TIMEOUT)
             for item, command in commands:
-                write_later = partial(
-                    self._context.history.write_later, command
-                )  # after an outage, write it in the background, so that a stop does not wait
+                # After an outage, write the command in the background, so that a stop does not wait for it.
+                write_later = partial(self._context.history.write_later, command)
                 self._context.history.add(command, item, lambda item, reply: None, write_later)
 
     # -- completing in the history ------------------------------------------------------------------------------------
@@ -322,7 +321,8 @@ class InFlight:
             self._context.history.add(unclaimed_completion(self._context.declaration, item), item, self._completed)
             return
         if not item.claimed:
-            if item.unrecorded and self._context.history is not None and item.id is not None:  # so that a later copy is a Duplicate
+            # Record the completion later, so that a later copy of the message is a Duplicate.
+            if item.unrecorded and self._context.history is not None and item.id is not None:
                 self._context.history.write_later(self._context.commands.complete(item, outcome), item)
             self._finished(item, recorded=False)
             return

@@ -34,7 +34,7 @@ class CopyWaiters:
     def add_lane(self, running: dict[int, WorkItem], claiming: dict[str, WorkItem]) -> None:
         """Register a lane's running messages, and its pending claims by token.
 
-        Each of the lane's messages must be in one of the two from before its claim is sent until it leaves the lane.
+        Each of the lane's messages must be in `running` or `claiming` from before its claim is sent until it leaves the lane.
         """
         with self._lock:
             self._lanes = [*self._lanes, (running, claiming)]
@@ -102,7 +102,7 @@ class LaneReasons:
             return not self._reasons
 
     def forget(self, lane: object) -> None:
-        """Drop the reasons of a lane that has ended."""
+        """Remove the suspension or outage reasons of a lane that has ended."""
         with self._lock:
             self._reasons = list(filter(lambda entry: entry[1] is not lane, self._reasons))
 

@@ -1,4 +1,4 @@
-"""The outgoing messages of one handler call, how far they are sent, and the errors that report why they were not confirmed."""
+"""The outgoing messages of one handler call, the progress of sending them, and the errors for unconfirmed sends."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ class OutgoingMessage:
     """A message that a handler call sends, with its final id and headers."""
 
     token: str
-    """The token of the received message that it was sent for."""
+    """The token of the received message whose handler sent this message."""
     destination: Destination
     content: PlainContent
     confirmed: bool = False
     row: OutboxRow | None = None
-    """The stored form, with `outbox=True`."""
+    """The outbox row that stores the message, if the trigger has `outbox=True`."""
 
 
 class PublicationPart:
@@ -114,7 +114,7 @@ class Publication:
         return self.maybe_sent or any(message.confirmed for message in self._messages if message.token == token)
 
     def refuse(self, token: str, error: BaseException) -> bool:
-        """Drop the outgoing messages of one received message. Return False, and change nothing, if no others would be left."""
+        """Drop the outgoing messages of one received message. Return False, and change nothing, if they are the only ones left."""
         if all(message.token == token for part in self.parts for message in part.messages):
             return False
         self.refused, self.refused_at = {**self.refused, token: error}, None

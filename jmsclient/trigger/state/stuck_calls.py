@@ -20,7 +20,7 @@ class StuckCalls:
         """The deadline of each call that the trigger still waits for."""
 
     def is_running(self, item: WorkItem) -> bool:
-        """Return whether an abandoned thread has another delivery of this message."""
+        """Return whether an abandoned thread is still handling another delivery of this message."""
         running = (other for items in self.abandoned.copy().values() for other in items)
         return item.id is not None and any((other.id, other.source) == (item.id, item.source) for other in running)
 

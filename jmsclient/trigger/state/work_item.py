@@ -71,7 +71,7 @@ class WorkItem:
     `id` and `source` are None if the message has no id or is not checked. While `claimed` is true, `token` identifies the claim.
     """
 
-    # Defaults belong to the class, so that a message stores only what it changes.
+    # The defaults are class attributes, so that an instance stores only the values that change.
     attempt: int = 1
     body_hash: bytes | None = None
     call = CallRecord()
