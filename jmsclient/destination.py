@@ -59,7 +59,7 @@ class Persistence(IntEnum):
 
 E_ = TypeVar("E_", bound=IntEnum)
 
-_ALLOWED: dict[str, ReadAheadAllowed] = {
+_READ_AHEAD_KEYWORDS: dict[str, ReadAheadAllowed] = {
     "AS_DEST": ReadAheadAllowed.AS_DEST,
     "AS_Q_DEF": ReadAheadAllowed.AS_DEST,
     "AS_TOPIC_DEF": ReadAheadAllowed.AS_DEST,
@@ -68,8 +68,8 @@ _ALLOWED: dict[str, ReadAheadAllowed] = {
     "YES": ReadAheadAllowed.YES,
     "ENABLED": ReadAheadAllowed.YES,
 }
-_POLICIES = {member.name: member for member in ReadAheadClosePolicy}
-_PERSISTENCE = {member.name: member for member in Persistence}
+_CLOSE_POLICY_KEYWORDS = {member.name: member for member in ReadAheadClosePolicy}
+_PERSISTENCE_KEYWORDS = {member.name: member for member in Persistence}
 _PROPERTIES = {
     "readaheadallowed": "read_ahead_allowed",
     "raald": "read_ahead_allowed",
@@ -88,7 +88,7 @@ _IBM_MQ_PROPERTIES = (
     "failIfQuiesce", "putAsyncAllowed", "alternateUserId", "wildcardFormat", "multicast", "brokerVersion", "brokerDurSubQueue",
     "brokerCCDurSubQueue",
 )  # fmt: skip
-_UNPREFIXED = _VENDOR_PROPERTIES | {name.lower(): name for name in _IBM_MQ_PROPERTIES}
+_UNPREFIXED_PROPERTIES = _VENDOR_PROPERTIES | {name.lower(): name for name in _IBM_MQ_PROPERTIES}
 """The vendor properties that a URI may give without the `vendor.` prefix.
 
 `route` still writes the prefix for `_IBM_MQ_PROPERTIES`, to match the routes that are already stored.
@@ -102,7 +102,7 @@ def _as_text(value: object) -> str:
         raise InvalidDestinationError("a destination's option has a number that is too long") from None
 
 
-def _parse(value: object, name: str, words: dict[str, E_]) -> E_:
+def _parse_enum(value: object, name: str, words: dict[str, E_]) -> E_:
     """Parse a property value given as a keyword or a number. Raises InvalidDestinationError, which lists the valid values."""
     for member in words.values():
         if isinstance(value, bool) or (isinstance(value, IntEnum) and type(value) is not type(member)):
@@ -210,9 +210,11 @@ class Destination:
         set_field(self, "queue_manager", queue_manager or None)
         set_field(self, "jndi", uses_jndi)
         set_field(self, "properties", vendor)
-        set_field(self, "read_ahead_allowed", _parse(read_ahead_allowed, "readAheadAllowed", _ALLOWED))
-        set_field(self, "read_ahead_close_policy", _parse(read_ahead_close_policy, "readAheadClosePolicy", _POLICIES))
-        set_field(self, "persistence", _parse(persistence, "persistence", _PERSISTENCE))
+        set_field(self, "read_ahead_allowed", _parse_enum(read_ahead_allowed, "readAheadAllowed", _READ_AHEAD_KEYWORDS))
+        set_field(
+            self, "read_ahead_close_policy", _parse_enum(read_ahead_close_policy, "readAheadClosePolicy", _CLOSE_POLICY_KEYWORDS)
+        )
+        set_field(self, "persistence", _parse_enum(persistence, "persistence", _PERSISTENCE_KEYWORDS))
 
     @property
     def address(self) -> str:
@@ -367,7 +369,7 @@ def _parse_uri(value: str) -> Destination:
     bindings: list[str] = []
     for pair in query.split("&") if has_query else ():
         key, equals, flag = pair.partition("=")
-        vendor = unquote(key[len(_VENDOR_PREFIX) :]) if key.startswith(_VENDOR_PREFIX) else _UNPREFIXED.get(key.lower())
+        vendor = unquote(key[len(_VENDOR_PREFIX) :]) if key.startswith(_VENDOR_PREFIX) else _UNPREFIXED_PROPERTIES.get(key.lower())
         option, values = (vendor, properties) if vendor else (_PROPERTIES.get(key.lower()), flags)
         if option is None:
             raise InvalidDestinationError(

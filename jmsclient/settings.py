@@ -36,13 +36,13 @@ LOG_FORMATS = ("text", "json")
 MAX_FILE_LENGTH = 1024 * 1024
 
 
-def _count(text: str) -> int:
+def _parse_count(text: str) -> int:
     if not re.fullmatch(r"[1-9][0-9]{0,8}", text):
         raise ValueError("expected a whole number >= 1")
     return int(text)
 
 
-def _seconds(text: str) -> float:
+def _parse_seconds(text: str) -> float:
     if not re.fullmatch(r"[0-9]+(\.[0-9]+)?", text):
         raise ValueError("expected seconds, such as 30 or 0.5")
     return float(text)
@@ -72,11 +72,11 @@ SETTINGS = {
     "password": SettingDefinition(secret=True),
     "history": SettingDefinition(secret=True),
     "namespace": SettingDefinition(default="default"),
-    "concurrency": SettingDefinition(parse=_count, default=1),
-    "grace": SettingDefinition(parse=_seconds),
+    "concurrency": SettingDefinition(parse=_parse_count, default=1),
+    "grace": SettingDefinition(parse=_parse_seconds),
     "journal": SettingDefinition(),
     "control": SettingDefinition(),
-    "workers": SettingDefinition(parse=_count, default=1),
+    "workers": SettingDefinition(parse=_parse_count, default=1),
     "http": SettingDefinition(),
     "http_tokens": SettingDefinition(secret=True),
     "metrics_tokens": SettingDefinition(secret=True),
@@ -171,19 +171,19 @@ def settings_file(environment: Mapping[str, str] = os.environ) -> Path | None:
     """
     if configured := environment.get(CONFIG_VARIABLE):
         return Path(configured)
-    dedicated, project = Path("jmsclient.toml"), Path("pyproject.toml")
-    if os.path.lexists(dedicated):
-        return _trusted(dedicated)
-    if os.path.isfile(project) and os.access(project, os.R_OK) and _has_jmsclient_table(project):
-        return _trusted(project)
+    own_file, pyproject = Path("jmsclient.toml"), Path("pyproject.toml")
+    if os.path.lexists(own_file):
+        return _require_trusted(own_file)
+    if os.path.isfile(pyproject) and os.access(pyproject, os.R_OK) and _has_jmsclient_table(pyproject):
+        return _require_trusted(pyproject)
     return None
 
 
-def _has_jmsclient_table(project: Path) -> bool:
-    return re.search(rb"tool\W+jmsclient", project.read_bytes().replace(b"\0", b"")) is not None  # UTF-16 adds zero bytes
+def _has_jmsclient_table(pyproject: Path) -> bool:
+    return re.search(rb"tool\W+jmsclient", pyproject.read_bytes().replace(b"\0", b"")) is not None  # UTF-16 adds zero bytes
 
 
-def _trusted(path: Path) -> Path:
+def _require_trusted(path: Path) -> Path:
     """Return `path`, or raise ConfigurationError if another user may have planted the file in a shared folder such as /tmp.
 
     Such a file could make the program send its credentials to that user's broker.

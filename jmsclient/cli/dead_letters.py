@@ -55,7 +55,7 @@ def dead_letters() -> None:
 # -- filters --------------------------------------------------------------------------------------------------------------
 
 
-def read_time(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
+def parse_time(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
     """Parse an ISO date and time, or an age such as `2h`, into a Unix timestamp."""
     if text is None:
         return None
@@ -74,20 +74,20 @@ def _physical_destination(name: str) -> Destination:
     return DestinationSettings.read().resolve(parse_destination(name))
 
 
-def read_address(context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
+def parse_address(context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
     return None if text is None else _physical_destination(text).address
 
 
 def filter_options(command: Any) -> Any:
     """Add the options for the broker, the queue and the fields of a `DeadLetterFilter`."""
     for option in (
-        click.option("--before", metavar="TIME", callback=read_time, help="Only messages that failed before TIME."),
+        click.option("--before", metavar="TIME", callback=parse_time, help="Only messages that failed before TIME."),
         click.option(
-            "--since", metavar="TIME", callback=read_time, help="Only messages that failed since TIME: 2030-01-31T02:30, or 2h."
+            "--since", metavar="TIME", callback=parse_time, help="Only messages that failed since TIME: 2030-01-31T02:30, or 2h."
         ),
         click.option("--reason", metavar="WORD", help="Only messages with this reason or error type, such as KeyError."),
         click.option(
-            "--from", "origin", metavar="DESTINATION", callback=read_address, help="Only messages from this queue or topic."
+            "--from", "origin", metavar="DESTINATION", callback=parse_address, help="Only messages from this queue or topic."
         ),
         click.option("--queue", metavar="NAME", help="Dead letter queue.  [default: DLQ, or the broker's name for it]"),
         url_option,
@@ -214,20 +214,20 @@ def retry(
     with (
         open_connection(url, "dead-letters retry") as connection,
         _select_messages(connection, queue, letter_filter, limit) as (letters, messages),
-        _TriggerHistory(history, namespace) as triggers,
+        _TriggerHistory(history, namespace) as trigger_history,
     ):
         to_retry = [message for message in messages if not edit or _edit_body(message)]
-        remaining = len(messages) - len(to_retry)
-        for result in DeadLetterRetry(letters=letters, to_trigger=triggers.park_for_trigger, target=target, delay=delay).run(
+        not_requeued = len(messages) - len(to_retry)
+        for result in DeadLetterRetry(letters=letters, to_trigger=trigger_history.park_for_trigger, target=target, delay=delay).run(
             to_retry
         ):
             id_ = result.message.message_id
             if result.problem is not None:
-                remaining += 1
+                not_requeued += 1
                 echo(f"{id_} remains a dead letter: {result.problem}", err=True)
             else:
                 echo(f"{id_} was requeued {'for its trigger' if result.target is None else f'on {result.target.address}'}")
-    return _FAILED if remaining else 0
+    return _FAILED if not_requeued else 0
 
 
 class _TriggerHistory(ExitStack):

@@ -79,8 +79,8 @@ class DemoResult:
     resolver_new: int
     resolver_duplicate: int
     parked: int
-    once: int
-    twice: int
+    announced_once: int
+    announced_twice: int
     lost: int
     left_on_queue: int
     dead_lettered: int
@@ -90,14 +90,16 @@ class DemoResult:
     @property
     def outcome(self) -> str:
         """A one-line summary of the departures that were announced, parked or lost."""
-        summary = f"{self.once:,} announced once, {self.parked:,} parked for review"
-        problems = [f"{number:,} {label}" for number, label in ((self.twice, "announced twice"), (self.lost, "lost")) if number]
+        summary = f"{self.announced_once:,} announced once, {self.parked:,} parked for review"
+        problems = [
+            f"{number:,} {label}" for number, label in ((self.announced_twice, "announced twice"), (self.lost, "lost")) if number
+        ]
         return ", ".join([summary, *problems])
 
     @property
     def balanced(self) -> bool:
-        nothing_wrong = self.twice == self.lost == self.left_on_queue == self.findings == 0
-        return nothing_wrong and self.once + self.parked >= self.departures
+        nothing_wrong = self.announced_twice == self.lost == self.left_on_queue == self.findings == 0
+        return nothing_wrong and self.announced_once + self.parked >= self.departures
 
 
 def example_folder() -> Path:
@@ -163,7 +165,7 @@ def last_line(log: Path) -> str:
 
 
 def run_until_finished(
-    folder: Path, settings: dict[str, str], history: DocumentHistory, total: int, rng: random.Random, pause: float
+    folder: Path, settings: dict[str, str], history: DocumentHistory, total: int, rng: random.Random, restart_delay: float
 ) -> int:
     """Run the worker to the end, and kill it at three random points while a handler runs. Return the number of kills."""
     kills = 0
@@ -186,7 +188,7 @@ def run_until_finished(
                 if kills < KILLS and finished >= kill_points[kills] * total and in_flight:
                     worker.shut_down(kill=True)
                     kills += 1
-                    time.sleep(pause)
+                    time.sleep(restart_delay)
                     worker = WorkerProcess(folder, settings)
                 if finished < total or in_flight:
                     quiet_since = None
@@ -225,7 +227,7 @@ def reconcile(
     journal_check = JournalCheck()
     journal_check.read((folder / "journal.jsonl").read_text(encoding="utf-8").splitlines())
     parked = {item.id for item in history.in_doubt(TRIGGER)}
-    unconsumed, dead = (drain_queue(endpoints, queue) for queue in (endpoints.queue, endpoints.errors))
+    unconsumed, dead_lettered = (drain_queue(endpoints, queue) for queue in (endpoints.queue, endpoints.errors))
     ids = [departure_id(row) for row in rows]
     return DemoResult(
         departures=len(rows),
@@ -235,11 +237,11 @@ def reconcile(
         resolver_new=events["resolved:new"],
         resolver_duplicate=events["resolved:duplicate"],
         parked=len(parked),
-        once=sum(1 for id in ids if announced[id] == 1),  # noqa: A001
-        twice=sum(1 for number in announced.values() if number > 1),
+        announced_once=sum(1 for id in ids if announced[id] == 1),  # noqa: A001
+        announced_twice=sum(1 for number in announced.values() if number > 1),
         lost=sum(1 for id in ids if not announced[id] and id not in parked),  # noqa: A001
         left_on_queue=unconsumed,
-        dead_lettered=dead,
+        dead_lettered=dead_lettered,
         kills=kills,
         findings=len([item for item in journal_check.report().findings if item.certain]),
     )
@@ -259,8 +261,8 @@ def print_result(result: DemoResult, seconds: float) -> None:
         ("decided by the resolver: New", result.resolver_new),
         ("decided by the resolver: Duplicate", result.resolver_duplicate),
         ("parked as In Doubt: a person decides", result.parked),
-        ("announced exactly once", result.once),
-        ("announced twice", result.twice),
+        ("announced exactly once", result.announced_once),
+        ("announced twice", result.announced_twice),
         ("lost (neither announced nor parked)", result.lost),
         ("left on the queue", result.left_on_queue),
         ("on the error destination", result.dead_lettered),

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from jmsclient.exporters.journal_check import Report
     from jmsclient.history import DocumentHistory, Entry
 
-_UNITS = {"started": " s ago", "updated": " s ago", "lease_left": " s"}
+_UNIT_SUFFIXES = {"started": " s ago", "updated": " s ago", "lease_left": " s"}
 
 
 @click.group()
@@ -75,7 +75,7 @@ def show(url: str | None, namespace: str, form: str, trigger: str, id: str) -> N
     else:
         for entry in entries:
             for name, value in entry.items():
-                echo(f"{name:<15} {value}{_UNITS.get(name, '')}")
+                echo(f"{name:<15} {value}{_UNIT_SUFFIXES.get(name, '')}")
     if not entries:
         raise click.exceptions.Exit(1)
 

@@ -61,19 +61,19 @@ def release(owner: str, *, yes: bool, url: str | None) -> None:
     """
     with open_connection(url, "destinations release") as connection:
         administration = connection.administration
-        held = [holder for holder in administration.holders() if holder.owner == owner]
-        if not held:
+        holders = [holder for holder in administration.holders() if holder.owner == owner]
+        if not holders:
             raise click.ClickException(f"no owner named {owner!r} holds a message; see jmsclient destinations stuck")
-        echo(_describe_release(held), err=True)
+        echo(_describe_release(holders), err=True)
         if not yes:
             click.confirm("Continue?", abort=True, err=True)
-        count = administration.recover_stuck(owner, held[0].outcomes[0])
+        count = administration.recover_stuck(owner, holders[0].outcomes[0])
     echo(f"{owner} no longer holds {_format_count(count)}")
 
 
-def _describe_release(held: Sequence[MessageHolder]) -> str:
-    holder = held[0]
-    messages = " and ".join(f"{_format_count(part.messages)} of {part.destination}" for part in held)
+def _describe_release(holders: Sequence[MessageHolder]) -> str:
+    holder = holders[0]
+    messages = " and ".join(f"{_format_count(part.messages)} of {part.destination}" for part in holders)
     owner = holder.owner if holder.host is None else f"{holder.owner} ({holder.host}, process {holder.process})"
     return f"{owner} holds {messages}: all of them {_OUTCOME_TEXTS[holder.outcomes[0]]}{_CLOSE_TEXTS[holder.ends]}"
 

@@ -62,13 +62,13 @@ def _describe_import_error(name: str, error: Exception) -> str:
     if isinstance(error, SyntaxError):
         return f"module {name!r} cannot be imported: {error.msg} ({error.filename}, line {error.lineno})"
     frames = traceback.extract_tb(error.__traceback__)
-    installed = (
+    library_prefixes = (
         "<",
         *(sysconfig.get_path(kind) for kind in ("stdlib", "purelib", "platlib")),
         str(Path(__file__).parents[1]) + os.sep,
     )
-    last = next((frame for frame in reversed(frames) if not frame.filename.startswith(installed)), frames[-1])
-    return f"module {name!r} cannot be imported: {type(error).__name__}: {error} ({last.filename}, line {last.lineno})"
+    source = next((frame for frame in reversed(frames) if not frame.filename.startswith(library_prefixes)), frames[-1])
+    return f"module {name!r} cannot be imported: {type(error).__name__}: {error} ({source.filename}, line {source.lineno})"
 
 
 def _describe_workers(module: object) -> str:

@@ -36,9 +36,11 @@ def outbox() -> None:
 
 
 def _store_options(command: Callable[..., Any]) -> Callable[..., Any]:
-    text = "The application's database or the worker's history. Default: the setting history."
-    database = click.option("--database", "--history", cls=SettingOption, metavar="URL", envvar="JMSCLIENT_HISTORY", help=text)
-    return database(namespace_option(command))
+    help_text = "The application's database or the worker's history. Default: the setting history."
+    database_option = click.option(
+        "--database", "--history", cls=SettingOption, metavar="URL", envvar="JMSCLIENT_HISTORY", help=help_text
+    )
+    return database_option(namespace_option(command))
 
 
 class _ConnectionWatcher:
@@ -140,10 +142,10 @@ def _retry_or_drop(database: str | None, namespace: str, uuids: tuple[str, ...],
         requested = set(uuids)
         for unknown in sorted(requested - {uuid for uuid, _ in by_uuid}):
             raise click.ClickException(f"no refused message has the uuid {unknown!r}; see: jmsclient outbox list")
-        chosen = [refused for uuid, refused in by_uuid if not requested or uuid in requested]
-        for message in chosen:
+        selected = [refused for uuid, refused in by_uuid if not requested or uuid in requested]
+        for message in selected:
             store.resolve(message, retry=retry)
-    return len(chosen)
+    return len(selected)
 
 
 @contextmanager
@@ -176,13 +178,13 @@ def _describe(refused: RefusedMessage) -> dict[str, Any]:
     return fields | refused.queue._asdict() | {"key": refused.key, "reason": refused.reason}
 
 
-def _print_rows(rows: list[dict[str, Any]], columns: tuple[str, ...], form: str, if_empty: str) -> None:
+def _print_rows(rows: list[dict[str, Any]], columns: tuple[str, ...], form: str, empty_text: str) -> None:
     if form == "json":
         print_json_lines(rows)
     elif rows:
         print_table(columns, [[str(row[name]) or "-" for name in columns] for row in rows])
     else:
-        echo(if_empty)
+        echo(empty_text)
 
 
 def _print_other_namespaces(store: OutboxStore) -> None:

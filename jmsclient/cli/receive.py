@@ -63,21 +63,21 @@ def receive(
     from jmsclient.destination import parse_destination
 
     source = parse_destination(destination)
-    limit, wait = _limit_and_timeout(count, everything, follow, timeout)
+    limit, receive_timeout = _limit_and_timeout(count, everything, follow, timeout)
     with open_connection(url, "receive") as connection:
         session = connection.create_session(AcknowledgeMode.INDIVIDUAL)
         consumer = session.create_consumer(source, selector, prefetch=min(PREFETCH, limit or PREFETCH))
         _interrupt_on_sigterm()
         try:
             with DeferredInterrupts() as interrupts:
-                received = _MessagePrinter(consumer, form, interrupts).run(limit, wait)
+                received = _MessagePrinter(consumer, form, interrupts).run(limit, receive_timeout)
         except BrokenPipeError:
             discard_stdout()
             return _FAILED
         hint = "; its consumption is paused" if _is_paused(connection, source) else ""
     if limit is not None and received < limit:
-        missing = f"{received} of {limit} messages" if received else "no message"
-        raise click.ClickException(f"{missing} came from {source.address} within {wait or 0.0:g} s{hint}")
+        received_text = f"{received} of {limit} messages" if received else "no message"
+        raise click.ClickException(f"{received_text} came from {source.address} within {receive_timeout or 0.0:g} s{hint}")
     return 0
 
 
@@ -120,12 +120,12 @@ class _MessagePrinter:
         self._form = form
         self._written: list[Message] = []
 
-    def run(self, limit: int | None, wait: float | None) -> int:
-        """Print up to `limit` messages, waiting `wait` seconds for each. Return the number of messages printed."""
+    def run(self, limit: int | None, timeout: float | None) -> int:
+        """Print up to `limit` messages, waiting `timeout` seconds for each. Return the number of messages printed."""
         received = 0
         try:
             while limit is None or received < limit:
-                message = self._next(wait)
+                message = self._next(timeout)
                 if message is None:
                     break
                 self._write(message)
@@ -144,13 +144,13 @@ class _MessagePrinter:
             raise
         self._written.append(message)
 
-    def _next(self, wait: float | None) -> Message | None:
+    def _next(self, timeout: float | None) -> Message | None:
         if self._written:
             message = self._interrupts.wait(self._consumer.receive, 0.0)
-            if message is not None or wait == 0:
+            if message is not None or timeout == 0:
                 return message
             self._acknowledge()
-        return self._interrupts.wait(self._consumer.receive, wait)
+        return self._interrupts.wait(self._consumer.receive, timeout)
 
     def _acknowledge(self) -> None:
         """Acknowledge the printed messages, but not a message that was received and not yet printed."""

@@ -17,7 +17,7 @@ from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.message import Body, Message, MessageKind, PropertyValue
 from jmsclient.message.json_text import JSON
 
-BATCH = 500
+BATCH_SIZE = 500
 """Messages per `send_many` call: enough for pipelining, and few enough that an interrupted command has printed most ids."""
 
 _BOOLEANS = {"true": True, "false": False}
@@ -118,10 +118,10 @@ def send(
     target = parse_destination(destination)
     url = checked_url(url, "send", create=True)
 
-    def message(content: Body, sent_as: MessageKind, inferred_type: str | None) -> Message:
+    def message(content: Body, message_kind: MessageKind, inferred_type: str | None) -> Message:
         return Message(
             content,
-            kind=sent_as,
+            kind=message_kind,
             properties=properties,
             correlation_id=correlation_id,
             reply_to=reply_to,
@@ -144,7 +144,7 @@ def send(
     if lines:
         if count != 1:
             raise ConfigurationError("--lines sends each line once; remove --count")
-        send_lines(body, lambda line: message(*_parse_body(line.encode(), kind or "json")), open_producer(), BATCH)
+        send_lines(body, lambda line: message(*_parse_body(line.encode(), kind or "json")), open_producer(), BATCH_SIZE)
         return
     parsed = read_body(body, kind)
     try:
@@ -152,8 +152,8 @@ def send(
     except MessageFormatError as error:
         raise ConfigurationError(str(error)) from error
     with open_producer() as producer:
-        for start in range(0, count, BATCH):
-            echo(*producer.send_many(message(*parsed) for _ in range(min(BATCH, count - start))))
+        for start in range(0, count, BATCH_SIZE):
+            echo(*producer.send_many(message(*parsed) for _ in range(min(BATCH_SIZE, count - start))))
 
 
 def read_body(argument: str, kind: str | None) -> tuple[Body, MessageKind, str | None]:

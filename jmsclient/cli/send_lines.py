@@ -23,7 +23,7 @@ PROGRESS_INTERVAL = 1.0
 
 
 def send_lines(
-    path: str, parse: Callable[[str], Message], producer_context: AbstractContextManager[MessageProducer], batch: int
+    path: str, parse: Callable[[str], Message], producer_context: AbstractContextManager[MessageProducer], batch_size: int
 ) -> None:
     """Validate the whole file, then send it in order. Raises ConfigurationError for an invalid line, before connecting."""
     # The copy keeps memory use constant, and lets a pipe be read twice.
@@ -31,7 +31,7 @@ def send_lines(
         _copy(path, copy)
         total = sum(1 for _ in _messages(copy, parse))
         with producer_context as producer:
-            _send(producer, _messages(copy, parse), total, batch)
+            _send(producer, _messages(copy, parse), total, batch_size)
 
 
 def _copy(path: str, target: IO[str]) -> None:
@@ -56,9 +56,9 @@ def _messages(file: IO[str], parse: Callable[[str], Message]) -> Iterator[tuple[
                 raise ConfigurationError(f"line {number}: {error}. {advice}") from error
 
 
-def _send(producer: MessageProducer, messages: Iterator[tuple[int, Message]], total: int, batch: int) -> None:
+def _send(producer: MessageProducer, messages: Iterator[tuple[int, Message]], total: int, batch_size: int) -> None:
     sent, reported_at = 0, time.monotonic()
-    while by_line := dict(islice(messages, batch)):
+    while by_line := dict(islice(messages, batch_size)):
         try:
             echo(*producer.send_many(by_line.values()))
         except BaseException as error:

@@ -45,7 +45,7 @@ def top(address: str | None, *, url: str | None, history: str | None, namespace:
     """
     has_url_flag = click.get_current_context().get_parameter_source("url") is click.core.ParameterSource.COMMANDLINE
     address = address or (None if has_url_flag else read_settings()["http"])
-    with _from_console(address) if address else _from_stores(url, history, namespace) as fetch:
+    with _console_fetcher(address) if address else _direct_fetcher(url, history, namespace) as fetch:
         if form == "json":
             click.echo(json.dumps(fetch()))
         else:
@@ -74,7 +74,7 @@ def _show(fetch: Callable[[], Json], *, once: bool) -> None:
 
 
 @contextmanager
-def _from_console(address: str) -> Iterator[Callable[[], Json]]:
+def _console_fetcher(address: str) -> Iterator[Callable[[], Json]]:
     if not address.startswith(("http://", "https://")):
         address = f"http://127.0.0.1:{address}" if address.isdigit() else f"http://{address}"
     token = tokens_from(read_settings()).first
@@ -104,7 +104,7 @@ def _fetch_overview(address: str, token: str) -> Json:
 
 
 @contextmanager
-def _from_stores(url: str | None, history: str | None, namespace: str) -> Iterator[Callable[[], Json]]:
+def _direct_fetcher(url: str | None, history: str | None, namespace: str) -> Iterator[Callable[[], Json]]:
     from jmsclient.operations.console.deployment import Deployment
     from jmsclient.operations.console.service import ConsoleService
 

@@ -29,10 +29,10 @@ def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
     view = Group(
         Text.assemble((printable(overview["headline"]), "bold"), (printable(f"  {overview['name']}, {clock}"), "dim")),
         Text(printable(overview["summary"])),
-        *(_problem(row, at) for row in overview["problems"]),
-        _table(destinations, map(_destination, overview["destinations"]["items"])),
-        _table(triggers, (_trigger(row, at) for row in overview["triggers"])),
-        _table(("worker", "state", "up", "running"), map(_worker, overview["workers"])),
+        *(_problem_line(row, at) for row in overview["problems"]),
+        _table(destinations, map(_destination_row, overview["destinations"]["items"])),
+        _table(triggers, (_trigger_row(row, at) for row in overview["triggers"])),
+        _table(("worker", "state", "up", "running"), map(_worker_row, overview["workers"])),
         _table(
             ("history", "latency"), ((row["name"], format_duration(row["seconds"])) for row in overview["history"].get("items", ()))
         ),
@@ -40,7 +40,7 @@ def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
     return Group(Text(f"No response since {clock}. This data is out of date.", "bold red"), Styled(view, "dim")) if stale else view
 
 
-def _problem(problem: Json, at: float) -> Text:
+def _problem_line(problem: Json, at: float) -> Text:
     sign, style = LEVELS[problem["level"]]
     return Text.assemble(
         (sign + printable(problem["title"]), style),
@@ -62,13 +62,13 @@ def _table(headings: Sequence[str], rows: Iterable[Sequence[str]]) -> Group:
     return Group("", table) if table.rows else Group()
 
 
-def _destination(destination: Json) -> list[str]:
-    numbers = (_number(destination[name]) for name in ("messages_current", "rate_in", "rate_out", "messages_pending"))
+def _destination_row(destination: Json) -> list[str]:
+    numbers = (_format_number(destination[name]) for name in ("messages_current", "rate_in", "rate_out", "messages_pending"))
     kinds = ", ".join(f"{count:,} {kind.replace('_', ' ')}" for kind, count in destination["pending_by_kind"].items())
     return [destination["name"], _sparkline(destination["chart"]["waiting"][2::3]) if destination["chart"] else "", *numbers, kinds]
 
 
-def _trigger(trigger: Json, at: float) -> list[str]:
+def _trigger_row(trigger: Json, at: float) -> list[str]:
     longest = format_duration(at - trigger["long_runs"][0]["since"]) if trigger["long_runs"] else ""
     latencies = (UNKNOWN if trigger[name] is None else format_duration(trigger[name]) for name in ("median", "p99"))
     running = f"{trigger['running']} of {trigger['concurrency']}"
@@ -77,13 +77,13 @@ def _trigger(trigger: Json, at: float) -> list[str]:
         trigger["state"],
         running,
         longest,
-        _number(trigger["rate"]),
+        _format_number(trigger["rate"]),
         *latencies,
-        _number(trigger["kept"] + trigger["taken"]),
+        _format_number(trigger["kept"] + trigger["taken"]),
     ]
 
 
-def _worker(worker: Json) -> list[str]:
+def _worker_row(worker: Json) -> list[str]:
     return [
         worker["name"],
         worker["state"],
@@ -97,5 +97,5 @@ def _sparkline(values: Sequence[float | None]) -> str:
     return "".join(" " if value is None else BARS[round(value / scale * (len(BARS) - 1))] for value in values)
 
 
-def _number(value: float | None) -> str:
+def _format_number(value: float | None) -> str:
     return UNKNOWN if value is None else f"{value:,.0f}"

@@ -110,8 +110,8 @@ def displayed_origin(message: Message) -> str | None:
     """Return the message's original destination for display and filtering. Fall back to its unverified property."""
     with suppress(JmsClientError):
         return origin_of(message.content).destination.address
-    stated = properties_of(message).get(ORIGINAL_DESTINATION)
-    return None if stated is None else str(stated)
+    unverified = properties_of(message).get(ORIGINAL_DESTINATION)
+    return None if unverified is None else str(unverified)
 
 
 @dataclass(frozen=True, slots=True)

@@ -53,16 +53,16 @@ def exit_child(error: BaseException | None = None) -> NoReturn:
 
 def call_contained(call: Callable[..., T], *arguments: Any) -> T:
     """Call application code and return its result. If the call forks, exit the child when the call ends."""
-    before = forks.number
+    fork_count = forks.number
     try:
-        returned = call(*arguments)
+        result = call(*arguments)
     except BaseException as error:
-        if forks.number != before:
+        if forks.number != fork_count:
             exit_child(error)
         raise
-    if forks.number != before:
+    if forks.number != fork_count:
         exit_child()
-    return returned
+    return result
 
 
 @coroutine
@@ -71,27 +71,27 @@ def await_contained(awaitable: Coroutine[Any, Any, T]) -> Generator[Any, Any, T]
 
     A child that suspends would return to the event loop and run the parent's other tasks, so it exits with an error instead.
     """
-    before = forks.number
+    fork_count = forks.number
     resume, value = awaitable.send, None
     while True:
         try:
             yielded = resume(value)
-        except StopIteration as returned:
-            if forks.number != before:
+        except StopIteration as stop:
+            if forks.number != fork_count:
                 exit_child()
-            result: T = returned.value
+            result: T = stop.value
             return result
         except BaseException as error:
-            if forks.number != before:
+            if forks.number != fork_count:
                 exit_child(error)
             raise
-        if forks.number == before:
+        if forks.number == fork_count:
             try:
                 value = yield yielded
                 resume = awaitable.send
             except BaseException as error:  # noqa: BLE001  # forward a cancellation to the coroutine
                 resume, value = awaitable.throw, error
-        if forks.number != before:
+        if forks.number != fork_count:
             exit_child(RuntimeError("a forked child cannot await: the event loop and its tasks belong to the parent process"))
 
 

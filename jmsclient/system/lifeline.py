@@ -29,7 +29,7 @@ if sys.platform == "win32":
         except BrokenPipeError:
             return True
 
-    def _inheriting(pipe: int, program: str, environment: Mapping[str, str]) -> dict[str, Any]:
+    def _inheritance_options(pipe: int, program: str, environment: Mapping[str, str]) -> dict[str, Any]:
         handle = msvcrt.get_osfhandle(pipe)
         os.set_handle_inheritable(handle, True)
         options: dict[str, Any] = {
@@ -56,7 +56,7 @@ else:
         poll.register(lifeline, READABLE)
         return bool(poll.poll(0))
 
-    def _inheriting(pipe: int, program: str, environment: Mapping[str, str]) -> dict[str, Any]:
+    def _inheritance_options(pipe: int, program: str, environment: Mapping[str, str]) -> dict[str, Any]:
         return {"env": {**environment, VARIABLE: str(pipe)}, "pass_fds": [pipe]}
 
 
@@ -65,7 +65,7 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], **options: A
     read_end, write_end = os.pipe()
     try:
         # Runs jmsclient itself.
-        process = subprocess.Popen(arguments, **(_inheriting(read_end, arguments[0], environment) | options))  # noqa: S603
+        process = subprocess.Popen(arguments, **(_inheritance_options(read_end, arguments[0], environment) | options))  # noqa: S603
     except OSError:
         os.close(write_end)
         raise

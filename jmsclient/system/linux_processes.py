@@ -7,7 +7,7 @@ import os
 from functools import lru_cache
 from pathlib import Path
 
-ZOMBIES = ("Z", "X", "x")
+ZOMBIE_STATES = ("Z", "X", "x")
 
 
 def has_exited(pid: int, started: str) -> bool:
@@ -22,7 +22,7 @@ def has_exited(pid: int, started: str) -> bool:
     if stat is None:
         return False
     state, threads, actual_start = stat
-    return actual_start != started or (state in ZOMBIES and threads <= 1)
+    return actual_start != started or (state in ZOMBIE_STATES and threads <= 1)
 
 
 def start_time(pid: int) -> str:

@@ -46,7 +46,7 @@ class DatabaseKind:
         except sqlite3.DatabaseError as error:
             if not os.access(path, os.R_OK):
                 raise StoreError(f"{label} cannot be read: {error}") from error
-            if _code(error) == sqlite3.SQLITE_CORRUPT or Path(f"{path}-journal").exists():
+            if _result_code(error) == sqlite3.SQLITE_CORRUPT or Path(f"{path}-journal").exists():
                 return  # A write may be unfinished. The caller checks the format after SQLite has locked and recovered the file.
             raise StoreFormatError(f"{label} is not an SQLite file ({error}) and was not modified; check the path") from error
         self.check_format(path, application, version)
@@ -54,7 +54,7 @@ class DatabaseKind:
     def open_error(self, path: Path, error: Exception) -> StoreError:
         """Build the error for a file that SQLite or the system failed to open."""
         label = f"{self.name} {str(path)!r}"
-        if _code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
+        if _result_code(error) in (sqlite3.SQLITE_CORRUPT, sqlite3.SQLITE_NOTADB, sqlite3.SQLITE_ERROR):
             return StoreFormatError(
                 f"{label} cannot be opened: {error}. Keep the file. If it was copied or moved, put its {wal_path(path).name!r} "
                 "beside it; otherwise run the sqlite3 shell's .recover on a copy"
@@ -90,7 +90,7 @@ class DatabaseKind:
             )
 
 
-def _code(error: Exception) -> int:
+def _result_code(error: Exception) -> int:
     """Return SQLite's primary result code, or 0 for an error from elsewhere."""
     return getattr(error, "sqlite_errorcode", 0) & 0xFF
 

@@ -35,9 +35,9 @@ class ConsoleAccess:
         if "authorization" in request.headers:
             return self.authenticate(request)
         _refuse_other_origins(request)
-        until, _, signature = request.cookies.get(_cookie_name(request), "").partition(".")
-        name = self._tokens.signer_of(_signed_text(request, until), signature)
-        return self._require_user(name if name is not None and int(until) > time.time() else None)
+        expires_at, _, signature = request.cookies.get(_cookie_name(request), "").partition(".")
+        name = self._tokens.signer_of(_signed_text(request, expires_at), signature)
+        return self._require_user(name if name is not None and int(expires_at) > time.time() else None)
 
     def cookie(self, request: Request) -> str:
         """Return the `Set-Cookie` header for a request that has a valid token.
@@ -45,10 +45,10 @@ class ConsoleAccess:
         The cookie is signed with the token, so it is valid in every process and across restarts, until the token is revoked. It has
         no `Path`, so the browser limits it to the path at which the console is mounted.
         """
-        until = str(int(time.time()) + COOKIE_TTL)
-        signature = self._tokens.sign(self.authenticate(request), _signed_text(request, until))
+        expires_at = str(int(time.time()) + COOKIE_TTL)
+        signature = self._tokens.sign(self.authenticate(request), _signed_text(request, expires_at))
         secure = "; Secure" if request.headers.get("origin", request.scope["scheme"]).startswith("https") else ""
-        return f"{_cookie_name(request)}={until}.{signature}; Max-Age={COOKIE_TTL}; HttpOnly; SameSite=Strict{secure}"
+        return f"{_cookie_name(request)}={expires_at}.{signature}; Max-Age={COOKIE_TTL}; HttpOnly; SameSite=Strict{secure}"
 
     def _require_user(self, name: str | None) -> str:
         if name is None:
@@ -68,8 +68,8 @@ def _refuse_other_origins(request: Request) -> None:
     neither header, and are accepted.
     """
     site, origin = request.headers.get("sec-fetch-site"), request.headers.get("origin")
-    same = origin is None or origin.partition("://")[2] == request.headers.get("host")
-    if not (same if site is None else site in ("same-origin", "none")):
+    is_same_origin = origin is None or origin.partition("://")[2] == request.headers.get("host")
+    if not (is_same_origin if site is None else site in ("same-origin", "none")):
         raise HTTPException(403, "Cross-origin requests are not allowed. A proxy must forward the Host header.")
 
 
@@ -78,5 +78,5 @@ def _cookie_name(request: Request) -> str:
     return "jmsclient-" + hashlib.sha256(request.headers.get("host", "").encode()).hexdigest()[:8]
 
 
-def _signed_text(request: Request, until: str) -> str:
-    return f"read {request.headers.get('host')!r} until {until}"
+def _signed_text(request: Request, expires_at: str) -> str:
+    return f"read {request.headers.get('host')!r} until {expires_at}"

@@ -23,7 +23,7 @@ BODIES = [{"id": 1}, {"name": "é\u2028"}]
     ],
 )
 def test_lines_option_sends_all_lines_or_none(tmp_path, monkeypatch, piped, data, options, bodies, text):
-    monkeypatch.setattr("jmsclient.cli.send.BATCH", 1)
+    monkeypatch.setattr("jmsclient.cli.send.BATCH_SIZE", 1)
     url, file = f"embedded:?store={tmp_path}/store", tmp_path / "orders.jsonl"
     file.write_bytes(data)
     result = CliRunner().invoke(send, ["q", "--lines", "-" if piped else str(file), "--url", url, *options], input=data)

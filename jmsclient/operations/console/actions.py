@@ -142,24 +142,24 @@ class ConsoleActions:
             The keys that succeeded (`done`), the keys that failed with their reasons (`refused`), whether everything succeeded
                 (`whole`), and a summary (`text`).
         """
-        remarks: list[str] = []
+        worker_errors: list[str] = []
         if request.act in ("retry", "drop"):
             with self._settle_lock:
                 results = self._retry_or_drop(request, by)
         else:
-            results = {key: self._perform_on_key(request, key, by, remarks) for key in dict.fromkeys(request.on)}
+            results = {key: self._perform_on_key(request, key, by, worker_errors) for key in dict.fromkeys(request.on)}
         done = [key for key, problem in results.items() if problem is None]
         refused = [(key, as_text(problem)) for key, problem in results.items() if problem is not None]
         text = f"{_subject(request.act, done)}: {RESULT_TEXTS[request.act]}." if done else "Nothing was done."
         text += f" {len(refused):,} refused: {refused[0][1]}." if refused else ""
-        text += f" Not applied everywhere: {as_text('; '.join(remarks))}." if remarks else ""
+        text += f" Not applied everywhere: {as_text('; '.join(worker_errors))}." if worker_errors else ""
         if done:
             self.log.append((time.time(), f"{text} ({by})"))
             emit("console", "console_act", f"{by} on the console: {text}", act=request.act, by=by, count=len(done))
         return {
             "done": done[:MAX_LISTED_KEYS],
             "refused": refused[:MAX_LISTED_KEYS],
-            "whole": bool(done) and not refused and not remarks,
+            "whole": bool(done) and not refused and not worker_errors,
             "text": text,
         }
 
@@ -167,7 +167,7 @@ class ConsoleActions:
         """Return this console's recent retries and drops of these messages, for timelines that have no journal."""
         return [step for id_, step in self._steps.copy() if id_ in ids]
 
-    def _perform_on_key(self, request: ActionRequest, key: str, by: str, remarks: list[str]) -> str | None:
+    def _perform_on_key(self, request: ActionRequest, key: str, by: str, worker_errors: list[str]) -> str | None:
         """Perform the action on one key. Return None on success, or the reason for the failure."""
         try:
             if request.act == SEND_AGAIN:
@@ -176,7 +176,7 @@ class ConsoleActions:
                 self._decide(MessageKey.parse(key), request.act, by)
             elif request.act in TRIGGER_ACTIONS:
                 operator_request = OperatorRequest(act=TRIGGER_ACTIONS[request.act], trigger=key, tokens=request.tokens, by=by)
-                remarks += self._processes.request(operator_request)
+                worker_errors += self._processes.request(operator_request)
             elif request.act == "release":
                 self._release(key)
             elif request.act == "look":
@@ -222,7 +222,7 @@ class ConsoleActions:
         by_queue: dict[str, list[MessageKey]] = defaultdict(list)
         for group in self._letters.groups_with(selected, str(request.reason)):
             for letter in group.letters:
-                if letter.key in selected or (group.summary["reason"] == request.reason and letter.failed <= request.until):
+                if letter.key in selected or (group.summary["reason"] == request.reason and letter.failed_at <= request.until):
                     by_queue[group.queue].append(letter.key)
         results: dict[MessageKey, str | None] = dict.fromkeys(selected, ALREADY_HANDLED)
         started = time.time()

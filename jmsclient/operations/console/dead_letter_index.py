@@ -50,7 +50,7 @@ _REASON_PROPERTIES = (names.TRIGGER, names.REASON, names.ERROR_TYPE, names.ERROR
 class ListedLetter(NamedTuple):
     key: MessageKey
     message_id: str | None
-    failed: float
+    failed_at: float
     hint: str
     message: Message | None
 
@@ -187,13 +187,13 @@ class DeadLetterIndex:
                 if not number % YIELD_EVERY:
                     time.sleep(YIELD_SECONDS)
                 capacity -= OVERHEAD_BYTES + (message.arrival.size if message.arrival else 0)
-                self._add(queue, message, keep=capacity > 0)
+                self._add(queue, message, cache_message=capacity > 0)
         self.largest_group = next(iter(self._rows()), None)
 
     def _messages(self, queue: str) -> Iterator[Message]:
         return peek_messages(self._deployment.connection(), parse_destination(queue), SEARCH_LIMIT)
 
-    def _add(self, queue: str, message: Message, *, keep: bool) -> None:
+    def _add(self, queue: str, message: Message, *, cache_message: bool) -> None:
         properties, (key, failed) = properties_of(message), identify(queue, message)
         group_key = (queue, displayed_origin(message) or "", *(str(properties.get(name, "")) for name in _REASON_PROPERTIES))
         group = self._groups.get(group_key) or self._groups.setdefault(
@@ -202,7 +202,9 @@ class DeadLetterIndex:
         summary = group.summary
         summary["first"], summary["last"] = min(summary["first"], failed), max(summary["last"], failed)
         summary["text"] = as_text(properties.get(names.ERROR_TEXT, ""))
-        group.letters.append(ListedLetter(key, message.message_id, failed, self._contents.hint(message), message if keep else None))
+        group.letters.append(
+            ListedLetter(key, message.message_id, failed, self._contents.hint(message), message if cache_message else None)
+        )
 
 
 def _group_summary(group_key: tuple[str, ...], failed: float) -> Json:

@@ -132,13 +132,13 @@ class DestinationMetrics:
     def matching(self, text: str) -> tuple[int, list[str]]:
         """Return the number of destinations whose name contains `text`, and the addresses to display."""
         trigger_addresses, text = self.consumed | self.errors, text.lower()
-        first = sorted((address for address in trigger_addresses if text in short_name(address).lower()), key=str.lower)
-        others = [
+        trigger_matches = sorted((address for address in trigger_addresses if text in short_name(address).lower()), key=str.lower)
+        other_matches = [
             address
             for address in self._all_addresses
             if address not in trigger_addresses and (not text or text in short_name(address).lower())
         ]
-        return len(first) + len(others), first + others[:MAX_OTHER_DESTINATIONS]
+        return len(trigger_matches) + len(other_matches), trigger_matches + other_matches[:MAX_OTHER_DESTINATIONS]
 
     def sample(self) -> dict[str, Json]:
         """Query the broker, and return a row for each displayed destination by address. Raises JmsClientError."""

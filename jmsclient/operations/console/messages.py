@@ -87,7 +87,7 @@ class MessageViews:
         letters = next(
             (group.letters for group in self._letters.groups(wait_for_scan=False) if group.summary["reason"] == reason), []
         )
-        return _page(letters, after, _dead_row)
+        return _page(letters, after, _dead_letter_row)
 
     def find(self, text: str, after: int) -> Json:
         """Find messages by their full id. Parked messages and dead letters also match a part of the id, or `NAME=VALUE`."""
@@ -98,7 +98,9 @@ class MessageViews:
             self.reasons(rescan=self._deployment.connection().capabilities.browse)
             letters = [item for group in self._letters.groups(wait_for_scan=True) for item in group.letters]
             rows += [
-                _dead_row(item) for item in letters if text == item.message_id or self._matches(text, item.key.id, item.message)
+                _dead_letter_row(item)
+                for item in letters
+                if text == item.message_id or self._matches(text, item.key.id, item.message)
             ]
         if not any(text in (row["id"], row["message_id"]) for row in rows):
             traced = self.message(MessageKey("any", text))
@@ -112,7 +114,7 @@ class MessageViews:
         row, message = self._stored_message(key)
         ids = [key.id, *([message.message_id] if message and message.message_id else [])]
         trace = Trace(ids, [key.trigger] if key.trigger else sorted(self._overview.triggers))
-        self._query_sources(trace, broker=row is None)
+        self._query_sources(trace, include_broker=row is None)
         message = message or trace.message
         content = message and self._contents.details(message)
         if message and content:
@@ -130,10 +132,10 @@ class MessageViews:
                 if _key_of(parked) == key:
                     return self._parked_row(parked), _message_of(parked)
         elif key.kind == "dead" and (match := self._letters.find(key)):
-            return _dead_row(match[1]) | _failure(*match), match[1].message
+            return _dead_letter_row(match[1]) | _failure_fields(*match), match[1].message
         return None, None
 
-    def _query_sources(self, trace: Trace, *, broker: bool) -> None:
+    def _query_sources(self, trace: Trace, *, include_broker: bool) -> None:
         if self._deployment.journal is None:
             trace.gaps.append("Only the last state is known. Enable the journal setting to record every step.")
         else:
@@ -141,7 +143,7 @@ class MessageViews:
                 trace.read_journals([self._deployment.journal], JOURNAL_TAIL_BYTES)
             except OSError as error:
                 trace.gaps.append(f"The journal cannot be read: {error.strerror}.")
-        if broker:
+        if include_broker:
             self._query_broker(trace)
         with trace.querying("The history"):
             for history in self._deployment.histories().values():
@@ -181,12 +183,12 @@ class MessageViews:
         return row
 
     def _matches(self, text: str, id_: str, message: Message | None) -> bool:
-        name, sign, value = text.partition("=")
+        name, equals, value = text.partition("=")
         if text.lower() in id_.lower():
             return True
         return message is not None and (
             text in (message.message_id, properties_of(message).get(ORIGINAL_ID))
-            or bool(sign and self._contents.has_field(message, name.strip(), value.strip()))
+            or bool(equals and self._contents.has_field(message, name.strip(), value.strip()))
         )
 
 
@@ -199,11 +201,11 @@ def _row(key: MessageKey, state: str, since: float | None, hint: str, message_id
     return names | {"state": state, "since": since, "hint": hint}
 
 
-def _dead_row(letter: ListedLetter) -> Json:
-    return _row(letter.key, "dead_letter", letter.failed, letter.hint, letter.message_id)
+def _dead_letter_row(letter: ListedLetter) -> Json:
+    return _row(letter.key, "dead_letter", letter.failed_at, letter.hint, letter.message_id)
 
 
-def _failure(group: FailureGroup, letter: ListedLetter) -> Json:
+def _failure_fields(group: FailureGroup, letter: ListedLetter) -> Json:
     error_text = letter.message and properties_of(letter.message).get(ERROR_TEXT)
     return {
         "text": group.summary["error"] + (f": {as_text(error_text)}" if error_text else ""),

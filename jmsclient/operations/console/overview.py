@@ -61,8 +61,8 @@ class Overview:
         self._history.refresh()
         processes, processes_error = self.processes()
         self._outbox.refresh()
-        sampled, history = self._broker.result_or_error(REFRESH_TIMEOUT), self._history.result_or_error(REFRESH_TIMEOUT)
-        rows = {} if isinstance(sampled, str) else sampled
+        rows_or_error, history = self._broker.result_or_error(REFRESH_TIMEOUT), self._history.result_or_error(REFRESH_TIMEOUT)
+        rows = {} if isinstance(rows_or_error, str) else rows_or_error
         history = {"error": history} if isinstance(history, str) else history
         outbox = self._outbox.result_or_error(REFRESH_TIMEOUT)
         total, addresses = self._destinations.matching(text)
@@ -74,7 +74,7 @@ class Overview:
             "destinations": {
                 "total": total,
                 "items": [rows[address] for address in addresses if address in rows],
-                "error": sampled if isinstance(sampled, str) else None,
+                "error": rows_or_error if isinstance(rows_or_error, str) else None,
             },
             "workers": [_worker_row(process) for process in processes],
             "workers_error": processes_error,

@@ -112,21 +112,21 @@ def _worker_problems(overview: Json) -> Iterator[Problem]:
 
 
 def _state_problems(trigger: Json) -> Iterator[Problem]:
-    state, reason, about = trigger["state"], trigger["reason"], f"trigger:{trigger['key']}"
-    key, resume = f"state:{about}", {"act": "resume_trigger", "on": [trigger["key"]]}
+    state, reason, row_key = trigger["state"], trigger["reason"], f"trigger:{trigger['key']}"
+    key, resume = f"state:{row_key}", {"act": "resume_trigger", "on": [trigger["key"]]}
     title = f"{trigger['name']} {'has' if state == 'failed' else 'is'} {state}"
     if trigger["processes_in_state"] < trigger["processes"]:
         title += f" in {trigger['processes_in_state']} of {trigger['processes']} workers"
     if state == "failed":
-        yield Problem(key, "wrong", title, f"{reason}. Restart the worker.", about=about)
+        yield Problem(key, "wrong", title, f"{reason}. Restart the worker.", about=row_key)
     elif reason == "history_unavailable":
-        yield Problem(key, "wrong", title, "Its history is not responding. It resumes automatically.", about=about)
+        yield Problem(key, "wrong", title, "Its history is not responding. It resumes automatically.", about=row_key)
     elif reason == "retry_failure":
         yield Problem(
-            key, "wrong", title, "Its retries are exhausted. Fix the cause, then resume it.", "Resume", act=resume, about=about
+            key, "wrong", title, "Its retries are exhausted. Fix the cause, then resume it.", "Resume", act=resume, about=row_key
         )
     elif state != "enabled":
-        yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=about)
+        yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=row_key)
 
 
 def _long_run_problems(trigger: Json, waiting: int, at: float) -> Iterator[Problem]:
@@ -136,9 +136,11 @@ def _long_run_problems(trigger: Json, waiting: int, at: float) -> Iterator[Probl
         blocked = len(runs) >= trigger["concurrency"] or (trigger["running"] >= trigger["concurrency"] and trigger["rate"] == 0)
         title = "processing is stuck" if blocked else f"{pluralize(len(runs), 'handler is', 'handlers are')} unusually slow"
         text = f"{pluralize(count, 'handler is', 'handlers are')} still in {location}. {pluralize(waiting, 'message')} waiting."
-        about, title = f"trigger:{trigger['key']}", f"{trigger['name']}: {title}"
+        row_key, title = f"trigger:{trigger['key']}", f"{trigger['name']}: {title}"
         level: Literal["wrong", "look"] = "wrong" if blocked else "look"
-        yield Problem(f"long:{about}", level, title, text, "Show handlers", ("now", about), about=about, since=runs[0]["since"])
+        yield Problem(
+            f"long:{row_key}", level, title, text, "Show handlers", ("now", row_key), about=row_key, since=runs[0]["since"]
+        )
 
 
 def _message_problems(overview: Json) -> Iterator[Problem]:
@@ -178,20 +180,22 @@ def _outbox_problems(overview: Json) -> Iterator[Problem]:
 
 
 def _destination_problems(destination: Json) -> Iterator[Problem]:
-    name, about = destination["name"], f"destination:{destination['key']}"
+    name, row_key = destination["name"], f"destination:{destination['key']}"
     waiting = pluralize(destination["messages_current"] or 0, "message waiting", "messages waiting")
     for kind in PAUSE_KINDS:
         if destination[f"{kind}_paused"]:
             resume = {"act": f"resume_{kind}", "on": [destination["key"]]}
-            yield Problem(f"{kind}:{about}", "look", f"{name}: {kind} is paused", f"{waiting}.", "Resume", act=resume, about=about)
+            yield Problem(
+                f"{kind}:{row_key}", "look", f"{name}: {kind} is paused", f"{waiting}.", "Resume", act=resume, about=row_key
+            )
     if destination["blocked_senders"]:
         text = f"{pluralize(destination['blocked_senders'], 'sender is', 'senders are')} blocked."
-        yield Problem(f"full:{about}", "wrong", f"{name} is full", text, "Details", ("now", about), about=about)
+        yield Problem(f"full:{row_key}", "wrong", f"{name} is full", text, "Details", ("now", row_key), about=row_key)
     elif destination["role"] != "errors" and not destination["consumption_paused"] and _is_growing(destination["chart"]):
         text = f"{waiting}, and " + (
             "there are no consumers." if destination["consumers_current"] == 0 else "consumers are falling behind."
         )
-        yield Problem(f"grows:{about}", "look", f"{name} is growing", text, "Details", ("now", about), about=about)
+        yield Problem(f"grows:{row_key}", "look", f"{name} is growing", text, "Details", ("now", row_key), about=row_key)
 
 
 def _is_growing(chart: Json | None) -> bool:

@@ -65,23 +65,25 @@ class WorkerProcesses:
                 for run, process in self.from_heartbeats().items()
                 if run not in reached and process.state != "dead" and process.runs(trigger)
             }
-            missed = self._post(request, others) if others else []
+            remote_failures = self._post(request, others) if others else []
         except JmsClientError as error:
-            others, missed = {}, [f"other workers may not have received the command ({error})"]
-        if not reached and len(missed) >= len(others):
-            raise IllegalStateError("; ".join(failures + missed) or "no worker runs this trigger")
-        return failures + missed
+            others, remote_failures = {}, [f"other workers may not have received the command ({error})"]
+        if not reached and len(remote_failures) >= len(others):
+            raise IllegalStateError("; ".join(failures + remote_failures) or "no worker runs this trigger")
+        return failures + remote_failures
 
     def _post(self, request: OperatorRequest, others: dict[str, ProcessSnapshot]) -> list[str]:
-        name, deadline = secrets.token_hex(8), time.monotonic() + REQUEST_TTL
+        request_id, deadline = secrets.token_hex(8), time.monotonic() + REQUEST_TTL
         for board in self._boards():
-            board.post(REQUESTS, name, json.dumps(PostedRequest(request=request, runs=list(others))), REQUEST_TTL)
+            board.post(REQUESTS, request_id, json.dumps(PostedRequest(request=request, runs=list(others))), REQUEST_TTL)
         while time.monotonic() < deadline and any(
-            process.state == "alive" and name not in process.answers for process in others.values()
+            process.state == "alive" and request_id not in process.answers for process in others.values()
         ):
             time.sleep(POLL_INTERVAL)
             others = {run: process for run, process in self.from_heartbeats().items() if run in others}
-        return [f"{process.name}: {error}" for process in others.values() if (error := process.answers.get(name, "no response"))]
+        return [
+            f"{process.name}: {error}" for process in others.values() if (error := process.answers.get(request_id, "no response"))
+        ]
 
     def _boards(self) -> list[NoticeBoard]:
         return [history.notices for history in self._deployment.histories().values() if history.notices is not None]

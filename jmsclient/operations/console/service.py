@@ -79,15 +79,15 @@ class ConsoleService:
         return thread
 
     def _sample_periodically(self) -> None:
-        sampled = time.monotonic() // CHART_STEP + 1  # skip the first interval, so that short-lived workers are never sampled
+        sampled_point = time.monotonic() // CHART_STEP + 1  # skip the first interval, so that short-lived workers are never sampled
         while not self._closed.wait(POLL_INTERVAL):
             point = time.monotonic() // CHART_STEP
             if not self._deployment.active:
-                sampled = point + 1
+                sampled_point = point + 1
                 with suppress(JmsClientError):  # the connection is discarded even if closing fails
                     self._deployment.disconnect()
-            elif point > sampled:
-                sampled = point
+            elif point > sampled_point:
+                sampled_point = point
                 self._overview.sample()
 
 

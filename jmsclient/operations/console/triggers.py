@@ -25,13 +25,13 @@ class TriggerMetrics:
     def rows(self, alive: Sequence[ProcessSnapshot]) -> list[Json]:
         """Return one row per trigger. The latencies are those of the slowest process."""
         parts: dict[str, list[tuple[ProcessSnapshot, TriggerStatus]]] = defaultdict(list)
-        counted = {}
+        counts = {}
         for process in alive:
             for trigger in process.status["triggers"]:
                 parts[trigger["name"]].append((process, trigger))
                 key = process.status["run"], trigger["name"]
-                counted[key] = self._updated_count(key, process.status["uptime"], trigger["finished"])
-        self._last_counts = counted
+                counts[key] = self._updated_count(key, process.status["uptime"], trigger["finished"])
+        self._last_counts = counts
         return [self._row(name, parts[name]) for name in sorted(parts, key=short_name)]
 
     def _updated_count(self, key: tuple[str, str], uptime: float, finished: int) -> tuple[float, int, float | None]:

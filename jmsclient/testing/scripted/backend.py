@@ -81,7 +81,7 @@ class ScriptedBackend(Backend):
                 raise self._state.refused_connect
         transport = ScriptedTransport(self._state, self._wake_all, endpoint, listener)
         with self._state.lock:
-            self._transports = (*(other for other in self._transports if other.dead is None), transport)
+            self._transports = (*(other for other in self._transports if other.failure is None), transport)
         return transport
 
     def _wake_all(self) -> None:
@@ -177,12 +177,12 @@ class ScriptedBackend(Backend):
     def hold_confirmations(self) -> None:
         """Accept sends, but do not confirm them until `release_confirmations` is called."""
         with self._state.lock:
-            self._state.holding = True
+            self._state.holds_confirmations = True
 
     def release_confirmations(self) -> None:
         """Confirm the held sends, and stop holding confirmations."""
         with self._state.lock:
-            self._state.holding = False
+            self._state.holds_confirmations = False
         for transport in self._transports:
             transport.post(transport.confirm)
 
@@ -239,13 +239,13 @@ class ScriptedBackend(Backend):
     def stale_settlements(self) -> int:
         """The number of settlements that were made on closed or lost receivers."""
         with self._state.lock:
-            return self._state.stale
+            return self._state.stale_settlements
 
     @property
     def sent(self) -> int:
         """The number of messages that senders have written."""
         with self._state.lock:
-            return self._state.sent
+            return self._state.sent_count
 
     def demand(self, destination: str | Destination) -> int:
         """Read the outstanding demand of a queue's open receivers.

@@ -29,7 +29,7 @@ class ScriptedReceiver(Receiver):
         self.open = True
         self.unsettled: dict[int, tuple[ScriptedMessage, Arrival]] = {}
         self.number = self.state.next_number()
-        self.last_seen = 0
+        self.last_browsed = 0
 
     def request(self, count: int) -> None:
         with self.state.lock:
@@ -58,7 +58,7 @@ class ScriptedReceiver(Receiver):
                     self.state.settle(message, outcome, receiver=self.number, handed_over=handed_over, now=now, wall=wall)
                 elif not arrival.settled:
                     stale += 1
-            self.state.stale += stale
+            self.state.stale_settlements += stale
         if stale:
             emit("transport", "stale_settlement", f"{stale} settlements of a dead receiver were dropped", count=stale)
         if outcome.verb is not Verb.ACCEPT:
@@ -130,9 +130,9 @@ class ScriptedReceiver(Receiver):
 
     def _browse_next(self) -> list[Arrival]:
         """Return a browser's next messages, without removing them from the queue."""
-        seen = self.state.queues.visible_after(self.address, self.last_seen, self.demand, self.transport.clock.monotonic())
-        self.last_seen = seen[-1].number if seen else self.last_seen
-        return [self._arrival(message, settled=True) for message in seen]
+        messages = self.state.queues.visible_after(self.address, self.last_browsed, self.demand, self.transport.clock.monotonic())
+        self.last_browsed = messages[-1].number if messages else self.last_browsed
+        return [self._arrival(message, settled=True) for message in messages]
 
     def _arrival(self, message: ScriptedMessage, *, settled: bool) -> Arrival:
         accuracy = self.transport.capabilities.delivery_count
@@ -211,7 +211,7 @@ class ScriptedSender(Sender):
         return [Receipt(message_id) for message_id in ids]
 
     def _write(self, content: PlainContent) -> str:
-        self._transport.state.sent += 1
+        self._transport.state.sent_count += 1
         if content.message_id is None:
             content.message_id = f"ID:scripted-{self._transport.state.next_number()}"
         transaction = self._session.transaction

@@ -161,14 +161,14 @@ class ScriptedState:
     dead_letters: list[DeadLetter] = field(default_factory=list)
     requests: list[tuple[str, int]] = field(default_factory=list)
     violations: list[str] = field(default_factory=list)
-    stale: int = 0
-    sent: int = 0
+    stale_settlements: int = 0
+    sent_count: int = 0
     refused_attach: Exception | None = None
     refused_connect: Exception | None = None
     refused_send: Exception | None = None
     refused_commit: tuple[Exception, bool] | None = None
     temporaries: dict[str, object] = field(default_factory=dict)  # the owning transport of each temporary queue, by address
-    holding: bool = False
+    holds_confirmations: bool = False
     number: int = 0
 
     def next_number(self) -> int:

@@ -45,7 +45,7 @@ class ScriptedTransport(Transport):
         self.receivers: list[ScriptedReceiver] = []
         self.sessions: list[ScriptedSession] = []
         self.unconfirmed: list[Confirmation] = []
-        self.dead: ConnectionLostError | None = None
+        self.failure: ConnectionLostError | None = None
         self._listener = listener
         self._jobs: deque[Callable[[], None]] = deque()
         self._stopping = False  # whether the thread exits after its remaining jobs; set under the state's lock
@@ -111,8 +111,8 @@ class ScriptedTransport(Transport):
     # -- the contract -----------------------------------------------------------------------------------------------
 
     def check_alive(self) -> None:
-        if self.dead is not None:
-            raise ConnectionLostError(str(self.dead))
+        if self.failure is not None:
+            raise ConnectionLostError(str(self.failure))
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> TransportSession:
         if transacted and not self.capabilities.transactions:
@@ -127,8 +127,8 @@ class ScriptedTransport(Transport):
         self.call(self._close_sessions, deadline)
         with self.state.lock:
             self._stopping = True
-            self.dead = self.dead or ConnectionLostError("this transport is closed")
-            self._fail_unconfirmed(self.dead)
+            self.failure = self.failure or ConnectionLostError("this transport is closed")
+            self._fail_unconfirmed(self.failure)
         self._wakeup.wake()
         self.wake_all()
         if threading.current_thread() is not self._thread:
@@ -147,9 +147,9 @@ class ScriptedTransport(Transport):
     def lose_connection(self, error: Exception) -> None:
         """Simulate the loss of the connection. The transport's thread notifies the listener once."""
         with self.state.lock:
-            if self.dead is not None:
+            if self.failure is not None:
                 return
-            self.dead = ConnectionLostError(str(error))
+            self.failure = ConnectionLostError(str(error))
             counted = self.capabilities.count_after_loss != "not_raised"
             for session in self.sessions:
                 session.lose(counted)
@@ -167,7 +167,7 @@ class ScriptedTransport(Transport):
     def confirm(self) -> None:
         """Confirm all written messages, unless confirmations are being held. Runs on the transport's thread."""
         with self.state.lock:
-            if self.state.holding:
+            if self.state.holds_confirmations:
                 return
             confirmed, self.unconfirmed = self.unconfirmed, []
         for confirmation in confirmed:
