@@ -11,6 +11,8 @@ import ast
 from collections.abc import Iterator
 from pathlib import Path
 
+import pytest
+
 ROOT = Path(__file__).parents[2]
 NOT_ON_MAIN = {
     "backends/jmsclient_embedded/attach/server.py",  # runs on the socket's thread
