@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from jmsclient.errors import HistoryDataError, HistorySetupError, HistoryUnavailableError
 
 # Prefixes of PostgreSQL's SQLSTATE, SQLite's error name, or the text or class name of a Redis error.
-_DATA = (
+_DATA_ERROR_PREFIXES = (
     "22",  # an invalid value, or a character that the database's encoding lacks
     "23",  # a violated constraint; a deferred constraint is reported at COMMIT
     "54000",  # a row or index entry that is too large
@@ -22,7 +22,7 @@ _DATA = (
     "string exceeds maximum allowed size",
     "Protocol error: invalid bulk length",
 )
-_SETUP = (
+_SETUP_ERROR_PREFIXES = (
     "28",  # the login is refused
     "3D",  # no such database
     "3F",  # no such schema
@@ -37,7 +37,7 @@ _SETUP = (
     "ACL failure in script",
     "DB index is out of range",
 )
-_WRITE_OUTAGE = (
+_WRITE_OUTAGE_PREFIXES = (
     "25006",  # the database is read-only, for example a standby
     "53100",  # a full disk
     "58030",  # an I/O error
@@ -68,14 +68,14 @@ class ConnectionsExhaustedError(HistoryUnavailableError):
 def history_error(text: str, cause: BaseException) -> HistoryUnavailableError:
     """Return the history error that corresponds to a driver's error, with `text` as its message."""
     error = driver_error(cause)
-    if isinstance(error, UnicodeEncodeError) or (_matches(error, _DATA) and _WRAPAROUND not in str(error)):
+    if isinstance(error, UnicodeEncodeError) or (_matches(error, _DATA_ERROR_PREFIXES) and _WRAPAROUND not in str(error)):
         return HistoryDataError(text)
-    return HistorySetupError(text) if _matches(error, _SETUP) else HistoryUnavailableError(text)
+    return HistorySetupError(text) if _matches(error, _SETUP_ERROR_PREFIXES) else HistoryUnavailableError(text)
 
 
 def is_write_outage(error: BaseException) -> bool:
     """Return whether a driver's error means that the database currently accepts no writes."""
-    return _matches(error, _WRITE_OUTAGE)
+    return _matches(error, _WRITE_OUTAGE_PREFIXES)
 
 
 def is_exhausted(error: BaseException) -> bool:
@@ -108,5 +108,10 @@ def sqlstate(error: BaseException) -> str | None:
 
 def _matches(error: BaseException, prefixes: tuple[str, ...]) -> bool:
     text = str(error)
-    signs = (sqlstate(error), getattr(error, "sqlite_errorname", None), type(error).__name__, None if text[:1].isdigit() else text)
-    return any(sign.startswith(prefixes) for sign in signs if sign)
+    descriptions = (
+        sqlstate(error),
+        getattr(error, "sqlite_errorname", None),
+        type(error).__name__,
+        None if text[:1].isdigit() else text,
+    )
+    return any(description.startswith(prefixes) for description in descriptions if description)

@@ -77,19 +77,19 @@ class OutboxMonitor:
             if self._ended.wait(timeout):
                 self._thread.join()
 
-    def failed(self, user: object, trigger: str | None, error: HistoryUnavailableError) -> None:
+    def failed(self, reporter: object, trigger: str | None, error: HistoryUnavailableError) -> None:
         """Record that the store failed for the monitor or a relay. An outage is logged once for all of them."""
         with self._lock:
-            first = not self.outages
-            self.outages.setdefault(user, Standstill(self._clock, "")).cause = str(error)
-        if first:
+            is_new_outage = not self.outages
+            self.outages.setdefault(reporter, Standstill(self._clock, "")).cause = str(error)
+        if is_new_outage:
             text = f"the outbox is unavailable, and the relay keeps trying: {error}"
             emit("outbox", "outbox_unavailable", text, level=logging.WARNING, trigger=trigger)
 
-    def recovered(self, user: object) -> None:
+    def recovered(self, reporter: object) -> None:
         """Record that the store works for the monitor or a relay."""
         with self._lock:
-            self.outages.pop(user, None)
+            self.outages.pop(reporter, None)
 
     def _run(self) -> None:
         try:

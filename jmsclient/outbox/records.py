@@ -31,13 +31,13 @@ Its routing keys may lead to the same queue, so messages with a key share one ou
 """
 _QUEUE_PREFIX = re.compile("^queue:////(?:queues|queue|amq/queue)/(?=.)")
 """RabbitMQ's ways to write the name of a queue as an address."""
-_ROUTED = b"to "
+_ROUTE_PREFIX = b"to "
 """The prefix of a line before the envelope that holds the message's route, if that differs from the outbox queue's name.
 
 Older relays cannot read such a message, so they set it aside. They would ignore a new header instead, and send the message to the
 wrong queue manager.
 """
-_SENDING = ("persistent", "priority", "time_to_live", "delivery_delay")
+_SEND_OPTIONS = ("persistent", "priority", "time_to_live", "delivery_delay")
 _HEADERS = ("properties", "correlation_id", "reply_to", "type", "content_type", "content_encoding")
 
 
@@ -66,8 +66,8 @@ def new_content(destination: Destination, body: object, options: Mapping[str, An
     headers: dict[str, Any] = {name: options.get(name) for name in _HEADERS}
     kind = options.get("kind")
     message = with_overrides(body, **headers) if isinstance(body, Message) and kind is None else Message(body, kind=kind, **headers)
-    sending = {name: options[name] for name in _SENDING if options.get(name) is not None}
-    return build_content(message, destination=destination, message_id=f"ID:{uuid4()}", now=SYSTEM_CLOCK.wall(), **sending)
+    send_options = {name: options[name] for name in _SEND_OPTIONS if options.get(name) is not None}
+    return build_content(message, destination=destination, message_id=f"ID:{uuid4()}", now=SYSTEM_CLOCK.wall(), **send_options)
 
 
 def to_record(destination: Destination, content: PlainContent, key: object) -> Outgoing:
@@ -82,7 +82,7 @@ def to_record(destination: Destination, content: PlainContent, key: object) -> O
     stored_key, address, route = _stored_key(str(key)), plain_address(destination.address), destination.route
     exchange = _EXCHANGE.match(address)
     is_implied = route == (destination.address if exchange else address)
-    prefix = b"" if is_implied else b"%b%b\n" % (_ROUTED, route.encode())
+    prefix = b"" if is_implied else b"%b%b\n" % (_ROUTE_PREFIX, route.encode())
     return Outgoing(exchange[0] if exchange else address, stored_key, prefix + encode(content))
 
 
@@ -97,8 +97,8 @@ def plain_address(uri: str) -> str:
 def destination_of(queue: str, row: Row) -> str:
     """Return the destination to which a row of this outbox queue is sent."""
     _, key, envelope = row
-    if envelope.startswith(_ROUTED):
-        return envelope[len(_ROUTED) : envelope.find(b"\n")].decode(errors="replace")
+    if envelope.startswith(_ROUTE_PREFIX):
+        return envelope[len(_ROUTE_PREFIX) : envelope.find(b"\n")].decode(errors="replace")
     if key and _EXCHANGE.match(queue):
         with suppress(MessageFormatError):  # `from_record` reports it
             return str(decode(envelope).header("destination"))
@@ -107,7 +107,7 @@ def destination_of(queue: str, row: Row) -> str:
 
 def read(envelope: bytes) -> EnvelopeContent:
     """Decode a stored message. Raises MessageFormatError."""
-    return decode(envelope.partition(b"\n")[2] if envelope.startswith(_ROUTED) else envelope)
+    return decode(envelope.partition(b"\n")[2] if envelope.startswith(_ROUTE_PREFIX) else envelope)
 
 
 def from_record(envelope: bytes, now: float) -> PlainContent:

@@ -25,7 +25,7 @@ RETRY_INTERVAL = 1.0
 DISCOVERY_INTERVAL = 10.0
 MIN_ROUND_TIME = 0.02
 """Seconds between the starts of two rounds, so that a steady flow is sent in large batches."""
-FULL_ROUND = 500
+FULL_ROUND_MESSAGES = 500
 STOP_TIMEOUT = 5.0
 NO_BROKER = (
     "the outbox is durable, but no broker URL is set, so its messages would be sent to an in-memory broker and lost; "
@@ -76,7 +76,7 @@ class Relay:
         self._discover_at = -math.inf
         self._stop_at = math.inf
         self._in_round = False
-        self._wakeup, self._pause, self._ended = clock.wakeup(), clock.wakeup(), clock.wakeup()
+        self._wakeup, self._pause_wakeup, self._ended = clock.wakeup(), clock.wakeup(), clock.wakeup()
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{trigger or 'outbox'}-relay", daemon=True)
 
     @property
@@ -120,7 +120,7 @@ class Relay:
         """
         self._stop_at = min(self._stop_at, self._clock.monotonic() + timeout)
         self._wakeup.wake()
-        self._pause.wake()
+        self._pause_wakeup.wake()
         if self._thread.is_alive() and self._ended.wait(timeout + 0.5):  # extra time for the batch in progress
             self._ended.wake()
             self._thread.join()
@@ -142,7 +142,7 @@ class Relay:
         self.start()
         return self
 
-    def __exit__(self, *raised: object) -> None:
+    def __exit__(self, *exc_info: object) -> None:
         self.stop()
 
     def _run(self) -> None:
@@ -165,9 +165,9 @@ class Relay:
                 if not progressed:
                     return
             elif self in self.monitor.outages:
-                self._pause.wait(RETRY_INTERVAL)
-            elif self.sent - sent_before < FULL_ROUND:
-                self._pause.wait(max(0.0, started + MIN_ROUND_TIME - self._clock.monotonic()))
+                self._pause_wakeup.wait(RETRY_INTERVAL)
+            elif self.sent - sent_before < FULL_ROUND_MESSAGES:
+                self._pause_wakeup.wait(max(0.0, started + MIN_ROUND_TIME - self._clock.monotonic()))
                 if not progressed:
                     self._wakeup.wait(self._idle_time())
 

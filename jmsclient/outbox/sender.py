@@ -16,9 +16,9 @@ from jmsclient.message.copies import keep_identity
 from jmsclient.outbox.records import destination_of, from_record
 from jmsclient.transport.contract import Sender, Transport
 
-BATCH_TIME = 1.0
+MAX_BATCH_SECONDS = 1.0
 """Seconds after which a batch starts no further send, so that it ends within its lease."""
-ROOM_TIMEOUT = 0.5
+CAPACITY_TIMEOUT = 0.5
 REQUEST_TIMEOUT = 5.0
 CONFIRM_TIMEOUT = 30.0
 
@@ -46,7 +46,7 @@ class BatchSender:
         A message waits until the previous message with its key is confirmed, because a broker may reject one message and accept the
         next.
         """
-        result, deadline = BatchResult(), self._clock.monotonic() + BATCH_TIME
+        result, deadline = BatchResult(), self._clock.monotonic() + MAX_BATCH_SECONDS
         for wave in _waves(rows):
             for destination, part in _by_destination(queue, wave).items():
                 try:
@@ -74,24 +74,24 @@ class BatchSender:
             if self._transport.capabilities.assigns_message_ids:
                 for content in contents:
                     keep_identity(content)
-            sender.send(contents, room_deadline=self._clock.deadline(ROOM_TIMEOUT), confirm_timeout=CONFIRM_TIMEOUT)
+            sender.send(contents, room_deadline=self._clock.deadline(CAPACITY_TIMEOUT), confirm_timeout=CONFIRM_TIMEOUT)
         except JmsClientError as error:
-            ids = set(error.confirmed) if isinstance(error, SendError) else ()
-            confirmed = {row[0] for row, content in zip(rows, contents, strict=False) if content.message_id in ids}
+            confirmed_ids = set(error.confirmed) if isinstance(error, SendError) else ()
+            confirmed = {row[0] for row, content in zip(rows, contents, strict=False) if content.message_id in confirmed_ids}
             result.sent += confirmed
-            rest = [row for row in rows if row[0] not in confirmed]
+            unconfirmed = [row for row in rows if row[0] not in confirmed]
             if not is_permanent(error):
                 if not confirmed:
                     self.close()  # the broker may have ended the session
                 raise
             self._transport.ready(self._clock.deadline(REQUEST_TIMEOUT))  # a refused login is not the fault of these messages
-            if sender is None or len(rest) <= 1:
-                result.refused.update((row[0], describe_error(error)) for row in rest)
+            if sender is None or len(unconfirmed) <= 1:
+                result.refused.update((row[0], describe_error(error)) for row in unconfirmed)
                 return
-            middle = len(rest) // 2  # bisect to find the messages at fault
-            self._send_wave(destination, rest[:middle], result, deadline)
+            middle = len(unconfirmed) // 2  # bisect to find the messages at fault
+            self._send_wave(destination, unconfirmed[:middle], result, deadline)
             if self._clock.monotonic() <= deadline:
-                self._send_wave(destination, rest[middle:], result, deadline)
+                self._send_wave(destination, unconfirmed[middle:], result, deadline)
         else:
             result.sent += [row[0] for row in rows]
 

@@ -14,7 +14,7 @@ class SpellingOrder:
 
     def __init__(self, store: OutboxStore) -> None:
         self._store = store
-        self._inherited: dict[str, set[OutboxQueue]] = {}
+        self._legacy_queues: dict[str, set[OutboxQueue]] = {}
         """The queues with other spellings, by trigger, that had messages at the first check and may still have
         messages with a key.
         """
@@ -22,10 +22,10 @@ class SpellingOrder:
     def ready(self, queues: list[OutboxQueue]) -> list[OutboxQueue]:
         """Leave out the queues whose destination has older waiting messages under another spelling."""
         plain = {queue: _plain(queue) for queue in queues}
-        pairs = [(spelled, queue) for spelled, queue in plain.items() if spelled != queue and queue in plain]
+        pairs = [(variant, queue) for variant, queue in plain.items() if variant != queue and queue in plain]
         ages = {queue: age for trigger in sorted({queue.trigger for _, queue in pairs}) for queue, age in self._ages(trigger)}
-        behind = {queue for spelled, queue in pairs if ages.get(spelled, 0.0) > ages.get(queue, 0.0)}
-        return [queue for queue in queues if queue not in behind]
+        delayed = {queue for variant, queue in pairs if ages.get(variant, 0.0) > ages.get(queue, 0.0)}
+        return [queue for queue in queues if queue not in delayed]
 
     def split(self, queue: OutboxQueue, rows: Sequence[Row]) -> tuple[list[Row], dict[int, str]]:
         """Return the rows to send, and the positions to set aside with their reasons.
@@ -34,20 +34,22 @@ class SpellingOrder:
         rows.
         """
         blocked = self._refused_keys(queue) if any(key for _, key, _ in rows) else {}
-        first = {key: position for position, key, _ in reversed(rows) if key in blocked}
+        first_positions = {key: position for position, key, _ in reversed(rows) if key in blocked}
         reason = "an earlier message with its key is set aside under {}; retry or drop that one, then retry this one"
-        return [row for row in rows if row[1] not in blocked], {first[key]: reason.format(blocked[key]) for key in first}
+        return [row for row in rows if row[1] not in blocked], {
+            first_positions[key]: reason.format(blocked[key]) for key in first_positions
+        }
 
     def _refused_keys(self, queue: OutboxQueue) -> dict[str, str]:
         """Return the keys that are refused under other spellings, each with that spelling."""
-        if queue.trigger not in self._inherited:
-            self._inherited[queue.trigger] = {other for other, _ in self._ages(queue.trigger) if other != _plain(other)}
-        inherited = self._inherited[queue.trigger]
+        if queue.trigger not in self._legacy_queues:
+            self._legacy_queues[queue.trigger] = {other for other, _ in self._ages(queue.trigger) if other != _plain(other)}
+        legacy_queues = self._legacy_queues[queue.trigger]
         spelling_by_key: dict[str, str] = {}
-        for spelled in sorted(other for other in inherited if _plain(other) == queue):
-            keys = {message.key: spelled.destination for message in self._store.refused(spelled, NO_LIMIT) if message.key}
-            if not keys and spelled.destination not in self._store.destinations(queue.trigger):
-                inherited.remove(spelled)
+        for variant in sorted(other for other in legacy_queues if _plain(other) == queue):
+            keys = {message.key: variant.destination for message in self._store.refused(variant, NO_LIMIT) if message.key}
+            if not keys and variant.destination not in self._store.destinations(queue.trigger):
+                legacy_queues.remove(variant)
             spelling_by_key |= keys
         return spelling_by_key
 

@@ -62,7 +62,7 @@ class RequestHandler:
         transport_session.close(deadline)
         del self._sessions[session]
         for number, server_receiver in list(self._receivers.items()):
-            if server_receiver.session == session:
+            if server_receiver.session_number == session:
                 del self._receivers[number]
         for number, (owner, _) in list(self._senders.items()):
             if owner == session:
@@ -90,7 +90,7 @@ class RequestHandler:
 
     def open_receiver(self, deadline: float | None, *, session: int, receiver: int, spec: ReceiverSpec) -> dict[str, Any]:
         server_receiver = self._new_receiver(receiver)
-        server_receiver.session = session
+        server_receiver.session_number = session
         server_receiver.receiver = opened = self._session(session).open_receiver(spec, server_receiver, deadline)
         self._receivers[receiver] = server_receiver
         return {

@@ -24,7 +24,7 @@ from jmsclient_embedded.attach.server_receiver import ServerReceiver
 from jmsclient_embedded.attach.values import error_to_json, from_json, to_json
 from jmsclient_embedded.attach.wire import Wire
 
-MAX_WAITING = 10_000
+MAX_PENDING_REQUESTS = 10_000
 """The maximum number of unanswered requests per client."""
 POOL_SHUTDOWN_TIMEOUT = 5.0
 """The seconds to wait for a client's running requests after it disconnects."""
@@ -105,8 +105,8 @@ class ServerConnection:
             getattr(self, _COMMANDS[header["tell"]])(**header["with"])
         elif header["ask"] in _INLINE_REQUESTS:
             self._respond(frame)
-        elif len(self._call_pool) + len(self._send_pool) >= MAX_WAITING:
-            raise ProtocolError(f"too many pending requests (the limit is {MAX_WAITING})")
+        elif len(self._call_pool) + len(self._send_pool) >= MAX_PENDING_REQUESTS:
+            raise ProtocolError(f"too many pending requests (the limit is {MAX_PENDING_REQUESTS})")
         else:
             (self._send_pool if header["ask"] == "send" else self._call_pool).submit(lambda: self._respond(frame))
 

@@ -36,7 +36,7 @@ class ServerReceiver:
         fail: Callable[[ServerReceiver], None],
     ) -> None:
         self.number = number
-        self.session = 0
+        self.session_number = 0
         self.receiver: Receiver
         self.closed_by_client = False
         self.unsettled: dict[int, Arrival] = {}

@@ -172,7 +172,7 @@ class Admission:
         if (quota is not None and quota.must_wait()) or not send.try_to_enter():
             assert quota is not None
             if may_wait:
-                send.admitted = send.future.another()
+                send.admitted = send.future.new_sibling()
                 quota.waiting.append(send)
                 self._waiting[send] = None
             elif send.entered:

@@ -42,7 +42,7 @@ class StepFuture(SignalSafeFuture[T]):
         self._defer_wake = defer_wake
         self._waiter_id, self._own_wakeup = get_ident(), self.wakeup
 
-    def another(self) -> StepFuture[T]:
+    def new_sibling(self) -> StepFuture[T]:
         """Return a new future with the same waiting thread, wakeup and clock."""
         future: StepFuture[T] = StepFuture(self._clock, self._defer_wake)
         future.wakeup, future._waiter_id, future._own_wakeup = self.wakeup, self._waiter_id, self._own_wakeup

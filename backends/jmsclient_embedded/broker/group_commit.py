@@ -150,9 +150,9 @@ class GroupCommit:
         for commit in batch.commits:
             dropped_inserts |= commit.inserted()
         dropped_deletes = {sequence for commit in batch.commits for sequence in commit.deleted()}
-        retried.inserts = retried.without(dropped_inserts)
+        retried.inserts = retried.inserts_without(dropped_inserts)
         retried.deletes = [sequence for sequence in retried.deletes if sequence not in dropped_deletes]
-        self.next.changes = retried.then(self.next.changes)
+        self.next.changes = retried.followed_by(self.next.changes)
         self.next.sends[:0] = [send for send in batch.sends if send.done is None]
         self.running = None
         self._not_before = now + RETRY_DELAY

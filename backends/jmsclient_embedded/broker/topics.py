@@ -231,11 +231,11 @@ class Topics:
         """Stop copying messages to a subscription and discard its backlog. Remove it if no session holds any of its messages."""
         dispatch_queue = subscription.dispatch_queue
         name = dispatch_queue.queue.name
-        first = not subscription.ending
+        was_active = not subscription.ending
         subscription.ending = True
         subscription.topic.subscriptions.pop(name, None)
         self.discard(dispatch_queue)
-        if first and subscription.durable:
+        if was_active and subscription.durable:
             self.on_durable_deleted(subscription)
         if not dispatch_queue.queue.is_held:
             dispatch_queue.deleted = True

@@ -79,9 +79,8 @@ class Transactions:
             del self._dispatcher.owners[commit_owner.number], dispatch_queue.queue.owners[commit_owner.number]
             self.on_queue_released(dispatch_queue)
         if committed:
-            for dispatch_queue in {part.dispatch_queue: None for part in work.sent} | dict.fromkeys(
-                work.accepted
-            ):  # Dispatch the new messages, and those that the accepts have unblocked in a unit of order (IF-34).
+            # Dispatch the new messages, and the messages that the accepts have unblocked in a unit of order (IF-34).
+            for dispatch_queue in {part.dispatch_queue: None for part in work.sent} | dict.fromkeys(work.accepted):
                 self._dispatcher.on_visible(dispatch_queue)
 
     def rollback(self, transaction: SessionTransaction, redelivery_delay: float) -> None:

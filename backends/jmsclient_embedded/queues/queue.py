@@ -131,7 +131,7 @@ class MessageQueue:
 
         From now on, every persistent message that waits on this queue without an entry is assumed to have a row.
         """
-        self._ready.stores = True
+        self._ready.has_stored_rows = True
         texts.first = reserve(len(texts))
         self._uncommitted.hold_texts(texts)
         self.stats.pending += len(texts)
@@ -265,7 +265,7 @@ class MessageQueue:
             taken = assigned
         assigned = []
         held, new = owner.held, QueueEntry.__new__
-        stores = self._ready.stores
+        has_stored_rows = self._ready.has_stored_rows
         size = 0
         for message in taken:
             if type(message) is PlainContent:  # queued by `put` without an entry; the constructor is three times slower
@@ -276,7 +276,7 @@ class MessageQueue:
                 entry.persistent = message.persistent
                 entry.size = message.size
                 entry.count = 0
-                entry.stored = stores and message.persistent
+                entry.stored = has_stored_rows and message.persistent
                 entry.marked = entry.transacted = False
                 entry.expires_at = entry.delivery = entry.excluded_owners = entry.unit = None
             else:

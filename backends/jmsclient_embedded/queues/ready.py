@@ -30,7 +30,7 @@ ReadyItem = QueueEntry | PlainContent | Texts
 class ReadyMessages:
     """The visible messages of a queue, in delivery order."""
 
-    __slots__ = ("_has_unwrapped", "_mask", "_new", "_requeued", "_unrestricted", "stores")
+    __slots__ = ("_has_unwrapped", "_mask", "_new", "_requeued", "_unrestricted", "has_stored_rows")
 
     def __init__(self) -> None:
         self._mask = 0  # one bit for each priority that has messages
@@ -38,7 +38,7 @@ class ReadyMessages:
         self._has_unwrapped = False  # `_new` may hold contents or batches of texts instead of entries
         self._new: tuple[deque[ReadyItem], ...] = tuple(deque() for _ in range(PRIORITIES))
         self._requeued: tuple[list[tuple[int, QueueEntry]], ...] = tuple([] for _ in range(PRIORITIES))
-        self.stores = False
+        self.has_stored_rows = False
         """Whether the persistent messages that are queued without an entry have rows in the store."""
 
     def __bool__(self) -> bool:
@@ -108,7 +108,7 @@ class ReadyMessages:
         return cast(tuple[deque[QueueEntry], ...], self._new)
 
     def _entry(self, content: PlainContent) -> QueueEntry:
-        entry = QueueEntry(content.sequence, content, stored=self.stores and content.persistent)
+        entry = QueueEntry(content.sequence, content, stored=self.has_stored_rows and content.persistent)
         entry.state = MessageState.VISIBLE
         return entry
 
@@ -175,7 +175,7 @@ class ReadyMessages:
         """Remove and return up to `max_count` leading unwrapped messages. Returns an empty list if the fast path does not apply."""
         mask = self._mask
         level = mask.bit_length() - 1
-        if not mask or not self._unrestricted or self.stores or mask != 1 << level or self._requeued[level]:
+        if not mask or not self._unrestricted or self.has_stored_rows or mask != 1 << level or self._requeued[level]:
             return []
         new = self._new[level]
         assigned: list[PlainContent] = []

@@ -54,12 +54,12 @@ class Changes:
     def __bool__(self) -> bool:
         return bool(self.inserts or self.counts or self.deletes or self.definitions)
 
-    def without(self, lost: Collection[int]) -> dict[InsertKey, list[Row]]:
-        """Return the rows to insert, except those whose sequence numbers are in `lost`."""
-        kept = {key: [row for row in rows if row[0] not in lost] for key, rows in self.inserts.items()}
+    def inserts_without(self, excluded: Collection[int]) -> dict[InsertKey, list[Row]]:
+        """Return the rows to insert, except those whose sequence numbers are in `excluded`."""
+        kept = {key: [row for row in rows if row[0] not in excluded] for key, rows in self.inserts.items()}
         return {key: rows for key, rows in kept.items() if rows}
 
-    def then(self, later: Changes) -> Changes:
+    def followed_by(self, later: Changes) -> Changes:
         """Return the combination of these changes and the `later` changes."""
         inserts = {key: self.inserts.get(key, []) + later.inserts.get(key, []) for key in self.inserts | later.inserts}
         return Changes(

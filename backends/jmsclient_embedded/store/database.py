@@ -85,9 +85,11 @@ class Store:
         try:
             self._connection = self._open()
             try:
-                identity, self.redelivery_limit = self._connection.execute("SELECT id, redelivery_limit FROM store").fetchone()
-                self._in_place = ReplacementDetector() if self.is_snapshot else ReplacementDetector(path, wal_path(path))
-                self.journal = DeliveryJournal(path, identity)
+                store_id, self.redelivery_limit = self._connection.execute("SELECT id, redelivery_limit FROM store").fetchone()
+                self._replacement_detector = (
+                    ReplacementDetector() if self.is_snapshot else ReplacementDetector(path, wal_path(path))
+                )
+                self.journal = DeliveryJournal(path, store_id)
                 self._merge_journal()
             except BaseException:
                 self._connection.close()
@@ -169,7 +171,7 @@ class Store:
         """Write `changes` atomically and durably. On failure, raise StoreError and leave the store unchanged."""
         if not changes:
             return
-        missing = self._in_place.missing()
+        missing = self._replacement_detector.missing()
         if missing is not None:
             raise StoreError(
                 f"{str(missing)!r} was removed or replaced while the store was open, so nothing is stored any more; put the file "

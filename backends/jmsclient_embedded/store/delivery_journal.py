@@ -42,8 +42,8 @@ class DeliveryJournal:
         self._path = store.with_name(store.name + ".handed-over")
         self._id = store_id
         self._rotate_at = rotate_at
-        self._lock = threading.Lock()  # guards the file and `_open`
-        self._open: dict[int, int] = {}
+        self._lock = threading.Lock()  # guards the file and `_unstored_counts`
+        self._unstored_counts: dict[int, int] = {}
         self._file = -1
         self._map: mmap | bytearray = bytearray()
         self._offset = 0  # the offset of the next record
@@ -90,7 +90,7 @@ class DeliveryJournal:
                 # overwrites.
             )
             _RECORD.pack_into(self._map, offset, sequence, count + 1)
-            self._open[sequence] = count
+            self._unstored_counts[sequence] = count
 
     def forget(self, counts: Mapping[int, int], deleted: Iterable[int]) -> None:
         """Drop the records that a store write has made obsolete.
@@ -99,7 +99,7 @@ class DeliveryJournal:
         the deleted rows.
         """
         with self._lock:
-            marks = self._open
+            marks = self._unstored_counts
             for sequence, count in counts.items():
                 if marks.get(sequence, count + 1) <= count:
                     del marks[sequence]
@@ -125,7 +125,7 @@ class DeliveryJournal:
             if self._file >= 0:
                 os.close(self._file)
                 self._reset()
-            if not self._open:
+            if not self._unstored_counts:
                 self._path.unlink(missing_ok=True)
 
     def disown(self) -> None:
@@ -150,7 +150,9 @@ class DeliveryJournal:
         self._map, self._end = new_map, self._end + _GROWTH_BYTES
 
     def _rewrite(self) -> None:
-        data = self._header(_FORMAT) + b"".join([_RECORD.pack(sequence, count + 1) for sequence, count in self._open.items()])
+        data = self._header(_FORMAT) + b"".join(
+            [_RECORD.pack(sequence, count + 1) for sequence, count in self._unstored_counts.items()]
+        )
         end = _FIRST_RECORD + (1 + (len(data) - _FIRST_RECORD) // _GROWTH_BYTES) * _GROWTH_BYTES
         new_path = self._path.with_name(self._path.name + ".new")
         file = -1

@@ -28,14 +28,14 @@ class ConnectionLimit:
     def __init__(self) -> None:
         self.slots = threading.Semaphore(MAX_CONNECTED_CALLS)
         self._lock = threading.Lock()  # guards _quiet_at
-        self._quiet_at = 0.0
+        self._shortage_over_at = 0.0
 
     def report_exhausted(self, alias: str, error: Exception) -> None:
         """Log that a database has no free connection, once per shortage."""
         with self._lock:
             now = time.monotonic()
-            first, self._quiet_at = now >= self._quiet_at, now + SHORTAGE_LOG_GAP
-        if first:
+            is_new, self._shortage_over_at = now >= self._shortage_over_at, now + SHORTAGE_LOG_GAP
+        if is_new:
             text = f"database {alias!r} has no free connection, so async handlers wait: {error}"
             emit("django", "connections_exhausted", text, level=logging.WARNING, database=alias)
 

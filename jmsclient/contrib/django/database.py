@@ -25,7 +25,7 @@ from jmsclient.history.sql.watchdog import Watchdog
 
 VENDORS = ("postgresql", "sqlite")
 CONNECT_TIMEOUT = 2
-_CONFLICTS = ("40001", "40P01")  # serialization failure, deadlock
+_CONFLICT_SQLSTATES = ("40001", "40P01")  # serialization failure, deadlock
 
 logger = logger_of("django")
 
@@ -107,17 +107,17 @@ class DjangoDatabase:
         raw = None
         committed: list[bool] = []
         try:
-            with _connect_timeout(connection), ExitStack() as ending:  # Django also connects after a failed rollback
+            with _connect_timeout(connection), ExitStack() as end_time_limit:  # Django also connects after a failed rollback
                 with time_limit(connection, watchdog, limit):
                     block = _begin(connection)
                 with block:
                     raw = connection.connection
                     connection.on_commit(lambda: committed.append(True))
-                    connection.on_commit(ending.close)  # the handler's callbacks have no time limit
+                    connection.on_commit(end_time_limit.close)  # the handler's callbacks have no time limit
                     try:
                         yield raw
                     finally:
-                        ending.enter_context(time_limit(connection, watchdog, limit))
+                        end_time_limit.enter_context(time_limit(connection, watchdog, limit))
         except Exception as error:
             if committed:
                 logger.exception("an on_commit callback failed; its message stays completed")
@@ -125,9 +125,9 @@ class DjangoDatabase:
             if any(map(is_write_outage, causes(error))):  # a new connection may reach the new primary
                 with suppress(db.Error):
                     connection.close()
-            if (kind := _kind_of_failure(error, raw)) is None:
+            if (error_type := _kind_of_failure(error, raw)) is None:
                 raise
-            raise kind(f"database {self._alias!r}: {type(error).__name__}: {error}") from error
+            raise error_type(f"database {self._alias!r}: {type(error).__name__}: {error}") from error
         finally:
             # Without a DjangoWorker, no middleware would close a stale connection.
             if connection.vendor == "postgresql" and not connection.in_atomic_block:
@@ -177,5 +177,5 @@ def _kind_of_failure(error: Exception, raw: Any) -> type[HistoryUnavailableError
     if getattr(raw, "closed", False) and isinstance(error, db.Error):
         return DatabaseDisconnectedError
     cause = error.__cause__ or error
-    conflict = sqlstate(cause) in _CONFLICTS or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_BUSY")
+    conflict = sqlstate(cause) in _CONFLICT_SQLSTATES or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_BUSY")
     return HistoryUnavailableError if conflict or (isinstance(error, db.Error) and is_write_outage(cause)) else None

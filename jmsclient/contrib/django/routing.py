@@ -16,7 +16,7 @@ from django.db import connections
 
 from jmsclient.events import emit
 
-_WRITE = re.compile(
+_WRITE_STATEMENT = re.compile(
     r"(?:\s|--[^\n]*\n|/\*(?>.*?\*/))*+(?:WITH\b.*?\b(?<!FOR )(?<!KEY ))?(?:INSERT|UPDATE|DELETE|MERGE|REPLACE\s+INTO|TRUNCATE)\b",
     re.IGNORECASE | re.DOTALL,
 )
@@ -28,7 +28,7 @@ def watching_other_databases(alias: str) -> Iterator[None]:
     with ExitStack() as wrappers:
         for other in connections:
             if other != alias:
-                wrappers.enter_context(connections[other].execute_wrapper(partial(_execute, alias, other)))
+                wrappers.enter_context(connections[other].execute_wrapper(partial(_execute_and_warn, alias, other)))
         yield
 
 
@@ -44,8 +44,8 @@ def check_outbox_transaction(outbox: Any) -> None:
                 )
 
 
-def _execute(alias: str, other: str, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
-    if _WRITE.match(str(sql)):
+def _execute_and_warn(alias: str, other: str, execute: Callable[..., Any], sql: Any, *arguments: Any) -> Any:
+    if _WRITE_STATEMENT.match(str(sql)):
         _warn(
             f"a handler wrote to database {other!r}, but its HistoryTransaction covers only {alias!r}, so a retry or a crash "
             f"repeats the write; check DATABASE_ROUTERS and using(), or set JMSCLIENT['DATABASE'] = {other!r}",

@@ -148,16 +148,16 @@ class PersistenceCheck:
     def __init__(self, connections: ConnectionManager, display_name: str) -> None:
         self._connections = connections
         self._display_name = display_name
-        self._unchecked = threading.Semaphore()
+        self._check_permit = threading.Semaphore()
 
     def check(self) -> None:
         """Check the servers, unless an earlier check has succeeded. Raises one of REDIS_ERRORS."""
-        if not self._unchecked.acquire(blocking=False):
+        if not self._check_permit.acquire(blocking=False):
             return
         try:
             volatile = any(map(self._is_volatile, self._connections.servers.pools()))
         except BaseException:
-            self._unchecked.release()
+            self._check_permit.release()
             raise
         if volatile:
             text = (

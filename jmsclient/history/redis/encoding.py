@@ -198,9 +198,9 @@ def decode_replies(responses: Sequence[Any], now: int) -> list[Reply]:
 def _decode_reply(response: Any, now: int) -> Reply:
     if isinstance(response, int):  # the compact response, which almost every message gets
         return KNOWN if response == 0 else Reply(True, None, "", abs(response), cautious=response < 0)
-    done, lost, fencing_token, attempt, token, fields, *cautious = response
+    done, lease_lost, fencing_token, attempt, token, fields, *cautious = response
     entry = None if fields is None else _decode_entry(fields, now)
-    return Reply(done == 1, entry, token.decode(), fencing_token, attempt, lost == 1, cautious == [1])
+    return Reply(done == 1, entry, token.decode(), fencing_token, attempt, lease_lost == 1, cautious == [1])
 
 
 def decode_lookup(fields: Any, ttl_milliseconds: int, now: int) -> Entry | None:

@@ -73,8 +73,8 @@ class EntryBatch:
                 replies[index], changed[index] = self._apply(key, commands[index], now, cautious[index])
             if self._statements:
                 run_script(self._connection, self._statements, self._values)
-        sending = [command for command in compress(commands, changed) if isinstance(command, Complete) and command.outgoing]
-        for trigger, completions in groupby(sending, lambda command: command.trigger):
+        with_outgoing = [command for command in compress(commands, changed) if isinstance(command, Complete) and command.outgoing]
+        for trigger, completions in groupby(with_outgoing, lambda command: command.trigger):
             self._outbox.add(self._connection, trigger, [message for command in completions for message in command.outgoing])
         all_replies = cast("list[Reply]", replies)
         for reply in compress(all_replies, cautious):

@@ -92,10 +92,10 @@ class FailoverDetector:
         If a claim depends on the result, query the server in the claim's own transaction, after the `preamble` statements. No
         failover can then happen between the check and the claim.
         """
-        decisive = (
+        needs_query = (
             self.enabled and self._supported and any(isinstance(command, Claim) and not command.undeterred for command in commands)
         )
-        if not decisive or (observation := self._inspect(connection, preamble)) is None:
+        if not needs_query or (observation := self._inspect(connection, preamble)) is None:
             return time.monotonic() - self._cautious_since
         if observation.mark.lost_at != self.lost_at:
             self.lost_at, self._check_at = None, -math.inf

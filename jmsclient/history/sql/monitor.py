@@ -28,9 +28,9 @@ from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
 
 UNREACHABLE_TIMEOUT = 60.0
 """The seconds that a handler's statement may remain unanswered while the monitor cannot query the server."""
-_LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
-_IS_WORKING = f"SELECT wait_event_type {_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
-_TERMINATE = f"SELECT pg_terminate_backend(pid) {_LABELLED} AND usename = session_user"
+_FROM_LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
+_SELECT_WAIT_TYPES = f"SELECT wait_event_type {_FROM_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
+_TERMINATE = f"SELECT pg_terminate_backend(pid) {_FROM_LABELLED} AND usename = session_user"
 _BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
     WHERE wait_event_type = 'Client' AND strpos(application_name, 'jmsclient:') > 0
     AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE wait_event_type = 'Lock')"""
@@ -125,12 +125,12 @@ class TransactionMonitor:
         if getattr(steps, "__name__", "") in _PACED_BY_HANDLER:
             steps = self._without_idle_timeout(steps)
         try:
-            wanted = next(steps)
+            wait_event = next(steps)
             while True:
                 self._waiting_since = self._waiting_since or time.monotonic()
-                if ready := (yield wanted):
+                if ready := (yield wait_event):
                     self._waiting_since = None
-                wanted = steps.send(ready)
+                wait_event = steps.send(ready)
         except StopIteration as end:
             return end.value
         finally:
@@ -164,12 +164,12 @@ class TransactionMonitor:
             if since is None:
                 if now >= pinged_at + self._lease / 4 and self._ping():
                     pinged_at = now
-            elif now >= (last_sign := max(since, confirmed_at)) + self._limit:
+            elif now >= (last_alive_at := max(since, confirmed_at)) + self._limit:
                 try:
                     alive = self._is_alive(since)
                     confirmed_at = now
                 except HistoryUnavailableError:
-                    alive = now < last_sign + max(self._lease, UNREACHABLE_TIMEOUT)
+                    alive = now < last_alive_at + max(self._lease, UNREACHABLE_TIMEOUT)
                 with self._lock:
                     if not alive and self._watching and self._waiting_since == since:
                         disconnect(self._raw)
@@ -181,7 +181,7 @@ class TransactionMonitor:
             return True  # the handler has replaced the label
         for _ in range(2):
             with self._reading() as connection:
-                waits = [kind for (kind,) in run(connection, _IS_WORKING, ([self._label],)).rows]
+                waits = [kind for (kind,) in run(connection, _SELECT_WAIT_TYPES, ([self._label],)).rows]
             if "Lock" in waits:
                 self._unblock()
             if waits:

@@ -30,7 +30,7 @@ _KEY_INDEX = "jmsclient_outbox_keys"
 """The index that finds refused and held messages by key. Tables from older releases may lack it, which only costs speed."""
 # The index covers one expression instead of several columns. PostgreSQL then cannot choose the primary key instead, and the
 # expression's hash always fits in an index row.
-_LABEL = "namespace || ' ' || trigger_id || ' ' || destination || ' ' || state || ' ' || order_key"
+_KEY_EXPRESSION = "namespace || ' ' || trigger_id || ' ' || destination || ' ' || state || ' ' || order_key"
 _INDEXED = {"sqlite": "({})", "postgresql": "hashtextextended({}, 0)"}
 
 _QUEUE = "namespace = ? AND trigger_id = ? AND destination = ?"
@@ -51,7 +51,7 @@ _HEAD_AND_TAIL = f"""SELECT count(*), min(stored_at), min(id), max(id),
     (SELECT id FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id DESC LIMIT 1)
     FROM (SELECT id, stored_at FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id LIMIT ?) AS head"""
 # PostgreSQL's statistics for this table are always out of date, and any plan other than an index scan reads the whole backlog.
-_FOLLOW_INDEX = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)"
+_FORCE_INDEX = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)"
 
 
 def schema(dialect: str) -> list[str]:
@@ -149,16 +149,20 @@ class SqlOutbox(OutboxStore):
             now = self._now(connection)
             if not run(connection, _LEASE, (*key, owner, now + lease, now)).count:
                 return None
-            head = _seek(connection, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT ?", (*key, BATCH_MESSAGES)).rows
+            head = _run_indexed(
+                connection, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT ?", (*key, BATCH_MESSAGES)
+            ).rows
             if not head:
                 return []
             limit = 1 + bisect_left(list(accumulate(size for _, size in head)), BATCH_BYTES)
             # Select by id, because a second scan of the head would reread its deleted rows.
             batch = _id_condition([position for position, _ in head[:limit]])
-            rows = _seek(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
+            rows = _run_indexed(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
             blocked = self._blocked(connection, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
-                _seek(connection, f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING} AND {_id_condition(held)}", key)
+                _run_indexed(
+                    connection, f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING} AND {_id_condition(held)}", key
+                )
         return [(position, order_key, bytes(envelope)) for position, order_key, envelope in rows if order_key not in blocked]
 
     def settle(self, queue: OutboxQueue, owner: str, sent: Sequence[int], refused: Mapping[int, str]) -> None:
@@ -169,11 +173,11 @@ class SqlOutbox(OutboxStore):
         with self._writing() as connection:
             _lock(connection, key)
             if sent:
-                _seek(connection, f"DELETE FROM jmsclient_outbox WHERE {_WAITING} AND {_id_condition(sent)}", key)
+                _run_indexed(connection, f"DELETE FROM jmsclient_outbox WHERE {_WAITING} AND {_id_condition(sent)}", key)
             for reason, positions in by_reason.items():
                 condition = f"{_WAITING} AND {_id_condition(positions)}"
                 update = f"UPDATE jmsclient_outbox SET state = 'refused', reason = ? WHERE {condition}"
-                _seek(connection, update, (reason, *key))
+                _run_indexed(connection, update, (reason, *key))
             run(connection, f"DELETE FROM jmsclient_outbox_leases WHERE {_QUEUE} AND owner = ?", (*key, owner))
 
     def backlog(self, trigger: str) -> list[OutboxBacklog]:
@@ -196,14 +200,14 @@ class SqlOutbox(OutboxStore):
         action = requeue if retry else "DELETE FROM jmsclient_outbox"
         with self._writing() as connection:
             _lock(connection, key)
-            _seek(connection, f"{action} WHERE {_REFUSED} AND id = ?", (*key, message.position))
+            _run_indexed(connection, f"{action} WHERE {_REFUSED} AND id = ?", (*key, message.position))
             if message.key:
                 self._by_key(connection, requeue, key, "held", [message.key])
 
     def _blocked(self, connection: Any, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
         """Return the members of `keys` that are blocked by a refused message."""
         any_refused = f"SELECT id FROM jmsclient_outbox WHERE {_REFUSED} ORDER BY id LIMIT 1"
-        if not keys or not _seek(connection, any_refused, queue).rows:
+        if not keys or not _run_indexed(connection, any_refused, queue).rows:
             return set()
         parts = (keys[start : start + _KEYS_PER_QUERY] for start in range(0, len(keys), _KEYS_PER_QUERY))
         select = "SELECT order_key FROM jmsclient_outbox"
@@ -213,10 +217,12 @@ class SqlOutbox(OutboxStore):
         """Run a statement on the refused or held messages with these keys."""
         if not self._has_key_index(connection):
             condition = f"{_QUEUE} AND state = ? AND order_key IN ({', '.join('?' * len(keys))})"
-            return _seek(connection, f"{statement} WHERE {condition}", (*queue, state, *keys))
+            return _run_indexed(connection, f"{statement} WHERE {condition}", (*queue, state, *keys))
         indexed = _INDEXED[_dialect(connection)].format
-        condition = f"state <> 'waiting' AND {indexed(_LABEL)} IN ({', '.join([indexed('?')] * len(keys))})"
-        return _seek(connection, f"{statement} WHERE {condition}", [" ".join((*queue, state, key)) for key in keys], _KEY_INDEX)
+        condition = f"state <> 'waiting' AND {indexed(_KEY_EXPRESSION)} IN ({', '.join([indexed('?')] * len(keys))})"
+        return _run_indexed(
+            connection, f"{statement} WHERE {condition}", [" ".join((*queue, state, key)) for key in keys], _KEY_INDEX
+        )
 
     def _has_key_index(self, connection: Any) -> bool:
         self._seen_key_index = self._seen_key_index or not tables.missing(connection, [_KEY_INDEX])
@@ -259,11 +265,11 @@ class SqlOutbox(OutboxStore):
             return ()
         with self._reading() as connection:
             if driver_of(connection) != "sqlite3":
-                run(connection, _FOLLOW_INDEX)
-            return _seek(connection, statement, values).rows
+                run(connection, _FORCE_INDEX)
+            return _run_indexed(connection, statement, values).rows
 
 
-def _seek(connection: Any, statement: str, values: Sequence[Any], index: str = "jmsclient_outbox_order") -> Result:
+def _run_indexed(connection: Any, statement: str, values: Sequence[Any], index: str = "jmsclient_outbox_order") -> Result:
     """Run a statement through an index. After ANALYZE, SQLite would scan the table, because most rows share one state."""
     if driver_of(connection) == "sqlite3":
         statement = statement.replace("jmsclient_outbox ", f"jmsclient_outbox INDEXED BY {index} ")
@@ -280,15 +286,14 @@ def _dialect(connection: Any) -> str:
 
 
 def _key_index(dialect: str) -> str:
-    return (
-        f"CREATE INDEX IF NOT EXISTS {_KEY_INDEX} ON jmsclient_outbox ({_INDEXED[dialect].format(_LABEL)}) WHERE state <> 'waiting'"
-    )
+    expression = _INDEXED[dialect].format(_KEY_EXPRESSION)
+    return f"CREATE INDEX IF NOT EXISTS {_KEY_INDEX} ON jmsclient_outbox ({expression}) WHERE state <> 'waiting'"
 
 
 def _lock(connection: Any, key: Iterable[str]) -> None:
     """Lock a queue until the transaction ends, so that no message is held behind a refusal that was just resolved."""
     if driver_of(connection) != "sqlite3":
-        run(connection, f"{_FOLLOW_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
+        run(connection, f"{_FORCE_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
 
 
 def _id_condition(positions: Sequence[int]) -> str:

@@ -34,16 +34,16 @@ _POSTGRESQL_COMPLETE = _COMPLETE.format(time=f"{_NOW} + ?", version=VERSION) + "
 
 def claim_new(connection: Any, key: Key, claim: Claim, store_clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
     """Insert a claim, or return None if the id has a row. PostgreSQL runs `preamble` in the same round trip."""
-    owner = (claim.token, claim.owner, claim.body_hash)
+    owner_values = (claim.token, claim.owner, claim.body_hash)
     if driver_of(connection) == "sqlite3":
         now = store_clock.now(connection)
         fencing_token, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
         inserted = run(
-            connection, _SQLITE_CLAIM, (*key, *owner, fencing_token, lease_until, now, now, now + claim.history_ttl)
+            connection, _SQLITE_CLAIM, (*key, *owner_values, fencing_token, lease_until, now, now, now + claim.history_ttl)
         ).count
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if inserted else None
     parts = list(map(escape, key))
-    values = ("\x1f".join(parts), *parts, *owner, *_untyped(claim.lease, claim.history_ttl, store_clock.extra_seconds()))
+    values = ("\x1f".join(parts), *parts, *owner_values, *_untyped(claim.lease, claim.history_ttl, store_clock.extra_seconds()))
     rows = run_script(connection, [*preamble, _LOCK, _POSTGRESQL_CLAIM], values)
     return Reply(done=True, token=claim.token, fencing_token=rows[0][0]) if rows else None
 

@@ -26,7 +26,7 @@ from jmsclient.system.files import create_privately, warn_if_world_accessible
 from jmsclient.system.migration import may_migrate
 from jmsclient.system.sqlite_files import ReplacementDetector, wal_path
 
-_LOSS = "SELECT max(at) FROM losses"
+_SELECT_LAST_LOSS = "SELECT max(at) FROM losses"
 
 
 class SqliteConnection:
@@ -189,8 +189,8 @@ class SqliteConnection:
         return self._connection
 
     def _read_loss(self, connection: sqlite3.Connection) -> float:
-        (at,) = connection.execute(_LOSS).fetchone()
-        return -math.inf if at is None else float(at)
+        (lost_at,) = connection.execute(_SELECT_LAST_LOSS).fetchone()
+        return -math.inf if lost_at is None else float(lost_at)
 
     def _unavailable(self, reason: object) -> HistoryUnavailableError:
         return HistoryUnavailableError(f"history {str(self.path)!r}: {reason}")

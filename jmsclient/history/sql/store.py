@@ -103,7 +103,7 @@ class SqlHistory(DocumentHistory):
         self._watchdog = Watchdog()
         self._limit = operation_timeout + tables.TIMEOUT_MARGIN
         self._source = open_source(source, self._watchdog, self._limit)
-        self._own_connections = threading.Semaphore(MAX_OWN_CONNECTIONS)
+        self._connection_slots = threading.Semaphore(MAX_OWN_CONNECTIONS)
         self._shortage_over_at = 0.0
         self._disconnected_at: float | None = None
         """The time at which a transaction last lost its connection. Cleared once no commit is found to be waiting for a standby."""
@@ -391,8 +391,8 @@ class SqlHistory(DocumentHistory):
             if not (labels := blockers(connection)):  # avoid the table scan below
                 return
             rows = run(connection, tables.EXPIRED_LEASES, (self._store_clock.now(connection),)).rows
-            lapsed: list[Any] = [tuple(tables.decode_key_part(connection, text) for text in row) for row in rows]
-            keys = [key for key in lapsed if label_of(key) in labels]
+            expired_keys: list[Any] = [tuple(tables.decode_key_part(connection, text) for text in row) for row in rows]
+            keys = [key for key in expired_keys if label_of(key) in labels]
             entries = self._batch(connection).lookup(keys)  # this includes the renewals that are stored in separate rows
             terminate(
                 connection, [label_of(key) for key, entry in zip(keys, entries, strict=True) if entry and not entry.lease_left]
@@ -510,7 +510,7 @@ class SqlHistory(DocumentHistory):
         """Lend a connection for one of the history's own transactions, which may take `limit` seconds."""
         self._check_open()
         counted = self._is_postgresql
-        if counted and not self._own_connections.acquire(timeout=self._limit):
+        if counted and not self._connection_slots.acquire(timeout=self._limit):
             raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._limit:g} s")
         try:
             with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
@@ -525,7 +525,7 @@ class SqlHistory(DocumentHistory):
             raise
         finally:
             if counted:
-                self._own_connections.release()
+                self._connection_slots.release()
 
     def _check_open(self) -> None:
         if self._closed:

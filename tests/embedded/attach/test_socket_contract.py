@@ -43,7 +43,7 @@ def test_hand_over_is_journaled_before_returning(holder: Client, store: Path) ->
     receiver, arrivals = attached.take(2)
     receiver.handing_over(arrivals[:1])
     journal = holder.broker.store.journal  # type: ignore[union-attr]
-    assert list(journal._open.values()) == [1]
+    assert list(journal._unstored_counts.values()) == [1]
     attached.disconnect()
     wait_until(lambda: sorted(holder.states()) == [("visible", 0), ("visible", 1)])
 

@@ -239,7 +239,7 @@ def test_invalid_requests_receive_error_responses(holder: Client, store: Path) -
 def test_client_with_too_many_pending_requests_is_disconnected(
     holder: Client, store: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(server_connection, "MAX_WAITING", 20)
+    monkeypatch.setattr(server_connection, "MAX_PENDING_REQUESTS", 20)
     holder.admin.create_queue("q", messages_maximum=1)
     holder.send("full")
     with RawClient(store) as raw, EventRecorder() as recorder:

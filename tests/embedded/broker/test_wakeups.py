@@ -148,7 +148,7 @@ def test_future_ignores_wakeups_for_other_futures() -> None:
         late.set_result(1)  # no thread waits for this future any more
         threading.Timer(0.02, lambda: future.set_result(2)).start()
         assert future.wait(SYSTEM_CLOCK.deadline(TIMEOUT)) == 2
-        both = future.another()
+        both = future.new_sibling()
         third: StepFuture[int] = StepFuture(SYSTEM_CLOCK)
 
         def complete() -> None:

@@ -230,13 +230,13 @@ def test_failed_batch_stores_no_rows(tmp_path: Path, number: int) -> None:
 def test_remainder_of_failed_batch_merges_with_next_batch(tmp_path: Path) -> None:
     first = insert_changes(3)
     first.inserts[("r", 0, None, None)] = [(4, b"x", None, None)]
-    assert first.without({2}) == {("q", 0, "queue:///q", 4): [(1, "1", "ID:1", 0.5), (3, "3", "ID:3", 1.5)]} | {
+    assert first.inserts_without({2}) == {("q", 0, "queue:///q", 4): [(1, "1", "ID:1", 0.5), (3, "3", "ID:3", 1.5)]} | {
         ("r", 0, None, None): [(4, b"x", None, None)]
     }
-    assert first.without({4, 7}) == insert_changes(3).inserts
-    assert not Changes(inserts=first.without({1, 2, 3, 4}))
+    assert first.inserts_without({4, 7}) == insert_changes(3).inserts
+    assert not Changes(inserts=first.inserts_without({1, 2, 3, 4}))
     later = Changes(inserts={("q", 0, "queue:///q", 4): [(9, "9", "ID:9", 0.0)], ("s", 0, None, None): []})
-    both = first.then(later).inserts
+    both = first.followed_by(later).inserts
     assert [row[0] for row in both["q", 0, "queue:///q", 4]] == [1, 2, 3, 9]
     assert set(both) == {*first.inserts, *later.inserts}
 
