@@ -25,7 +25,7 @@ def test_every_error_derives_from_base_and_survives_pickle_and_copy(kind: type[J
     assert "the queue is gone" in str(error)
 
 
-def test_send_error_keeps_the_three_kinds_of_ids() -> None:
+def test_pickled_send_error_keeps_confirmed_in_doubt_and_unsent_ids() -> None:
     error = pickle.loads(pickle.dumps(SendError("broken", confirmed=["a"], in_doubt=["b", "c"], unsent=[])))
     assert (error.confirmed, error.in_doubt, error.unsent) == (("a",), ("b", "c"), ())
     assert str(error) == "broken (1 confirmed, 2 in doubt, 0 unsent)"

@@ -77,5 +77,5 @@ def test_find_cycle_can_include_type_checking_imports():
         ("if TYPE_CHECKING:\n    pass\nelse:\n    import app.a", True),
     ],
 )
-def test_only_runtime_imports_count(source, cyclic):
+def test_cycle_detection_considers_only_runtime_imports(source, cyclic):
     assert bool(find_cycle({"app.a": "import app.b", "app.b": source})) is cyclic

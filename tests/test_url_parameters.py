@@ -115,12 +115,12 @@ def test_numeric_parameter_refuses_other_text(name, text):
         NUMBERS[name](f"{name}={text}")
 
 
-def test_whole_number_is_exact_and_has_no_fraction():
+def test_integer_parameter_is_parsed_exactly_and_rejects_fractions():
     assert parse_integer(str(2**63 - 1)) == 2**63 - 1
     assert [parse_integer(text) for text in ("1.5", "inf", "1e400")] == [None] * 3
 
 
-def test_amqp_size_drops_its_fraction():
+def test_fractional_amqp_frame_size_is_truncated():
     assert amqp("max_frame_bytes=1000.9").max_frame == 1000
 
 
@@ -134,7 +134,7 @@ def test_keywords_ignore_case():
     assert destination("offset=FIRST").offset == "first"
 
 
-def test_names_keep_their_case():
+def test_destination_name_parameter_keeps_its_case():
     assert template("error_destination=Errors").error_destination == "Errors"
 
 

@@ -180,7 +180,7 @@ async def test_exception_in_async_for_is_logged_by_asyncio(session: aio.Session,
 
 
 @pytest.mark.rule("IF-42")
-async def test_finished_task_withdraws_only_credit_if_release_raises_delivery_count() -> None:
+async def test_finished_task_keeps_messages_buffered_if_release_counts_as_delivery() -> None:
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, release_without_count=False)) as backend:
         backend.deliver("q", ["a", "b"])
         async with aio.connect(backend.url) as connection:

@@ -66,7 +66,7 @@ def test_retry_requeues_once_or_keeps_the_dead_letter(request, name, broker, sou
         ("clerk", {}, "{address}", True),
     ],
 )
-def test_retry_follows_the_routing_of_artemis(artemis_url, name, user, settings, target, requeued):
+def test_retry_on_artemis_succeeds_only_if_target_routes_to_a_queue(artemis_url, name, user, settings, target, requeued):
     address, queue = f"{name}-address", f"{name}-queue"
     with connect(artemis_url) as connection:
         definition = {"name": queue, "address": address, "routing-type": "ANYCAST", "auto-create-address": True, **settings}

@@ -24,7 +24,7 @@ PAIRS = {
 
 @pytest.mark.parametrize("pair", PAIRS.values(), ids=PAIRS)
 @pytest.mark.parametrize("constructor", range(0x40, 0x46))
-def test_zero_width_elements_are_limited_for_the_whole_value(pair, constructor):
+def test_zero_width_element_limit_applies_across_nested_arrays(pair, constructor):
     assert len(read(pair(array(2048, bytes([constructor]))))[0][1]) == 2048
     with pytest.raises(MessageFormatError, match="more than 4096 zero-width"):
         read(pair(array(2049, bytes([constructor]))))
@@ -39,7 +39,7 @@ def test_large_map_is_refused_only_if_keys_collide():
         read(uuid_map(sys.hash_info.modulus))
 
 
-def test_sequence_sections_share_one_limit():
+def test_zero_width_element_limit_applies_across_sequence_sections():
     section = described(0x76, array(2048, NULL))
     assert content(section * 2).body() == [None] * 4096
     with pytest.raises(MessageFormatError, match="more than 4096 zero-width"):

@@ -175,7 +175,7 @@ def test_only_quorum_queue_reports_exact_delivery_count(rabbitmq4_url: str, name
     assert seen == {"quorum": [(1, False), (2, False), (3, False)], "classic": [(1, True), (2, True), (2, True)]}
 
 
-def test_declare_no_creates_nothing_and_suggests_command(rabbitmq4_url: str, name: str) -> None:
+def test_missing_queue_error_suggests_command_if_declaring_is_disabled(rabbitmq4_url: str, name: str) -> None:
     with jmsclient.connect(f"{rabbitmq4_url}?declare=no") as connection:
         session = connection.create_session()
         with pytest.raises(InvalidDestinationError, match="rabbitmqadmin declare queue"):

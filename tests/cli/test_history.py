@@ -136,7 +136,7 @@ def test_forget_refuses_entries_that_are_not_completed(
 
 
 @pytest.mark.rule("TR-53")
-def test_trust_allows_claims_on_a_replaced_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_trust_command_allows_claims_on_a_replaced_history(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     file = tmp_path / "history.db"
     redelivery = Claim(trigger="orders", id="1", token="a", delivery_count=2)
     with open_history(f"sqlite:{file}") as store:

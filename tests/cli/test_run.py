@@ -157,7 +157,7 @@ def book(body: str) -> None:
 """
 
 
-def test_signals_first_report_and_then_discard_read_ahead_messages(jmsclient: CommandLine) -> None:
+def test_first_signal_reports_read_ahead_messages_and_second_discards_them(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", READ_AHEAD_APP)
     running = jmsclient.start("run", "app:worker")
     running.wait_for("runs queue:///orders")

@@ -41,7 +41,7 @@ def test_override_and_keyword_work_under_their_deprecated_names(monkeypatch):
     assert [str(warning.message).split()[0] for warning in warned] == ["Timer.begin", "Timer.start(patience=)"]
 
 
-def test_module_serves_only_its_deprecated_names(monkeypatch):
+def test_module_forwards_deprecated_names_and_rejects_unknown_names(monkeypatch):
     monkeypatch.setitem(FORWARDERS, "old", {"Namespace": "types:SimpleNamespace"})
     resolve = forward_deprecated_names("old")
     with pytest.deprecated_call(match="old.Namespace"):

@@ -31,7 +31,7 @@ def test_deprecated_members_follow_the_current_run():
         assert worker.run_listening(worker.request_stop).clean
 
 
-def test_deprecated_isolated_restores_the_url():
+def test_deprecated_isolated_method_restores_the_url_on_exit():
     worker = Worker("embedded:own", history=None)
     worker.trigger("orders", name="book")(lambda: None)
     with pytest.deprecated_call():

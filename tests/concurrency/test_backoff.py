@@ -9,7 +9,7 @@ def test_delay_doubles_up_to_the_limit():
     assert [backoff_delay(attempt, 0.1, 1.0) for attempt in range(1, 7)] == [0.1, 0.2, 0.4, 0.8, 1.0, 1.0]
 
 
-def test_previous_delay_gives_the_same_schedule_as_the_attempt_number():
+def test_next_delay_and_backoff_delay_give_the_same_schedule():
     delay = 0.0
     for attempt in range(1, 2000):
         delay = next_delay(delay, 0.02, 30.0)

@@ -10,7 +10,7 @@ def result(query):
     return query.refresh().future.result(30)
 
 
-def test_result_is_reused_until_it_expires_or_is_too_old():
+def test_cached_result_is_reused_until_invalidated_or_too_old():
     query = CachedQuery(count().__next__, max_age=3600)
     assert [result(query), result(query)] == [0, 0]
     query.expire()

@@ -24,7 +24,7 @@ class Waiter:
             raise
 
 
-def test_waiting_method_runs_blocking_or_as_steps() -> None:
+def test_waiting_method_can_block_or_run_as_a_generator() -> None:
     waiter = Waiter()
     waiter.wakeup.wake()
     assert next(as_steps(waiter.woken, 7.0)).timeout == 7.0

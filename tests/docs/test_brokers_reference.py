@@ -94,7 +94,7 @@ BACKED_BY = {
     ],
     "**RabbitMQ 4**": [
         "test_missing_queue_is_declared_with_dead_letter_routing",
-        "test_declare_no_creates_nothing_and_suggests_command",
+        "test_missing_queue_error_suggests_command_if_declaring_is_disabled",
         "test_unauthorized_declare_suggests_command",
         "test_existing_queue_without_dead_letter_exchange_warns_once",
         "test_only_quorum_queue_reports_exact_delivery_count",

@@ -14,7 +14,7 @@ def test_each_stable_state_is_either_current_or_pending() -> None:
     assert not CURRENT & PENDING
 
 
-def test_gone_is_terminal_and_only_visible_leads_to_receive() -> None:
+def test_gone_state_is_terminal_and_receive_state_follows_visible_state() -> None:
     assert not [transition for transition in TRANSITIONS if transition.source is MessageState.GONE]
     into = {
         transition.source for transition in TRANSITIONS if transition.target is MessageState.RECEIVE and transition.rule != "T11"
@@ -36,7 +36,7 @@ def test_settlement_table_matches_transition_table(verb: Verb) -> None:
 
 
 @pytest.mark.rule("IF-11")
-def test_only_retry_verbs_always_count_a_delivery() -> None:
+def test_only_retry_outcomes_always_increment_delivery_count() -> None:
     assert [verb for verb in Verb if SETTLEMENT[verb].counted] == [Verb.RETRY, Verb.RETRY_ELSEWHERE]
     assert [verb for verb in Verb if SETTLEMENT[verb].excluded] == [Verb.RETRY_ELSEWHERE, Verb.EXPIRE]
 

@@ -221,7 +221,7 @@ def test_hashed_id_can_be_decided_by_original_or_hash(history: DocumentHistory, 
             history.decide(TRIGGER, id_ + "x", Status.NEW, "ada", source=source)
 
 
-def test_decided_returns_oldest_first_up_to_limit(history: DocumentHistory) -> None:
+def test_decided_messages_are_listed_oldest_first_up_to_limit(history: DocumentHistory) -> None:
     for number in range(4):
         park(history, str(number))
     for number in (3, 0, 2):

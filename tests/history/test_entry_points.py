@@ -18,7 +18,7 @@ def installed(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path)
 
 
-def test_installed_scheme_opens():
+def test_history_scheme_registered_by_entry_point_can_be_opened():
     with open_history("Custom://host", namespace="shop", operation_timeout=7) as history:
         assert history.namespace == "shop"
 

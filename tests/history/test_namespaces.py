@@ -5,7 +5,7 @@ from uuid import uuid4
 from jmsclient.history import open_history
 
 
-def test_namespaces_lists_the_triggers_of_every_namespace(shared_url):
+def test_namespaces_are_listed_with_their_triggers(shared_url):
     prefix = uuid4().hex
     expected = {f"{prefix}-shop": {"queue:///orders", "billing", "a\\b 100%"}, f"{prefix}:café": {"or:queue:///a,topic://b"}}
     for namespace, triggers in expected.items():

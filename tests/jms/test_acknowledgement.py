@@ -44,7 +44,7 @@ def test_acknowledge_on_closed_session_raises(mode: AcknowledgeMode, settled: bo
 
 
 @pytest.mark.parametrize("mode", list(AcknowledgeMode))
-def test_transacted_needs_a_provider_with_transactions(mode: AcknowledgeMode) -> None:
+def test_transacted_mode_requires_provider_transaction_support(mode: AcknowledgeMode) -> None:
     assert checked_mode(mode, transactions=True) is mode
     if mode is not AcknowledgeMode.TRANSACTED:
         assert checked_mode(mode, transactions=False) is mode

@@ -173,7 +173,7 @@ def test_purge_discards_taken_and_releases_kept_messages(
 
 
 @pytest.mark.rule("RA-11")
-def test_without_purge_after_nothing_is_purged(
+def test_buffer_is_not_purged_unless_purge_after_is_set(
     clocked_connection: Connection, clock: ManualClock, put: Put, balanced: Balanced
 ) -> None:
     put("n", persistent=False)

@@ -58,7 +58,7 @@ def test_calls_in_wrong_session_state_raise(url: str, put: Put, remaining_messag
     assert remaining_messages() == [("m3", 2)]
 
 
-def test_acknowledge_is_ignored_in_auto(connection: Connection, put: Put) -> None:
+def test_acknowledge_is_ignored_in_auto_mode(connection: Connection, put: Put) -> None:
     put("m")
     session = connection.create_session()
     message = receive_message(session.create_consumer("Q"))

@@ -58,7 +58,7 @@ def test_bad_request_timeout_is_refused(timeout: float) -> None:
         connect("embedded:", request_timeout=timeout)
 
 
-def test_no_secret_in_repr_or_errors() -> None:
+def test_repr_and_errors_omit_the_password() -> None:
     with ScriptedBackend() as backend:
         backend.refuse_connect(ConnectionLostError("refused"))
         with pytest.raises(ConnectionLostError) as caught:

@@ -130,7 +130,7 @@ os._exit(9)
 
 
 @pytest.mark.slow
-def test_sends_that_returned_survive_a_crash(url, queue, tmp_path):
+def test_completed_sends_survive_a_sender_crash(url, queue, tmp_path):
     if url.startswith("embedded:"):
         url += f"?store={tmp_path / 'store.db'}"
     assert subprocess.run([sys.executable, "-c", KILLED_SENDER, url, queue], timeout=60, check=False).returncode == 9
@@ -162,7 +162,7 @@ def test_program_exits_without_closing_its_connection():
     assert b"no reply" in subprocess.run([sys.executable, "-c", program], capture_output=True, timeout=30, check=False).stderr
 
 
-def test_reply_falls_back_to_the_message_id_and_needs_a_reply_to():
+def test_reply_correlates_by_message_id_and_requires_reply_destination():
     delivery = Delivery.of("a", reply_to="replies")
     delivery.reply("b", content_type="text/csv")
     (reply,) = delivery.sent

@@ -180,7 +180,7 @@ def test_iteration_acknowledges_like_receive_in_non_auto_modes(
 
 
 @pytest.mark.parametrize(("released", "expected"), [(["a"], ["b", "c"]), (["a", "b", "c"], [])])
-def test_message_released_just_before_the_pop_is_not_delivered(
+def test_message_released_concurrently_from_buffer_is_not_delivered(
     connection: Connection,
     put: Put,
     remaining_messages: RemainingMessages,

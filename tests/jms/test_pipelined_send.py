@@ -74,7 +74,7 @@ def outcomes(error: SendError) -> tuple[tuple[str, ...], tuple[str, ...], tuple[
     return error.confirmed, error.in_doubt, error.unsent
 
 
-def test_ids_are_returned_in_order_one_batch_later() -> None:
+def test_each_send_returns_the_ids_of_the_previous_batch() -> None:
     sender = FakeSender()
     assert [sender.send(letter) for letter in "abc"] == [[], ["a1", "a2"], ["b1", "b2"]]
     assert sender.pipeline.finish() == ["c1", "c2"]

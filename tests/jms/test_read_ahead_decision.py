@@ -30,7 +30,7 @@ def test_destination_flag_and_broker_default_decide_read_ahead(allowed: str, def
 
 @pytest.mark.rule("RA-1")
 @pytest.mark.parametrize("allowed", ALLOWED_VALUES)
-def test_unknown_broker_default_counts_as_no(allowed: str) -> None:
+def test_unknown_broker_default_is_treated_as_no_read_ahead(allowed: str) -> None:
     assert decision_for(allowed, DefaultReadAhead.UNKNOWN).used == decision_for(allowed, DefaultReadAhead.NO).used
 
 

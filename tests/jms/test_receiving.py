@@ -308,7 +308,7 @@ def test_interrupted_receive_withdraws_its_demand(connection: Connection, other:
     assert consumer.read_ahead.buffered_messages == 0
 
 
-def test_closed_consumer_refuses_to_receive_and_closes_twice(connection: Connection) -> None:
+def test_consumer_close_is_idempotent_and_later_receive_raises(connection: Connection) -> None:
     consumer = connection.create_session().create_consumer("Q")
     consumer.close()
     consumer.close()

@@ -188,7 +188,7 @@ def test_closed_consumer_without_uncommitted_messages_is_freed_immediately(
 
 
 @pytest.mark.parametrize("target", ["session", "connection"])
-def test_closing_rolls_back(session: Session, connection: Connection, target: str) -> None:
+def test_closing_session_or_connection_rolls_back_transaction(session: Session, connection: Connection, target: str) -> None:
     with connect(url_of(connection)) as other:
         other.create_session().create_producer("Q").send_many(["a", "b"])
         session.create_producer("Q").send("c")
@@ -242,7 +242,7 @@ def test_rollback_applies_the_sessions_delay_and_close_does_not(clock: ManualClo
 
 
 @pytest.mark.rule("IF-14")
-def test_closing_a_client_session_settles_nothing_explicitly() -> None:
+def test_closing_client_acknowledge_session_requeues_without_redelivery_delay() -> None:
     """No redelivery delay applies. The broker requeues the delivered messages itself and raises their delivery counts."""
     with ScriptedBackend() as backend, connect(backend.url) as connection:
         backend.deliver("Q", ["a", "b"])

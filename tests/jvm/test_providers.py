@@ -161,7 +161,7 @@ worker.start()
 
 
 @on(OpenMq)
-def test_fork_and_exit_with_an_open_connection(shop):
+def test_forked_child_is_refused_and_parent_connection_keeps_working(shop):
     refusal, *rest = shop.script(FORK).splitlines()
     assert "use spawn" in refusal
     assert rest == ["atexit ran", "7", "parent works", "atexit ran"]

@@ -20,7 +20,7 @@ from jmsclient_jvm.settings import expand_classpath, parse_settings, split_class
         (r"lib, C:\lib,\\server\share", ["lib", r"C:\lib", r"\\server\share"]),
     ],
 )
-def test_classpath_separators(text, entries):
+def test_classpath_is_split_at_separators(text, entries):
     assert split_classpath(text) == entries
 
 

@@ -224,7 +224,7 @@ def test_missing_property_reads_as_none_for_every_type() -> None:
         message.get_property("n", bytes)  # type: ignore[type-var]
 
 
-def test_delivery_count_is_a_property_too() -> None:
+def test_delivery_count_is_readable_as_jmsx_property() -> None:
     """See Jakarta Messaging 3.5.11."""
     content = Message("x").content
     assert Message.received(content, delivery_count=3).get_property("JMSXDeliveryCount", Int) == 3

@@ -55,7 +55,7 @@ def test_unresponsive_worker_and_undelivered_action_are_reported(shop: Shop, mon
 
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
-def test_freed_message_is_parked_and_later_messages_run(open_shop: Callable[..., Shop]) -> None:
+def test_freeing_hung_handler_parks_its_message_and_runs_later_messages(open_shop: Callable[..., Shop]) -> None:
     shop = open_shop(lease=1.0)
     shop.send("hanging", hangs=True)
     shop.send("behind")
@@ -73,7 +73,7 @@ def test_freed_message_is_parked_and_later_messages_run(open_shop: Callable[...,
 
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
-def test_free_does_not_resume_trigger_suspended_by_retry_failure(open_shop: Callable[..., Shop]) -> None:
+def test_freeing_hung_handler_does_not_resume_trigger_suspended_by_retry_failure(open_shop: Callable[..., Shop]) -> None:
     shop = open_shop(concurrency=2, retry=Retry(0, on=(KeyError,)), on_retry_failure="suspend")
     trigger = shop.worker.triggers["book"]
     shop.send("hanging", hangs=True)

@@ -47,7 +47,7 @@ def test_buffer_requests_full_window_then_refills_at_threshold() -> None:
 
 
 @pytest.mark.rule("RA-10")
-def test_refill_empty_requests_only_when_buffer_is_empty() -> None:
+def test_empty_refill_policy_requests_messages_only_when_buffer_is_empty() -> None:
     buffer = create_buffer(window=4, refill="empty")
     assert buffer.plan_request() == 4
     buffer.add([arrival(number) for number in range(4)], 0.0)

@@ -87,7 +87,7 @@ def test_demand_is_withdrawn_when_messages_become_large(receiver: Any, create_in
 
 
 @pytest.mark.rule("RA-9")
-def test_surplus_that_cannot_be_refused_stays_buffered_unless_closed(receiver: Any, create_intake: IntakeFactory) -> None:
+def test_excess_messages_stay_buffered_if_open_receiver_cannot_refuse_them(receiver: Any, create_intake: IntakeFactory) -> None:
     wakes: list[int] = []
     intake = create_intake(window=1000, window_bytes=100_000, on_arrival=lambda: wakes.append(1))
     receiver.demand = 10

@@ -42,7 +42,7 @@ def unsafe_calls(source: str) -> list[str]:
     ]
 
 
-def test_source_guards_json_recursion_and_avoids_select() -> None:
+def test_source_code_has_no_unguarded_json_parsing_or_select_calls() -> None:
     sources = {
         path.relative_to(ROOT).as_posix(): path for folder in ("jmsclient", "backends") for path in (ROOT / folder).rglob("*.py")
     }

@@ -64,7 +64,7 @@ def test_ordinary_name_is_accepted(uri):
     assert plain_destination(uri) == parse_destination(uri)
 
 
-def test_only_a_reply_keeps_its_queue_manager():
+def test_only_reply_destination_may_name_a_queue_manager():
     delivery = Delivery.of("x", reply_to="queue://QM2/A?targetClient=1")
     delivery.reply("y")
     assert delivery.sent[0].destination.route == "queue://QM2/A?targetClient=1"
@@ -134,7 +134,7 @@ def test_join_member_returns_to_the_queue_that_it_was_consumed_from(jms, monkeyp
     assert sorted(message.properties[ORIGINAL_DESTINATION] for message in jms.dead_letters) == ["queue:///a", "queue:///b"]
 
 
-def test_origin_of_a_topic_keeps_its_first_level(jms):
+def test_dead_letter_origin_keeps_the_full_topic_path(jms):
     worker = Worker(history="memory:")
 
     @worker.trigger("topic://prices/tea")

@@ -136,7 +136,7 @@ def test_like_does_not_match_numbers(selects: Selects) -> None:
 
 
 @pytest.mark.parametrize("escape", ["ab", ""])
-def test_escape_is_one_character(escape: str) -> None:
+def test_like_escape_must_be_one_character(escape: str) -> None:
     with pytest.raises(InvalidSelectorError, match=f"column 18: ESCAPE takes one character, not {len(escape)}"):
         compile_selector(f"s LIKE '' ESCAPE '{escape}'")
 
@@ -165,7 +165,7 @@ CITY = {"city": "Oslo", "load": 70, "unit": "kg"}
         "city='Oslo' and not load>70 or unit like 'x%'",
     ],
 )
-def test_operator_precedence_is_not_then_and_then_or(text: str, selects: Selects) -> None:
+def test_logical_operators_follow_jms_precedence(text: str, selects: Selects) -> None:
     assert selects(text, CITY)
 
 

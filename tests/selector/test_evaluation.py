@@ -196,7 +196,7 @@ def test_delivery_count_ignores_value_set_by_sender() -> None:
 
 
 @pytest.mark.parametrize("name", ["JMSDestination", "JMSReplyTo", "JMSExpiration", "JMSRedelivered", "JMSDeliveryTime", "JMSfoo"])
-def test_other_header_fields_are_refused_not_silently_missing(name: str) -> None:
+def test_unsupported_header_fields_are_refused(name: str) -> None:
     with pytest.raises(InvalidSelectorError, match=f"column 5: {name} is not a header field .* expected JMSCorrelationID"):
         compile_selector(f"NOT {name} = 'x'")
 

@@ -89,5 +89,5 @@ def test_driver_error_does_not_reveal_connection_string():
         "redis+sentinel://one:26379,two/shop/0?confirm=replicas(1)",
     ],
 )
-def test_harmless_parts_are_shown(url):
+def test_url_without_secrets_is_not_redacted(url):
     assert redact(url) == url

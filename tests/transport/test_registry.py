@@ -51,7 +51,7 @@ def test_password_may_contain_a_colon() -> None:
     assert parse_url("redis://:a:b+c@h").username is None
 
 
-def test_arguments_win_over_the_url() -> None:
+def test_arguments_override_url_credentials() -> None:
     endpoint = parse_url("amqp://a:b@h", username="u", password="p", client_id="c")
     assert (endpoint.username, endpoint.password, endpoint.client_id) == ("u", "p", "c")
 
@@ -106,7 +106,7 @@ def test_registered_backend_is_found_until_it_is_unregistered() -> None:
         find_backend("mine-x")
 
 
-def test_misspelt_scheme_gets_the_vendor_schemes_and_a_suggestion() -> None:
+def test_misspelt_scheme_error_lists_vendor_schemes_and_suggests_a_match() -> None:
     with pytest.raises(ConfigurationError, match=r"available schemes: amqp, amqps, .*, t3, t3s.*; did you mean ibmmq\?"):
         find_backend("ibmq")
 

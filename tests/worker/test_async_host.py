@@ -285,7 +285,7 @@ async def test_cancelled_handlers_message_is_in_doubt_not_dead_lettered(jms: Jms
 
 @pytest.mark.rule("TR-73")
 @run_on_new_loop
-async def test_returned_handler_is_completed_despite_task_cancellation(backend: ScriptedBackend) -> None:
+async def test_cancelling_task_after_handler_returns_still_acknowledges_message(backend: ScriptedBackend) -> None:
     worker, returned = Worker(backend.url), []
 
     @worker.trigger(Q, concurrency=2)

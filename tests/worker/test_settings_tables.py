@@ -136,7 +136,7 @@ def test_consumers_and_triggers_get_the_buffer_settings(configure, destination, 
         assert worker.triggers["t"]._lanes[0]._intake.buffer.window == window
 
 
-def test_fixture_applies_tables_but_ignores_names_history_and_variables(configure):
+def test_fixture_applies_tables_but_ignores_physical_names_history_and_environment(configure):
     configure(
         "destinations.q.name = 'Q.1'\n[triggers.q]\nhistory = 'sqlite:real.db'\nid_from = 'body.id'\nretry = 1\nbatch = 5",
         TRIGGERS__Q__RETRY="0",

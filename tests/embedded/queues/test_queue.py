@@ -131,7 +131,7 @@ def test_scheduled_message_follows_wall_clock(checked: CheckedQueue) -> None:
 
 @pytest.mark.rule("IF-13")
 @pytest.mark.parametrize(("limit", "deliveries"), [(0, 1), (1, 2), (3, 4)])
-def test_limit_n_allows_n_plus_one_deliveries(limit: int, deliveries: int) -> None:
+def test_redelivery_limit_of_n_allows_n_plus_one_deliveries(limit: int, deliveries: int) -> None:
     checked = CheckedQueue(redelivery_limit=limit)
     checked.add("a")
     for delivery in range(1, deliveries + 1):
@@ -152,7 +152,7 @@ def test_redelivery_limit_minus_one_is_unlimited(checked: CheckedQueue) -> None:
     assert checked.take(1)[0].count == 50
 
 
-def test_take_by_excluded_owner_still_expires_message(checked: CheckedQueue) -> None:
+def test_expired_message_is_removed_even_if_its_consumer_is_excluded(checked: CheckedQueue) -> None:
     checked.add("a", expiration=WALL + 0.5)
     checked.requeue(*checked.take(1), counted=True, exclude_owner=True)
     assert checked.take(1, wall=WALL + 0.7) == []

@@ -283,7 +283,7 @@ def test_older_store_format_is_migrated(tmp_path: Path, connect: Connect, versio
 # -- deletes ---------------------------------------------------------------------------------------------------------
 
 
-def test_runs_groups_consecutive_sequence_numbers() -> None:
+def test_consecutive_sequence_numbers_are_grouped_into_ranges() -> None:
     assert runs([5]) == [(5, 5)]
     assert runs([5, 6, 7]) == [(5, 7)]
     assert runs([7, 6, 5]) == [(5, 7)]
@@ -292,7 +292,7 @@ def test_runs_groups_consecutive_sequence_numbers() -> None:
 
 
 @given(st.sets(st.integers(1, 60), min_size=1), st.permutations(range(1, 61)))
-def test_runs_cover_exactly_the_deleted_sequence_numbers(deleted: set[int], order: list[int]) -> None:
+def test_ranges_cover_exactly_the_deleted_sequence_numbers(deleted: set[int], order: list[int]) -> None:
     remaining = set(range(1, 61))
     for first, last in runs([number for number in order if number in deleted]):
         remaining -= set(range(first, last + 1))

@@ -128,7 +128,7 @@ def test_url_history_uses_no_prepared_statements_behind_pgbouncer(pgbouncer_url)
             assert transaction.connection.execute("SELECT count(*) FROM pg_prepared_statements").fetchone() == (0,)
 
 
-def test_sqlite_factories_apply_to_the_application_only(tmp_path):
+def test_sqlite_row_and_text_factories_do_not_affect_history_queries(tmp_path):
     class Connection(sqlite3.Connection):
         def __init__(self):
             super().__init__(tmp_path / "shop.db", isolation_level=None)

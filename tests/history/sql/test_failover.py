@@ -163,7 +163,7 @@ def test_cautious_mode_allows_first_deliveries_and_ends_after_history_ttl(site):
     wait_until(lambda: claim({"delivery_count": 2, "history_ttl": 0.1}) == [(True, False)])
 
 
-def test_redelivery_is_in_doubt_unless_its_handler_takes_the_transaction(site):
+def test_redelivery_is_in_doubt_unless_handler_uses_history_transaction(site):
     process(site.open())
     site.move_to(site.copy(site.server, "recovery"))
     url, history, ran = f"embedded:{uuid4().hex}?private=yes", site.open(), []

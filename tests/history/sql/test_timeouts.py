@@ -325,7 +325,7 @@ SLOW_HANDLERS = [
 
 
 @pytest.mark.parametrize(("source", "server"), [("url", "direct"), ("engine", "PgBouncer")])
-def test_slow_handler_commits(urls, source, server):
+def test_slow_handler_commits_without_timing_out(urls, source, server):
     def handle(handler):
         with ExitStack() as stack:
             route = Route(source, urls[server], stack)

@@ -107,7 +107,7 @@ def test_byte_field_is_hexadecimal_text_in_both_directions(session, text):
         ("JMS_IBM_MQMD_GroupId", 1),
     ],
 )
-def test_refused_property_is_an_error(manager, session, name, value):
+def test_sending_refused_property_raises_message_format_error(manager, session, name, value):
     with pytest.raises(MessageFormatError, match=name):
         session.create_producer("Q").send("x", properties={name: value})
     assert manager.depth("Q") == 0
@@ -121,7 +121,7 @@ def test_refused_property_does_not_keep_a_message_from_the_dead_letter_queue(man
 
 
 @pytest.mark.parametrize("flags", ["", "?mdReadEnabled=true&mdWriteEnabled=true"])
-def test_dead_letter_is_found_by_its_reason_and_requests_no_reports(manager, session, flags):
+def test_dead_letter_matches_error_type_selector_and_requests_no_reports(manager, session, flags):
     put("ORDERS", "17", Report=COA | COD | PASS_CORREL_ID, ReplyToQ="ANSWERS")
     with failing_worker(f"ORDERS{flags}", error_destination=f"DLQ{flags}"):
         wait_until(lambda: manager.depth("DLQ"))

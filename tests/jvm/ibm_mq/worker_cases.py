@@ -44,6 +44,6 @@ def test_failing_transacted_handler_is_retried_or_dead_lettered_once(manager, co
 
 
 @pytest.mark.parametrize("message", [Message("tea"), Message(b"\0\1"), Message({"cups": 2}, kind=MessageKind.MAP)])
-def test_body_survives_the_conversion(session, message):
+def test_message_body_round_trips_through_ibm_mq(session, message):
     session.create_producer("Q").send(message)
     assert session.create_consumer("Q").receive(30).body == message.body

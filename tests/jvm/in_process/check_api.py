@@ -61,7 +61,7 @@ def test_only_received_messages_are_consumed(session, queue, mode, options):
 
 
 @pytest.mark.parametrize("mode", ["CLIENT", "DUPS_OK", "TRANSACTED"])
-def test_batch_needs_one_session_and_no_prefetch(session, queue, mode):
+def test_acknowledging_a_batch_consumes_only_received_messages(session, queue, mode):
     session.create_producer(queue).send_many(list("abcdef"))
     with jmsclient.connect(URL + "&sessions=2") as other:
         batch = other.create_session(AcknowledgeMode[mode])
@@ -97,7 +97,7 @@ def test_two_listeners_share_a_transaction(connection, session, queue):
     assert [done.get(timeout=TIMEOUT) for _ in range(8)] == [1] * 8
 
 
-def test_asyncio_transacted_send_and_receive(queue):
+def test_asyncio_session_receives_message_after_committed_send(queue):
     async def main():
         async with aio.connect(URL) as connection:
             session = await connection.create_session(AcknowledgeMode.TRANSACTED)
@@ -149,7 +149,7 @@ def test_delivery_delay_postpones_message(session, queue):
     assert texts(session.create_consumer(queue), 2) == ["now", "late"]
 
 
-def test_reply_to_a_temporary_queue(session, queue):
+def test_reply_arrives_on_temporary_queue(session, queue):
     replies = session.create_temporary_queue()
     session.create_producer(queue).send("question", reply_to=replies)
     with jmsclient.connect(URL) as other:

@@ -69,7 +69,7 @@ def assert_reaches(url, server):
     assert "s3cret" not in str(raised.value)
 
 
-def test_second_host_is_tried(server, closed_port):
+def test_second_host_is_tried_if_first_is_unreachable(server, closed_port):
     assert_reaches(server.url.replace("@", f"@127.0.0.1:{closed_port},") + "&application_name=orders", server)
 
 

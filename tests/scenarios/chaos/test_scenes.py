@@ -26,7 +26,7 @@ def lose_first_node(chain, cluster):
         ("postgresql", postgresql.promote_standby),
     ],
 )
-def test_every_order_runs_once(tmp_path, kind, scene):
+def test_every_order_is_handled_once_despite_cluster_faults(tmp_path, kind, scene):
     try:
         with running(CLUSTERS[kind](tmp_path)) as cluster:
             result = run_scene(scene, cluster, tmp_path, workers=2, warm_up=0)

@@ -11,7 +11,7 @@ from tests.scenarios.semantics.covering import covering
 
 
 @pytest.mark.parametrize("strength", [2, 3])
-def test_covering_includes_every_combination(strength: int) -> None:
+def test_covering_subset_includes_every_combination_of_values(strength: int) -> None:
     def combinations_in(cases: list[Case]) -> set[object]:
         return {combination for case in cases for combination in combinations(enumerate(case), strength)}
 

@@ -34,7 +34,7 @@ def assert_no_violation(result: subprocess.CompletedProcess[str]) -> None:
     assert result.returncode == 0, "\n".join([" ".join(result.args), *violations, result.stderr])
 
 
-def test_every_trigger_setting_is_drawn_or_exempted() -> None:
+def test_every_trigger_setting_is_randomized_or_explicitly_exempt() -> None:
     settings = {*TriggerSettings.__annotations__, *(field.name for field in fields(TriggerOptions))}
     assert settings - {*COMMON, *FEATURES} == set(EXEMPT), (
         "draw each setting in tests/scenarios/simulation/settings.py, or exempt it there"
@@ -66,7 +66,7 @@ def test_schedules_cover_every_fault_and_message_path() -> None:
     assert [details for details in expected if details not in trace] == []
 
 
-def test_each_planted_fault_still_fits_its_function() -> None:
+def test_each_planted_fault_still_fits_the_current_source_code() -> None:
     for fault in PLANTED.values():
         compile(fault.faulty_source(), "planted", "exec")
 

@@ -183,7 +183,7 @@ def test_close_receivers_notifies_once_and_requeues_messages(bench: Any) -> None
 
 
 @pytest.mark.rule("TR-67")
-def test_undeclared_delayed_release_is_a_violation() -> None:
+def test_delayed_release_without_capability_is_recorded_as_violation() -> None:
     with ScriptedBackend() as backend:
         transport = backend.connect(parse_url(backend.url), _StrictSink(), deadline=None)
         sink = _StrictSink()

@@ -45,7 +45,7 @@ def test_nested_key_within_limits_keeps_its_stored_form():
 
 
 @pytest.mark.parametrize("charset", [None, "utf-8", "utf-16"])
-def test_json_limits_ignore_strings(charset):
+def test_brackets_inside_strings_do_not_count_towards_json_limits(charset):
     def parse(text):
         return json_text.parse_json(text.encode(charset) if charset else text)
 
@@ -55,7 +55,7 @@ def test_json_limits_ignore_strings(charset):
         parse(json.dumps(quoted[:3], ensure_ascii=False)[:-1] + f",{EMPTY_OBJECTS.decode()}]")
 
 
-def test_gzip_members_padding_and_layers_are_read():
+def test_concatenated_padded_and_nested_gzip_bodies_are_decoded():
     text = "".join(map(str, range(20_000)))
     members = gzip.compress(text.encode()) + b"\0\0" + gzip.compress(b"") + gzip.compress(b"end") + b"\0"
     assert decode_text(zlib.compress(members), None, "gzip, deflate") == text + "end"

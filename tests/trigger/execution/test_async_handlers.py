@@ -290,7 +290,7 @@ def test_loop_stopped_as_last_handler_ends_closes_cleanly() -> None:
 
 
 @pytest.mark.rule("TR-37")
-def test_cancelled_work_is_returned_only_after_rollback_finishes() -> None:
+def test_cancelled_handler_is_reported_finished_only_after_rollback() -> None:
     steps: list[str] = []
     iterated = threading.Event()
 

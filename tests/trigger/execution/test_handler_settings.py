@@ -185,7 +185,7 @@ def test_invalid_settings_fail_at_the_start(backend, settings, text):
 
 @each_kind
 @pytest.mark.parametrize("timeout", [None, 3600])
-def test_middleware_nests_on_the_handlers_thread_and_changes_sends(jms, kind, timeout):
+def test_nested_middleware_runs_on_handler_thread_and_can_modify_sends(jms, kind, timeout):
     log = []
 
     def handle(delivery):
@@ -513,7 +513,7 @@ def test_abandoned_thread_cannot_commit_history_transaction(backend, events, rel
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("settings", [{**SETTINGS, "timeout": 1, "batch_wait": 0.2}], ids=["all"], indirect=True)
-def test_all_settings_together_on_artemis_with_redis(artemis_url, redis_url, release, transacted, settings):
+def test_handler_settings_work_together_on_artemis_with_redis(artemis_url, redis_url, release, transacted, settings):
     def handle(delivery):
         echo(delivery)
         if delivery.message.body == "hangs":

@@ -150,7 +150,7 @@ def test_join_is_parked_with_its_outgoing_messages(shop):
     assert len(shop.ran) == 1
 
 
-def test_send_again_needs_stored_messages(shop):
+def test_send_again_option_requires_stored_outgoing_messages(shop):
     shop.history.park(Q, "m0", token="t", envelope=b"", reason="abandoned")
     assert "without outgoing messages" in str(shop.cli("decide", "m0", "--send-again").exception)
     assert shop.cli("decide", "m0", "--send-again", "--new").exit_code == 2

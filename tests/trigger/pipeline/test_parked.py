@@ -52,7 +52,7 @@ def state(history: DocumentHistory, id: str = "1") -> State | None:  # noqa: A00
 
 
 @pytest.mark.rule("TR-34")
-def test_decision_new_runs_parked_message_with_original_id(
+def test_parked_message_decided_new_runs_with_original_id(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[Any] = []
@@ -86,7 +86,7 @@ def test_decision_new_runs_parked_message_with_original_id(
 
 
 @pytest.mark.rule("TR-34")
-def test_decision_duplicate_completes_message_without_running_handler(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_message_decided_duplicate_is_completed_without_running_handler(backend: ScriptedBackend, history: DocumentHistory) -> None:
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q)
@@ -210,7 +210,7 @@ def test_failed_decided_message_is_dead_lettered_and_completed(backend: Scripted
 
 
 @pytest.mark.rule("TR-58")
-def test_decision_new_overrides_delivery_limit(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_message_decided_new_runs_despite_delivery_limit(backend: ScriptedBackend, history: DocumentHistory) -> None:
     worker = Worker(backend.url, history=history)
     worker.trigger(Q, max_deliveries=3)(lambda: None)
     park(history, delivery_count=99)

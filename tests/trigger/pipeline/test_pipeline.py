@@ -110,7 +110,7 @@ def test_handler_cannot_acknowledge_message(backend: ScriptedBackend) -> None:
     ("on_error", "verb"), [("dead_letter", Verb.DEAD_LETTER), ("redeliver", Verb.RETRY), ("acknowledge", Verb.ACCEPT)]
 )
 @pytest.mark.parametrize("with_history", [True, False])
-def test_failed_message_is_settled_according_to_on_error(
+def test_failed_message_is_settled_according_to_on_error_setting(
     backend: ScriptedBackend, on_error: Any, verb: Verb, with_history: bool
 ) -> None:
     history = open_history("memory:") if with_history else None

@@ -67,7 +67,7 @@ def test_stop_runs_prefetched_messages(backend, history, settings):
     assert len(backend.waiting(Q)) == len(ORDERS) - len(ran) > 0
 
 
-def test_stop_decides_deferred_copies(backend):
+def test_stop_acknowledges_deferred_duplicates(backend):
     backend.deliver(Q, [Message("tea", properties={"uuid": "same"}) for _ in range(2)])
     worker, proceed = Worker(backend.url, history="memory:"), threading.Event()
 
@@ -121,7 +121,7 @@ def test_handler_does_not_start_if_remaining_grace_is_too_short(backend, events,
 
 @pytest.mark.real
 @pytest.mark.parametrize(("broker", "query"), [("rabbitmq", ""), ("rabbitmq4", "declare=classic"), ("rabbitmq4", "")])
-def test_restarts_release_nothing_on_rabbitmq(request, broker, query):
+def test_worker_restarts_release_no_messages_on_rabbitmq(request, broker, query):
     url, queue, ran = request.getfixturevalue(f"{broker}_url"), f"deploy-{uuid.uuid4().hex}", []
     with connect(url + ("&" if "?" in url else "?") + query if query else url) as connection:
         connection.create_session().create_producer(queue).send_many(map(str, range(100)))

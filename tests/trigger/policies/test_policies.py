@@ -83,7 +83,7 @@ def test_abandoned_message_follows_in_doubt_policy(
 
 
 @pytest.mark.rule("TR-34")
-def test_park_needs_a_durable_history(backend: ScriptedBackend) -> None:
+def test_park_policy_requires_a_durable_history(backend: ScriptedBackend) -> None:
     for history in (None, "memory:"):
         worker = Worker(backend.url, history=history)
         worker.trigger(Q, in_doubt="park")(lambda: None)

@@ -90,7 +90,7 @@ def test_entry_is_retrying_with_live_lease_during_retry_delay(
 
 
 @pytest.mark.rule("TR-45")
-def test_exhausted_retries_follow_on_error(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_message_is_dead_lettered_after_retries_are_exhausted(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 

@@ -83,7 +83,7 @@ def tracker(store: PipelinedStore) -> ClaimTracker:
 
 
 @pytest.mark.rule("TR-38")
-def test_few_commands_are_sent_in_one_call_at_exchange(store: PipelinedStore, tracker: ClaimTracker) -> None:
+def test_small_number_of_commands_is_sent_in_one_store_call(store: PipelinedStore, tracker: ClaimTracker) -> None:
     tokens = tracker.add(MIN_GROUP_SIZE - 1)
     assert store.sent == []
     tracker.client.exchange()
@@ -174,7 +174,9 @@ def test_backlog_of_deferred_writes_produces_no_empty_group(store: PipelinedStor
 
 @pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("failing_group", [0, 1])
-def test_split_claim_batch_reports_replies_and_releases_the_rest(store: PipelinedStore, failing_group: int) -> None:
+def test_partly_failed_claim_batch_reports_replies_and_releases_unconfirmed_claims(
+    store: PipelinedStore, failing_group: int
+) -> None:
     store.unavailable_groups = {failing_group}
     client = HistoryClient(store, ManualClock())
     items = [work_of(str(index)) for index in range(MIN_GROUP_SIZE + 20)]
@@ -198,7 +200,7 @@ def test_split_claim_batch_reports_replies_and_releases_the_rest(store: Pipeline
 
 
 @pytest.mark.rule("TR-50")
-def test_split_completions_are_each_reported_once_or_forgotten(store: PipelinedStore) -> None:
+def test_partly_failed_completion_batch_reports_each_completion_at_most_once(store: PipelinedStore) -> None:
     store.unavailable_groups = {1}
     client = HistoryClient(store, ManualClock())
     items = [work_of(str(index)) for index in range(MIN_GROUP_SIZE + 20)]
