@@ -77,7 +77,8 @@ def _get_or_create(
         _brokers[key] = broker
         _parameters[broker] = requested
         _user_counts[broker] = 0
-        if store is not None and not store.is_snapshot:  # a snapshot would lose the sends of an attached process
+        # A snapshot is a temporary copy, which would lose the sends of an attached process.
+        if store is not None and not store.is_snapshot:
             from jmsclient_embedded.attach.server import create_attach_server  # imported late because only a store needs it
 
             server = create_attach_server(broker, requested)

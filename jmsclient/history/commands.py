@@ -34,7 +34,7 @@ class State(Enum):
     RETRYING = "retrying"
     """A retry or redelivery is planned."""
     FAILED = "failed"
-    """Dead-lettering has begun."""
+    """The handler has failed, and dead-lettering of the message has begun."""
     IN_DOUBT = "in_doubt"
     """The message is parked until an operator decides about it."""
     JOINED = "joined"
@@ -77,7 +77,10 @@ class Entry:
     """The time since the last change."""
     version: int = VERSION
     decision: str | None = None
-    """The decision about the parked message, such as `new` or `duplicate`. `decided_by` made it `decided` seconds ago."""
+    """The decision about the parked message, such as `new` or `duplicate`.
+
+    `decided_by` is the author of the decision, and `decided` is its age in seconds.
+    """
     decided_by: str | None = None
     decided: float = 0.0
 
@@ -94,7 +97,7 @@ class Entry:
         return FORGOTTEN if self.reason == FORGOTTEN and self.state is State.RETRYING else self.state.value
 
     def is_left_by(self, failed_run: str) -> bool:
-        """Check whether this entry was left by a dead letter's failed run, so that the requeued dead letter may run.
+        """Check whether a dead letter's failed run wrote this entry last, in which case the requeued dead letter may run.
 
         Args:
             failed_run: The run token in the dead letter, or an empty string for an older dead letter without a token.
@@ -152,7 +155,7 @@ class Claim(Command):
     brief: bool = False
     """Whether the store may reply `KNOWN` for a completed message, instead of returning the full entry."""
     failed_run: str | None = None
-    """A dead letter's run token. The entry that this run left is claimed as attempt 1, even if the body has changed."""
+    """The run token of a requeued dead letter. An entry that this run wrote last is claimed as attempt 1, with any body."""
 
     @property
     def undeterred(self) -> bool:

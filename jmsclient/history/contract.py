@@ -213,13 +213,13 @@ class DocumentHistory(ABC):
         return False
 
     def lost_at(self, trigger: str) -> object:
-        """Identify the store's creation or latest data loss, as of its last response.
+        """Return a value that changes whenever the store is created or loses data, as of the store's last response.
 
         Args:
             trigger: The trigger's name.
 
         Returns:
-            A value to compare with an earlier result, or None if the store does not report it.
+            A value to compare with an earlier result, or None if the store does not report data loss.
         """
         return None
 

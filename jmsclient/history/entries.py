@@ -220,7 +220,7 @@ def _may_claim(stored: StoredEntry | None, command: Claim, now: float, cautious:
 
 
 def _is_requeued_dead_letter(before: Entry | None, failed_run: str | None) -> bool:
-    """Return whether `failed_run` names the run that left this entry, so that the message is its requeued dead letter (TR-70)."""
+    """Return whether the run `failed_run` wrote this entry last, which makes the message a requeued dead letter (TR-70)."""
     if before is None or before.version != VERSION or failed_run is None:
         return False
     return before.is_left_by(failed_run)
@@ -382,7 +382,7 @@ def _forget(stored: StoredEntry | None, command: Forget, now: float) -> tuple[St
 
 
 IN_PROGRESS = "in_progress"
-"""The reason with which a trigger may park a message although its owner's lease is still valid (TR-35).
+"""The `Park.reason` that parks a message even though its owner's lease is still valid (TR-35).
 
 If that owner completes the entry later, the parked message is settled.
 """

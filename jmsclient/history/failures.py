@@ -54,7 +54,10 @@ _EXHAUSTED = re.compile(
     re.IGNORECASE,
 )
 _WRAPAROUND = "database is not accepting commands"
-"""The error text of PostgreSQL's transaction id wraparound protection. It is an outage, but has an oversized row's SQLSTATE."""
+"""The error text of PostgreSQL's protection against transaction id wraparound.
+
+This error is an outage, although it has the same SQLSTATE as an oversized row.
+"""
 
 
 class DatabaseDisconnectedError(HistoryUnavailableError):

@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 APPLICATION = ""
-"""The trigger name under which application code stores its messages. No trigger can have it."""
+"""The trigger name under which application code stores its messages. No real trigger can have this name."""
 BATCH_MESSAGES = 1000
 BATCH_BYTES = 2 << 20
 """The size limit of a batch. The message that reaches the limit is the last in its batch."""

@@ -86,7 +86,7 @@ def _run(sweeper: Sweeper, clock: Clock, wakeup: Wakeup, method: WeakMethod[Call
             return
         try:
             sweeper.removed += sweep() or 0
-        except Exception:  # only logged, because the history's users get their own errors from a failing store
+        except Exception:  # only log the error, because callers of the history get their own errors from a failing store
             _logger.warning("could not remove expired history entries; the sweep will be retried", exc_info=True)
         last_sweep_end = clock.monotonic()
         sweep_duration = last_sweep_end - now

@@ -30,5 +30,5 @@ _tokens = _TokenGenerator()
 
 
 def new_token() -> str:
-    """Return a new token. The owner creates it before the call that uses it, so that the call can be repeated (TR-39)."""
+    """Return a new claim token. The client creates the token, so that it can safely repeat a call whose reply was lost (TR-39)."""
     return _tokens.next()

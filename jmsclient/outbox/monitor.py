@@ -29,9 +29,9 @@ class WatchedRelay(Protocol):
 
 
 class OutboxMonitor:
-    """Wakes the relays that have messages, and counts their backlogs even while they are stuck. Thread-safe.
+    """Wakes the relays that have messages, and counts their backlogs even while a relay is stuck. Thread-safe.
 
-    It runs from the first `add` to the last `remove`, and cannot be restarted.
+    The monitor's thread runs from the first `add` to the last `remove`, and cannot be restarted.
     """
 
     def __init__(self, store: OutboxStore, clock: Clock, poll_interval: float, retry_interval: float) -> None:
@@ -40,7 +40,10 @@ class OutboxMonitor:
         self.counted: tuple[WatchedRelay, ...] = ()
         """The relays whose backlogs are up to date."""
         self.outages: dict[object, Standstill] = {}
-        """The current store outage of the monitor and of each relay. These differ if the store can read but cannot write."""
+        """The current store outages, keyed by the monitor or relay that observed them.
+
+        The monitor only reads, so it sees no outage if the store refuses only writes.
+        """
         self._store = store
         self._clock = clock
         self._poll_interval = poll_interval
@@ -61,14 +64,14 @@ class OutboxMonitor:
             except ConfigurationError:
                 raise
             except HistoryUnavailableError:
-                pass  # the thread reports it
+                pass  # the monitor's thread reports the outage
         with self._lock:
             self._relays += (relay,)
         if first:
             self._thread.start()
 
     def remove(self, relay: WatchedRelay, timeout: float) -> None:
-        """Stop watching a relay. After the last one, wait up to `timeout` seconds for the query in progress."""
+        """Stop watching a relay. If it was the last relay, wait up to `timeout` seconds for the query in progress."""
         with self._lock:
             last = self._relays == (relay,)
             self._relays = tuple(other for other in self._relays if other is not relay)
@@ -78,7 +81,7 @@ class OutboxMonitor:
                 self._thread.join()
 
     def failed(self, reporter: object, trigger: str | None, error: HistoryUnavailableError) -> None:
-        """Record that the store failed for the monitor or a relay. An outage is logged once for all of them."""
+        """Record that the store failed for `reporter`, which is the monitor or a relay. Each outage is logged only once."""
         with self._lock:
             is_new_outage = not self.outages
             self.outages.setdefault(reporter, Standstill(self._clock, "")).cause = str(error)
@@ -87,7 +90,7 @@ class OutboxMonitor:
             emit("outbox", "outbox_unavailable", text, level=logging.WARNING, trigger=trigger)
 
     def recovered(self, reporter: object) -> None:
-        """Record that the store works for the monitor or a relay."""
+        """Record that the store works again for `reporter`, which is the monitor or a relay."""
         with self._lock:
             self.outages.pop(reporter, None)
 
@@ -98,7 +101,7 @@ class OutboxMonitor:
                 available = self._poll(relays)
                 self.busy = False
                 self._stopped.wait(self._poll_interval if available else self._retry_interval)
-        except BaseException as error:  # noqa: BLE001  the relays report it
+        except BaseException as error:  # noqa: BLE001  # each relay reports the error
             self.busy, self.counted = False, ()
             for relay in self._relays:
                 relay.fail(error)
@@ -127,7 +130,7 @@ class OutboxMonitor:
             self._prepared = True
 
     def _count(self, relays: tuple[WatchedRelay, ...]) -> None:
-        """Refresh the backlogs. With many destinations that is slow, so it gets at most 5 % of the time."""
+        """Refresh the backlogs. Counting is slow with many destinations, so it is limited to 5 % of the elapsed time."""
         started = self._clock.monotonic()
         if started >= self._count_at or relays != self.counted:
             for relay in relays:

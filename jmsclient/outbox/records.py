@@ -32,10 +32,10 @@ Its routing keys may lead to the same queue, so messages with a key share one ou
 _QUEUE_PREFIX = re.compile("^queue:////(?:queues|queue|amq/queue)/(?=.)")
 """RabbitMQ's ways to write the name of a queue as an address."""
 _ROUTE_PREFIX = b"to "
-"""The prefix of a line before the envelope that holds the message's route, if that differs from the outbox queue's name.
+"""The prefix of an optional line before the envelope. The line holds the message's route if it differs from the queue's name.
 
-Older relays cannot read such a message, so they set it aside. They would ignore a new header instead, and send the message to the
-wrong queue manager.
+The route is not a header, because older relays would ignore a new header and send the message to the wrong queue manager. They
+cannot decode this line, so they set the message aside.
 """
 _SEND_OPTIONS = ("persistent", "priority", "time_to_live", "delivery_delay")
 _HEADERS = ("properties", "correlation_id", "reply_to", "type", "content_type", "content_encoding")
@@ -54,9 +54,9 @@ class MessageOptions(TypedDict, total=False):
     persistent: bool | None
     priority: int | None
     time_to_live: float | None
-    """Seconds from when the relay sends the message."""
+    """The time to live in seconds, counted from when the relay sends the message."""
     delivery_delay: float | None
-    """Seconds from when the message is stored."""
+    """The delivery delay in seconds, counted from when the message is stored."""
 
 
 def new_content(destination: Destination, body: object, options: Mapping[str, Any]) -> PlainContent:
@@ -88,8 +88,8 @@ def to_record(destination: Destination, content: PlainContent, key: object) -> O
 
 @lru_cache(maxsize=1024)
 def plain_address(uri: str) -> str:
-    """Return the address that all spellings of a destination share. Messages with a key are queued under it."""
-    with suppress(InvalidDestinationError):  # the relay reports it
+    """Return the canonical address of a destination, however its URI is spelled. Messages with a key are queued under it."""
+    with suppress(InvalidDestinationError):  # the relay reports an invalid destination
         uri = parse_destination(uri).address
     return _QUEUE_PREFIX.sub("queue:///", uri).replace("queue:////exchange/", "queue:////exchanges/", 1)
 
@@ -100,7 +100,7 @@ def destination_of(queue: str, row: Row) -> str:
     if envelope.startswith(_ROUTE_PREFIX):
         return envelope[len(_ROUTE_PREFIX) : envelope.find(b"\n")].decode(errors="replace")
     if key and _EXCHANGE.match(queue):
-        with suppress(MessageFormatError):  # `from_record` reports it
+        with suppress(MessageFormatError):  # `from_record` reports an invalid envelope
             return str(decode(envelope).header("destination"))
     return queue
 
@@ -111,11 +111,11 @@ def read(envelope: bytes) -> EnvelopeContent:
 
 
 def from_record(envelope: bytes, now: float) -> PlainContent:
-    """Decode a message for sending at wall-clock time `now`, when its time to live starts. Raises MessageFormatError."""
+    """Decode a message for sending. Its time to live starts at the wall-clock time `now`. Raises MessageFormatError."""
     content = read(envelope).plain()
     if content.expiration and content.timestamp:
         content.expiration += now - content.timestamp
-    content.timestamp = now  # backends derive the remaining time to live and delay from it
+    content.timestamp = now  # backends compute the remaining time to live and delay from the timestamp
     if type(content.content_type) is str:
         content.content_type = sys.intern(content.content_type)  # lets the AMQP encoder reuse the previous message's headers
     if content.delivery_time is not None and content.delivery_time <= now:

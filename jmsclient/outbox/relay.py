@@ -24,7 +24,7 @@ POLL_INTERVAL = 0.2
 RETRY_INTERVAL = 1.0
 DISCOVERY_INTERVAL = 10.0
 MIN_ROUND_TIME = 0.02
-"""Seconds between the starts of two rounds, so that a steady flow is sent in large batches."""
+"""The minimum seconds between the starts of two rounds of sending, so that a steady flow is sent in large batches."""
 FULL_ROUND_MESSAGES = 500
 STOP_TIMEOUT = 5.0
 NO_BROKER = (
@@ -72,7 +72,9 @@ class Relay:
         self._retry_at: dict[OutboxQueue, float] = {}
         self._standstills: dict[OutboxQueue, Standstill] = {}
         self._delayed: set[OutboxQueue] = set()
-        """The queues whose delay is logged. A full destination stays here while it accepts only a part of each batch."""
+        """The queues for which a delay has been logged. A queue stays in the set while its destination accepts only partial
+        batches.
+        """
         self._discover_at = -math.inf
         self._stop_at = math.inf
         self._in_round = False
@@ -96,7 +98,7 @@ class Relay:
 
     @property
     def send_standstill(self) -> Standstill | None:
-        """The longest wait for a destination to accept a message (not for applications)."""
+        """The longest current wait for a destination to accept a message, or None (not for applications)."""
         return longest_standstill(self._standstills.copy().values())
 
     def start(self) -> None:
@@ -148,7 +150,7 @@ class Relay:
     def _run(self) -> None:
         try:
             self._loop()
-        except BaseException as error:  # noqa: BLE001  the relay's owner reports it
+        except BaseException as error:  # noqa: BLE001  # the relay's owner reports the error
             self.fail(error)
         self._sender.close()
         self._ended.wake()
@@ -172,8 +174,8 @@ class Relay:
                     self._wakeup.wait(self._idle_time())
 
     def _idle_time(self) -> float | None:
-        """Return how long to wait if the monitor finds no messages."""
-        if self._delayed:  # poll, because another relay may send the delayed messages, which ends the standstill
+        """Return the seconds that an idle relay waits for a wakeup from the monitor, or None to wait indefinitely."""
+        if self._delayed:  # poll, because another relay may send the delayed messages, and the delay must then be cleared
             return RETRY_INTERVAL
         return DISCOVERY_INTERVAL if self.trigger is None else None
 
@@ -240,7 +242,7 @@ class Relay:
 
     def _block(self, queue: OutboxQueue, error: JmsClientError | None) -> None:
         self._standstills.setdefault(queue, Standstill(self._clock, "")).cause = f"cannot send to {queue.destination}: {error}"
-        # The interval grows with the number of blocked queues, so that waiting for them leaves time for the others.
+        # The interval grows with the number of blocked queues, so that retrying them leaves time for the other queues.
         self._retry_at[queue] = self._clock.monotonic() + RETRY_INTERVAL * (1 + len(self._retry_at))
         if queue not in self._delayed:
             self._delayed.add(queue)
@@ -252,8 +254,9 @@ class Relay:
         self._standstills.pop(queue, None)
 
     def _settle(self) -> None:
-        """Record the result of the last batch in the store. The result is kept through an outage, so that the batch is not sent
-        again.
+        """Record the result of the last batch in the store.
+
+        If the store is unavailable, the result is kept for the next call, so that the batch is not sent again.
         """
         if self._unsettled is None:
             return

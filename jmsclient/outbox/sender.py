@@ -17,7 +17,7 @@ from jmsclient.outbox.records import destination_of, from_record
 from jmsclient.transport.contract import Sender, Transport
 
 MAX_BATCH_SECONDS = 1.0
-"""Seconds after which a batch starts no further send, so that it ends within its lease."""
+"""The seconds after which a batch starts no further send, so that the batch ends within its lease."""
 CAPACITY_TIMEOUT = 0.5
 REQUEST_TIMEOUT = 5.0
 CONFIRM_TIMEOUT = 30.0
@@ -25,7 +25,7 @@ CONFIRM_TIMEOUT = 30.0
 
 @dataclass(slots=True)
 class BatchResult:
-    """Positions that were confirmed, positions that were refused permanently, and the error that ended the batch early."""
+    """The outcome of a batch: the confirmed positions, the permanently refused positions, and any error that ended it early."""
 
     sent: list[int] = field(default_factory=list)
     refused: dict[int, str] = field(default_factory=dict)
@@ -33,7 +33,7 @@ class BatchResult:
 
 
 class BatchSender:
-    """Sends on a session of its own. Use it from one thread."""
+    """Sends batches of outbox messages on a dedicated session. Use it from one thread."""
 
     def __init__(self, transport: Transport, clock: Clock) -> None:
         self._transport = transport
@@ -56,7 +56,7 @@ class BatchSender:
                 if self._clock.monotonic() > deadline:
                     return result
             if result.refused or result.error:
-                break  # the store holds back later messages with a refused key before it returns the next batch
+                break  # stop, so that the store can leave messages with the key of a refused message out of the next batch
         return result
 
     def close(self) -> None:
@@ -84,11 +84,12 @@ class BatchSender:
                 if not confirmed:
                     self.close()  # the broker may have ended the session
                 raise
-            self._transport.ready(self._clock.deadline(REQUEST_TIMEOUT))  # a refused login is not the fault of these messages
+            # If the login was refused, raise that error instead of refusing these messages.
+            self._transport.ready(self._clock.deadline(REQUEST_TIMEOUT))
             if sender is None or len(unconfirmed) <= 1:
                 result.refused.update((row[0], describe_error(error)) for row in unconfirmed)
                 return
-            middle = len(unconfirmed) // 2  # bisect to find the messages at fault
+            middle = len(unconfirmed) // 2  # bisect to find the messages that the broker refuses
             self._send_wave(destination, unconfirmed[:middle], result, deadline)
             if self._clock.monotonic() <= deadline:
                 self._send_wave(destination, unconfirmed[middle:], result, deadline)
@@ -110,7 +111,7 @@ def _by_destination(queue: str, rows: Sequence[Row]) -> dict[str, list[Row]]:
 
 
 def _waves(rows: Sequence[Row]) -> list[list[Row]]:
-    """Group rows so that group n has the n-th message of each key. Messages without a key are all in the first."""
+    """Group rows so that group n has the n-th message of each key. Messages without a key are all in the first group."""
     waves: list[list[Row]] = []
     depths: dict[str, int] = {}
     for row in rows:

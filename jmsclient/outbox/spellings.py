@@ -1,4 +1,8 @@
-"""Keeps a key's order across an upgrade. Older releases queued a message under its destination as the sender spelled it."""
+"""Keeps messages with the same key in order across an upgrade.
+
+Older releases queued a message under the destination URI exactly as the sender spelled it. The current release uses the canonical
+address (`plain_address`), so one destination can have several outbox queues.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +14,18 @@ from jmsclient.outbox.records import plain_address
 
 
 class SpellingOrder:
-    """Delays the queue of a plain address until older messages under other spellings of that address are sent. Not thread-safe."""
+    """Delays the queue of a canonical address until older messages under other spellings of it are sent. Not thread-safe."""
 
     def __init__(self, store: OutboxStore) -> None:
         self._store = store
         self._legacy_queues: dict[str, set[OutboxQueue]] = {}
-        """The queues with other spellings, by trigger, that had messages at the first check and may still have
-        messages with a key.
+        """The queues with non-canonical spellings that may still hold messages with a key, by trigger.
+
+        They are listed once, at the first check of each trigger.
         """
 
     def ready(self, queues: list[OutboxQueue]) -> list[OutboxQueue]:
-        """Leave out the queues whose destination has older waiting messages under another spelling."""
+        """Return `queues` without the queues whose destination has older waiting messages under another spelling."""
         plain = {queue: _plain(queue) for queue in queues}
         pairs = [(variant, queue) for variant, queue in plain.items() if variant != queue and queue in plain]
         ages = {queue: age for trigger in sorted({queue.trigger for _, queue in pairs}) for queue, age in self._ages(trigger)}

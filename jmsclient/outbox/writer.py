@@ -25,7 +25,7 @@ def insert(connection: Any, values: Sequence[Any]) -> None:
             return
         try:
             driver_of(connection)
-            connection.commit  # noqa: B018  a cursor has none
+            connection.commit  # noqa: B018  # a cursor has no `commit`
         except (ConfigurationError, AttributeError):
             raise ConfigurationError(
                 f"connection=<{type(connection).__name__}>: expected the SQLAlchemy Session or Connection, "

@@ -1,8 +1,8 @@
 """An attached client's connection to the server, which is the process that holds the store.
 
-It matches responses to requests and keeps deliveries in order. Separate threads write, read and call the sinks, so a sink may make
-a blocking request. The push thread, which calls the sinks, also completes the responses that must follow all earlier deliveries,
-such as the response to a drain or a close.
+The connection matches responses to requests and keeps deliveries in order. Separate threads write, read and call the sinks, so a
+sink may make a blocking request. The push thread, which calls the sinks, also completes the responses that must follow all earlier
+deliveries, such as the response to a drain or a close.
 """
 
 from __future__ import annotations

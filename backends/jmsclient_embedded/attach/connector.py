@@ -1,6 +1,7 @@
 """Implements `attach=yes`: opens a store, or attaches to the process that already holds it.
 
-That process may start or exit between the two attempts, so both are retried for a few seconds.
+The process that holds the store may start or exit between the attempts to open and to attach, so both are retried for a few
+seconds.
 """
 
 from __future__ import annotations

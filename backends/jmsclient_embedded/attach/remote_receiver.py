@@ -54,7 +54,7 @@ class RemoteReceiver(Receiver):
         self._sink = sink
         self._stopped = False
         self._may_refuse = True
-        self._last_tag = 0  # used only by the push thread, like the next field
+        self._last_tag = 0  # only the push thread uses this field and `_last_refused_tag`
         self._last_refused_tag = 0  # deliveries up to this tag were refused and are ignored
 
     def open(self, session: int, spec: ReceiverSpec, deadline: float | None) -> None:
@@ -98,7 +98,7 @@ class RemoteReceiver(Receiver):
             deadline = self._connection.clock.deadline(HAND_OVER_TIMEOUT)
             try:
                 yield from as_steps(self._connection.call, "handing_over", deadline, receiver=self.number, tags=tags)
-            except BaseException:  # interrupted or refused, so the application will not see these messages
+            except BaseException:  # the request was interrupted or failed, so the application will not see these messages
                 self._connection.post("seen", receiver=self.number, tags=tags, seen=False)
                 raise
 

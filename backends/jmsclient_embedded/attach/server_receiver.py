@@ -1,8 +1,8 @@
-"""The server side of an attached client's receiver: forwards deliveries and tracks the unsettled ones.
+"""The server side of an attached client's receiver: forwards deliveries and tracks the unsettled deliveries.
 
 The writer thread encodes the frames, so the broker waits for neither encoding nor the socket. A message that cannot be sent closes
-the receiver instead of being redelivered forever. If the client's buffer is too full for a message, that message and all later ones
-are released on the reader thread, so no request can come in between.
+the receiver instead of being redelivered forever. If the client's buffer is too full for a message, that message and all later
+messages are released on the reader thread, so no request can come in between.
 """
 
 from __future__ import annotations
@@ -117,7 +117,7 @@ class ServerReceiver:
 
 
 def _split_batch(tagged: list[_TaggedDelivery]) -> list[list[_TaggedDelivery]]:
-    """Split a large batch into single messages, so that the writer can skip those that are refused before it encodes them."""
+    """Split a large batch into single messages, so that the writer can skip refused messages without encoding them."""
     if sum(arrival.size for _, arrival, _ in tagged) <= BATCH_BYTES:
         return [tagged]
     return [[delivery] for delivery in tagged]

@@ -1,8 +1,8 @@
 """Sends and receives frames on a connected socket, using a writer thread and a reader thread.
 
-A caller only appends to a deque and wakes the writer. A signal handler can raise between any two bytecodes of the main thread, but
-it can therefore never leave half a frame on the socket (IF-40). Frames that were received are processed even if the peer has died
-since, so the last settlements of a killed client still apply (IF-10, IF-11).
+A caller only appends to a deque and wakes the writer. An exception from a signal handler, which can occur between any two bytecodes
+of the main thread, therefore never leaves half a frame on the socket (IF-40). Frames that were received are processed even if the
+peer has died since, so the last settlements of a killed client still apply (IF-10, IF-11).
 """
 
 from __future__ import annotations

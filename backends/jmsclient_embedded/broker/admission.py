@@ -54,8 +54,8 @@ class OngoingSend:
     """A send in progress.
 
     `entered` counts the messages that are on the destination so far. `future` completes when all messages are enqueued and stored,
-    or when the send has stopped early. `columns` has the store row of each message, or None for a message that is not stored. It is
-    None itself if no message is stored.
+    or when the send has stopped early. `columns` has the store row of each message, or None for a message that is not stored. If no
+    message is stored, `columns` is None.
     """
 
     def __init__(

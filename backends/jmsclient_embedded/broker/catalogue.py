@@ -102,7 +102,7 @@ class Catalogue:
         return [route] if isinstance(route, DispatchQueue) else route.queues
 
     def quotas_of(self, destination: Destination | None) -> list[Quota]:
-        """Return the quota of an existing topic as a list, or the quotas of all topics if `destination` is None."""
+        """Return a list of topic quotas: the quota of the topic `destination`, or of every topic if `destination` is None."""
         route = None if destination is None else self.existing(destination)
         return [topic.quota for topic in self._topics.topics.values() if topic.quota is not None and route in (None, topic)]
 

@@ -141,10 +141,12 @@ class Broker:
             )
 
     def put(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> bool:
-        """Enqueue non-stored messages on the fast path. Returns False if the queue's `is_plain` flag no longer allows that.
+        """Enqueue non-stored messages on the fast path. Returns False if the queue's `is_plain` flag no longer allows the fast
+        path.
 
-        This cannot fail, so the caller does not wait. The main thread queues the send for the broker's thread, ahead of its later
-        calls. Another thread that finds the lock taken leaves the send to the lock holder (see `executor.py`).
+        Enqueueing cannot fail, so the caller does not wait. The main thread queues the send for the broker's thread, which runs it
+        before the main thread's later calls. Another thread that finds the lock taken leaves the send to the lock holder (see
+        `executor.py`).
 
         This is a hot path. It creates no closure, and collects deferred work only if there may be some.
         """
@@ -178,8 +180,8 @@ class Broker:
         append, item = self._pending_puts.append, (dispatch_queue, contents)
         if not dispatch_queue.is_plain:
             return False
-        # No call happens between the check above and this append, so no thread switch can occur. A message therefore cannot get in
-        # after a pause has returned.
+        # No call happens between the check above and this append, so no thread switch can occur. A message therefore cannot be
+        # accepted after another thread's call to pause the queue has returned.
         append(item)
         self.executor.drain_pending()
         return True
@@ -301,7 +303,7 @@ class Broker:
     # -- under the lock --------------------------------------------------------------------------------------------------
 
     def _put(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> bool:
-        """Enqueue non-stored messages. Returns whether that may have produced work to run outside the lock."""
+        """Enqueue non-stored messages. Returns whether there may now be deferred work to run outside the lock."""
         dispatcher, queue = self.dispatcher, dispatch_queue.queue
         if type(contents) is Texts and queue.put_texts(contents, dispatcher.reserve):
             entered = len(contents)
@@ -351,8 +353,8 @@ class Broker:
     def discard(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry], reason: str = "deleted by management") -> None:
         """Count the removed `entries` as deleted and delete their rows (transition T17).
 
-        An event lists their ids, unless they belong to a non-durable subscription or a temporary destination, which ends with its
-        consumer anyway.
+        An event lists the message ids, except for a non-durable subscription or a temporary destination, whose messages are
+        expected to be lost.
         """
         dispatch_queue.queue.stats.deleted += len(entries)
         self.store_writer.delete(entries)
@@ -373,7 +375,7 @@ class Broker:
         exceeded: dict[DispatchQueue, list[QueueEntry]] = {}
         for row in store.load():
             last_sequence = row.sequence
-            # The subscription was deleted while this row was being written.
+            # Drop the row if its subscription was deleted while the row was being written.
             if SEPARATOR in row.queue and row.queue not in self.dispatcher.queues:
                 self.store_writer.delete([QueueEntry(row.sequence, row.content, stored=True)])
                 continue
@@ -475,7 +477,7 @@ class Broker:
     def _deliver(
         self, consumer: BrokerConsumer, batch: list[Arrival]
     ) -> tuple[DeferredActions | None, list[tuple[BrokerConsumer, list[Arrival]]]]:
-        """Pass a batch to the consumer's sink. Returns the actions and deliveries that this made pending."""
+        """Pass a batch to the consumer's sink. Returns the deferred actions and deliveries that are pending afterwards."""
         consumer.push_thread_id = get_ident()
         try:
             consumer.sink.delivered(batch)

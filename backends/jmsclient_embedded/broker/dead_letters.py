@@ -27,7 +27,7 @@ FAILED_AT = "JMS_jmsclient_failed_at"
 EXPIRED_REASON = "expired"
 _DROPPED_HEADER = "delivery_time"
 _WORKER_PROPERTIES = ("JMS_jmsclient_trigger", "JMS_jmsclient_key")
-"""Properties that choose a history entry when the message is retried, and so must not come from its sender."""
+"""The properties that select a history entry when a dead letter is retried. A sender must not be able to set them."""
 
 
 class DeadLetterContent(Content):

@@ -1,4 +1,4 @@
-"""Collects work under the broker's lock that must run after its release: deliveries, events and wakeups."""
+"""Collects deliveries, events and wakeups under the broker's lock, to be run after the lock is released."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class DeferredActions:
         self.wakeups.append(wakeup)
 
     def take(self) -> tuple[DeferredActions | None, list[tuple[BrokerConsumer, list[Arrival]]]]:
-        """Remove and return all pending work, as the other actions (or None) and the deliveries.
+        """Remove and return all pending work, as a pair: the actions other than deliveries (or None), and the deliveries.
 
         Deliveries are returned separately because most steps produce nothing else.
         """

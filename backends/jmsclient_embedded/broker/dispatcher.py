@@ -215,7 +215,7 @@ class Dispatcher:
         self._deferred.closures.append((consumer, error))
 
     def _browse(self, consumer: BrokerConsumer, count: int) -> None:
-        """Deliver up to `count` messages that are still visible to a browser, without changing their state (IF-11)."""
+        """Deliver up to `count` visible messages to a browser, without changing their state (IF-11)."""
         assert consumer.browse_cursor is not None
         selection = consumer.owner.selection
         delivered = 0
@@ -223,7 +223,7 @@ class Dispatcher:
         for entry in consumer.browse_cursor:
             if entry.state is not MessageState.VISIBLE or (selection is not None and not selection.matches(entry)):
                 continue
-            # Expired, but not yet removed by dispatch or a scan (IF-33).
+            # Skip a message that has expired but was not yet removed by dispatch or a scan (IF-33).
             if entry.expires_at is not None and entry.expires_at <= wall:
                 continue
             consumer.outbox.append(
@@ -251,7 +251,7 @@ class Dispatcher:
             consumer.outbox = []
 
     def on_delivered(self, consumer: BrokerConsumer) -> bool:
-        """Schedule the consumer's next batch after `sink.delivered` has returned. Returns True if there is none."""
+        """Schedule the consumer's next batch after `sink.delivered` has returned. Returns True if there is no next batch."""
         consumer.push_thread_id = None
         if consumer.outbox:
             self._deferred.pushes.append((consumer, consumer.outbox))

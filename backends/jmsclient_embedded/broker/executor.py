@@ -25,7 +25,7 @@ from jmsclient.system.wakeup import thread_wakeup
 T = TypeVar("T")
 _logger = logger_of("embedded")
 _RETRY_DELAY = 1.0  # seconds
-_MAX_STEPS_PER_LOCK = 256  # the most steps that the broker's thread runs before it releases the lock
+_MAX_STEPS_PER_LOCK = 256  # the maximum number of steps that the broker's thread runs before it releases the lock
 
 
 class StepFuture(SignalSafeFuture[T]):
@@ -50,8 +50,8 @@ class StepFuture(SignalSafeFuture[T]):
 
     def _wake(self) -> None:
         if self._waiter_id == get_ident() and self.wakeup is self._own_wakeup:
-            # The waiter itself completed the future and checks it before it blocks, so it needs no wakeup. An event loop, which
-            # installs its own wakeup, does need it, because the loop runs other steps while it waits.
+            # The waiting thread completed the future itself and checks it before blocking, so no wakeup is needed. The exception is
+            # an event loop, which installs its own wakeup and runs other steps while it waits.
             return
         if self._defer_wake is None:
             self.wakeup.wake()
@@ -240,7 +240,8 @@ class BrokerExecutor:
         inbox = self._inbox
         while inbox:
             with self.lock:
-                # Count the steps first, so that pending work that was added before any of them also runs before them.
+                # Count the steps before running the pending work, so that work that was added before a counted step also runs
+                # before that step.
                 count = min(len(inbox), _MAX_STEPS_PER_LOCK)
                 if self._batched or self.pending:
                     self._run_pending()
@@ -250,7 +251,7 @@ class BrokerExecutor:
                         step()
                     except Exception:
                         _logger.exception("a step of the embedded broker failed")
-                    inbox.popleft()  # remove it only now, so that steps from other threads queue up behind it
+                    inbox.popleft()  # remove the step only after it has run, so that steps from other threads queue up behind it
                 deferred_work = self._after_step()
             if deferred_work is not None:
                 deferred_work()

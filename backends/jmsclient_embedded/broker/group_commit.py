@@ -1,4 +1,4 @@
-"""Collects the next batch of store writes while the current one is written, and tracks the callers waiting for each.
+"""Collects the next batch of store writes while the current batch is written, and tracks the callers that wait for each batch.
 
 Runs under the broker's lock.
 """

@@ -1,4 +1,4 @@
-"""Pauses and resumes destinations: recalls prefetched messages and makes withheld ones visible again.
+"""Pauses and resumes destinations. A pause recalls prefetched messages, and a resume makes withheld messages visible again.
 
 Runs under the broker's lock. Each change of state emits one event.
 """
@@ -50,15 +50,16 @@ class PauseControl:
         return True
 
     def refresh(self, dispatch_queue: DispatchQueue) -> None:
-        """Apply a queue's current pauses: recall prefetched messages if consumption was just paused, and dispatch visible ones."""
+        """Apply a queue's pause flags: recall prefetched messages if consumption was just paused, and dispatch visible messages."""
         if dispatch_queue.refresh():
             for consumer in tuple(dispatch_queue.consumers):
                 self._recall(consumer)
         self._dispatcher.on_visible(dispatch_queue)
 
     def _recall(self, consumer: BrokerConsumer) -> None:
-        """Requeue a consumer's undelivered messages, and have its sink release those the application has not seen
-        (transition T13).
+        """Requeue a consumer's undelivered messages, and recall its prefetched messages (transition T13).
+
+        The consumer's sink then releases the messages that the application has not seen.
         """
         held = take_undelivered(consumer)
         if held:

@@ -61,8 +61,8 @@ class Settler:
             if owner is not last_owner:
                 _accept(last_owner, unwrapped, entries)
                 last_owner = owner
-            # Clear the owner now. An exception from a signal handler can cause a second accept of this delivery, which must be
-            # stale.
+            # Detach the delivery from its owner now. An exception from a signal handler can cause a second accept of this delivery,
+            # which must count as stale.
             if delivery is not None:
                 delivery.owner = None
                 unwrapped.append(delivery)
@@ -210,7 +210,7 @@ class Settler:
     def _reject(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry], outcome: Outcome) -> None:
         seen = [entry for entry in entries if entry.delivery.handed_over]
         unseen = [entry for entry in entries if not entry.delivery.handed_over]
-        # The queue is its own error destination, so requeue instead.
+        # If the queue is its own error destination, requeue the messages instead of dead-lettering them.
         if dispatch_queue.settings.error_destination == dispatch_queue.queue.name:
             self.release_together([(dispatch_queue, seen, RETRY), (dispatch_queue, unseen, RELEASE)], use_redelivery_policy=True)
             return

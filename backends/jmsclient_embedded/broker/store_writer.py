@@ -1,7 +1,7 @@
 """Collects store changes under the broker's lock and writes them outside it. Does nothing if the broker has no store.
 
-Writing has its own thread, so a slow disk delays only the callers that wait for it. Changes that arrive during one transaction form
-the next.
+A separate thread does the writing, so a slow disk delays only the callers that wait for the disk. The changes that arrive during
+one transaction form the next transaction.
 """
 
 from __future__ import annotations
@@ -62,7 +62,7 @@ class StoreWriter:
         self._wakeup.wake()
 
     def end(self) -> None:
-        """Write the pending changes, close the store and wait for both. Do not call this under the broker's lock."""
+        """Write the pending changes, close the store and join the store's thread. Do not call this under the broker's lock."""
         self._ending = True
         self._wakeup.wake()
         if self._thread is not None:

@@ -26,7 +26,7 @@ class Transactions:
 
     def __init__(self, dispatcher: Dispatcher, settler: Settler, store_writer: StoreWriter, clock: Clock) -> None:
         self.on_queue_released: Callable[[DispatchQueue], None] = _ignore
-        """The callback for a queue whose messages a finished commit no longer holds."""
+        """The callback for each queue whose acknowledged messages a commit held, called when that commit has finished."""
         self._dispatcher = dispatcher
         self._settler = settler
         self._store_writer = store_writer

@@ -225,7 +225,7 @@ class EmbeddedAdministration(Administration):
             present_ids.update(entry.content.message_id for entry in candidates)
             chosen = [entry for entry in candidates if _matches(entry, selection)]
             removable = [entry for entry in chosen if entry.state in MANAGEABLE]
-            removable.sort(key=lambda entry: entry.sequence)  # keep the order of sending, whatever their states
+            removable.sort(key=lambda entry: entry.sequence)  # keep the messages in send order, whatever their states
             refused += [(entry.content.message_id, entry.state_name) for entry in chosen if entry.state not in MANAGEABLE]
             if removable:
                 dispatch_queue.queue.remove(removable)

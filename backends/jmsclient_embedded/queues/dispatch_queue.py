@@ -1,4 +1,4 @@
-"""A queue together with its pause flags and its consumers, which are served round-robin. Each subscription has one too."""
+"""A queue together with its pause flags and its consumers, which are served round-robin. Subscriptions use this class too."""
 
 from __future__ import annotations
 

@@ -120,8 +120,8 @@ class QueueEntry:
 class UnwrappedDelivery(Arrival):
     """The first delivery of a plain message for which no `QueueEntry` has been created.
 
-    It takes the place of the entry in `MessageOwner.held`. Reading `tag` creates the entry, which a message that is simply accepted
-    never needs. `tag`, `entry` and `owner` are guarded by the broker's lock.
+    The delivery takes the place of the entry in `MessageOwner.held`. Reading `tag` creates the entry. A message that is simply
+    accepted never needs an entry. `tag`, `entry` and `owner` are guarded by the broker's lock.
 
     `entry` is None until `tag` is read. `owner` is None once the message has been accepted without an entry.
     """

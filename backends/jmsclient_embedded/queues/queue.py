@@ -129,7 +129,7 @@ class MessageQueue:
     def begin_texts(self, texts: Texts, reserve: Callable[[int], int]) -> None:
         """Hold a batch of text messages, as one object, until it is stored (transition T4).
 
-        From now on, every persistent message that waits on this queue without an entry is assumed to have a row.
+        After the first call, the queue assumes that every persistent message without a `QueueEntry` has a row in the store.
         """
         self._ready.has_stored_rows = True
         texts.first = reserve(len(texts))
@@ -268,7 +268,8 @@ class MessageQueue:
         has_stored_rows = self._ready.has_stored_rows
         size = 0
         for message in taken:
-            if type(message) is PlainContent:  # queued by `put` without an entry; the constructor is three times slower
+            # `put` queued this message without an entry. Build the entry directly, because the constructor is three times slower.
+            if type(message) is PlainContent:
                 entry = new(QueueEntry)
                 entry.sequence = message.sequence
                 entry.content = message
@@ -483,7 +484,7 @@ class MessageQueue:
             self.quota.notify_capacity()
 
     def reject_loaded(self, entries: Sequence[QueueEntry]) -> None:
-        """Count messages from the store that exceeded the redelivery limit as received and removed (transition T15 at startup)."""
+        """Count loaded messages that exceeded the redelivery limit as received and removed (transition T15 at startup)."""
         for entry in entries:
             self.stats.received += 1
             self.stats.bytes_received += entry.size
@@ -512,9 +513,7 @@ class MessageQueue:
         return bool(self._schedule)
 
     def next_due(self) -> tuple[float | None, float | None]:
-        """Return the earliest end of a redelivery delay (monotonic) and the earliest delivery time (wall clock),
-        or None for each.
-        """
+        """Return the next due times of redeliveries (monotonic) and of scheduled messages (wall clock). Either may be None."""
         return self._schedule.next_due()
 
     def release_due(self, now: float, wall: float) -> int:
@@ -560,8 +559,9 @@ class MessageQueue:
         return self._ready.snapshot()
 
     def unheld(self) -> Iterator[QueueEntry]:
-        """Yield the messages without an owner: the visible ones in order, then the ordered, delayed, paused and
-        uncommitted ones.
+        """Yield the messages without an owner.
+
+        Visible messages come first, in delivery order. Ordered, delayed, paused and uncommitted messages follow.
         """
         yield from self._ready
         yield from self.units
@@ -593,5 +593,5 @@ class MessageQueue:
         )
 
     def statistics(self) -> DestinationStatistics:
-        """Return the queue's current statistics. The caller adds those of consumers, senders and pauses."""
+        """Return the queue's current statistics. The caller adds the values for consumers, senders and pauses."""
         return self.stats.snapshot(self.pending_by_kind())

@@ -23,7 +23,7 @@ from jmsclient_embedded.settings import PRIORITIES
 from jmsclient_embedded.states import MessageState
 
 MIN_TEXT_BATCH = 16
-"""The minimum number of messages to create from a batch of texts at once. Creating them singly costs twice as much."""
+"""The minimum number of messages to create from a batch of texts at once. Creating them one by one costs twice as much."""
 ReadyItem = QueueEntry | PlainContent | Texts
 
 
@@ -243,7 +243,9 @@ class ReadyMessages:
         index, first = next(((index, message) for index, message in enumerate(new) if type(message) is not QueueEntry), (0, None))
 
         def is_unchanged() -> bool:
-            """Return whether all unwrapped messages are still in place. The first of them is always the first to change."""
+            """Return whether all unwrapped messages are still in place. Checking the first is enough, because it always changes
+            first.
+            """
             return (
                 index < len(new) and new[index] is first and (type(first) is not Texts or first.remaining == remaining[first.first])
             )

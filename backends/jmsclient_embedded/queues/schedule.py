@@ -31,13 +31,14 @@ class DelaySchedule:
         heappush(self.delayed, (due, entry.sequence, entry))
 
     def next_due(self) -> tuple[float | None, float | None]:
-        """Return the earliest end of a redelivery delay (monotonic) and the earliest delivery time (wall clock),
-        or None for each.
-        """
+        """Return the next due times of redeliveries (monotonic) and of scheduled messages (wall clock). Either may be None."""
         return (self.delayed[0][0] if self.delayed else None, self.scheduled[0][0] if self.scheduled else None)
 
     def take_due(self, now: float, wall: float) -> list[QueueEntry]:
-        """Remove and return the messages that are due at `now` (monotonic) or `wall`. Each kind is in order of due time."""
+        """Remove and return the messages that are due at `now` (monotonic) or `wall` (wall clock).
+
+        Redeliveries come first, then scheduled messages. Each group is sorted by due time.
+        """
         due: list[QueueEntry] = []
         for heap, time in ((self.delayed, now), (self.scheduled, wall)):
             while heap and heap[0][0] <= time:

@@ -22,8 +22,9 @@ class Thresholds:
         self._above = dict.fromkeys(self._limits, False)
 
     def crossed(self, messages: int, size: int) -> list[tuple[str, bool]]:
-        """Return the thresholds crossed since the last call, each as "messages" or "bytes" with True if the
-        crossing was upwards.
+        """Return the thresholds that were crossed since the last call.
+
+        Each item is a pair: "messages" or "bytes", and whether the crossing was upwards.
         """
         crossings = []
         for measure, value in (("messages", messages), ("bytes", size)):
@@ -79,7 +80,7 @@ class QueueStatistics:
         self.high, self.bytes_high = self.current, self.bytes_current
 
     def snapshot(self, pending_by_kind: PendingByKind) -> DestinationStatistics:
-        """Return the current values. The caller adds those of consumers, senders and pauses."""
+        """Return the current counters. The caller adds the values for consumers, senders and pauses."""
         return DestinationStatistics(
             messages_current=self.current,
             messages_pending=self.pending,

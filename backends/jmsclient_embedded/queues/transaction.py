@@ -42,10 +42,10 @@ class SessionTransaction:
         return entry.sequence in self.accepted.get(dispatch_queue, ())
 
     def on_external_settlement(self, dispatch_queue: DispatchQueue, entry: QueueEntry, *, accepted: bool) -> None:
-        """Drop a message that an administrator has settled from the transaction.
+        """Remove a message from the transaction, because an administrator has settled it.
 
-        If the session has seen the message and it was not accepted, it may be delivered elsewhere. The transaction must then roll
-        back, or the message would take effect twice.
+        If the session has seen the message and the administrator did not accept it, it may be delivered elsewhere. The transaction
+        must then roll back, or the message would take effect twice.
         """
         acknowledged = self.accepted.get(dispatch_queue, {}).pop(entry.sequence, None) is not None
         if not accepted and (acknowledged or entry.delivery.handed_over):

@@ -55,7 +55,7 @@ class UncommittedMessages:
             self._entries[entry.sequence] = entry
 
     def hold_texts(self, texts: Texts) -> None:
-        """Hold a batch of texts as one object while it is stored. Its sequence numbers must already be assigned."""
+        """Hold a batch of text messages as one object until it is stored. Its sequence numbers must already be assigned."""
         self._texts[texts.first] = texts
 
     def release_texts(self, texts: Texts) -> list[QueueEntry] | None:

@@ -30,7 +30,7 @@ class QuotaDefinition:
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class SubscriptionDefinition:
-    """The settings of a subscription. Those of a durable subscription are stored, to recreate it at startup."""
+    """The settings of a subscription. They are stored if the subscription is durable, so that it is recreated at startup."""
 
     topic: str
     name: str

@@ -129,8 +129,9 @@ class DeliveryJournal:
                 self._path.unlink(missing_ok=True)
 
     def disown(self) -> None:
-        """Drop the parent's file in a forked child. This takes no lock, because a thread of the parent may have held it at the
-        fork.
+        """Drop the parent's file in a forked child.
+
+        This takes no lock, because a thread of the parent may have held the journal's lock at the fork.
         """
         self._reset()
 

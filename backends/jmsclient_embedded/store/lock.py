@@ -28,7 +28,7 @@ KIND = DatabaseKind(name="store", application_id=APPLICATION_ID, format=FORMAT)
 LOCK_TIMEOUT = 1.0
 """The seconds that SQLite waits for a locked file.
 
-The wait is short, because only a tool that inspects the file releases it soon.
+The wait is short. A tool that inspects the file releases the lock quickly, and another broker holds it until that broker closes.
 """
 
 

@@ -18,7 +18,7 @@ MAX_LISTED_MODELS = 5
 
 
 def check_settings(**_: Any) -> list[Any]:
-    """Report an invalid `JMSCLIENT` setting, and set-ups that break the guarantees."""
+    """Report an invalid `JMSCLIENT` setting, and database configurations that break the transaction guarantees."""
     try:
         settings = project_settings()
         aliases = {settings.database} if connection_for(settings.database).vendor in VENDORS else set()
@@ -38,7 +38,8 @@ def check_settings(**_: Any) -> list[Any]:
 def _check_routers(alias: str) -> Iterator[Any]:
     labels_by_database: dict[str, list[str]] = {}
     for model in apps.get_models():
-        with suppress(Exception):  # a router may need a request or an instance; its writes are checked at run time
+        # A router may fail without a request or an instance. Writes of such a model are checked at run time.
+        with suppress(Exception):
             if (other := router.db_for_write(model)) != alias:
                 labels_by_database.setdefault(other, []).append(model._meta.label)
     for other, labels in labels_by_database.items():

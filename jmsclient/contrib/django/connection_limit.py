@@ -16,14 +16,14 @@ from jmsclient.events import emit
 from jmsclient.history.failures import is_exhausted
 
 MAX_CONNECTED_CALLS = 20
-"""The maximum number of a worker's async calls that hold connections. Pooled connections use the pool's limit instead."""
+"""The maximum number of a worker's async handler calls that hold connections. Pooled connections use the pool's limit instead."""
 RETRY_INTERVAL = 0.5
 SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a refused connection before the next refusal is logged."""
 
 
 class ConnectionLimit:
-    """The connections of one worker's async calls. Thread-safe."""
+    """The limit on database connections that a worker's async handler calls share. Thread-safe."""
 
     def __init__(self) -> None:
         self.slots = threading.Semaphore(MAX_CONNECTED_CALLS)
@@ -41,7 +41,10 @@ class ConnectionLimit:
 
 
 class CallConnections:
-    """The connections of one async call. One slot covers all of its databases, so that two calls never wait for each other."""
+    """The database connections of one async handler call.
+
+    The call takes one slot of the `ConnectionLimit` for all of its databases, so that two calls cannot deadlock over slots.
+    """
 
     def __init__(self, limit: ConnectionLimit) -> None:
         self._limit = limit
@@ -49,16 +52,16 @@ class CallConnections:
         self._ended = threading.Event()
 
     def install(self) -> None:
-        """Make this thread's connections wait instead of fail. Call it on the call's ORM thread."""
+        """Make this thread's connection attempts wait for a free connection instead of failing. Call this on the ORM thread."""
         for connection in db.connections.all():
             connection.get_new_connection = partial(self._connect, connection, connection.get_new_connection)
 
     def end(self) -> None:
-        """Make a waiting query fail, because the call has returned or was cancelled. Thread-safe."""
+        """Make a query that waits for a connection fail, because the handler has returned or was cancelled. Thread-safe."""
         self._ended.set()
 
     def close(self) -> None:
-        """Close the connections and free the slot. Call it on the call's ORM thread."""
+        """Close the connections and free the slot. Call this on the ORM thread of the handler call."""
         try:
             db.connections.close_all()
         finally:

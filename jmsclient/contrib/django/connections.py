@@ -22,8 +22,9 @@ SWEEP_INTERVAL = 5.0
 
 
 class ConnectionMiddleware(Middleware):
-    """Closes broken and expired connections around each handler call, and persistent connections when their thread
-    or the run ends.
+    """Closes broken and expired connections before and after each handler call.
+
+    Persistent connections are closed when their thread ends or the worker stops.
     """
 
     def __init__(self) -> None:
@@ -34,15 +35,16 @@ class ConnectionMiddleware(Middleware):
         self._running = False
         self._owners: dict[Any, threading.Thread] = {}
         self._idle: set[Any] = set()
-        """Connections that handler threads keep between calls."""
+        """The connections that handler threads keep open between calls."""
 
     def around_handler(self, call: HandlerCall) -> AbstractContextManager[None] | AbstractAsyncContextManager[None]:
         return _async_call(self._limit) if call.is_async else self._plain_call()
 
     @contextmanager
     def around_run(self) -> Iterator[None]:
-        """Track connections while the worker runs, because Django leaves an ended thread's connections open until garbage
-        collection.
+        """Track connections while the worker runs, so that they can be closed.
+
+        Django leaves the connections of an ended thread open until garbage collection.
         """
         self._running = True
         connection_created.connect(self._track)
@@ -62,7 +64,8 @@ class ConnectionMiddleware(Middleware):
         with self._lock:
             self._idle.difference_update(db.connections.all(initialized_only=True))
         db.reset_queries()
-        _close_stale(self._watchdog, ping=True)  # even without CONN_HEALTH_CHECKS: a stale connection would fail the message
+        # Ping even without CONN_HEALTH_CHECKS, because a stale connection would make the handler fail.
+        _close_stale(self._watchdog, ping=True)
         try:
             yield
         finally:
@@ -70,11 +73,11 @@ class ConnectionMiddleware(Middleware):
             with self._lock:
                 if self._running:
                     self._idle.update(self._owners.keys() & db.connections.all(initialized_only=True))
-                else:  # the call outlasted the grace period
+                else:  # the worker has stopped, because the handler outlasted the grace period
                     db.connections.close_all()
 
     def _sweep(self) -> None:
-        """Close the connections of handler threads that have ended after a burst, now and while the worker runs."""
+        """Close the connections of handler threads that have ended, and schedule the next sweep while the worker runs."""
         with self._lock:
             self._close_unused()
         if self._running:
@@ -99,7 +102,7 @@ class ConnectionMiddleware(Middleware):
 
 @asynccontextmanager
 async def _async_call(limit: ConnectionLimit) -> AsyncIterator[None]:
-    """Give the call its own ORM thread, like an ASGI request, so that it never closes a connection that another call uses."""
+    """Give an async handler call its own ORM thread, as for an ASGI request, so that it cannot close another call's connection."""
     connections = CallConnections(limit)
     async with ThreadSensitiveContext():
         try:
@@ -116,6 +119,6 @@ def _close_stale(watchdog: Watchdog, *, ping: bool) -> None:
         with suppress(db.Error, HistoryUnavailableError), time_limit(connection, watchdog, PING_TIMEOUT):
             connection.close_if_unusable_or_obsolete()
             if ping and connection.connection is not None:
-                connection.health_check_done = True  # Django's own check has no time limit
+                connection.health_check_done = True  # skip Django's own health check, which has no time limit
                 if not connection.is_usable():
                     connection.close()

@@ -99,9 +99,10 @@ class DjangoDatabase:
 
     @contextmanager
     def _atomic(self, watchdog: Watchdog, limit: float) -> Iterator[Any]:
-        """Run the block in `atomic()`, and lend it the driver's connection. Beginning and ending each take at most `limit` seconds.
+        """Run the block in `atomic()`, and yield the driver's connection.
 
-        Raises HistoryUnavailableError if an outage or a conflict ends the transaction.
+        Beginning and ending the transaction each take at most `limit` seconds. Raises HistoryUnavailableError if an outage or a
+        conflict ends the transaction.
         """
         connection = connections[self._alias]
         raw = None
@@ -136,13 +137,13 @@ class DjangoDatabase:
 
 
 def time_limit(connection: Any, watchdog: Watchdog, seconds: float) -> AbstractContextManager[None]:
-    """Limit the block's calls on a Django connection to PostgreSQL."""
+    """Return a context manager that disconnects a PostgreSQL connection if the block takes longer than `seconds`."""
     return watchdog.limit_current(lambda: connection.connection, seconds) if connection.vendor == "postgresql" else nullcontext()
 
 
 @contextmanager
 def _connect_timeout(connection: Any) -> Iterator[None]:
-    """Give PostgreSQL's connection attempts in the block a time limit, unless the settings have one."""
+    """Limit the time of the block's attempts to connect to PostgreSQL, unless the settings specify `connect_timeout`."""
     settings = connection.settings_dict
     if connection.vendor == "postgresql":
         connection.settings_dict = {**settings, "OPTIONS": {"connect_timeout": CONNECT_TIMEOUT, **settings["OPTIONS"]}}
@@ -169,7 +170,10 @@ def _begin(connection: Any) -> ExitStack:
 
 
 def _kind_of_failure(error: Exception, raw: Any) -> type[HistoryUnavailableError] | None:
-    """Return the history's error for an outage or a conflict that Django has reported. `raw` is None before the transaction."""
+    """Return the history error class for an outage or a conflict that Django has reported, or None for any other error.
+
+    `raw` is the driver's connection, or None if the transaction has not begun.
+    """
     if isinstance(error, HistoryUnavailableError):
         return None
     if raw is None and isinstance(error, db.Error):

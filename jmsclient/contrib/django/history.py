@@ -33,7 +33,7 @@ class DjangoHistory(SqlHistory):
 
     @contextmanager
     def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
-        # The inner block ends before the commit, because `on_commit` callbacks may write anywhere.
+        # Stop watching other databases before the commit, because `on_commit` callbacks may write to any database.
         with self._django.transaction(self, completion) as transaction, watching_other_databases(self._using):
             yield transaction
 

@@ -1,6 +1,6 @@
-"""Warns about writes that miss the transaction of a handler or an outbox message, because they go to another database.
+"""Warns about writes that are outside the transaction of a handler or an outbox message, because they go to another database.
 
-System checks cannot see `using()`, raw SQL, or routers that decide by instance. Such writes may be intended, so they still run.
+System checks cannot detect `using()`, raw SQL, or routers that decide by instance. Such writes may be intended, so they still run.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ _WRITE_STATEMENT = re.compile(
 
 @contextmanager
 def watching_other_databases(alias: str) -> Iterator[None]:
-    """Warn if this thread writes to another database than `alias`, which holds the handler's transaction."""
+    """Warn if this thread writes to a database other than `alias`, which holds the handler's transaction."""
     with ExitStack() as wrappers:
         for other in connections:
             if other != alias:
@@ -33,7 +33,10 @@ def watching_other_databases(alias: str) -> Iterator[None]:
 
 
 def check_outbox_transaction(outbox: Any) -> None:
-    """Warn if a message is about to commit at once on the connection `outbox`, while another database is in `atomic()`."""
+    """Warn if the connection `outbox` is outside `atomic()` while another database is inside it.
+
+    The message would then commit at once, even if the other transaction rolls back.
+    """
     if not outbox.in_atomic_block:
         for other in connections.all(initialized_only=True):
             if other.in_atomic_block:
@@ -54,6 +57,6 @@ def _execute_and_warn(alias: str, other: str, execute: Callable[..., Any], sql: 
     return execute(sql, *arguments)
 
 
-@cache  # once per process
+@cache  # emit each warning once per process
 def _warn(text: str, database: str) -> None:
     emit("django", "outside_transaction", text, level=logging.WARNING, database=database)

@@ -34,13 +34,16 @@ def require_test_database(alias: str) -> None:
 
 
 def release_relay_leases(alias: str) -> None:
-    """Free the outbox of a crashed relay, because the test's clock does not advance the database's."""
+    """Delete all relay leases. A crashed relay's lease would not expire, because the test's clock does not affect the database."""
     with closing(connections.create_connection(alias)) as connection, connection.cursor() as cursor:
         cursor.execute("DELETE FROM jmsclient_outbox_leases")
 
 
 def reset_test_tables(using: str, **_: Any) -> None:
-    """Handle `post_migrate` for test databases, because `flush` and `--no-migrations` cover only the tables of models."""
+    """Create and empty the jmsclient tables of a test database, on `post_migrate`.
+
+    Django's `flush` and `--no-migrations` cover only the tables of models.
+    """
     connection = connections[using]
     if connection.vendor in VENDORS and is_test_database(connection):
         create_tables(connection)

@@ -51,8 +51,8 @@ class DjangoWorker(Worker):
 
     @contextmanager
     def _database_resources(self) -> Iterator[None]:
-        """Open the outbox for one run, and leave no connection open afterwards."""
-        for problem in check_settings():  # only manage.py runs the system checks
+        """Open the outbox while the worker runs, and leave no connection open afterwards."""
+        for problem in check_settings():  # Django runs the system checks only under manage.py
             if not problem.is_silenced():
                 logger_of("django").warning("%s: %s. %s", problem.id, problem.msg, problem.hint or "")
         with self._connections.around_run(), ExitStack() as stack:
@@ -82,7 +82,10 @@ class DjangoWorker(Worker):
 
 
 def _discover_routers() -> list[Router]:
-    """Import each app's `triggers`. A module without a router is skipped, because it may define database triggers."""
+    """Return the `router` of each app's `triggers` module.
+
+    A module without a router is skipped, because it may define database triggers instead.
+    """
     routers = []
     for app in apps.get_app_configs():
         if module_has_submodule(app.module, "triggers"):

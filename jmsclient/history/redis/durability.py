@@ -182,7 +182,7 @@ class DataLossReporter:
         """All loss times seen so far, by loss mark. The latest time is not enough, because replies may arrive out of order."""
 
     def observe(self, key: str, change: int, lost_at: object) -> None:
-        """Report a data loss once, given the state that the script returned for the loss mark under `key`.
+        """Report a data loss once. `change` and `lost_at` are the script's result for the loss mark under `key`.
 
         Only the first script call after a loss returns a nonzero `change`. Other processes detect the loss by a new `lost_at`.
         """

@@ -1,6 +1,7 @@
 -- The relay's side of one trigger's outbox; `complete_outbox` in redis.lua adds the messages.
 --
--- KEYS[1] is the set of destinations with unsent messages. Each has the keys KEYS[1]:KIND:DESTINATION, without a time to live:
+-- KEYS[1] is the set of destinations with unsent messages. Each destination has these keys, named KEYS[1]:KIND:DESTINATION,
+-- which never expire:
 --   waiting, refused, held   sorted sets of "KEY\nENVELOPE", scored by position (the microsecond of storing)
 --   index                    a sorted set of the held positions, scored by a hash of their key
 --   state                    a hash: the lease's `owner` and `until`, rPOSITION for a refusal's reason, kKEY for a blocked key

@@ -37,7 +37,7 @@
 --   l  the time of the last data loss; claims are cautious until their history_ttl has passed since then
 --   The remaining fields matter only if replicas confirm writes:
 --   c  the time of the last call that was sent for confirmation by replicas
---   u  the time of the last call that was not
+--   u  the time of the last call without confirmation by replicas
 --   n  the highest number of replicas seen
 --   k  the replication id, while all replicas confirm
 --
@@ -126,7 +126,7 @@ local function add_field(fields, name, value)
   end
 end
 
--- Create the verbs that few messages need. This happens on demand, because creating the functions costs more than a claim.
+-- Create the functions for rarely used commands. They are created on demand, because that costs more than a claim.
 local function create_slow_verbs()
   local slow_verbs = {}
 
@@ -242,7 +242,7 @@ local function create_slow_verbs()
     return take_over and entry.s == 'processing' and entry.locked <= now
   end
 
-  -- Return whether the entry was left by the failed run that a dead letter names (TR-70).
+  -- Return whether the entry was last written by the failed run that a dead letter names (TR-70).
   local function is_left_by(entry, run)
     if not run or entry.v ~= VERSION then return false end
     if run == '' then return entry.s == 'completed' and entry.o == 'failed' end
@@ -453,7 +453,7 @@ local function first_claim_fields(template)
   return fields
 end
 
--- Return the response to a claim of a completed entry. This avoids the slow verbs, so that duplicates stay cheap.
+-- Return the response to a claim of a completed entry. This avoids the slow path, so that duplicates stay cheap.
 local function completed_reply(key)
   -- The fields are in the order of `entry_reply`.
   local values = call('HMGET', key, 's', 't', 'f', 'l', 'a', 'c', 'u', 'o', 'r', 'w', 'h', 'n', 'v', 'k', 'q', 'z')
@@ -462,7 +462,7 @@ local function completed_reply(key)
   return {0, 0, 0, 1, '', values}
 end
 
--- The keys that are known not to exist. Nearly all messages are new, so one EXISTS for a run of claims saves a read per key.
+-- The keys that are known not to exist. Nearly all messages are new, so one EXISTS for many claims saves a read per key.
 local absent, NO_ENTRY = {}, {}
 
 local function find_absent(from, to)
@@ -474,7 +474,7 @@ end
 function verbs.claim(key, token, template)
   local response
   local values = absent[key] or redis.pcall('HMGET', key, 's', 'v')
-  absent[key] = nil  -- the run may hold a second copy of the message
+  absent[key] = nil  -- the same call may claim a second copy of the message
   if values[1] == 'completed' and values[2] == VERSION and template[8] == '' then
     if template[7] == '1' then return 0 end
     response = completed_reply(key)

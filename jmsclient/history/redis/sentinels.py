@@ -64,7 +64,10 @@ class SentinelWatcher:
             return self._current.master
 
     def master_failed(self) -> None:
-        """Accept reports with a lower epoch for a short time, because reinstalled Sentinels count from zero again."""
+        """Record that the master has failed, and accept reports with a lower epoch for a short time.
+
+        Reinstalled Sentinels count their epochs from zero again.
+        """
         with self._changed:
             self._failed_at = time.monotonic()
 
@@ -99,7 +102,7 @@ class SentinelWatcher:
             while not self._closed.is_set():
                 try:
                     self._follow(host, client)
-                except Exception as error:  # noqa: BLE001  an unexpected reply must not stop the thread either
+                except Exception as error:  # noqa: BLE001  # no error may stop the thread, not even an unexpected reply
                     self._record(host, error)
                     self._closed.wait(UNSUBSCRIBED_POLL_INTERVAL)
 
@@ -119,7 +122,7 @@ class SentinelWatcher:
             raise MasterNotFoundError("the Sentinel does not monitor this service")
         master = listed = (state["ip"], int(state["port"]))
         failing_over = "failover_in_progress" in state["flags"]
-        if failing_over:  # the list has the old master until all replicas are reconfigured
+        if failing_over:  # SENTINEL MASTERS lists the old master until all replicas are reconfigured
             with suppress(redis.exceptions.NoPermissionError):
                 name, port = client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._address.service)
                 master = (name.decode(), int(port))

@@ -141,7 +141,7 @@ class RedisHistory(DocumentHistory):
             raise ConfigurationError(self._eviction.warning_text(policy))
         if not self._servers.is_cluster:  # on a cluster, each trigger checks its own loss mark with its first message
             with suppress(HistoryUnavailableError):
-                # Changes no entry, but checks the loss mark.
+                # This command changes no entry, but makes the script check the loss mark.
                 self.exchange([Release(trigger="probe", id="probe", token=new_token())])
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
@@ -236,8 +236,8 @@ class RedisHistory(DocumentHistory):
         if mark not in self._marked_at or time.monotonic() - self._marked_at[mark] < MARK_REFRESH_INTERVAL:
             return
         self._marked_at[mark] = time.monotonic()
-        # Without confirming replicas, run the script only if the mark has changed. Running it records an unconfirmed write, which
-        # would affect the workers that do use confirmation.
+        # Unless replicas confirm writes, run the script only if the loss mark has changed. The script would record an unconfirmed
+        # write, which makes workers that do use confirmation distrust the next failover.
         if self._confirmation.replicas or self._query(mark, [("HGET", mark, "l")]) != [self._lost_at[mark]]:
             self._call(partial(self._refresh_mark, mark))
 

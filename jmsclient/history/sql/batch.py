@@ -23,8 +23,8 @@ _POSTGRESQL_WRITER = replace(_SQLITE_WRITER, copy=None, add=tables.APPEND)
 class EntryBatch:
     """The reads and writes of one transaction.
 
-    `in_snapshot` has the key and token of each claim whose handler works on a snapshot. Renewing such a claim must not change its
-    row, so the renewal goes to a separate row.
+    `in_snapshot` has the key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE. Renewing such a claim
+    must not change its row, so the renewal goes to a separate row.
     """
 
     def __init__(
@@ -86,7 +86,8 @@ class EntryBatch:
         if self._sqlite:
             for statement in preamble:
                 run(self._connection, statement)
-        # At SERIALIZABLE, an UPDATE's predicate locks would make handlers with neighbouring ids fail. The upsert takes none.
+        # At SERIALIZABLE, an UPDATE's predicate locks would make handlers with neighbouring ids fail. Such handlers use the upsert
+        # in `exchange`, which takes no predicate locks.
         if completion.outcome != "joined" and not self._in_snapshot:
             if shortcuts.complete_own(self._connection, self._key(completion), completion, self._store_clock, preamble):
                 if completion.outgoing:

@@ -82,7 +82,7 @@ class FailoverDetector:
                 self._checking.release()
 
     def trust(self) -> bool:
-        """End cautious mode, and return whether there was a loss to dismiss. Raises HistoryUnavailableError."""
+        """Treat the entries as complete again, and return whether a data loss was recorded. Raises HistoryUnavailableError."""
         with self._checking:
             return self.enabled and self._check(trust=True)
 
@@ -102,7 +102,7 @@ class FailoverDetector:
         return math.inf if observation.mark.trusted else observation.now - observation.mark.lost_at
 
     def record_batch(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
-        """Remember the last successful completion among these committed commands as a witness."""
+        """Remember the last successful completion among these committed commands. If its entry disappears, data was lost."""
         for command, reply in zip(reversed(commands), reversed(replies), strict=True):
             if isinstance(command, Complete) and reply.done:
                 return self.record_completion(command)
@@ -212,7 +212,7 @@ class FailoverDetector:
 
 
 def _is_unsupported(error: HistoryUnavailableError) -> bool:
-    """Return whether only the check was refused, so that the history can work without it."""
+    """Return whether the server refused only the failover check, so that the history can continue without that check."""
     code = sqlstate(driver_error(error.__cause__ or error)) or ""
     return code.startswith(_UNSUPPORTED) and "jmsclient_entries" not in _first_line(error)
 

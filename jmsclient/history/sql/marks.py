@@ -48,7 +48,7 @@ class ServerState:
     """The file node of the table of entries, which changes when the table is truncated or rewritten."""
     durability: int
     standbys: list[int]
-    """The ids of the processes that serve synchronous standbys. A standby that reconnects therefore causes a new mark."""
+    """The ids of the server processes that feed synchronous standbys. If a standby reconnects, they change and cause a new mark."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

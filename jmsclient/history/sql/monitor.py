@@ -39,8 +39,8 @@ _AWAITS_STANDBY = """SELECT 1 FROM pg_stat_activity
 _PACED_BY_HANDLER = ("_stream_send_gen", "_start_copy_gen", "_executemany_gen_pipeline")
 """The names of psycopg's generators for `stream`, `copy` and `executemany`.
 
-They occupy the connection while the handler consumes or produces rows, so the server may be idle for long and the monitor cannot
-send a ping.
+They occupy the connection while the handler consumes or produces rows. The server may then be idle for a long time, and the monitor
+cannot send a ping.
 """
 
 Steps = Generator[Any, Any, Any]
@@ -57,7 +57,7 @@ def terminate(connection: Any, labels: list[str]) -> None:
 
 
 def blockers(connection: Any) -> set[str]:
-    """Return the labels of the transactions that block others while they wait for their own worker."""
+    """Return the labels of the transactions that block other transactions while they wait for their client."""
     return {label for (label,) in run(connection, _BLOCKERS).rows}
 
 
@@ -101,7 +101,7 @@ class TransactionMonitor:
         """The statement with which the transaction must begin."""
         self._waiting_since: float | None = None
         """The time of the last socket activity while the handler waits for the server, or None if it is not waiting."""
-        # Held while the monitor uses the connection, so that it cannot do so after the handler has returned.
+        # Held while the monitor uses the connection, so that the monitor never uses it after the handler has returned.
         self._lock = threading.Lock()
         self._watching = True
 
@@ -121,7 +121,10 @@ class TransactionMonitor:
                 self._watching = False
 
     def _tracked(self, steps: Steps) -> Steps:
-        """Relay one of psycopg's I/O generators, which is resumed with a true value whenever the socket is ready."""
+        """Run one of psycopg's I/O generators, and record in `_waiting_since` how long it has been waiting for the server.
+
+        psycopg resumes the generator with a true value whenever the socket is ready.
+        """
         if getattr(steps, "__name__", "") in _PACED_BY_HANDLER:
             steps = self._without_idle_timeout(steps)
         try:
@@ -178,7 +181,7 @@ class TransactionMonitor:
     def _is_alive(self, waiting_since: float) -> bool:
         """Return whether the server is running the handler's statement, or its response has arrived by now."""
         if self._raw.closed or not self._raw.info.parameter_status("application_name").endswith(self._label):
-            return True  # the handler has replaced the label
+            return True  # the connection is closed or the handler has changed `application_name`, so the server cannot be checked
         for _ in range(2):
             with self._reading() as connection:
                 waits = [kind for (kind,) in run(connection, _SELECT_WAIT_TYPES, ([self._label],)).rows]

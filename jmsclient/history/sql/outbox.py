@@ -39,7 +39,7 @@ _REFUSED = f"{_QUEUE} AND state = 'refused'"
 _LEASE = """INSERT INTO jmsclient_outbox_leases AS lease VALUES (?, ?, ?, ?, ?) ON CONFLICT (namespace, trigger_id, destination)
     DO UPDATE SET owner = excluded.owner, lease_until = excluded.lease_until
     WHERE lease.owner = excluded.owner OR lease.lease_until <= ?"""
-# One index seek per value. DISTINCT would read every row.
+# This query does one index seek per distinct value, whereas DISTINCT would read every row.
 _DISTINCT = """WITH RECURSIVE found (name) AS (
     SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} ORDER BY {0} LIMIT 1) UNION ALL
     SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} AND {0} > name ORDER BY {0} LIMIT 1) FROM found WHERE name IS NOT NULL)

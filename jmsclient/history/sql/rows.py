@@ -48,7 +48,8 @@ FIELDS = tuple(field.name for field in fields(StoredEntry))  # in the order of C
 
 def from_row(row: Sequence[Any]) -> StoredEntry:
     """Return the entry for a row. An unrecognised state becomes `State.UNKNOWN`."""
-    values = dict(zip(FIELDS, row, strict=False))  # a `made_over` value in format 1 lacks the decision fields
+    # The previous entry in the column `made_over` lacks the decision fields in format 1.
+    values = dict(zip(FIELDS, row, strict=False))
     try:
         values["state"] = State(values["state"])
     except ValueError:  # written by a later release

@@ -117,7 +117,8 @@ class SqlSource(ABC):
     def _connect(self, *, for_handler: bool) -> Any:
         """Return a connection. If the server has no free connection, wait within the time limit.
 
-        Handlers leave one idle connection for the history. Otherwise it could not renew their leases on a full server.
+        Handlers leave one idle connection for the history, which could otherwise not renew their leases when the server has no free
+        connection.
         """
         if self._process != os.getpid():
             self._reset_after_fork()
@@ -162,7 +163,7 @@ class SqlSource(ABC):
             self._release(attempt.result())
 
     def _roll_back(self, connection: Any, raw: Any, error: BaseException) -> None:
-        # The handler has returned the connection to the engine, so another thread may be using it.
+        # If the handler has returned the connection to the engine, do not roll back, because another thread may be using it.
         if connection is not raw and connection.closed:
             return
         # A rollback would block forever if the handler has left a stream of rows unfinished.
@@ -222,7 +223,10 @@ class DriverSource(SqlSource):
         super().__init__(watchdog, limit)
         self._connect_function = connect
         self._idle: dict[Any, int] = {}
-        """Each idle connection and the timer that closes it. The newest is reused first, so that spare ones expire."""
+        """The idle connections, each with the timer that closes it.
+
+        The newest is reused first, so that spare connections expire.
+        """
         self._sqlite = SqlitePool()
         self._is_sqlite = _opens_sqlite(connect)
         self._closed = False
@@ -269,7 +273,8 @@ class DriverSource(SqlSource):
         self._is_sqlite = driver_of(connection) == "sqlite3"
         if not self._is_sqlite:
             with self._watchdog.limit(connection, self._limit), history_errors(connection):
-                connection.commit()  # the function may have run setup queries, after which no isolation level can be set
+                # The connect function may have run queries, and the isolation level cannot be set in their open transaction.
+                connection.commit()
         return connection
 
     def _begin(self, connection: Any) -> None:
@@ -337,9 +342,9 @@ class EngineSource(SqlSource):
         self._attempts: set[object] = set()
 
     def _take(self, *, keep_spare: bool) -> Any | None:
-        """Take a connection on this thread if no server has to respond, which saves two thread switches.
+        """Take a connection on this thread if that needs no round trip to a server, which saves two thread switches.
 
-        That holds for SQLite, and for a recently used pool that has an idle connection and does not ping it.
+        No round trip is needed for SQLite, or for a recently used pool that has an idle connection and does not ping it.
         """
         pool = self._engine.pool
         idle = time.monotonic() < self._busy_until and hasattr(pool, "checkedin") and pool.checkedin()

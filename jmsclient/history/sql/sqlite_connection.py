@@ -77,7 +77,7 @@ class SqliteConnection:
     def is_cautious(self, connection: sqlite3.Connection, claim: Claim, now: float) -> bool:
         """Return whether the file may have lost the entry that this claim did not find (TR-53).
 
-        The losses that other processes have recorded are read only if the result decides the claim.
+        Losses that other processes have recorded are read only if they can change the outcome of the claim.
         """
         if not claim.undeterred:
             self._lost_at = self._read_loss(connection)

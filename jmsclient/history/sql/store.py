@@ -56,7 +56,7 @@ MAX_OWN_CONNECTIONS = 8
 DEFAULT_LEASE = 30.0
 SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a shortage of connections before the next shortage is logged."""
-# The time limit of a call grows by one operation timeout for each of these amounts of outgoing messages.
+# The time limit of a call is extended once per this many outgoing messages, and once per this many bytes of them.
 MESSAGES_PER_LIMIT = 2000
 BYTES_PER_LIMIT = 4 << 20
 SEPARATE_DATABASES = (
@@ -106,14 +106,14 @@ class SqlHistory(DocumentHistory):
         self._connection_slots = threading.Semaphore(MAX_OWN_CONNECTIONS)
         self._shortage_over_at = 0.0
         self._disconnected_at: float | None = None
-        """The time at which a transaction last lost its connection. Cleared once no commit is found to be waiting for a standby."""
+        """The time at which a transaction last lost its connection. Reset to None once no commit is waiting for a standby."""
         self._store_clock = tables.StoreClock(clock or BootClock())
         self._create = create
         self._timeout = operation_timeout
         self._closed = False
         self._prepared = False
         self._may_be_unshared = False
-        """Whether the database is in memory, and it has not been verified yet that other connections see its tables."""
+        """Whether the database is in memory and may not be shared, because no other connection has seen its tables yet."""
         self._may_lack_notices = create
         self._in_snapshot: set[tuple[Key, str]] = set()
         """The key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE."""

@@ -181,7 +181,7 @@ def encode_key(connection: Any, key: Sequence[str]) -> Key:
 
 
 def escape(text: str) -> str:
-    """Return part of a key as PostgreSQL stores it."""
+    """Escape backslashes and NUL characters in a part of a key, for PostgreSQL."""
     return text.replace("\\", "\\\\").replace("\0", "\\0")
 
 

@@ -60,7 +60,7 @@ class Watchdog:
         return _TimeLimit(self, raw, seconds)
 
     def close(self) -> None:
-        """End the thread now, unless a call still needs it. Idempotent."""
+        """Stop the thread, unless a timer is still set. Idempotent."""
         with self._lock:
             thread = None if self._timers else self._thread
         if thread is not None and thread is not threading.current_thread():

@@ -55,7 +55,7 @@ def _variables(command: str) -> dict[str, str]:
         history = f"django:{settings.database}"
     variables = {
         "JMSCLIENT_NAMESPACE": settings.namespace,
-        "PYTHONPATH": os.pathsep.join(sys.path),  # the children of --workers and --reload do not start through manage.py
+        "PYTHONPATH": os.pathsep.join(sys.path),  # the child processes of --workers and --reload do not start through manage.py
     }
     for name, value in (("JMSCLIENT_URL", settings.url), ("JMSCLIENT_HISTORY", history)):
         if value is not None:
