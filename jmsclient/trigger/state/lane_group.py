@@ -115,7 +115,7 @@ class LaneGroup:
         failed: Called when a pipeline ends unexpectedly.
         retries_exhausted: Called with a reason when a message's retries are exhausted.
         recovered: Called when the monitor returns True.
-        set_completed: Called when a join set may be complete.
+        on_set_complete: Called when a join set may be complete.
         occupied: Called when a lane that holds one message at a time has a message.
     """
 
