@@ -98,7 +98,7 @@ def test_mixed_persistence_keeps_order_if_supported(connection: Connection, queu
 
 
 @pytest.mark.rule("IF-18")
-def test_receive_0_queries_broker_if_drain_is_supported(connection: Connection, queue: Queue) -> None:
+def test_zero_timeout_receive_polls_broker_if_drain_is_supported(connection: Connection, queue: Queue) -> None:
     session = connection.create_session()
     consumer = session.create_consumer(queue, prefetch=0)
     assert consumer.receive(0) is None

@@ -43,7 +43,7 @@ BACKED_BY = {
     "persistent and non-persistent messages keep their common order": ["test_mixed_persistence_keeps_order_if_supported"],
     "read ahead from a queue declared `persistence=NON`": [
         "test_deliver_all_delivers_every_taken_message_to_listener",
-        "test_taking_consumer_requests_presettled_transfers",
+        "test_non_persistent_read_ahead_requests_presettled_transfers",
         "test_presettling_is_not_requested_if_close_would_lose_messages",
     ],
     "`at_most_once=True`: closing the consumer loses": ["test_at_most_once_close_loses_bounded_number_of_messages"],
@@ -60,7 +60,7 @@ BACKED_BY = {
         "test_move_preserves_content_and_order",
         "test_invalid_administration_call_raises_with_reason",
     ],
-    "`receive(0)`": ["test_receive_0_queries_broker_if_drain_is_supported"],
+    "`receive(0)`": ["test_zero_timeout_receive_polls_broker_if_drain_is_supported"],
     "a lost connection raises delivery counts": ["test_delivery_count_after_connection_loss_depends_on_broker"],
     "messages keep their order": ["test_probe_results_match_documented_measurements"],
     "messages are delivered in priority order": ["test_probe_results_match_documented_measurements"],

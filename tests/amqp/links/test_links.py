@@ -217,7 +217,7 @@ def test_presettled_deliveries_get_no_disposition(peer: Peer, connect: Connect) 
 
 
 @pytest.mark.rule("IF-25")
-def test_taking_consumer_requests_presettled_transfers(peer: Peer, connect: Connect) -> None:
+def test_non_persistent_read_ahead_requests_presettled_transfers(peer: Peer, connect: Connect) -> None:
     """Read ahead from a destination that is declared non-persistent needs no dispositions."""
     client = connect(peer.url)
     event_names: list[str] = []

@@ -244,7 +244,7 @@ def test_large_message_survives_receive_timeout_on_slow_network(url: str, queue:
 
 
 @pytest.mark.rule("IF-18")
-def test_lost_drain_redelivers_buffer_in_order_uncounted(url: str, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unanswered_drain_keeps_order_and_delivery_counts(url: str, queue: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The client detaches the link, releases its buffer, and receives the messages again on a new link."""
     texts = [str(number) for number in range(5)]
     with jmsclient.connect(f"{url}{'&' if '?' in url else '?'}drain_timeout=1") as connection:
