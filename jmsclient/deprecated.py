@@ -131,7 +131,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "run_shielded": "_core.run_shielded",
         "settle_lingering": "_core.resources.close_lingering",
         "started": "_core.context.started",
-        "stopped": "_core.stopped",
+        "stopped": "_core.stop_delivery",
         "taking": "_core.guard.dispatcher_taking",
         "traced_consumer_type": "_consumer_type",
         "transport_session": "_core.transport_session",

@@ -105,13 +105,13 @@ def send_batch(batch: list[Sending], transmit: Transmit) -> WaitSteps[None]:
     """
     if (yield from _send_together(batch, transmit)) or len(batch) == 1:
         return
-    too_large = inf
+    refused_size = inf
     for sending in [sending for sending in batch if sending._error is not None]:
         size = sending._content.size
-        if isinstance(sending._error, ResourceAllocationError | MessageFormatError) and size < too_large:
+        if isinstance(sending._error, ResourceAllocationError | MessageFormatError) and size < refused_size:
             yield from _send_together([sending], transmit)
             if isinstance(sending._error, ResourceAllocationError):
-                too_large = size
+                refused_size = size
 
 
 def _send_together(batch: list[Sending], transmit: Transmit) -> WaitSteps[bool]:

@@ -26,21 +26,21 @@ class ThreadPool:
         self._max_threads = max_threads
         self._queue: queue.SimpleQueue[Callable[[], None] | None] = queue.SimpleQueue()
         self._lock = threading.Lock()  # guards the next three attributes
-        self._unfinished = 0
-        self._started = 0
+        self._unfinished_calls = 0
+        self._threads_started = 0
         self._threads: set[threading.Thread] = set()
 
     def __len__(self) -> int:
         """Return the number of running and queued calls."""
-        return self._unfinished
+        return self._unfinished_calls
 
     def submit(self, call: Callable[[], None]) -> None:
         """Queue `call` to run on a pool thread, and start a thread if none is free."""
         with self._lock:
-            self._unfinished += 1
-            if len(self._threads) < min(self._unfinished, self._max_threads):
-                self._started += 1
-                thread = threading.Thread(target=self._run, name=f"{self._name}-{self._started}", daemon=True)
+            self._unfinished_calls += 1
+            if len(self._threads) < min(self._unfinished_calls, self._max_threads):
+                self._threads_started += 1
+                thread = threading.Thread(target=self._run, name=f"{self._name}-{self._threads_started}", daemon=True)
                 self._threads.add(thread)
                 thread.start()
         self._queue.put(call)
@@ -76,7 +76,7 @@ class ThreadPool:
                 _logger.exception("a call on %s failed", self._name)
             del call  # an idle thread must not keep the call's objects alive
             with self._lock:
-                self._unfinished -= 1
+                self._unfinished_calls -= 1
 
     def _retire_if_spare(self) -> bool:
         """Remove the current thread from the pool if there are more threads than unfinished calls.
@@ -84,7 +84,7 @@ class ThreadPool:
         Return whether it was removed.
         """
         with self._lock:
-            spare = self._unfinished < len(self._threads)
+            spare = self._unfinished_calls < len(self._threads)
             if spare:
                 self._threads.discard(threading.current_thread())
         return spare

@@ -375,16 +375,16 @@ def checked_body(body: object, kind: MessageKind | None = None, *, nested: bool 
         for key, value in body.items():
             if not isinstance(key, str) or not key:
                 raise MessageFormatError(f"map key {key!r}: expected a non-empty string")
-            if type(value) not in _SAFE:
+            if type(value) not in _ALWAYS_VALID_TYPES:
                 body[key] = _checked_element(value, f"map value of {key!r}", nested)
     elif isinstance(body, list):
         for index, value in enumerate(body):
-            if type(value) not in _SAFE:
+            if type(value) not in _ALWAYS_VALID_TYPES:
                 body[index] = _checked_element(value, f"stream element {index}", nested)
     return kind, body, None  # type: ignore[return-value]  # narrowed by _TYPES_OF_KIND
 
 
-_SAFE = frozenset((str, float, bool, bytes, type(None)))
+_ALWAYS_VALID_TYPES = frozenset((str, float, bool, bytes, type(None)))
 """The element types that are valid whatever their value."""
 
 

@@ -103,15 +103,15 @@ _JMS_TYPES = frozenset((bool, int, float, str, type(None), *WIDTHS.values()))
 
 # -- validating properties and elements ---------------------------------------------------------------------------------
 
-_HEADERS = re.compile(
+_JMS_HEADER_NAME = re.compile(
     "JMS(MessageID|Timestamp|CorrelationID|ReplyTo|Destination|DeliveryMode|Redelivered|Type|Expiration|DeliveryTime|Priority)"
 )
 DELIVERY_COUNT = "JMSXDeliveryCount"
 """The property that holds the delivery count. The delivering side sets it, and a sender's value is ignored (IF-11)."""
 
 
-def checked_scalar(value: object, where: str) -> PropertyValue:
-    """Return a value converted to exactly one of the JMS value types. `where` names the value in errors.
+def checked_scalar(value: object, label: str) -> PropertyValue:
+    """Return a value converted to exactly one of the JMS value types. `label` names the value in errors.
 
     Raises MessageFormatError for an unsupported type or an integer of more than 64 bits.
     """
@@ -126,9 +126,9 @@ def checked_scalar(value: object, where: str) -> PropertyValue:
         elif isinstance(value, UUID):
             value = str(value)
         else:
-            raise MessageFormatError(f"{where} is a {kind.__name__}: expected bool, int, float, str or None, or a UUID")
+            raise MessageFormatError(f"{label} is a {kind.__name__}: expected bool, int, float, str or None, or a UUID")
     if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
-        raise MessageFormatError(f"{where} is an integer that does not fit in 64 bits; send it as a string")
+        raise MessageFormatError(f"{label} is an integer that does not fit in 64 bits; send it as a string")
     return value  # type: ignore[return-value]  # narrowed by _AS_THEY_ARE
 
 
@@ -136,7 +136,7 @@ def checked_property(name: object, value: object) -> PropertyValue:
     """Validate a property's name and value, and return the value to send. Raises MessageFormatError."""
     if not isinstance(name, str) or not name or not name.isprintable():
         raise MessageFormatError(f"property name {name!r}: expected a non-empty string of printable characters")
-    if name.startswith("JMS") and _HEADERS.fullmatch(name):
+    if name.startswith("JMS") and _JMS_HEADER_NAME.fullmatch(name):
         raise MessageFormatError(f"property name {name!r} is reserved for a JMS header; use the argument of send() for that header")
     if name == DELIVERY_COUNT:
         raise MessageFormatError(f"property name {name!r}: the broker sets it when it delivers the message")
@@ -167,7 +167,7 @@ _READABLE_AS: Mapping[type, tuple[type, ...]] = {
 }
 """The types that each property type can be read as (Jakarta Messaging 3.1 section 3.5.4)."""
 _INTEGER = re.compile(r"[+-]?[0-9]+")
-_APPROXIMATE = re.compile(r"\s*([+-]?(?:NaN|Infinity|(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?))[fFdD]?\s*")
+_JAVA_FLOAT = re.compile(r"\s*([+-]?(?:NaN|Infinity|(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?))[fFdD]?\s*")
 
 
 def convert(value: PropertyValue, wanted: type[V], where: str = "the value") -> V | None:
@@ -196,20 +196,20 @@ def convert(value: PropertyValue, wanted: type[V], where: str = "the value") -> 
     return to_text(value) if wanted is str else wanted(value)
 
 
-def _from_text(text: str, wanted: type[V], where: str) -> V:
+def _from_text(text: str, target_type: type[V], label: str) -> V:
     """Read a value from text as Java's `valueOf` does."""
-    if wanted is bool:
+    if target_type is bool:
         return text.lower() == "true"
-    matched = (_APPROXIMATE if issubclass(wanted, float) else _INTEGER).fullmatch(text)
+    match = (_JAVA_FLOAT if issubclass(target_type, float) else _INTEGER).fullmatch(text)
     try:
-        if matched is not None and issubclass(wanted, float):
-            return wanted(float(matched[1]))
-        if matched is not None and len(text) < 64:
-            integer = _checked_integer(int(text), getattr(wanted, "bits", 64), _java_name(wanted))
-            return wanted(integer)
+        if match is not None and issubclass(target_type, float):
+            return target_type(float(match[1]))
+        if match is not None and len(text) < 64:
+            integer = _checked_integer(int(text), getattr(target_type, "bits", 64), _java_name(target_type))
+            return target_type(integer)
     except MessageFormatError as error:
-        raise MessageFormatError(f"{where} cannot be read as {_java_name(wanted)}: {error}") from error
-    raise MessageFormatError(f"{where} is a string that is not a valid {_java_name(wanted)}")
+        raise MessageFormatError(f"{label} cannot be read as {_java_name(target_type)}: {error}") from error
+    raise MessageFormatError(f"{label} is a string that is not a valid {_java_name(target_type)}")
 
 
 def to_text(value: bool | int | float | str) -> str:
@@ -217,11 +217,11 @@ def to_text(value: bool | int | float | str) -> str:
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, float):
-        return _approximate_text(value)
+        return _float_to_text(value)
     return str(value)
 
 
-def _approximate_text(value: float) -> str:
+def _float_to_text(value: float) -> str:
     """Format a float as Java does, with the fewest digits that round-trip and an exponent outside 10**-3 to 10**7."""
     if math.isnan(value):
         return "NaN"

@@ -57,15 +57,15 @@ _TRANSIT_METADATA: Final = {
     "SQS": ("JMS_SQS_DeduplicationId", "JMS_SQS_SequenceNumber"),
 }  # fmt: skip
 """The names of transit metadata, by the product that defines them. A name that ends in `*` is a prefix."""
-_NAMES: Final = frozenset(name for names in _TRANSIT_METADATA.values() for name in names)
-_PREFIXES: Final = tuple(name[:-1] for name in _NAMES if name.endswith("*"))
+_TRANSIT_NAMES: Final = frozenset(name for names in _TRANSIT_METADATA.values() for name in names)
+_TRANSIT_PREFIXES: Final = tuple(name[:-1] for name in _TRANSIT_NAMES if name.endswith("*"))
 _ANNOTATION_PREFIX: Final = "JMS_AMQP_MA_"
 """Artemis and ActiveMQ Classic show an AMQP annotation to Java clients as a property with this prefix."""
 
-_IDS: Final = (ORIGINAL_ID, "NATIVE_MESSAGE_ID")
+_ID_PROPERTIES: Final = (ORIGINAL_ID, "NATIVE_MESSAGE_ID")
 """Properties that hold the sender's message id if a provider has replaced it. Artemis sets the second."""
 _SEND_IDENTITY: Final = frozenset(
-    (*_IDS, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
+    (*_ID_PROPERTIES, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
 )
 """The properties that identify one send. A forward is a new send, so it drops them."""
 _LIBRARY_PREFIX: Final = "JMS_jmsclient_"
@@ -77,7 +77,7 @@ Value = TypeVar("Value")
 def is_transit_metadata(name: str) -> bool:
     """Return whether a property or annotation controls or records a single delivery, and so must not be sent again."""
     name = name.removeprefix(_ANNOTATION_PREFIX)
-    return name in _NAMES or name.startswith(_PREFIXES)
+    return name in _TRANSIT_NAMES or name.startswith(_TRANSIT_PREFIXES)
 
 
 def kept_by_copy(entries: Mapping[str, Value]) -> dict[str, Value]:
@@ -98,6 +98,9 @@ def kept_by_forward(
         for name, value in kept_by_copy(properties).items()
         if name not in _SEND_IDENTITY and (is_dead_letter or not name.startswith(_LIBRARY_PREFIX))
     }
-    if "uuid" in kept and f"ID:{kept['uuid']}" in (message_id, *map(properties.get, _IDS)):  # an outbox derived it from the id
+    if "uuid" in kept and f"ID:{kept['uuid']}" in (
+        message_id,
+        *map(properties.get, _ID_PROPERTIES),
+    ):  # an outbox derived it from the id
         del kept["uuid"]
     return kept

@@ -112,7 +112,7 @@ def _wire_from_json(fields: dict[str, Any], body: memoryview) -> WireDetails:
     return WireDetails(
         content_type=fields["content_type"],
         content_encoding=fields["content_encoding"],
-        annotations={key: _element(value) for key, value in annotations.items()},
+        annotations={key: _untag_value(value) for key, value in annotations.items()},
         original=original,
         body_replaced=fields.get("body_replaced", False),
         forwarded="forwarded" in fields,
@@ -140,11 +140,13 @@ def _encode_common(content: PlainContent) -> bytes:
 
     Every stored message is encoded once, so the JSON of the headers that a sender repeats is cached.
     """
-    middle = _common_headers_json(content.kind, content.destination, content.persistent, content.priority, content.content_type)
+    common_headers = _common_headers_json(
+        content.kind, content.destination, content.persistent, content.priority, content.content_type
+    )
     properties = ""
     if content._properties:
         properties = ",".join([f"{_quoted(name)}:{_quoted(str(value))}" for name, value in content._properties.items()])
-    head = f'{{"id":{_quoted(content.message_id)},{middle}{content.timestamp!r}}},"properties":{{{properties}}}}}'  # type: ignore[arg-type]
+    head = f'{{"id":{_quoted(content.message_id)},{common_headers}{content.timestamp!r}}},"properties":{{{properties}}}}}'  # type: ignore[arg-type]
     data = head.encode("utf-8", "surrogatepass")
     return _PREFIX.pack(_MAGIC, FORMAT, len(data)) + data + encode_body(content._body)
 
@@ -188,8 +190,8 @@ def encode_body(body: Body) -> bytes:
     if isinstance(body, str):
         return body.encode("utf-8", "surrogatepass")
     try:
-        typed = {key: _typed(value) for key, value in body.items()} if isinstance(body, dict) else list(map(_typed, body))
-        text = json.dumps(typed, separators=(",", ":"), ensure_ascii=False, default=_bytes_to_json)
+        tagged = {key: _tag_value(value) for key, value in body.items()} if isinstance(body, dict) else list(map(_tag_value, body))
+        text = json.dumps(tagged, separators=(",", ":"), ensure_ascii=False, default=_bytes_to_json)
     except (TypeError, ValueError) as error:
         raise MessageFormatError(f"this body cannot be encoded: {error}") from error
     return text.encode("utf-8", "surrogatepass")
@@ -202,9 +204,9 @@ def decode_body(kind: MessageKind, data: bytes) -> Body:
             return data.decode("utf-8", "surrogatepass")
         if kind is MessageKind.MAP:
             parsed = json.loads(data.decode("utf-8", "surrogatepass"))
-            return {key: _element(value) for key, value in parsed.items()}
+            return {key: _untag_value(value) for key, value in parsed.items()}
         if kind is MessageKind.STREAM:
-            return [_element(value) for value in json.loads(data.decode("utf-8", "surrogatepass"))]
+            return [_untag_value(value) for value in json.loads(data.decode("utf-8", "surrogatepass"))]
     except (ValueError, KeyError, TypeError, AttributeError, RecursionError, MessageFormatError) as error:
         raise MessageFormatError(f"the body of this {kind.name} message cannot be decoded: {error}") from error
     return None if kind is MessageKind.MESSAGE else data
@@ -216,23 +218,23 @@ def _bytes_to_json(value: object) -> object:
     raise MessageFormatError(f"a map or stream body cannot contain a value of type {type(value).__name__}")
 
 
-def _typed(value: Any) -> Any:
+def _tag_value(value: Any) -> Any:
     """Tag narrow numbers and nested maps with their type."""
     if type(value) is dict:
-        return {"$map": {key: _typed(element) for key, element in value.items()}}
+        return {"$map": {key: _tag_value(element) for key, element in value.items()}}
     if type(value) is list:
-        return list(map(_typed, value))
+        return list(map(_tag_value, value))
     name = WIDTH_NAMES.get(type(value))
     return value if name is None else {f"${name}": value}
 
 
-def _element(value: Any) -> Any:
+def _untag_value(value: Any) -> Any:
     """Read one value of a map or stream. Every JSON object here is a tagged value."""
     if not isinstance(value, dict):
-        return list(map(_element, value)) if type(value) is list else value
+        return list(map(_untag_value, value)) if type(value) is list else value
     ((name, payload),) = value.items()
     if name == "$map":
-        return {key: _element(element) for key, element in payload.items()}
+        return {key: _untag_value(element) for key, element in payload.items()}
     return base64.b64decode(payload, validate=True) if name == "$bytes" else WIDTHS[name.removeprefix("$")](payload)
 
 

@@ -27,9 +27,9 @@ JSON: Final = "application/json"
 MAX_JSON_VALUES: Final = 5_000_000
 MAX_JSON_CONTAINERS: Final = 1_000_000
 """The limit on objects and arrays in a body. Each takes up to 200 bytes of memory, although its text may be only two bytes."""
-_CHUNK: Final = 1 << 16
-_BYTES: Final = (bytes, bytearray, memoryview)
-_EXPECTED: Final = (
+_CHUNK_SIZE: Final = 1 << 16
+_BYTES_TYPES: Final = (bytes, bytearray, memoryview)
+_EXPECTED_TYPES_HINT: Final = (
     "expected a dict, list, dataclass, pydantic model, msgspec Struct, date, time, Decimal, UUID, Enum or plain value"
 )
 
@@ -97,11 +97,11 @@ def _exceeded_limit(parts: Iterable[str]) -> str | None:
 
 
 def _outside_strings(text: str) -> Iterator[str]:
-    text, inside = text.replace("\\\\", "").replace('\\"', ""), 0
-    for start in range(0, len(text), _CHUNK):
-        pieces = text[start : start + _CHUNK].split('"')
-        yield "".join(pieces[inside::2])
-        inside = (inside + len(pieces) - 1) % 2
+    text, in_string = text.replace("\\\\", "").replace('\\"', ""), 0
+    for start in range(0, len(text), _CHUNK_SIZE):
+        pieces = text[start : start + _CHUNK_SIZE].split('"')
+        yield "".join(pieces[in_string::2])
+        in_string = (in_string + len(pieces) - 1) % 2
 
 
 # -- types that JSON lacks ---------------------------------------------------------------------------------------------
@@ -141,7 +141,7 @@ def _dump_model(model: Any) -> Any:
 def _has_bytes(value: object) -> bool:
     if isinstance(value, dict):
         return any(map(_has_bytes, value.values()))
-    return any(map(_has_bytes, value)) if isinstance(value, list | tuple | set | frozenset) else isinstance(value, _BYTES)
+    return any(map(_has_bytes, value)) if isinstance(value, list | tuple | set | frozenset) else isinstance(value, _BYTES_TYPES)
 
 
 def _is_struct(value: object) -> bool:
@@ -170,7 +170,7 @@ def _explain_failure(value: object) -> str | None:
 def _find_unsupported(value: object, path: str) -> str | None:
     """Describe the first value that JSON cannot represent, or return None. `path` is the position of `value` in the body."""
     label = f"field {path!r}" if path else "the body"
-    if isinstance(value, _BYTES):
+    if isinstance(value, _BYTES_TYPES):
         return f"{label} is bytes, which JSON cannot represent: encode them as text (base64), or send a MAP or STREAM (kind=)"
     if isinstance(value, float | Decimal) and not math.isfinite(value):
         return f"{label} is NaN or infinite, which JSON cannot represent"
@@ -187,5 +187,5 @@ def _find_unsupported(value: object, path: str) -> str | None:
         try:
             return _find_unsupported(_simplify(value), path)
         except TypeError as error:
-            return f"{label} holds {error}; {_EXPECTED}"
+            return f"{label} holds {error}; {_EXPECTED_TYPES_HINT}"
     return next((problem for child_path, child in children if (problem := _find_unsupported(child, child_path)) is not None), None)

@@ -59,7 +59,11 @@ _JSON_START = frozenset("{[ \t\r\n\ufeff")
 
 The content type is read only for such text, because some providers have to decode it first.
 """
-_CLEARED: dict[MessageKind, Callable[[], Body]] = {MessageKind.BYTES: bytes, MessageKind.MAP: dict, MessageKind.STREAM: list}
+_EMPTY_BODY_FACTORIES: dict[MessageKind, Callable[[], Body]] = {
+    MessageKind.BYTES: bytes,
+    MessageKind.MAP: dict,
+    MessageKind.STREAM: list,
+}
 
 
 class Message:
@@ -82,7 +86,7 @@ class Message:
         MessageFormatError: No message can carry the body or a property.
     """
 
-    __slots__ = ("__weakref__", "_acknowledge", "_body", "_content", "_locked", "_received", "arrival", "delivery_count")
+    __slots__ = ("__weakref__", "_acknowledge", "_body", "_content", "_read_only_flags", "_received", "arrival", "delivery_count")
 
     def __init__(
         self,
@@ -110,7 +114,7 @@ class Message:
             writable.set_content_headers(content_type, content_encoding)
         self._content: Content = writable
         self._body: Body = content  # a JSON body is stored as its text
-        self._locked = 0
+        self._read_only_flags = 0
         self._acknowledge: Callable[[Message], None] | None = None
         self.arrival: Any = None
         self.delivery_count = 0
@@ -128,7 +132,7 @@ class Message:
         self = _new(cls)
         self._content = content
         self._body = _UNREAD
-        self._locked = _RECEIVED
+        self._read_only_flags = _RECEIVED
         self._acknowledge = acknowledge
         self.arrival = arrival
         self.delivery_count = delivery_count
@@ -158,7 +162,7 @@ class Message:
         if isinstance(body, str):
             is_json = body[:1] in _JSON_START and self._content.header("content_type") is not None
             return self._parsed(body) if is_json else body
-        if (body.__class__ is dict or body.__class__ is list) and self._locked & _BODY:
+        if (body.__class__ is dict or body.__class__ is list) and self._read_only_flags & _BODY:
             return copy_body(body)
         return body
 
@@ -170,7 +174,7 @@ class Message:
             MessageNotWriteableError: The message was received, and `clear_body` has not been called.
             MessageFormatError: This kind of message cannot carry the body.
         """
-        if self._locked & _BODY:
+        if self._read_only_flags & _BODY:
             raise MessageNotWriteableError("a received message is read-only; call clear_body() first, or create a new Message")
         writable = self._writable_content()
         _, self._body, writable.content_type = checked_body(body, writable.kind)
@@ -181,14 +185,14 @@ class Message:
 
     def clear_body(self) -> None:
         """Empty the body and make it writable. Depending on the kind, it becomes None, `b""`, `{}` or `[]`."""
-        self._body = _CLEARED.get(self.kind, _no_body)()
+        self._body = _EMPTY_BODY_FACTORIES.get(self.kind, _no_body)()
         writable = self._writable_content()
         writable._body = self._body
         writable.content_type = None
         if writable.wire is not None:
             writable.wire = replace(writable.wire, content_type=None, content_encoding=None, body_replaced=True)
         writable.size = 0
-        self._locked &= ~_BODY
+        self._read_only_flags &= ~_BODY
 
     @property
     def text(self) -> str | None:
@@ -209,7 +213,7 @@ class Message:
     def _parsed(self, text: str) -> Body:
         """Parse a JSON body. If the body is writable, store the result, so that in-place changes to it are sent."""
         value: Body = from_json(text)
-        if not self._locked & _BODY:
+        if not self._read_only_flags & _BODY:
             self._body = self._writable_content()._body = value
         return value
 
@@ -344,11 +348,11 @@ class Message:
         """The RabbitMQ 4 routing key that the message was published with; None on other brokers."""
         return self._route("x-routing-key", ORIGINAL_ROUTING_KEY)
 
-    def _route(self, annotation: str, recorded: str) -> str | None:
+    def _route(self, annotation: str, property_name: str) -> str | None:
         annotations = self.annotations
         value = annotations.get(annotation)
         if annotations.get("x-exchange") == "":  # dead letters and requeued messages go through the default exchange
-            value = self._content.properties().get(recorded, value)
+            value = self._content.properties().get(property_name, value)
         return value if isinstance(value, str) else None
 
     # -- properties -------------------------------------------------------------------------------------------------
@@ -370,9 +374,11 @@ class Message:
 
     def _properties_to_send(self) -> dict[str, PropertyValue]:
         """Return the properties that the application set, or those that a forward keeps of the received ones."""
-        if not self._locked & _PROPERTIES:
+        if not self._read_only_flags & _PROPERTIES:
             return dict(self._content.properties())
-        source = self._content if self._locked & _SHARED else self._received  # a send changes the id of the message's own content
+        source = (
+            self._content if self._read_only_flags & _SHARED else self._received
+        )  # a send changes the id of the message's own content
         properties = source.properties()
         return kept_by_forward(properties, source.message_id, source.header("destination")) if properties else {}
 
@@ -380,7 +386,7 @@ class Message:
         """Return `JMSXDeliveryCount`, or None if the message was not received, its properties were cleared, or the count is
         unknown.
         """
-        return Int(self.delivery_count) if self._locked & _PROPERTIES and self.delivery_count > 0 else None
+        return Int(self.delivery_count) if self._read_only_flags & _PROPERTIES and self.delivery_count > 0 else None
 
     def get_property(self, name: str, type: builtins.type[V]) -> V | None:  # noqa: A002  # named like the argument of `get_body`
         """Read a property with the JMS type conversions.
@@ -411,7 +417,7 @@ class Message:
             MessageNotWriteableError: The message was received, and `clear_properties` has not been called.
             MessageFormatError: No message can carry the name or the value.
         """
-        if self._locked & _PROPERTIES:
+        if self._read_only_flags & _PROPERTIES:
             raise MessageNotWriteableError(
                 f"property {name!r}: a received message is read-only; call clear_properties() first, or create a new Message"
             )
@@ -425,19 +431,19 @@ class Message:
         writable._properties = None
         if writable.wire is not None:
             writable.wire = replace(writable.wire, annotations={})
-        self._locked &= ~_PROPERTIES
+        self._read_only_flags &= ~_PROPERTIES
 
     @property
     def shares_content(self) -> bool:
         """Whether other messages share this message's content, which must then not be modified. For internal use."""
-        return bool(self._locked & _SHARED)
+        return bool(self._read_only_flags & _SHARED)
 
     def _writable_content(self) -> PlainContent:
         """Return content that may be modified, copying it first if it is shared.
 
         Raises MessageFormatError if the body cannot be decoded.
         """
-        if self._locked & _SHARED:
+        if self._read_only_flags & _SHARED:
             old = self._received = self._content
             self._content = PlainContent(
                 kind=old.kind,
@@ -449,7 +455,7 @@ class Message:
                 wire=old.wire_details(),
                 **{name: old.header(name) for name in _COPIED_HEADERS},
             )
-            self._locked &= ~_SHARED
+            self._read_only_flags &= ~_SHARED
         content = self._content
         assert isinstance(content, PlainContent)
         return content

@@ -23,8 +23,8 @@ MAX_INNER_LAYER_BYTES: Final = 4 << 20
 MAX_COMPRESSIONS: Final = 2
 BOM: Final = "\ufeff"
 
-_SUPPORTED = ("gzip", "x-gzip", "deflate", "zlib")
-_COMPRESSIONS = (*_SUPPORTED, "br", "zstd", "compress", "zip", "bzip2", "lz4", "snappy")
+_SUPPORTED_COMPRESSIONS = ("gzip", "x-gzip", "deflate", "zlib")
+_KNOWN_COMPRESSIONS = (*_SUPPORTED_COMPRESSIONS, "br", "zstd", "compress", "zip", "bzip2", "lz4", "snappy")
 _NOT_CHARSETS = ("undefined", "idna", "punycode", "unicode-escape", "raw-unicode-escape")
 """Python codecs that a sender must not select: they are not character sets, and some take quadratic time."""
 _BYTE_ORDER_MARKS = (
@@ -49,8 +49,8 @@ def decode_text(data: bytes, content_type: str | None, content_encoding: str | N
     if compressions:
         data = _decompress(data, compressions)
     if charset in ("", "utf-8"):
-        marked = (name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark))
-        charset = next(marked, charset) or _declared_charset(data)
+        bom_charsets = (name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark))
+        charset = next(bom_charsets, charset) or _declared_charset(data)
     try:
         text = decode_utf8(data) if charset == "utf-8" else data.decode(charset)
         if charset == "utf-7":
@@ -86,7 +86,7 @@ def as_declared(text: str) -> tuple[str, str]:
         charset = _codec(declared)
         is_utf8 = charset == "utf-8" or _encode(text.removeprefix(BOM), charset) == _encode(text, "utf-8")
     except MessageFormatError:
-        return xml_text.declaring_utf8(text), "utf-8"
+        return xml_text.with_utf8_declaration(text), "utf-8"
     return (text, "utf-8") if is_utf8 else (text.removeprefix(BOM), declared)
 
 
@@ -133,14 +133,14 @@ def _parse(content_type: str | None, content_encoding: str | None, charset: str 
     """Return the charset, and the compressions in the order in which they are applied. Names such as `binary` are ignored."""
     compressions: list[str] = []
     for name in _ENCODING_NAME.findall(content_encoding[:_MAX_HEADER_LENGTH].lower()) if content_encoding else ():
-        if name not in _COMPRESSIONS:
+        if name not in _KNOWN_COMPRESSIONS:
             with suppress(MessageFormatError):
                 charset = _codec(name)
-        elif name in _SUPPORTED and len(compressions) < MAX_COMPRESSIONS:
+        elif name in _SUPPORTED_COMPRESSIONS and len(compressions) < MAX_COMPRESSIONS:
             compressions.append(name)
         else:
             label = printable(content_encoding or "", 60)
-            error = MessageLimitError if name in _SUPPORTED else MessageFormatError
+            error = MessageLimitError if name in _SUPPORTED_COMPRESSIONS else MessageFormatError
             raise error(f"content encoding {label} is not supported for text; use gzip or deflate, or send bytes")
     for name, value in _PARAMETER.findall(content_type[:_MAX_HEADER_LENGTH]) if content_type else ():
         if name.strip().lower() == "charset":

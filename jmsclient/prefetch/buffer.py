@@ -181,15 +181,15 @@ class Buffer:
         fits.
         """
         buffered = self.queue.copy()  # the receiving thread may pop from the head meanwhile
-        remaining_bytes, fitting = self._window_bytes, 0
+        remaining_bytes, fitting_count = self._window_bytes, 0
         for arrival in buffered:
             remaining_bytes -= arrival.size
-            if remaining_bytes < 0 and fitting:
+            if remaining_bytes < 0 and fitting_count:
                 break
-            fitting += 1
+            fitting_count += 1
         surplus: deque[Arrival] = deque()
         try:
-            while len(surplus) < min(count, len(buffered) - fitting):
+            while len(surplus) < min(count, len(buffered) - fitting_count):
                 surplus.appendleft(self.queue.pop())
         except IndexError:
             pass
@@ -339,13 +339,13 @@ class Buffer:
 
     def forget(self, arrivals: Iterable[Arrival]) -> tuple[int, int]:
         """Remove settled messages from `checked_out`. Return how many were removed, and how many of those were never delivered."""
-        known = unseen = 0
+        removed = undelivered = 0
         for arrival in arrivals:
             if self.checked_out.pop(id(arrival), None) is not None:
-                known += 1
-                unseen += not arrival.handed_over
+                removed += 1
+                undelivered += not arrival.handed_over
         self._update_refill_mark()
-        return known, unseen
+        return removed, undelivered
 
     # -- statistics -------------------------------------------------------------------------------------------------
 

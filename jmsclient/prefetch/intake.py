@@ -495,11 +495,11 @@ class Intake:
             return
         settle_all(arrivals, outcome)
         with self._lock:
-            _, unseen = self.buffer.forget(arrivals)
+            _, undelivered = self.buffer.forget(arrivals)
             if outcome.verb is Verb.RELEASE:
-                self.buffer.released += unseen
+                self.buffer.released += undelivered
             else:
-                self.buffer.delivered += unseen
+                self.buffer.delivered += undelivered
         if len(self.queue) <= self.buffer.refill_mark:
             self.top_up()
 

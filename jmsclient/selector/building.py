@@ -48,27 +48,27 @@ class NodeBuilder:
 
     def start(self, children: list[Any]) -> Node:
         (node,) = children
-        return _condition(node)
+        return _require_condition(node)
 
     def disjunction(self, children: list[Any]) -> Node:
         if len(children) == 1:
             return children[0]  # type: ignore[no-any-return]
-        operands = tuple(_condition(child) for child in children)
+        operands = tuple(_require_condition(child) for child in children)
         return Or(operands=operands, column=operands[0].column, depth=_depth(*operands))
 
     def conjunction(self, children: list[Any]) -> Node:
         if len(children) == 1:
             return children[0]  # type: ignore[no-any-return]
-        operands = tuple(_condition(child) for child in children)
+        operands = tuple(_require_condition(child) for child in children)
         return And(operands=operands, column=operands[0].column, depth=_depth(*operands))
 
     def negation(self, children: list[Any]) -> Node:
-        *nots, node = children
-        if not nots:
+        *not_tokens, node = children
+        if not not_tokens:
             return node  # type: ignore[no-any-return]
-        column = nots[0].start_pos + 1
-        once = Not(operand=_condition(node), column=column, depth=_depth(node))
-        return once if len(nots) % 2 else Not(operand=once, column=column, depth=_depth(once))
+        column = not_tokens[0].start_pos + 1
+        negated = Not(operand=_require_condition(node), column=column, depth=_depth(node))
+        return negated if len(not_tokens) % 2 else Not(operand=negated, column=column, depth=_depth(negated))
 
     # -- conditions ------------------------------------------------------------------------------------------------
 
@@ -76,7 +76,7 @@ class NodeBuilder:
         left, symbol, right = children
         if symbol not in ("=", "<>"):
             for operand in (left, right):
-                _number(operand, f"{symbol} compares numbers only")
+                _require_number(operand, f"{symbol} compares numbers only")
         elif "condition" in (left.kind, right.kind):  # TRUE and FALSE are conditions
             for operand in (left, right):
                 if operand.kind not in ("condition", "any"):
@@ -89,19 +89,19 @@ class NodeBuilder:
     def between(self, children: list[Any]) -> Node:
         operand, negated, low, high = children
         for node in (operand, low, high):
-            _number(node, "BETWEEN compares numbers only")
+            _require_number(node, "BETWEEN compares numbers only")
         depth = _depth(operand, low, high)
         return Between(operand=operand, low=low, high=high, negated=negated is not None, column=operand.column, depth=depth)
 
     def one_of(self, children: list[Any]) -> Node:
         operand, negated, *texts = children
-        identifier = _identifier(operand, "IN")
+        identifier = _require_identifier(operand, "IN")
         values = frozenset(_unquoted(text) for text in texts)
         return OneOf(identifier=identifier, texts=values, negated=negated is not None, column=operand.column, depth=2)
 
     def like(self, children: list[Any]) -> Node:
         operand, negated, pattern_token, escape_token = children
-        identifier = _identifier(operand, "LIKE")
+        identifier = _require_identifier(operand, "LIKE")
         pattern = _unquoted(pattern_token)
         escape = None if escape_token is None else _unquoted(escape_token)
         if escape is not None and len(escape) != 1:
@@ -118,7 +118,7 @@ class NodeBuilder:
 
     def is_null(self, children: list[Any]) -> Node:
         operand, negated = children
-        identifier = _identifier(operand, "IS NULL")
+        identifier = _require_identifier(operand, "IS NULL")
         return IsNull(identifier=identifier, negated=negated is not None, column=operand.column, depth=2)
 
     # -- values ----------------------------------------------------------------------------------------------------
@@ -129,7 +129,7 @@ class NodeBuilder:
         first, *others = children
         symbols, operands = others[::2], others[1::2]
         for symbol, operand in zip([symbols[0], *symbols], [first, *operands], strict=True):
-            _number(operand, f"{symbol} is for numbers only")
+            _require_number(operand, f"{symbol} is for numbers only")
         rest = tuple((str(symbol), operand) for symbol, operand in zip(symbols, operands, strict=True))
         return Arithmetic(first=first, rest=rest, column=first.column, depth=_depth(first, *operands))
 
@@ -141,11 +141,11 @@ class NodeBuilder:
         negative = sum(sign == "-" for sign in signs) % 2 == 1
         column = signs[0].start_pos + 1 if signs else node.column
         if signs:
-            _number(node, f"{signs[-1]} is for numbers only")
+            _require_number(node, f"{signs[-1]} is for numbers only")
         if isinstance(node, Constant) and node is not operand and node.kind == "number":  # the sign of a literal is part of it
             value = -node.value if negative else node.value  # type: ignore[operator]  # `kind` guarantees a number
             if isinstance(value, int) and value > LONG_MAX:
-                raise _too_large(node.column)
+                raise _too_large_error(node.column)
             return Constant(value=value, column=column)
         if not signs:
             return node
@@ -159,18 +159,18 @@ def _depth(*nodes: Node) -> int:
     return deepest.depth + 1
 
 
-def _condition(node: Node) -> Node:
+def _require_condition(node: Node) -> Node:
     if node.kind not in ("condition", "any"):
         raise SelectorSyntaxError(f"found {_KIND_NAMES[node.kind]}, expected a condition, such as a comparison", node.column)
     return node
 
 
-def _number(node: Node, requirement: str) -> None:
+def _require_number(node: Node, requirement: str) -> None:
     if node.kind not in ("number", "any"):
         raise SelectorSyntaxError(f"{requirement}: found {_KIND_NAMES[node.kind]}, expected a number or an identifier", node.column)
 
 
-def _identifier(node: Node, operator: str) -> Identifier:
+def _require_identifier(node: Node, operator: str) -> Identifier:
     if not isinstance(node, Identifier):
         raise SelectorSyntaxError(f"{operator} tests an identifier: found {_KIND_NAMES[node.kind]}", node.column)
     return node
@@ -184,14 +184,14 @@ def _leaf(token: Any) -> Node:
                 f"{token} is not a header field that a selector can use: expected {', '.join(HEADERS)}", column
             )
         return Identifier(name=str(token), column=column)
-    return Constant(value=_VALUES[token.type](token), column=column)
+    return Constant(value=_LITERAL_PARSERS[token.type](token), column=column)
 
 
 def _unquoted(token: Any) -> str:
     return str(token[1:-1]).replace("''", "'")
 
 
-def _integer(token: Any) -> int:
+def _parse_integer(token: Any) -> int:
     """Parse a Java integer literal.
 
     `LONG_MAX + 1` is accepted because its negation is a valid long. `signed` rejects it if it has no minus sign.
@@ -208,29 +208,29 @@ def _integer(token: Any) -> int:
             raise SelectorSyntaxError(
                 "a number that begins with 0 is octal: expected digits from 0 to 7", token.start_pos + 1
             ) from None
-        raise _too_large(token.start_pos + 1) from None  # exceeds Python's limit on the digits of an int
+        raise _too_large_error(token.start_pos + 1) from None  # exceeds Python's limit on the digits of an int
     if value > LONG_MAX + 1:
-        raise _too_large(token.start_pos + 1)
+        raise _too_large_error(token.start_pos + 1)
     return value
 
 
-def _float(token: Any) -> float:
+def _parse_float(token: Any) -> float:
     value = float(token.rstrip("fFdD"))
     if value == float("inf"):
         raise SelectorSyntaxError("a number too large for a double", token.start_pos + 1)
     return value
 
 
-def _too_large(column: int) -> SelectorSyntaxError:
+def _too_large_error(column: int) -> SelectorSyntaxError:
     return SelectorSyntaxError(
         f"a number too large for a long: expected at most {LONG_MAX}, or an approximate number such as 1E19", column
     )
 
 
-_VALUES: dict[str, Any] = {
+_LITERAL_PARSERS: dict[str, Any] = {
     "TEXT": _unquoted,
-    "INTEGER": _integer,
-    "FLOAT": _float,
+    "INTEGER": _parse_integer,
+    "FLOAT": _parse_float,
     "TRUE": lambda token: True,
     "FALSE": lambda token: False,
 }

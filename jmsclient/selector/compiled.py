@@ -26,13 +26,13 @@ class Selector:
     `text` is its source, and `identifiers` holds the properties and header fields that it refers to.
     """
 
-    __slots__ = ("_names_headers", "_test", "identifiers", "text")
+    __slots__ = ("_test", "_uses_headers", "identifiers", "text")
 
     def __init__(self, text: str, node: Node) -> None:
         self.text = text
         self.identifiers = frozenset(_identifiers(node))
         self._test: Callable[[Reader], bool | None] = condition(node)
-        self._names_headers = not self.identifiers.isdisjoint((*HEADERS, DELIVERY_COUNT))
+        self._uses_headers = not self.identifiers.isdisjoint((*HEADERS, DELIVERY_COUNT))
 
     def __call__(self, content: Content, delivery_count: int | None = None) -> bool:
         """Return whether the selector matches a message. Raises only if the properties cannot be read.
@@ -40,7 +40,7 @@ class Selector:
         `delivery_count` is the value of JMSXDeliveryCount: 1 for the first delivery, or None if it is unknown.
         """
         read: Reader = content.properties().get
-        if self._names_headers:
+        if self._uses_headers:
             read = reader(content, read, delivery_count)
         return self._test(read) is True
 

@@ -165,15 +165,15 @@ def _compare_with(name: str, symbol: str, constant: bool | int | float | str) ->
         return test_text
     if isinstance(constant, bool):
         return lambda reader: compare(symbol, reader(name), constant)
-    exact, approximate = type(constant) is int, double(constant)
+    is_integer, as_double = type(constant) is int, double(constant)
 
     def test_number(reader: Reader) -> bool | None:
         actual = reader(name)
         kind = type(actual)
-        if kind is int and exact:
+        if kind is int and is_integer:
             return comparison(actual, constant)
         if kind is float:
-            return comparison(actual, approximate)
+            return comparison(actual, as_double)
         return compare(symbol, actual, constant)
 
     return test_number
@@ -183,17 +183,17 @@ def _compare_with(name: str, symbol: str, constant: bool | int | float | str) ->
 def _(node: Between) -> Test:
     """Compile BETWEEN as `a >= b AND a <= c`, and NOT BETWEEN as `a < b OR a > c`."""
     operand, low, high = value(node.operand), value(node.low), value(node.high)
-    below, above, decisive = ("<", ">", True) if node.negated else (">=", "<=", False)
+    low_operator, high_operator, short_circuit = ("<", ">", True) if node.negated else (">=", "<=", False)
 
     def test(reader: Reader) -> bool | None:
         actual = operand(reader)
-        lower = compare(below, actual, low(reader))
-        if lower is decisive:
-            return decisive
-        upper = compare(above, actual, high(reader))
-        if upper is decisive:
-            return decisive
-        return None if lower is None or upper is None else not decisive
+        low_result = compare(low_operator, actual, low(reader))
+        if low_result is short_circuit:
+            return short_circuit
+        high_result = compare(high_operator, actual, high(reader))
+        if high_result is short_circuit:
+            return short_circuit
+        return None if low_result is None or high_result is None else not short_circuit
 
     return test
 
@@ -227,5 +227,5 @@ def _(node: Like) -> Test:
 
 @condition.register
 def _(node: IsNull) -> Test:
-    name, expected = node.identifier.name, operator.is_not if node.negated else operator.is_
-    return lambda reader: expected(reader(name), None)
+    name, identity_test = node.identifier.name, operator.is_not if node.negated else operator.is_
+    return lambda reader: identity_test(reader(name), None)

@@ -29,7 +29,7 @@ _KEYWORDS = {
     "OR": "_OR",
     "TRUE": "TRUE",
 }
-_EXPECTED = {  # the phrase for each expected token, in the order in which errors list them
+_TOKEN_PHRASES = {  # the phrase for each expected token, in the order in which errors list them
     "IDENTIFIER": "a value",
     "TEXT": "a string in single quotes",
     "COMPARISON": "a comparison",
@@ -64,11 +64,11 @@ _EXCERPT_LENGTH = 30
 
 def parse(text: str) -> Node:
     """Parse a selector that is not blank. Raises InvalidSelectorError with the position and the expected tokens."""
-    parser, unexpected = _parser()
+    parser, unexpected_token_type = _parser()
     try:
         return parser.parse(text)  # type: ignore[return-value]  # `NodeBuilder.start` returns a node
-    except unexpected as error:
-        syntax_error = _unexpected(error, text)
+    except unexpected_token_type as error:
+        syntax_error = _unexpected_token_error(error, text)
     except SelectorSyntaxError as raised:
         syntax_error = raised
     raise InvalidSelectorError(_format_error(text, syntax_error))
@@ -101,7 +101,7 @@ class _KeywordPostLexer:
             yield token
 
 
-def _unexpected(error: UnexpectedToken, text: str) -> SelectorSyntaxError:
+def _unexpected_token_error(error: UnexpectedToken, text: str) -> SelectorSyntaxError:
     token = error.token
     expected = error.accepts or error.expected
     if token.type == "$END":
@@ -125,7 +125,7 @@ def _describe_expected(expected: Iterable[str]) -> str:
     names = set(expected)
     if "IDENTIFIER" in names:
         names -= _PART_OF_A_VALUE
-    phrases = [phrase for name, phrase in _EXPECTED.items() if name in names]
+    phrases = [phrase for name, phrase in _TOKEN_PHRASES.items() if name in names]
     return phrases[0] if len(phrases) == 1 else f"{', '.join(phrases[:-1])} or {phrases[-1]}"
 
 

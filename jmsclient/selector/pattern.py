@@ -74,8 +74,8 @@ def _tokenize(pattern: str, escape: str | None) -> list[object]:
 
 def _split(tokens: list[object]) -> list[list[object]]:
     """Split the tokens at the `%` wildcards. Empty pieces are dropped, except for the first and the last."""
-    cuts = [-1, *(index for index, token in enumerate(tokens) if token is _ANY_STRING), len(tokens)]
-    pieces = [tokens[before + 1 : after] for before, after in pairwise(cuts)]
+    boundaries = [-1, *(index for index, token in enumerate(tokens) if token is _ANY_STRING), len(tokens)]
+    pieces = [tokens[before + 1 : after] for before, after in pairwise(boundaries)]
     return [pieces[0], *(piece for piece in pieces[1:-1] if piece), pieces[-1]] if len(pieces) > 1 else pieces
 
 

@@ -15,11 +15,11 @@ from jmsclient.transport.contract import Endpoint
 from jmsclient.url_parameters import UrlParameters
 
 SCHEME = "failover"
-ATTEMPTS = "max_reconnect_attempts"
-INITIAL_DELAY = "initial_reconnect_delay"
-MAX_DELAY = "max_reconnect_delay"
-RECONNECT = "reconnect"
-NAMES = (RECONNECT, ATTEMPTS, INITIAL_DELAY, MAX_DELAY)
+ATTEMPTS_PARAMETER = "max_reconnect_attempts"
+INITIAL_DELAY_PARAMETER = "initial_reconnect_delay"
+MAX_DELAY_PARAMETER = "max_reconnect_delay"
+RECONNECT_PARAMETER = "reconnect"
+RECONNECT_PARAMETERS = (RECONNECT_PARAMETER, ATTEMPTS_PARAMETER, INITIAL_DELAY_PARAMETER, MAX_DELAY_PARAMETER)
 MIN_STABLE_TIME = 10.0
 """The minimum number of seconds that a connection must stay up for its loss to count as a new outage."""
 _MAX_VALUE = 1e9
@@ -59,33 +59,33 @@ class Backoff:
     def __init__(self, policy: ReconnectPolicy, random: Callable[[], float]) -> None:
         self._policy = policy
         self._random = random
-        self._next = policy.initial_delay
-        self._last = 0.0
-        self._opened: float | None = None
+        self._next_delay = policy.initial_delay
+        self._last_delay = 0.0
+        self._opened_at: float | None = None
         self._in_outage = False
 
     def opened(self, now: float) -> None:
         """Record that the connection or receiver was opened at the monotonic time `now`."""
-        self._opened = now
+        self._opened_at = now
 
     def lost(self, now: float) -> bool:
         """Record a loss. Return True if it starts a new outage, or False if the previous outage continues."""
-        uptime = 0.0 if self._opened is None else now - self._opened
-        self._opened = None
-        if self._in_outage and not (uptime >= MIN_STABLE_TIME and uptime > self._last):
+        uptime = 0.0 if self._opened_at is None else now - self._opened_at
+        self._opened_at = None
+        if self._in_outage and not (uptime >= MIN_STABLE_TIME and uptime > self._last_delay):
             return False
-        self._in_outage, self._next, self._last = True, self._policy.initial_delay, 0.0
+        self._in_outage, self._next_delay, self._last_delay = True, self._policy.initial_delay, 0.0
         return True
 
     @property
     def stable_time(self) -> float:
         """The number of seconds for which the connection or receiver must stay open to count as stable."""
-        return max(MIN_STABLE_TIME, self._last)
+        return max(MIN_STABLE_TIME, self._last_delay)
 
     def next(self) -> float:
         """Return the seconds to wait before the next attempt, and increase the delay."""
-        self._last = delay = self._next * (0.5 + self._random() / 2)
-        self._next = next_delay(self._next, _DELAY_AFTER_ZERO, self._policy.max_delay)
+        self._last_delay = delay = self._next_delay * (0.5 + self._random() / 2)
+        self._next_delay = next_delay(self._next_delay, _DELAY_AFTER_ZERO, self._policy.max_delay)
         return delay
 
 
@@ -126,8 +126,8 @@ def split_failover(url: str) -> tuple[list[str], str]:
     Raises ConfigurationError, whose message does not quote the URL because it may contain a password.
     """
     rest = url.strip()[len(SCHEME) + 1 :].removeprefix("//")
-    inside, closed, query = rest.rpartition(")")
-    if not rest.startswith("(") or not closed or (query and not query.startswith("?")):
+    inside, closing_bracket, query = rest.rpartition(")")
+    if not rest.startswith("(") or not closing_bracket or (query and not query.startswith("?")):
         raise ConfigurationError("write a failover URL as failover:(url,url)?name=value&name=value")
     urls = [member.strip() for member in inside[1:].split(",")]
     if not all(urls):
@@ -143,11 +143,13 @@ def parse_reconnect_policy(parameters: Mapping[str, str], *, enabled_by_default:
     `enabled_by_default` applies if the URL has no reconnect parameters. Raises ConfigurationError.
     """
     typed, default = UrlParameters(parameters), ReconnectPolicy()
-    reconnects = typed.boolean(RECONNECT, default=enabled_by_default or any(name in parameters for name in NAMES))
-    attempts = typed.integer(ATTEMPTS, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _MAX_VALUE)
+    reconnects = typed.boolean(
+        RECONNECT_PARAMETER, default=enabled_by_default or any(name in parameters for name in RECONNECT_PARAMETERS)
+    )
+    attempts = typed.integer(ATTEMPTS_PARAMETER, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _MAX_VALUE)
     initial_delay, max_delay = (
         typed.number(name, seconds, "seconds, 0 or more", lambda value: 0 <= value < _MAX_VALUE)
-        for name, seconds in ((INITIAL_DELAY, default.initial_delay), (MAX_DELAY, default.max_delay))
+        for name, seconds in ((INITIAL_DELAY_PARAMETER, default.initial_delay), (MAX_DELAY_PARAMETER, default.max_delay))
     )
     return (
         ReconnectPolicy(attempts=attempts, initial_delay=initial_delay, max_delay=max(initial_delay, max_delay))

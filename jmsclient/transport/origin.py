@@ -29,14 +29,14 @@ _MULTICAST, _ANYCAST = 0, 1
 _RABBITMQ_RECORD: Final = "x-last-death-queue"
 _NAMELESS_RECORDS: Final = ("dlqDeliveryFailureCause", "originalExpiration", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
 """The properties with which ActiveMQ Classic, OpenMQ and WebLogic mark a moved message without naming its queue."""
-_SUBQUEUE: Final = "/$deadletterqueue"
+_DEAD_LETTER_SUFFIX: Final = "/$deadletterqueue"
 """Service Bus keeps the dead letters of each queue under this suffix."""
 
 
 def original_id(content: Content) -> str | None:
     """Return the id that a copy had when it was first sent, if the provider has given it another since."""
-    first = content.properties().get(ORIGINAL_ID)
-    return first if isinstance(first, str) else None
+    first_id = content.properties().get(ORIGINAL_ID)
+    return first_id if isinstance(first_id, str) else None
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,26 +69,30 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
         MessageFormatError: The message cannot be decoded.
     """
     properties = content.properties()
-    stated = properties.get(ORIGINAL_DESTINATION)
-    if queue is not None and queue.name.lower().endswith(_SUBQUEUE):
-        return Origin(Queue(queue.name[: -len(_SUBQUEUE)]), by_worker=False)
+    stated_origin = properties.get(ORIGINAL_DESTINATION)
+    if queue is not None and queue.name.lower().endswith(_DEAD_LETTER_SUFFIX):
+        return Origin(Queue(queue.name[: -len(_DEAD_LETTER_SUFFIX)]), by_worker=False)
     moves = {*_moves(content)}
     if queue is not None:
         moves = {move for move in moves if queue.name not in move.aliases}  # an earlier move out of this queue
         if marked or (hidden_moves and not _was_sent_to(content, queue)):
             moves.add(_Move())
     if not moves:
-        if not isinstance(stated, str):
+        if not isinstance(stated_origin, str):
             raise InvalidDestinationError("its original destination is unknown")
-        return Origin(plain_destination(stated), by_worker=True)
+        return Origin(plain_destination(stated_origin), by_worker=True)
     source, *others = {move.queue for move in moves}
     if source is None or others:
         raise InvalidDestinationError("the broker moved it here, and has no reliable record of its queue")
     destination = plain_destination(Queue(source).address)
     # Workers of earlier releases copied records, so if the property and the record disagree, either may be forged or outdated.
-    if isinstance(stated, str) and FAILED_AT in properties and plain_destination(stated).name not in moves.pop().aliases:
+    if (
+        isinstance(stated_origin, str)
+        and FAILED_AT in properties
+        and plain_destination(stated_origin).name not in moves.pop().aliases
+    ):
         raise InvalidDestinationError(
-            f"it names {stated!r:.200} as its origin, but the broker's record names {destination.address}"
+            f"it names {stated_origin!r:.200} as its origin, but the broker's record names {destination.address}"
         )
     return Origin(destination, by_worker=False)
 

@@ -15,11 +15,11 @@ HOST_NAME = re.compile(r"[\w.-]*|[0-9A-Fa-f:.]+(?:%[\w.-]+)?")
 _HOST = r"(?:[\w.-]+|\[[0-9A-Fa-f:.]+(?:%[\w.-]+)?\])(?::[0-9]{1,5})?"
 _LOCATION = re.compile(rf"(?:{_HOST}(?:,{_HOST})*)?(?:/(?:queue:|topic:|%2[Ff]|[\w.-]*))*")
 _SCHEME = re.compile(r"(?:jdbc:)?[A-Za-z][A-Za-z0-9+.-]*://")
-_LOCAL = re.compile(r"(?:embedded|sqlite|memory|django(?=:\w*$)|jvm(?=:\?)):", re.IGNORECASE)
+_LOCAL_SCHEME = re.compile(r"(?:embedded|sqlite|memory|django(?=:\w*$)|jvm(?=:\?)):", re.IGNORECASE)
 _PATH = re.compile(r"(?:[A-Za-z]:[/\\])?[\w ./\\~@%+-]*")
 _VALUE = re.compile(r"(?:[A-Za-z]:[/\\])?[\w./\\~%+,()-]*")
 _USER = re.compile(r"[\w.%-]*")
-_MISPLACED = re.compile(r"[;?]\s*\w[\w. ]*=|[,&\s][\w.]*(?:pass|pwd|secret|token|key)\w*\s*=", re.IGNORECASE)
+_MISPLACED_PARAMETER = re.compile(r"[;?]\s*\w[\w. ]*=|[,&\s][\w.]*(?:pass|pwd|secret|token|key)\w*\s*=", re.IGNORECASE)
 _HARMLESS_PARAMETERS = frozenset({
     "application_name", "attach", "ca_file", "capabilities", "cert_file", "confirm", "connect_timeout", "db", "dbname", "declare",
     "drain_timeout", "host", "idle_timeout", "initial_reconnect_delay", "insecure_plain", "key_file", "max_frame_bytes",
@@ -45,11 +45,11 @@ def has_misplaced_parameter(value: str) -> bool:
 
     Parsers refuse such a URL, because drivers and servers would repeat the whole part in their errors.
     """
-    return _MISPLACED.search(value) is not None
+    return _MISPLACED_PARAMETER.search(value) is not None
 
 
 def _redact_url(url: str, details: bool) -> str:
-    local = _LOCAL.match(url)
+    local = _LOCAL_SCHEME.match(url)
     scheme = local or _SCHEME.match(url)
     if scheme is None:
         return HIDDEN

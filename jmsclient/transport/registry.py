@@ -17,13 +17,20 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.settings import read_settings
 from jmsclient.transport.contract import Backend, Endpoint
 from jmsclient.transport.credentials import PasswordFile, check_text
-from jmsclient.transport.failover import NAMES, SCHEME, FailoverUrls, is_failover, parse_reconnect_policy, split_failover
+from jmsclient.transport.failover import (
+    RECONNECT_PARAMETERS,
+    SCHEME,
+    FailoverUrls,
+    is_failover,
+    parse_reconnect_policy,
+    split_failover,
+)
 from jmsclient.transport.redaction import has_misplaced_parameter
 from jmsclient.transport.url_forms import ALIASES, advice_for, as_url
 from jmsclient.url_parameters import UrlParameters
 
-_GROUP = "jmsclient.backends"
-_NETWORKED = {
+_ENTRY_POINT_GROUP = "jmsclient.backends"
+_BACKEND_BY_NETWORK_SCHEME = {
     "amqp": "amqp",
     "amqps": "amqp",
     "stomp": "stomp",
@@ -75,22 +82,30 @@ def find_backend(scheme: str) -> Backend:
     """Return the backend for a scheme. Raises ConfigurationError, which names the available schemes or the package to reinstall."""
     if scheme in _registered:
         return _registered[scheme]
-    points = {point.name: point for point in entry_points(group=_GROUP)}
-    name = _NETWORKED.get(scheme, scheme)
-    if name in points:
+    installed = {point.name: point for point in entry_points(group=_ENTRY_POINT_GROUP)}
+    name = _BACKEND_BY_NETWORK_SCHEME.get(scheme, scheme)
+    if name in installed:
         try:
-            backend: Backend = points[name].load()()
+            backend: Backend = installed[name].load()()
         except ImportError as error:
             raise ConfigurationError(f"the backend for {scheme}: cannot be imported ({error}); reinstall its package") from error
         for candidate in (scheme, *backend.schemes):
             _registered.setdefault(candidate, backend)
         return backend
-    available = sorted({*points, *_registered, *(candidate for candidate, served_by in _NETWORKED.items() if served_by in points)})
+    available = sorted(
+        {
+            *installed,
+            *_registered,
+            *(candidate for candidate, served_by in _BACKEND_BY_NETWORK_SCHEME.items() if served_by in installed),
+        }
+    )
     advice = advice_for(scheme) or "".join(
         f"; did you mean {candidate}?" for candidate in get_close_matches(scheme, available, 1, 0.7)
     )
     problem = (
-        f"this version of jmsclient has no backend for {scheme}: yet" if scheme in _NETWORKED else f"unknown scheme {scheme!r}"
+        f"this version of jmsclient has no backend for {scheme}: yet"
+        if scheme in _BACKEND_BY_NETWORK_SCHEME
+        else f"unknown scheme {scheme!r}"
     )
     raise ConfigurationError(f"{problem}; available schemes: {', '.join(available)}{advice}")
 
@@ -120,7 +135,7 @@ def parse_url(
     if registered is not None and registered.clock is not None:
         clock = registered.clock
     slashes = "//" if rest.startswith("//") else ""
-    if not slashes and (scheme in _NETWORKED and scheme != "jvm"):
+    if not slashes and (scheme in _BACKEND_BY_NETWORK_SCHEME and scheme != "jvm"):
         raise ConfigurationError(f"write the URL as {scheme}://host:port")
     rest, _, query = rest.partition("?")
     if not slashes and "://" in rest:
@@ -138,7 +153,7 @@ def parse_url(
     check_text("the user name", username)
     check_text("the password", password)
     check_text("client_id", client_id)
-    if scheme in _NETWORKED:  # a local file name may have undecodable bytes
+    if scheme in _BACKEND_BY_NETWORK_SCHEME:  # a local file name may have undecodable bytes
         check_text("the URL", url)
     return Endpoint(
         scheme=scheme,
@@ -177,11 +192,15 @@ def parse_failover_urls(
     if UrlParameters(parameters, hide_values=True).boolean("randomize", default=False):
         random.shuffle(urls)
     for name in parameters:
-        if name not in (*NAMES, "randomize"):
-            raise ConfigurationError(f"failover: has no parameter {name!r}, only {', '.join(NAMES)}; others belong to its URLs")
+        if name not in (*RECONNECT_PARAMETERS, "randomize"):
+            raise ConfigurationError(
+                f"failover: has no parameter {name!r}, only {', '.join(RECONNECT_PARAMETERS)}; others belong to its URLs"
+            )
     endpoints = tuple(parse_endpoint(text) for text in urls)
-    if any(name in NAMES for endpoint in endpoints for name in endpoint.parameters):
-        raise ConfigurationError(f"{', '.join(NAMES)} apply to the whole failover URL: write them after the last bracket")
+    if any(name in RECONNECT_PARAMETERS for endpoint in endpoints for name in endpoint.parameters):
+        raise ConfigurationError(
+            f"{', '.join(RECONNECT_PARAMETERS)} apply to the whole failover URL: write them after the last bracket"
+        )
     return FailoverUrls(endpoints=endpoints, policy=parse_reconnect_policy(parameters, enabled_by_default=True))
 
 
@@ -194,15 +213,15 @@ def with_password(endpoint: Endpoint) -> Endpoint:
         return endpoint
     settings = read_settings()
     file = settings.secret_file("password")
-    reread = PasswordFile(file.absolute()) if file is not None and file.is_file() else None  # a pipe can be read only once
-    return replace(endpoint, password=settings["password"], password_function=reread)
+    password_file = PasswordFile(file.absolute()) if file is not None and file.is_file() else None  # a pipe can be read only once
+    return replace(endpoint, password=settings["password"], password_function=password_file)
 
 
 def single_broker(endpoint: Endpoint) -> FailoverUrls:
     """Convert one endpoint to `FailoverUrls`, moving its reconnect parameters into the policy."""
-    policy = parse_reconnect_policy(endpoint.parameters, enabled_by_default=endpoint.scheme in _NETWORKED)
-    if any(name in endpoint.parameters for name in NAMES):
-        rest = {name: value for name, value in endpoint.parameters.items() if name not in NAMES}
+    policy = parse_reconnect_policy(endpoint.parameters, enabled_by_default=endpoint.scheme in _BACKEND_BY_NETWORK_SCHEME)
+    if any(name in endpoint.parameters for name in RECONNECT_PARAMETERS):
+        rest = {name: value for name, value in endpoint.parameters.items() if name not in RECONNECT_PARAMETERS}
         endpoint = replace(endpoint, parameters=rest)
     return FailoverUrls(endpoints=(endpoint,), policy=policy)
 

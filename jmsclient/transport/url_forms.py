@@ -8,12 +8,12 @@ from urllib.parse import quote
 from jmsclient.errors import ConfigurationError
 
 ALIASES = {"amqp+ssl": "amqps", "amqp+nio": "amqp", "amqp+nio+ssl": "amqps", "pyamqp": "amqp"}
-_SERVICE_BUS = "Endpoint=sb://HOST/;SharedAccessKeyName=NAME;SharedAccessKey=KEY"
-_AMQP = "use the broker's AMQP 1.0 port: amqp://USER:PASSWORD@HOST:5672, or amqps://USER:PASSWORD@HOST:5671 for TLS"
+_SERVICE_BUS_FORMAT = "Endpoint=sb://HOST/;SharedAccessKeyName=NAME;SharedAccessKey=KEY"
+_AMQP_ADVICE = "use the broker's AMQP 1.0 port: amqp://USER:PASSWORD@HOST:5672, or amqps://USER:PASSWORD@HOST:5671 for TLS"
 _ADVICE = {
-    "tcp ssl nio nio+ssl": f"{_AMQP}. With a Java client, write openwire://, artemis:// or ems://HOST:PORT?classpath=JARS",
-    "stomp stomp+ssl mqtt mqtts mqtt+ssl ws wss amqpws amqpwss http https smf smfs tcps rabbitmq rabbitmqs activemq": _AMQP,
-    "sb azureservicebus": f"give the whole connection string: {_SERVICE_BUS}",
+    "tcp ssl nio nio+ssl": f"{_AMQP_ADVICE}. With a Java client, write openwire://, artemis:// or ems://HOST:PORT?classpath=JARS",
+    "stomp stomp+ssl mqtt mqtts mqtt+ssl ws wss amqpws amqpwss http https smf smfs tcps rabbitmq rabbitmqs activemq": _AMQP_ADVICE,
+    "sb azureservicebus": f"give the whole connection string: {_SERVICE_BUS_FORMAT}",
     "vm memory": "write embedded: for a broker inside this process",
     "wmq mq": "write ibmmq://HOST:1414/QUEUE_MANAGER?channel=CHANNEL&classpath=JARS",
     "tibjmsnaming": "write ems://HOST:7222?classpath=JARS",
@@ -41,7 +41,7 @@ def _service_bus_url(text: str) -> str:
     host = re.fullmatch(r"(?i)(?:sb|amqps)://([\w.-]+(?::\d+)?)/?", fields["endpoint"])
     name, key = fields.get("sharedaccesskeyname"), fields.get("sharedaccesskey", "")
     if host is None or not name:
-        raise ConfigurationError(f"write the Service Bus connection string as {_SERVICE_BUS}; tokens are not supported")
+        raise ConfigurationError(f"write the Service Bus connection string as {_SERVICE_BUS_FORMAT}; tokens are not supported")
     if "websocket" in fields.get("transporttype", "").lower():
         raise ConfigurationError("WebSockets are not supported; remove TransportType from the connection string to use port 5671")
     rest = f"{quote(name, safe='')}:{quote(key, safe='')}@{host[1]}?provider=service-bus"

@@ -177,14 +177,19 @@ def configuration():
     from jmsclient.destination import _PROPERTIES
     from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
     from jmsclient.transport.capabilities import Capabilities
-    from jmsclient.transport.failover import NAMES
+    from jmsclient.transport.failover import RECONNECT_PARAMETERS
     from jmsclient_amqp.connection.settings import _PARAMETERS
     from jmsclient_amqp.products.measurements import QUIRKS, build_document
     from jmsclient_embedded.parameters import ALLOWED
 
     yield from (f"setting {name}" for name in VARIABLES)
     yield from (f"variable {name}" for name in (*VARIABLES.values(), CONFIG_VARIABLE))
-    for scheme, names in {"destination": _PROPERTIES, "failover": NAMES, "amqp": _PARAMETERS, "embedded": ALLOWED}.items():
+    for scheme, names in {
+        "destination": _PROPERTIES,
+        "failover": RECONNECT_PARAMETERS,
+        "amqp": _PARAMETERS,
+        "embedded": ALLOWED,
+    }.items():
         yield from (f"url-parameter {scheme} {name}" for name in names)
     for section, values in build_document(
         Mock(), {}, dict.fromkeys([*inspect.signature(Capabilities).parameters, *QUIRKS])

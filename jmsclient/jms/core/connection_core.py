@@ -274,7 +274,7 @@ class ConnectionCore(Context):
         self.started = False
         deadline = self.clock.deadline(timeout)
         for session in self.sessions:
-            session.stopped(deadline)
+            session.stop_delivery(deadline)
 
     # -- closing ----------------------------------------------------------------------------------------------------
 

@@ -164,7 +164,7 @@ class SessionCore(ConsumerOwner):
 
     # -- for the connection -----------------------------------------------------------------------------------------
 
-    def stopped(self, deadline: float | None) -> None:
+    def stop_delivery(self, deadline: float | None) -> None:
         """Stop fetching and wait for the running listener, because the connection has stopped (Jakarta Messaging 6.1.4)."""
         # A timeout is harmless here. Delivery has already stopped, and the background executor stops the fetching later.
         with suppress(RequestTimeoutError):

@@ -83,9 +83,9 @@ class SessionDispatcher:
     def _dispatch_round(self) -> bool:
         """Dispatch one message from each consumer with a listener. Return False if none has a message."""
         listening = [consumer for consumer in self._consumers if consumer.listening]
-        empty = [consumer for consumer in listening if not consumer.dispatch()]
-        if len(empty) < len(listening):
-            for consumer in empty:
+        empty_consumers = [consumer for consumer in listening if not consumer.dispatch()]
+        if len(empty_consumers) < len(listening):
+            for consumer in empty_consumers:
                 if consumer.feed.starved:  # request now, because other consumers may keep the dispatcher busy for a long time
                     consumer.listener_delivery.request_messages()
             return True

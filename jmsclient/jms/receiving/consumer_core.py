@@ -187,13 +187,13 @@ class ConsumerCore:
             guard.active_thread = thread_id
             guard.dispatcher_taking = True
             try:
-                taken = self.listener_delivery.take()
+                call_arguments = self.listener_delivery.take()
             finally:
                 guard.dispatcher_taking = False
                 guard.active_thread = 0
-            if taken is None:
+            if call_arguments is None:
                 return False
-            self.listener_delivery.call(*taken)
+            self.listener_delivery.call(*call_arguments)
             return True
         finally:
             guard.serving = None

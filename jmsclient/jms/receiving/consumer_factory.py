@@ -85,7 +85,7 @@ def checked_name(name: str) -> str:
     return name
 
 
-def checked_client_id(name: str, client_id: str | None) -> None:
+def check_client_id(name: str, client_id: str | None) -> None:
     """Raise IllegalStateError if the connection has no client id.
 
     The client id and the name together identify an unshared durable subscription (Jakarta Messaging 4.11.3).
@@ -172,7 +172,7 @@ def subscription_spec(
 ) -> ReceiverSpec:
     """Validate the arguments of a durable or shared consumer."""
     if kind == "durable":
-        checked_client_id(checked_name(name), session.context.client_id)
+        check_client_id(checked_name(name), session.context.client_id)
     target, capabilities = checked_owner(session, checked_topic(topic)), session.context.capabilities
     return ReceiverSpec(
         destination=target,

@@ -12,9 +12,9 @@ from types import MappingProxyType
 
 from jmsclient.prefetch.buffer import BufferCounters
 
-_NAMES = tuple(field.name for field in fields(BufferCounters))
-_values = attrgetter(*_NAMES)
-ZERO_COUNTERS = BufferCounters(**dict.fromkeys(_NAMES, 0))
+_COUNTER_NAMES = tuple(field.name for field in fields(BufferCounters))
+_counter_values = attrgetter(*_COUNTER_NAMES)
+ZERO_COUNTERS = BufferCounters(**dict.fromkeys(_COUNTER_NAMES, 0))
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -29,8 +29,8 @@ class ReadAheadTotals:
 
 def sum_counters(counters: Iterable[BufferCounters]) -> BufferCounters:
     """Return the field-by-field sum of several consumers' counters."""
-    columns = zip(*map(_values, counters), strict=True)
-    sums = dict(zip(_NAMES, map(sum, columns), strict=False))
+    columns = zip(*map(_counter_values, counters), strict=True)
+    sums = dict(zip(_COUNTER_NAMES, map(sum, columns), strict=False))
     return BufferCounters(**sums) if sums else ZERO_COUNTERS
 
 

@@ -18,8 +18,8 @@ Batch = Sequence[PlainContent]
 
 def ids_of(receipts: Sequence[Receipt]) -> list[str]:
     """Return the ids of confirmed messages. A batch of `Texts` serves as its own receipts."""
-    sent: object = receipts
-    return sent.ids if isinstance(sent, Texts) else [receipt.message_id for receipt in cast(list[Receipt], sent)]
+    batch: object = receipts
+    return batch.ids if isinstance(batch, Texts) else [receipt.message_id for receipt in cast(list[Receipt], batch)]
 
 
 class PipelinedSend:
@@ -41,7 +41,7 @@ class PipelinedSend:
         self._send = send
         self._begin = begin
         self._finish = finish
-        self._last: Begun | None = None
+        self._last_batch: Begun | None = None
 
     def send(self, batch: Batch) -> list[str]:
         """Start a batch after the earlier ones, and return the ids confirmed since the last call.
@@ -49,22 +49,22 @@ class PipelinedSend:
         Raises like `Sender.send`. The error covers all unconfirmed messages, including this batch.
         """
         confirmed: list[str] = []
-        if self._last is not None and self._last.failed:
+        if self._last_batch is not None and self._last_batch.failed:
             confirmed = self._wait_for_last(batch)
-        last = self._last
-        begun: Begun | None = None
+        last_batch = self._last_batch
+        new_batch: Begun | None = None
         try:
-            begun = self._begin(batch, 0 if last is None else last.size)
+            new_batch = self._begin(batch, 0 if last_batch is None else last_batch.size)
         except ConnectionLostError:
             pass  # `send` handles a lost connection
         except Exception:
             self._wait_for_last(batch)
             raise
-        if begun is None:
+        if new_batch is None:
             confirmed += self._wait_for_last(batch)
             return confirmed + ids_of(self._send(batch))
-        self._last = begun
-        return confirmed if last is None else self._wait(last, begun, ())
+        self._last_batch = new_batch
+        return confirmed if last_batch is None else self._wait(last_batch, new_batch, ())
 
     def finish(self) -> list[str]:
         """Wait for the batch in transit and return its ids. Raises like `Sender.send`."""
@@ -72,20 +72,20 @@ class PipelinedSend:
 
     def stop(self) -> None:
         """Abandon the batch in transit, and send no more of it."""
-        last, self._last = self._last, None
-        if last is not None:
-            last.stop()
+        last_batch, self._last_batch = self._last_batch, None
+        if last_batch is not None:
+            last_batch.stop()
 
     def _wait_for_last(self, unsent: Batch) -> list[str]:
         """Wait for the batch in transit. If it fails, the error lists `unsent` as unsent too."""
-        last = self._last
-        return [] if last is None else self._wait(last, None, unsent)
+        last_batch = self._last_batch
+        return [] if last_batch is None else self._wait(last_batch, None, unsent)
 
     def _wait(self, batch: Begun, successor: Begun | None, unsent: Batch) -> list[str]:
         try:
             receipts = self._finish(batch)
         except JmsClientError as error:
-            self._last = None
+            self._last_batch = None
             outcome = BatchOutcome.from_error(error, batch)
             if successor is not None:
                 outcome.add(self._abort(successor))
@@ -94,7 +94,7 @@ class PipelinedSend:
                 raise  # nothing was sent, and the original error gives the reason
             raise outcome.error(error) from error.__cause__
         if successor is None:
-            self._last = None
+            self._last_batch = None
         return ids_of(receipts)
 
     def _abort(self, successor: Begun) -> BatchOutcome:
@@ -127,6 +127,6 @@ class BatchOutcome:
         self.in_doubt += other.in_doubt
         self.unsent += other.unsent
 
-    def error(self, first: JmsClientError) -> SendError:
+    def error(self, first_error: JmsClientError) -> SendError:
         """Return one error for all batches, with the text of the first failure."""
-        return SendError(str(first.args[0] if first.args else first), self.confirmed, self.in_doubt, self.unsent)
+        return SendError(str(first_error.args[0] if first_error.args else first_error), self.confirmed, self.in_doubt, self.unsent)

@@ -273,19 +273,19 @@ class ProducerCore:
 
         return self._guard.run(begin)
 
-    def _finish(self, begun: Begun) -> Sequence[Receipt]:
+    def _finish(self, batch: Begun) -> Sequence[Receipt]:
         """Wait for the outcome of a started send, even if the session has closed or another thread is using it."""
         guard = self._guard
         if guard.active_thread:
-            return self._wait_for(begun)
+            return self._wait_for(batch)
         guard.active_thread = get_ident()
         try:
-            return self._wait_for(begun)
+            return self._wait_for(batch)
         finally:
             guard.active_thread = 0
 
-    def _wait_for(self, begun: Begun) -> Sequence[Receipt]:
-        return begun.finish(room_deadline=self._clock.deadline(self.send_timeout), confirm_timeout=self._context.request_timeout)
+    def _wait_for(self, batch: Begun) -> Sequence[Receipt]:
+        return batch.finish(room_deadline=self._clock.deadline(self.send_timeout), confirm_timeout=self._context.request_timeout)
 
     # -- sending from an event loop ---------------------------------------------------------------------------------
 

@@ -116,7 +116,7 @@ class ReplyQueue:
 
     def __init__(self, create_session: Callable[[AcknowledgeMode], SessionCore]) -> None:
         self._lock = threading.Lock()  # guards the next four attributes
-        self._requests = 0
+        self._request_count = 0
         self._pending: dict[str, list[PendingRequest]] = {}
         self._sending: dict[int, None] = {}  # request numbers, oldest first
         self._unmatched: deque[tuple[int, Message]] = deque()
@@ -163,8 +163,8 @@ class ReplyQueue:
         with self._lock:
             if any(pending.keys[0] == key for pending in self._pending.get(key, ())):
                 raise IllegalStateError(f"another request is waiting with correlation_id={key!r}; use a unique id or omit it")
-            self._requests += 1
-            request = PendingRequest(arguments, on_reply, self._requests)
+            self._request_count += 1
+            request = PendingRequest(arguments, on_reply, self._request_count)
             self._register(request, *keys, *_tags(properties)[:1])
             self._sending[request.number] = None
         try:
@@ -212,7 +212,7 @@ class ReplyQueue:
                 if len(matches) == 1:
                     matches[0].on_reply(reply)
             elif self._sending:
-                self._unmatched.append((self._requests, reply))
+                self._unmatched.append((self._request_count, reply))
 
 
 def no_reply_error(destination: Destination, timeout: float) -> RequestTimeoutError:

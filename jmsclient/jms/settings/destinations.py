@@ -44,7 +44,7 @@ class DestinationSettings:
 
     def __init__(self, values: Iterable[TableValue] = ()) -> None:
         self.values = list(values)
-        self._cached = lru_cache(maxsize=1024)(self._resolve)
+        self._resolve_cached = lru_cache(maxsize=1024)(self._resolve)
         for value in self.values:
             if value.key == "name":
                 self._check_name(value)
@@ -68,13 +68,13 @@ class DestinationSettings:
         """Return the destination with its physical name and flags. Raises ConfigurationError if that would change its kind."""
         if not self.values or isinstance(destination, TemporaryQueue | TemporaryTopic):
             return destination
-        return self._cached(destination, destination.queue_manager)
+        return self._resolve_cached(destination, destination.queue_manager)
 
     def resolve_reply_to(self, content: PlainContent) -> None:
         """Put the physical name into an outgoing message's `reply_to`."""
         if self.values and content.reply_to is not None:
-            named = parse_destination(content.reply_to)
-            if (route := self.resolve(named).route) != named.route:
+            reply_to = parse_destination(content.reply_to)
+            if (route := self.resolve(reply_to).route) != reply_to.route:
                 content.reply_to = route
 
     def prefetch(self, destination: Destination) -> int | None:
@@ -110,8 +110,8 @@ class DestinationSettings:
         if "*" in name.pattern:
             raise ConfigurationError(f"{name.origin}: a pattern cannot have a physical name; use one table per destination")
         physical = parse_destination(name.value)
-        second = self.lookup(physical).get("name")
-        if second is None or name.matches(physical.name, physical.address):
+        second_name = self.lookup(physical).get("name")
+        if second_name is None or name.matches(physical.name, physical.address):
             return
-        if parse_destination(second.value).name != physical.name:
-            raise ConfigurationError(f"{name.origin} is renamed again by {second.origin}; give the final name in both")
+        if parse_destination(second_name.value).name != physical.name:
+            raise ConfigurationError(f"{name.origin} is renamed again by {second_name.origin}; give the final name in both")

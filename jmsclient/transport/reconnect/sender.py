@@ -30,7 +30,7 @@ class ReconnectingSender(Sender):
         self._session = session
         self._destination = destination
         self._opened: OpenedSender | None = None
-        self._begun: weakref.ref[ReconnectingBegun] | None = None
+        self._last_batch: weakref.ref[ReconnectingBatch] | None = None
 
     def open(self, deadline: float | None) -> OpenedSender:
         """Open a backend sender on the current connection. Raises the same errors as `TransportSession.open_sender`."""
@@ -42,7 +42,9 @@ class ReconnectingSender(Sender):
     def send(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[list[Receipt]]:
-        return (yield from as_steps(self.send_begun, messages, None, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
+        return (
+            yield from as_steps(self.finish_or_send, messages, None, room_deadline=room_deadline, confirm_timeout=confirm_timeout)
+        )
 
     @property
     def most_ahead(self) -> int:  # type: ignore[override]  # an attribute in `Sender`, but here it depends on the connection
@@ -51,36 +53,36 @@ class ReconnectingSender(Sender):
         It is 0 while a batch from an earlier connection still has to be resent, because later messages must not overtake that
         batch.
         """
-        opened, begun = self._opened, None if self._begun is None else self._begun()
+        opened, batch = self._opened, None if self._last_batch is None else self._last_batch()
         if opened is None or opened[0] is not self._session.inner or self._session.transacted:
             return 0
-        return 0 if begun is not None and begun.opened is not opened else opened[1].most_ahead
+        return 0 if batch is not None and batch.opened is not opened else opened[1].most_ahead
 
     def begin(self, messages: Sequence[PlainContent]) -> Begun:
         opened = self._opened
         if opened is None:
             raise ConnectionLostError("the connection was lost")
-        begun = ReconnectingBegun(self, messages, opened, opened[1].begin(messages))
-        self._begun = weakref.ref(begun)
-        return begun
+        batch = ReconnectingBatch(self, messages, opened, opened[1].begin(messages))
+        self._last_batch = weakref.ref(batch)
+        return batch
 
     @waits
-    def send_begun(
+    def finish_or_send(
         self,
         messages: Sequence[PlainContent],
-        begun: ReconnectingBegun | None,
+        batch: ReconnectingBatch | None,
         *,
         room_deadline: float | None,
         confirm_timeout: float | None,
     ) -> WaitSteps[list[Receipt]]:
-        """Finish the batch `begun` if it is given, and otherwise send the messages. Resend them if they were never written."""
+        """Finish the batch `batch` if it is given, and otherwise send the messages. Resend them if they were never written."""
         session = self._session
         while True:
-            opened = self._opened if begun is None else begun.opened
-            if begun is None and (opened is None or opened[0] is not session.inner):
+            opened = self._opened if batch is None else batch.opened
+            if batch is None and (opened is None or opened[0] is not session.inner):
                 opened = yield from self._reopen(messages, room_deadline)
             assert opened is not None
-            inner, begun = None if begun is None else begun.inner, None
+            inner, batch = None if batch is None else batch.inner, None
             was_empty, session.has_work = not session.has_work, True
             try:
                 if inner is not None:
@@ -132,7 +134,7 @@ class ReconnectingSender(Sender):
                 opened[1].close(deadline)
 
 
-class ReconnectingBegun(Begun):
+class ReconnectingBatch(Begun):
     """A send in progress. If the connection was lost before the write, waiting sends it on the next connection."""
 
     def __init__(self, sender: ReconnectingSender, messages: Sequence[PlainContent], opened: OpenedSender, inner: Begun) -> None:
@@ -151,7 +153,7 @@ class ReconnectingBegun(Begun):
     def finish(self, *, room_deadline: float | None, confirm_timeout: float | None) -> list[Receipt]:
         if self._stopped:
             return self.inner.finish(room_deadline=room_deadline, confirm_timeout=confirm_timeout)
-        return self._sender.send_begun(self._messages, self, room_deadline=room_deadline, confirm_timeout=confirm_timeout)
+        return self._sender.finish_or_send(self._messages, self, room_deadline=room_deadline, confirm_timeout=confirm_timeout)
 
     def stop(self) -> None:
         self._stopped = True
