@@ -27,7 +27,7 @@ class ConnectionLimit:
 
     def __init__(self) -> None:
         self.slots = threading.Semaphore(MAX_CONNECTED_CALLS)
-        self._lock = threading.Lock()  # guards _quiet_at
+        self._lock = threading.Lock()  # guards _shortage_over_at
         self._shortage_over_at = 0.0
 
     def report_exhausted(self, alias: str, error: Exception) -> None:
