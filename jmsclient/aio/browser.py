@@ -33,7 +33,7 @@ class QueueBrowser:
             yield cast(Message, Message.received(message.content, message.delivery_count, None, message.arrival))
 
     async def close(self) -> None:
-        """Close the browser and end its loops. Idempotent."""
+        """Close the browser and end all iterations over it. Idempotent."""
         self._core.close()
 
     async def __aenter__(self) -> QueueBrowser:

@@ -84,13 +84,16 @@ class MessageIterator(AsyncIterator[Message]):
         self._slot.looping = True
 
     def __aiter__(self) -> MessageIterator:
-        """Return this iterator, or a new one if another task calls, so that each task acknowledges only its own messages."""
+        """Return this iterator, or a new iterator if the caller is another task.
+
+        Each task must acknowledge only its own messages.
+        """
         task = self._receiver.tasks.current()
         return self if task is self._task else MessageIterator(self._receiver, task)
 
     async def __anext__(self) -> Message:
         receiver = self._receiver
-        if not self._slot.looping:  # the task that started the loop has ended, and another task continues it
+        if not self._slot.looping:  # the task that began the iteration has ended, and another task continues it
             self._begin(receiver.tasks.current())
         reader, slot, waiters = receiver.reader, self._slot, receiver.waiters
         if waiters.poll_budget and not receiver.session.pauses and (message := reader.settle_and_poll(slot)) is not None:
@@ -103,7 +106,7 @@ class MessageIterator(AsyncIterator[Message]):
         return message
 
     def __del__(self) -> None:
-        """Record that the loop has exited.
+        """Record that the `async for` loop has exited.
 
         If a cancellation, such as one from `asyncio.timeout`, ended the loop, its body did not finish and the message is
         redelivered.
@@ -170,7 +173,7 @@ class MessageConsumer:
         return self.receive(0.0)
 
     @coroutine_function
-    # The parameter has this name in JMS.
+    # JMS also names this parameter `type`.
     def receive_body(self, type: type[B], timeout: float | None = None) -> Coroutine[Any, Any, B | None]:  # noqa: A002
         """Receive the next message and convert its body, as `Message.get_body` does.
 

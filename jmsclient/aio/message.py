@@ -14,7 +14,9 @@ class Message(model.Message):
     __slots__ = ()
 
     async def acknowledge(self) -> None:  # type: ignore[override]  # async, unlike in the base class
-        """Acknowledge this message in INDIVIDUAL mode, or all of the session's in CLIENT mode. Other modes ignore the call.
+        """Acknowledge this message in INDIVIDUAL mode, or all messages that the session has delivered in CLIENT mode.
+
+        Other modes ignore the call.
 
         Raises:
             IllegalStateError: The session is closed, or the message belongs to a trigger.

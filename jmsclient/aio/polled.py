@@ -22,13 +22,16 @@ class LoopSlot:
 
     arrival: Arrival | None = None
     looping = False
-    """Whether the task is inside its loop."""
+    """Whether the task is inside its `async for` loop."""
     interrupted = False
-    """Whether a cancellation interrupted the body of the loop."""
+    """Whether a cancellation interrupted the body of the `async for` loop."""
 
 
 class PolledReader(ConsumerReader):
-    """Receives for the tasks of one event loop, on its thread. `acknowledge` implements `message.acknowledge()`."""
+    """Receives messages for the tasks of one event loop, on that loop's thread.
+
+    `acknowledge` implements `message.acknowledge()`.
+    """
 
     def __init__(self, feed: ConsumerFeed, acknowledge: Callable[[Message], Awaitable[None]]) -> None:
         self.feed = feed
@@ -100,10 +103,10 @@ class PolledReader(ConsumerReader):
             self.feed.restore_pending()
             raise
 
-    # -- the current messages of loops ------------------------------------------------------------------------------
+    # -- the current messages of `async for` loops ------------------------------------------------------------------
 
     def settle_slot(self, slot: LoopSlot, *, failed: bool = False) -> None:
-        """Acknowledge a loop's message, or have it redelivered if the loop failed or was cancelled (IF-39)."""
+        """Acknowledge the slot's message, or have it redelivered if its `async for` loop failed or was cancelled (IF-39)."""
         feed = self.feed
         arrival, slot.arrival = slot.arrival, None
         failed, slot.interrupted = failed or slot.interrupted, False
@@ -120,12 +123,15 @@ class PolledReader(ConsumerReader):
             self._session.background.post(self._session.close_lingering)
 
     def leave_to_session(self, slot: LoopSlot) -> None:
-        """Keep the receiver of a closing consumer open until a running loop has settled its message (IF-27)."""
+        """Add the slot's message to the session's unacknowledged messages.
+
+        This keeps the receiver of a closing consumer open until the `async for` loop has settled the message (IF-27).
+        """
         if slot.arrival is not None and slot.arrival not in self._session.unacknowledged.arrivals:
             self._session.unacknowledged.append(slot.arrival)
 
     def accept_current(self) -> None:
-        """Do nothing, because `ReceivingTasks.close` has settled the slots or left them to the session."""
+        """Do nothing, because `ReceivingTasks.close` has already settled the current messages or passed them to the session."""
 
     def retry_current(self) -> None:
         for slot in tuple(self.slots.values()):
@@ -155,12 +161,12 @@ class PolledReader(ConsumerReader):
 
     @property
     def awaiting_delivery(self) -> bool:
-        """Whether requested messages are still outstanding and the consumer's state is unchanged, so that no task needs waking."""
+        """Whether requested messages have yet to arrive and nothing else has changed. If so, there is no reason to wake a task."""
         feed = self.feed
         return feed.buffer.granted > 0 and not (feed.queue or feed.closing or feed.demand.quiesced or feed.intake.ended)
 
     def can_expect_messages(self) -> bool:
-        """Return whether to wait for a message. Raises as `ConsumerFeed.can_expect_messages` does."""
+        """Return whether more messages can arrive. Raises as `ConsumerFeed.can_expect_messages` does."""
         return not self.feed.closing and self.feed.can_expect_messages()
 
     def request(self) -> None:

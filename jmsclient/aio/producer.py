@@ -27,7 +27,10 @@ from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
 
 ContentBatches = Iterable[Sequence[PlainContent]]
 TIMESTAMP_RESOLUTION = 0.001
-"""Seconds within which messages share a timestamp. JMS has no finer resolution, and AMQP then encodes them at half the cost."""
+"""Messages sent within this many seconds share a timestamp.
+
+JMS timestamps have no finer resolution, and a shared timestamp halves the cost of encoding a message for AMQP.
+"""
 _UNSENT = SendFate.UNSENT  # saves an enum lookup per send
 
 

@@ -65,7 +65,7 @@ class ReceivingTasks:
             self.schedule_release()
 
     def loop_interrupted(self, slot: LoopSlot) -> None:
-        """Have the message of a loop redelivered after a cancellation ended the loop. The task itself may still be running."""
+        """Have the slot's message redelivered, because a cancellation ended its `async for` loop. The task may still be running."""
         if slot.interrupted:
             self._reader.settle_slot(slot)
             self.schedule_release()

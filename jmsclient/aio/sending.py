@@ -23,7 +23,11 @@ from jmsclient.message import PlainContent
 if TYPE_CHECKING:
 
     class _SendFuture(BatchedFuture[str], Coroutine[Any, Any, str]):
-        """The base class for type checkers. At run time, the methods alone make a coroutine, and an ABC would slow every send."""
+        """The base class of `Sending` for type checkers only.
+
+        At run time, `send`, `throw` and `close` are enough to make it a coroutine, and inheriting from an ABC would slow every
+        send.
+        """
 
 else:
     _SendFuture = BatchedFuture
@@ -57,7 +61,7 @@ class Sending(_SendFuture):
     """The current state of the send."""
     _content: PlainContent
     _error: Exception | None  # the reason why the send was not confirmed
-    _batch_done: asyncio.Event | None  # set to an event when the send's batch starts
+    _batch_done: asyncio.Event | None  # None until the send's batch starts
     _on_task: Callable[[Sending], None] | None = None  # called inside the task if `create_task` wraps this future
 
     @property

@@ -29,7 +29,10 @@ T = TypeVar("T")
 
 
 async def wait_for_connection(context: Context, calls: ProviderCalls) -> None:
-    """Wait until the transport is connected. Call this before opening anything, which would occupy a thread during an outage."""
+    """Wait until the transport is connected.
+
+    Call this before opening a session, consumer or other resource, because that call would block a pool thread during an outage.
+    """
     await calls.run_steps(as_steps(context.transport.ready, context.clock.deadline(context.request_timeout)))
 
 

@@ -31,8 +31,9 @@ class OrderlyClose:
         self._awaited = False
 
     def wait_for_call(self, completion: CallCompletion, *, awaited: bool) -> None:
-        """Make the close wait for a call: up to the close's timeout if a task awaits the call, and otherwise up to
-        `CLOSE_GRACE`.
+        """Make the close wait for a call.
+
+        The wait lasts up to the close's timeout if a task awaits the call, and otherwise up to `CLOSE_GRACE`.
         """
         if not completion.done():
             self._completions.append(completion)
@@ -45,8 +46,9 @@ class OrderlyClose:
             self.wait_for_call(batcher.calls.last_completion, awaited=bool(batcher.pending_futures))
 
     def run(self, close: Callable[[Timeout], None]) -> asyncio.Future[None]:
-        """Call `close` with the remaining timeout after the earlier calls. Cancelling the returned future does not prevent the
-        call.
+        """Call `close` with the remaining timeout, once the earlier calls have finished.
+
+        Cancelling the returned future does not prevent the call.
         """
         calls = self._calls
         closed: asyncio.Future[None] = calls.loop.create_future()

@@ -173,8 +173,8 @@ class Waiters:
     def _leave(self, waiter: WaitingReceive) -> None:
         del self._waiters[waiter]
         if self._waiters:
-            # The next task takes the next message or requests one. This also passes on the wakeup of a task that was woken and then
-            # cancelled.
+            # Wake the next task, so that it takes or requests a message. If the leaving task was woken and then cancelled, this
+            # also keeps that wakeup from being lost.
             self._wake_first()
         else:
             self._reader.has_waiters, self.poll_budget = False, 0 if self._call_running else POLLS_PER_CLOCK_CHECK

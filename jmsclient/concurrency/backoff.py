@@ -14,5 +14,5 @@ def backoff_delay(attempt: int, initial: float, maximum: float, factor: float = 
 
 
 def next_delay(previous: float, initial: float, maximum: float) -> float:
-    """Return the delay that follows `previous`, for a caller that does not count attempts. A `previous` of 0 starts at `first`."""
+    """Return the delay that follows `previous`, for a caller that does not count attempts. If `previous` is 0, use `initial`."""
     return min(2 * previous or initial, maximum)

@@ -1,4 +1,4 @@
-"""The event loops for async handlers: the application's loop, or one on a lane's own thread (TR-72)."""
+"""The event loops for async handlers: the application's loop, or a private loop on a trigger's own thread (TR-72)."""
 
 from __future__ import annotations
 

@@ -17,13 +17,15 @@ from jmsclient.concurrency.daemon import call_on_daemon
 
 T = TypeVar("T")
 POLL_INTERVAL = 0.005
-"""Seconds between an event loop's checks for a result. It gets no callback, because it may be closed when the result arrives."""
+"""Seconds between an event loop's checks for a result. The loop polls because it may be closed by the time that a callback would
+run.
+"""
 
 
 def start_query(query: Callable[[], T], thread_name: str | None = None) -> Future[T]:
     """Start a query and return at once."""
     future: Future[T] = Future()
-    future.set_running_or_notify_cancel()  # a caller that stops waiting must not cancel it for the others
+    future.set_running_or_notify_cancel()  # callers share the future, so one that stops waiting must not cancel it
     call_on_daemon(thread_name or "jmsclient-question", query, future.set_result, future.set_exception)
     return future
 
@@ -46,7 +48,7 @@ class QueryRun(Generic[T]):
     started: float
 
     def wait(self, timeout: float) -> bool:
-        """Wait until `timeout` seconds after the start at most, and return whether the run has ended."""
+        """Wait until the run has ended or is `timeout` seconds old, and return whether it has ended."""
         wait([self.future], max(0.0, self.started + timeout - time.monotonic()))
         return self.future.done()
 
@@ -56,7 +58,7 @@ class CachedQuery(Generic[T]):
 
     def __init__(self, query: Callable[[], T], *, max_age: float, thread_name: str | None = None) -> None:
         self.max_age = max_age
-        """Seconds from the start of a run for which it is reused."""
+        """The number of seconds for which a result is reused, counted from the start of its query."""
         self._query = query
         self._thread_name = thread_name
         self._lock = threading.Lock()  # never held while waiting

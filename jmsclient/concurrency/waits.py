@@ -26,7 +26,8 @@ F = TypeVar("F", bound=Callable[..., Any])
 WaitSteps: TypeAlias = Generator[Callable[[], Any], Any, T]
 """A generator that yields the blocking steps of a call and returns the call's result."""
 
-# Keyed by the function object, so a wrapper or an override does not inherit the original's steps.
+# Maps each blocking method to its generator. The key is the function object, so a wrapper or an override does not inherit the
+# original's steps.
 _steps_of: dict[object, Callable[..., WaitSteps[Any]]] = {}
 
 
@@ -63,14 +64,19 @@ class WaitForWakeup:
 
 
 def on_event_loop() -> bool:
-    """Return False. An event loop returns True for this step instead, so a generator can yield it to learn how it is being run."""
+    """Return False when run as a step on a thread.
+
+    An event loop does not call this step and sends True instead. So a generator can yield it to check whether it runs on an event
+    loop.
+    """
     return False
 
 
 def run_blocking(steps: WaitSteps[T]) -> T:
     """Run all steps on the current thread and return the generator's result.
 
-    An exception from a signal handler during a step is thrown into the generator. Between steps, it closes the generator.
+    If a signal handler raises during a step, the exception is thrown into the generator. If it raises between steps, the generator
+    is closed.
     """
     try:
         step = next(steps)

@@ -33,7 +33,7 @@ class QueueBrowser:
         return self._core.closed
 
     def __iter__(self) -> Iterator[Message]:
-        """Yield the messages from the head of the queue on.
+        """Yield the queue's messages, starting at its head.
 
         Raises:
             IllegalStateError: The browser is closed, the connection is stopped, or another thread is using the session.
@@ -43,7 +43,7 @@ class QueueBrowser:
         return self._core.open_cursor()
 
     def close(self) -> None:
-        """Close the browser and end its loops. Idempotent."""
+        """Close the browser and end all iterations over it. Idempotent."""
         self._core.close()
 
     def __enter__(self) -> QueueBrowser:

@@ -102,7 +102,7 @@ class MessageConsumer:
         """
         return self.receive(0.0)
 
-    # The parameter has this name in JMS.
+    # JMS also names this parameter `type`.
     def receive_body(self, type: type[B], timeout: float | None = None) -> B | None:  # noqa: A002
         """Receive the next message and convert its body, as `Message.get_body` does.
 

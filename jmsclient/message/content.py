@@ -163,7 +163,8 @@ class PlainContent(Content):
                 self.content_type = json_type(content_type)
         if self.wire is not None:
             self.wire = replace(self.wire, content_type=content_type, content_encoding=content_encoding, body_replaced=True)
-        elif content_encoding is not None or content_type != self.content_type:  # plain JSON keeps the fast paths
+        # Plain JSON needs no `WireDetails`, so it can still use the fast paths.
+        elif content_encoding is not None or content_type != self.content_type:
             self.wire = WireDetails(content_type=content_type, content_encoding=content_encoding)
 
     def add_properties(self, checked: Mapping[str, PropertyValue]) -> None:
@@ -258,7 +259,7 @@ class Texts(Sequence[PlainContent]):
         start = self._taken
         self._taken = end = min(start + most, len(self.bodies))
         contents = self._create(start, end, 1)
-        self.bodies[start:end] = [""] * (end - start)  # free each body together with its message
+        self.bodies[start:end] = [""] * (end - start)  # drop the batch's references, so that each body is freed with its message
         return contents
 
     def peek(self, sequence: int) -> PlainContent:
@@ -385,7 +386,7 @@ def checked_body(body: object, kind: MessageKind | None = None, *, nested: bool 
 
 
 _ALWAYS_VALID_TYPES = frozenset((str, float, bool, bytes, type(None)))
-"""The element types that are valid whatever their value."""
+"""The types of map and stream elements whose values need no validation."""
 
 
 def _checked_element(value: object, label: str, nested: bool) -> Body | PropertyValue:

@@ -129,7 +129,7 @@ def checked_scalar(value: object, label: str) -> PropertyValue:
             raise MessageFormatError(f"{label} is a {kind.__name__}: expected bool, int, float, str or None, or a UUID")
     if isinstance(value, int) and not -(1 << 63) <= value < 1 << 63:
         raise MessageFormatError(f"{label} is an integer that does not fit in 64 bits; send it as a string")
-    return value  # type: ignore[return-value]  # narrowed by _AS_THEY_ARE
+    return value  # type: ignore[return-value]  # narrowed by `_JMS_TYPES`
 
 
 def checked_property(name: object, value: object) -> PropertyValue:
@@ -222,7 +222,7 @@ def to_text(value: bool | int | float | str) -> str:
 
 
 def _float_to_text(value: float) -> str:
-    """Format a float as Java does, with the fewest digits that round-trip and an exponent outside 10**-3 to 10**7."""
+    """Format a float as Java does, with the fewest digits that round-trip. Magnitudes outside 10**-3 to 10**7 get an exponent."""
     if math.isnan(value):
         return "NaN"
     if math.isinf(value):

@@ -15,13 +15,15 @@ if TYPE_CHECKING:
     from jmsclient.message.conversion import PropertyValue
 
 ORIGINAL_ID: Final = "JMS_jmsclient_original_id"
-"""The first JMSMessageID of a copy on a provider that assigns a new id to every sent message."""
+"""The property that holds a copy's first JMSMessageID, on a provider that assigns a new id to every sent message."""
 ROUNDS: Final = "JMS_jmsclient_rounds"
-"""The number of times that a trigger has dead-lettered a message that was then returned to it."""
+"""The property that counts how often a trigger has dead-lettered a message that was later requeued to it."""
 LARGE_SIZE: Final = "_AMQ_LARGE_SIZE"
 LARGE_COMPRESSED: Final = "_AMQ_LARGE_COMPRESSED"
 FULL_SIZE: Final = "JMS_jmsclient_LARGE_SIZE"
-"""Replaces Artemis's `LARGE_SIZE` in the copy of an incomplete message, so that the copy does not pass as whole."""
+"""The property that replaces Artemis's `LARGE_SIZE` in the copy of an incomplete message, so that the copy does
+not look complete.
+"""
 
 _TRANSIT_METADATA: Final = {
     "jmsclient": (ROUNDS,),
@@ -49,7 +51,8 @@ _TRANSIT_METADATA: Final = {
     "IBM MQ": (  # Pass_Msg_ID and Pass_Correl_ID are kept, because they are the producer's data and request no report.
         *(f"JMS_IBM_Report_{option}" for option in ("COA", "COD", "Exception", "Expiration", "PAN", "NAN", "Discard_Msg")),
         "JMS_IBM_MQMD_Report", "JMS_IBM_MQMD_Expiry", "JMS_IBM_MQMD_BackoutCount", "JMS_IBM_Retain",
-        "JMS_IBM_MQMD_Format", "JMS_IBM_MQMD_CodedCharSetId", "JMS_IBM_MQMD_Encoding",  # they would hide a copy's MQRFH2 header
+        # These three would hide a copy's MQRFH2 header.
+        "JMS_IBM_MQMD_Format", "JMS_IBM_MQMD_CodedCharSetId", "JMS_IBM_MQMD_Encoding",
     ),
     "WebLogic": ("JMS_BEA_DeliveryTime", "JMS_BEA_RedeliveryLimit", "JMS_BEA_DeliveryFailureReason"),
     "OpenMQ": ("JMS_SUN_DMQ_*", "JMS_SUN_COMPRESS*", "JMS_SUN_UNCOMPRESSED_SIZE"),
@@ -63,7 +66,7 @@ _ANNOTATION_PREFIX: Final = "JMS_AMQP_MA_"
 """Artemis and ActiveMQ Classic show an AMQP annotation to Java clients as a property with this prefix."""
 
 _ID_PROPERTIES: Final = (ORIGINAL_ID, "NATIVE_MESSAGE_ID")
-"""Properties that hold the sender's message id if a provider has replaced it. Artemis sets the second."""
+"""The properties that hold the sender's message id if a provider has replaced it. Artemis sets `NATIVE_MESSAGE_ID`."""
 _SEND_IDENTITY: Final = frozenset(
     (*_ID_PROPERTIES, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
 )
@@ -101,6 +104,6 @@ def kept_by_forward(
     if "uuid" in kept and f"ID:{kept['uuid']}" in (
         message_id,
         *map(properties.get, _ID_PROPERTIES),
-    ):  # an outbox derived it from the id
+    ):  # an outbox derives the `uuid` property from the message id
         del kept["uuid"]
     return kept

@@ -28,9 +28,9 @@ from jmsclient.message.wire import WireDetails
 FORMAT = 1
 _PREFIX = struct.Struct(">2sBI")
 _MAGIC = b"JM"
-# Reused, because `json.dumps` creates an encoder per call.
+# The encoder is reused, because `json.dumps` would create an encoder per call.
 _header_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
-_MAX_TIMESTAMP = 1e300  # the range check excludes infinity and NaN, which `repr` and JSON spell differently
+_MAX_TIMESTAMP = 1e300  # this limit excludes infinity and NaN, which `repr` and JSON spell differently
 _HEADERS = (
     "content_type",
     "destination",
@@ -100,9 +100,8 @@ def _wire_to_json(wire: WireDetails, body: bytes) -> dict[str, Any]:
 
 
 def _wire_from_json(fields: dict[str, Any], body: memoryview) -> WireDetails:
-    original = fields.get(
-        "forwarded", fields.get("original")
-    )  # two keys, so that earlier releases do not mistake a forward for a copy
+    # A forward uses its own key, so that earlier releases do not mistake it for a copy.
+    original = fields.get("forwarded", fields.get("original"))
     if original is not None:
         original = base64.b64decode(original, validate=True) + (body if fields["ends_with_body"] else b"")
     try:

@@ -77,9 +77,8 @@ def check_json_size(body: str | bytes) -> None:
     if len(body) <= MAX_JSON_CONTAINERS:
         return
     text = body if isinstance(body, str) else body.decode(json.detect_encoding(body), "ignore")
-    if _exceeded_limit([text]) and (
-        excess := _exceeded_limit(_outside_strings(text))
-    ):  # the first count is quick, but includes strings
+    # Count in the whole text first, which is fast but also counts brackets and commas inside strings.
+    if _exceeded_limit([text]) and (excess := _exceeded_limit(_outside_strings(text))):
         raise MessageLimitError(f"the JSON body has more than {excess}; send it in smaller parts, or take it as text or bytes")
 
 

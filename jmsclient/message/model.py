@@ -217,7 +217,7 @@ class Message:
             self._body = self._writable_content()._body = value
         return value
 
-    def get_body(self, type: builtins.type[B]) -> B:  # noqa: A002  # matches the argument of JMS's `getBody`
+    def get_body(self, type: builtins.type[B]) -> B:  # noqa: A002  # JMS's `getBody` also names this parameter `type`
         """Read the body as a given type.
 
         Args:
@@ -324,7 +324,7 @@ class Message:
 
     @property
     def subject(self) -> str | None:
-        """The AMQP name of `type`."""
+        """The same value as `type`, under its AMQP name."""
         return self.type
 
     @property
@@ -364,7 +364,7 @@ class Message:
         It includes `JMSXDeliveryCount` if the broker counts deliveries. A sender's value for that name is ignored.
         """
         properties = dict(self._content.properties())
-        # Artemis's large-message properties would corrupt a message that has them with a different body.
+        # Hide Artemis's large-message properties, because they would corrupt another message that they were copied to.
         for name in (DELIVERY_COUNT, LARGE_COMPRESSED, LARGE_SIZE):
             properties.pop(name, None)
         count = self._delivery_count_property()
@@ -373,18 +373,19 @@ class Message:
         return MappingProxyType(properties)
 
     def _properties_to_send(self) -> dict[str, PropertyValue]:
-        """Return the properties that the application set, or those that a forward keeps of the received ones."""
+        """Return the properties that the application set. For a received message, return the properties that a forward keeps."""
         if not self._read_only_flags & _PROPERTIES:
             return dict(self._content.properties())
         source = (
             self._content if self._read_only_flags & _SHARED else self._received
-        )  # a send changes the id of the message's own content
+        )  # use the content as received, because a send changes the id of the writable copy
         properties = source.properties()
         return kept_by_forward(properties, source.message_id, source.header("destination")) if properties else {}
 
     def _delivery_count_property(self) -> Int | None:
-        """Return `JMSXDeliveryCount`, or None if the message was not received, its properties were cleared, or the count is
-        unknown.
+        """Return the value of `JMSXDeliveryCount`.
+
+        Return None if the message was not received, its properties were cleared, or the count is unknown.
         """
         return Int(self.delivery_count) if self._read_only_flags & _PROPERTIES and self.delivery_count > 0 else None
 
@@ -461,7 +462,9 @@ class Message:
         return content
 
     def acknowledge(self) -> None:
-        """Acknowledge this message in INDIVIDUAL mode, or all of the session's in CLIENT mode. Other modes ignore the call.
+        """Acknowledge this message in INDIVIDUAL mode, or all messages that the session has delivered in CLIENT mode.
+
+        Other modes ignore the call.
 
         Raises:
             IllegalStateError: The session is closed, or the message belongs to a trigger.

@@ -28,7 +28,7 @@ _KNOWN_COMPRESSIONS = (*_SUPPORTED_COMPRESSIONS, "br", "zstd", "compress", "zip"
 _NOT_CHARSETS = ("undefined", "idna", "punycode", "unicode-escape", "raw-unicode-escape")
 """Python codecs that a sender must not select: they are not character sets, and some take quadratic time."""
 _BYTE_ORDER_MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32"),  # begins with the mark of UTF-16, so it comes first
+    (codecs.BOM_UTF32_LE, "utf-32"),  # must precede UTF-16 LE, whose byte order mark is a prefix of this mark
     (codecs.BOM_UTF32_BE, "utf-32"),
     (codecs.BOM_UTF16_LE, "utf-16"),
     (codecs.BOM_UTF16_BE, "utf-16"),
@@ -36,7 +36,7 @@ _BYTE_ORDER_MARKS = (
 _PARAMETER = re.compile(r';([^=;]*)=\s*("(?:[^"\\]|\\.)*"|[^;]*)')
 _ENCODING_NAME = re.compile(r"[^,:\s]+")  # Spring AMQP writes "gzip, UTF-8" or "gzip:UTF-8"
 _MAX_HEADER_LENGTH = 1024
-_INFLATE_CHUNK = 4096  # expands to at most 4 MiB
+_INFLATE_CHUNK = 4096  # a chunk of this size expands to at most 4 MiB
 _PADDING = re.compile(b"\0+")
 
 
@@ -70,14 +70,14 @@ def decode_utf8(data: bytes) -> str:
 
 
 def as_bytes(text: str) -> bytes:
-    """Encode XML as it declares, and other text as UTF-8. Raises MessageFormatError."""
+    """Encode XML in its declared encoding, and other text as UTF-8. Raises MessageFormatError."""
     return _encode(*as_declared(text))
 
 
 def as_declared(text: str) -> tuple[str, str]:
     """Return the text and the charset in which to encode it.
 
-    XML that cannot be encoded as it declares gets a UTF-8 declaration instead.
+    XML that cannot be encoded in its declared encoding gets a UTF-8 declaration instead.
     """
     declared = xml_text.encoding_of_text(text)
     if declared is None:
@@ -124,7 +124,7 @@ def _declared_charset(data: bytes) -> str:
     try:
         return _codec(declared) if declared else "utf-8"
     except MessageFormatError:
-        if data.isascii():  # then the unknown charset makes no difference
+        if data.isascii():  # an unknown charset does not matter for pure ASCII data
             return "utf-8"
         raise
 
@@ -185,9 +185,10 @@ def _decompress(data: bytes, compressions: list[str]) -> bytes:
 
 
 def _inflate(data: bytes, *, is_gzip: bool) -> Iterator[bytes]:
-    """Decompress gzip members, or deflate data with a zlib header or without one as .NET writes it.
+    """Decompress gzip members or deflate data. Deflate data may lack the zlib header, as .NET writes it.
 
-    The module `gzip` would read headers and padding byte by byte."""
+    The `gzip` module is not used, because it reads headers and padding byte by byte.
+    """
     has_header = len(data) >= 2 and data[0] & 0x0F == zlib.DEFLATED and int.from_bytes(data[:2]) % 31 == 0
     window = 16 + zlib.MAX_WBITS if is_gzip else zlib.MAX_WBITS if has_header else -zlib.MAX_WBITS
     position = 0

@@ -1,7 +1,7 @@
 """Builds a substitute for a message that cannot be fully decoded, so that it can still be stored and copied.
 
-The substitute has the readable parts, the error, and the original bytes as its body (IF-19, TR-34, TR-45). The AMQP backend
-sends the original message in its place if it can add properties to it.
+The substitute has the readable parts, the error, and the original bytes as its body (IF-19, TR-34, TR-45). If the AMQP backend can
+add properties to the original message, it sends the original instead of the substitute.
 """
 
 from __future__ import annotations

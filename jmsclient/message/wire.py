@@ -31,7 +31,10 @@ class WireDetails:
     forwarded: bool = False
 
     def for_new_message(self, *, is_text: bool) -> WireDetails | None:
-        """Return the details to send when an application forwards the message. They describe text in its decoded form."""
+        """Return the details to send when an application forwards the message.
+
+        A text body has already been decoded, so its charset and content encoding are dropped.
+        """
         if self.original is None or self.forwarded:
             return self
         content_type = self.content_type if _is_valid(self.content_type) else None
@@ -43,7 +46,7 @@ class WireDetails:
 
 
 def check_content_headers(content_type: object, content_encoding: object) -> None:
-    """Raise MessageFormatError unless each is None or fits the header of every protocol."""
+    """Raise MessageFormatError unless both values are None or valid as a header in every protocol."""
     for name, value in (("content_type", content_type), ("content_encoding", content_encoding)):
         if value is not None and not _is_valid(value):
             raise MessageFormatError(f"{name}={value!r:.80}: expected 1 to 255 printable ASCII characters")

@@ -28,6 +28,6 @@ def encoding_of_bytes(data: bytes) -> str | None:
 
 
 def with_utf8_declaration(text: str) -> str:
-    """Return the text with UTF-8 in its declaration."""
+    """Return the text with the encoding in its XML declaration changed to UTF-8."""
     declaration = _DECLARATION.match(text, 0, _MAX_DECLARATION_LENGTH)
     return f"{text[: declaration.start(1)]}UTF-8{text[declaration.end(1) :]}" if declaration else text

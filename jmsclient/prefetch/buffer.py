@@ -144,7 +144,8 @@ class Buffer:
                 count = 0
             else:
                 count = max(min(count, (self._window_bytes - used_bytes) // size), 0 if used else 1)
-            if not count:  # Summing the sizes is slow, so lower the mark until enough messages have left to free the excess bytes.
+            # Summing the sizes is slow, so lower `refill_mark` to skip this method until the excess bytes have been consumed.
+            if not count:
                 excess = max(1, -(-(used_bytes - self._refill_threshold_bytes) // size))
                 byte_mark = max(len(buffered) - excess, -self.granted)
         if count > 0:
@@ -156,7 +157,7 @@ class Buffer:
         return count
 
     def plan_single_request(self) -> bool:
-        """Count one message as granted and return True, unless one is already requested or buffered.
+        """Count one message as requested and return True, unless a message is already requested or buffered.
 
         A consumer without a window uses this instead of `plan_request` (IF-17).
         """
@@ -228,7 +229,7 @@ class Buffer:
         count = len(batch)
         largest = max(map(_size, batch)) or 1
         self._recent_size = max(largest, (7 * self._recent_size + largest) // 8)
-        requested = min(count, self.granted)  # any others were already in transit when the demand was withdrawn
+        requested = min(count, self.granted)  # messages beyond `granted` were already in transit when the demand was withdrawn
         try:
             self.queue.extend(batch)
         finally:  # These lines make no calls, so they all run even if a signal handler raises right after `extend`.

@@ -182,7 +182,7 @@ class Intake:
                 if not count or receiver is None:
                     return
                 receiver.request(count)
-                if len(self.queue) > self.buffer.refill_mark:  # the messages that arrived during the request are enough
+                if len(self.queue) > self.buffer.refill_mark:  # enough messages arrived during the request
                     return
         except BaseException:
             self.demand_unknown = True
@@ -216,7 +216,7 @@ class Intake:
 
     @property
     def holds_messages(self) -> bool:
-        """Whether kept messages are buffered or messages are requested, so that other consumers may be deprived of them."""
+        """Whether kept messages are buffered or messages are requested. Other consumers cannot receive those messages."""
         return not self.ended and (self.buffer.granted > 0 or not all(map(_settled, self.queue.copy())))
 
     def release_idle(self, deadline: float | None) -> int | None:
@@ -476,7 +476,7 @@ class Intake:
             for receiver, group in group_by_receiver(persistent):
                 try:
                     receiver.handing_over(group)
-                except ConnectionLostError:  # the broker redelivers them, and the caller decides what to do with these copies
+                except ConnectionLostError:  # the broker will redeliver the messages, so the caller decides how to treat these
                     if not self._reconnects:
                         raise
         newly_delivered = 0
@@ -578,9 +578,7 @@ class Intake:
 
     @property
     def hold_limit(self) -> float | None:
-        """Seconds for which the broker lets the current receiver hold an unsettled message, or None if the receiver reports no
-        limit.
-        """
+        """Seconds for which the broker lets the current receiver hold an unsettled message, or None if it reports no limit."""
         receiver = self._current_receiver
         return None if receiver is None else receiver.hold_limit
 

@@ -10,7 +10,7 @@ from jmsclient.events import MAX_IDS_PER_EVENT, emit, emit_messages
 from jmsclient.transport.contract import Arrival
 
 LossCallback = Callable[[str, Sequence[str | None]], None]
-"""Receives a reason, which is a key of `_EVENTS`, and the ids of the lost messages."""
+"""A callback that receives a reason, which is a key of `_EVENTS`, and the ids of the lost messages."""
 
 _EVENTS = {
     "unread": ("discarded", "discarded (acknowledged by read ahead, and the consumer closed before delivery)", logging.WARNING),

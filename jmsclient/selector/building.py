@@ -77,7 +77,7 @@ class NodeBuilder:
         if symbol not in ("=", "<>"):
             for operand in (left, right):
                 _require_number(operand, f"{symbol} compares numbers only")
-        elif "condition" in (left.kind, right.kind):  # TRUE and FALSE are conditions
+        elif "condition" in (left.kind, right.kind):  # the literals TRUE and FALSE also have the kind "condition"
             for operand in (left, right):
                 if operand.kind not in ("condition", "any"):
                     description = _KIND_NAMES[operand.kind]
@@ -142,7 +142,7 @@ class NodeBuilder:
         column = signs[0].start_pos + 1 if signs else node.column
         if signs:
             _require_number(node, f"{signs[-1]} is for numbers only")
-        if isinstance(node, Constant) and node is not operand and node.kind == "number":  # the sign of a literal is part of it
+        if isinstance(node, Constant) and node is not operand and node.kind == "number":  # fold the sign into a numeric literal
             value = -node.value if negative else node.value  # type: ignore[operator]  # `kind` guarantees a number
             if isinstance(value, int) and value > LONG_MAX:
                 raise _too_large_error(node.column)
@@ -208,7 +208,7 @@ def _parse_integer(token: Any) -> int:
             raise SelectorSyntaxError(
                 "a number that begins with 0 is octal: expected digits from 0 to 7", token.start_pos + 1
             ) from None
-        raise _too_large_error(token.start_pos + 1) from None  # exceeds Python's limit on the digits of an int
+        raise _too_large_error(token.start_pos + 1) from None  # the literal exceeds Python's limit on the digits of an int
     if value > LONG_MAX + 1:
         raise _too_large_error(token.start_pos + 1)
     return value

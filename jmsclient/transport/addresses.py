@@ -1,6 +1,6 @@
-"""Checks the destinations that message data names, such as a reply address or the origin of a dead letter.
+"""Checks destination names that come from a message, such as a reply address or the origin of a dead letter.
 
-Any sender can write such a name, while the worker or operator acts on it with its own rights.
+These names are untrusted: any sender can write them, but a worker or operator uses them with its own permissions.
 """
 
 from __future__ import annotations
@@ -26,7 +26,8 @@ _MANAGEMENT: Final = re.compile(
     """,
     re.IGNORECASE | re.VERBOSE,
 )
-_KIND_PREFIX: Final = re.compile(r"((temp-)?(queue|topic)|anycast|multicast|temporary_destination)://")  # the last is OpenMQ's
+# OpenMQ uses `temporary_destination`.
+_KIND_PREFIX: Final = re.compile(r"((temp-)?(queue|topic)|anycast|multicast|temporary_destination)://")
 _URL: Final = re.compile(r"://|(^|/)[\s\"']*(ldaps?|rmi|dns|iiop|iiopname|corbaname|corbaloc|ior|file|ejb):", re.IGNORECASE)
 """Matches names that are URLs. Some Java providers look up every name in JNDI, which follows a URL to any server."""
 _FOREIGN_JNDI_NAME: Final = re.compile(r":|(^|[/\\])\.\.([/\\]|$)")
@@ -35,7 +36,7 @@ _LIST_OR_OPTIONS: Final = re.compile(r",|\?.*=")
 
 @lru_cache(maxsize=256)
 def plain_destination(uri: str, *, for_reply: bool = False) -> Destination:
-    """Parse a name from message data.
+    """Parse and validate a destination name that comes from a message.
 
     Args:
         uri: The name. It may be a JNDI name within the connection's own context.
@@ -51,7 +52,7 @@ def plain_destination(uri: str, *, for_reply: bool = False) -> Destination:
 
 
 def usable_reply_address(uri: str | None) -> str | None:
-    """Return a received reply address, or None if nothing may be sent there."""
+    """Return a received reply address, or None if it is not safe to send to."""
     if uri is not None:
         try:
             plain_destination(uri, for_reply=True)
@@ -68,7 +69,7 @@ def _problem(destination: Destination, *, for_reply: bool) -> str | None:
         name = name[prefix.end() :]
     allowed = _REPLY_PROPERTIES if for_reply else ()
     has_options = str(destination) != destination.route or any(key not in allowed for key, _ in destination.properties)
-    # In a topic URI, that part is the first level of the topic's name.
+    # Topics are exempt, because in a topic URI the queue manager's position holds the first level of the topic's name.
     if destination.queue_manager and not for_reply and not isinstance(destination, Topic):
         return "names a queue manager"
     if has_options or _LIST_OR_OPTIONS.search(name):

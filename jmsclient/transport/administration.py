@@ -108,7 +108,7 @@ class MessageHolder:
     address: str | None = None
     """The network address from which the client connects."""
     host: str | None = None
-    """The client's host. This and `process` are known for jmsclient connections without a client id."""
+    """The client's host. `host` and `process` are known for jmsclient connections without a client id."""
     process: int | None = None
     since: float | None = None
     """The time of the last delivery to the client, in Unix seconds."""

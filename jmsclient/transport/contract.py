@@ -132,7 +132,7 @@ class TransportSession(ABC):
             arrival: The delivery.
         """
 
-    def flush(self, deadline: float | None) -> None:  # noqa: B027  # most backends need no override
+    def flush(self, deadline: float | None) -> None:  # noqa: B027  # not abstract, because most backends need no override
         """Wait until all earlier settlements are as durable as the broker makes them.
 
         Args:
@@ -281,7 +281,8 @@ class Transport(ABC):
             raise NotAQueueError.of(destination)
         return destination
 
-    def check_destination(self, destination: Destination, deadline: float | None) -> None:  # noqa: B027  optional
+    # Not abstract, because overriding it is optional.
+    def check_destination(self, destination: Destination, deadline: float | None) -> None:  # noqa: B027
         """Check that messages can be sent to a destination, if the backend can check that without a send.
 
         Args:

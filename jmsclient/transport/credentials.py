@@ -50,7 +50,7 @@ def _call(function: Callable[[], object]) -> str:
         password = function()
     except ConfigurationError:
         raise
-    except (Exception, SystemExit) as error:  # its text may contain a secret
+    except (Exception, SystemExit) as error:  # omit the error's text, because it may contain a secret
         raise ConfigurationError(f"the password function raised {type(error).__name__} at {frames_of(error)[-1]}") from error
     if inspect.iscoroutine(password):
         password.close()

@@ -1,8 +1,8 @@
 """Determines the destination that a dead letter came from.
 
-A worker's copy names its origin in a property, and has no broker's record of a move. A message that the broker moved has
-whatever properties its sender wrote, so only the broker's record counts. A sender can imitate such a record too, but cannot
-remove the real one, so an origin is trusted only if all records agree.
+If a worker dead-lettered the message, a property names its origin, and the broker has recorded no move. If the broker moved the
+message, its properties are whatever the sender wrote, so only the broker's record of the move counts. A sender can forge such a
+record too, but cannot remove the real record, so an origin is trusted only if all records agree.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ def original_id(content: Content) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The source of a dead letter. Its other failure properties can be trusted only if `by_worker` is set."""
+    """The source of a dead letter. The dead letter's other failure properties can be trusted only if `by_worker` is set."""
 
     destination: Destination
     by_worker: bool
@@ -74,7 +74,7 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
         return Origin(Queue(queue.name[: -len(_DEAD_LETTER_SUFFIX)]), by_worker=False)
     moves = {*_moves(content)}
     if queue is not None:
-        moves = {move for move in moves if queue.name not in move.aliases}  # an earlier move out of this queue
+        moves = {move for move in moves if queue.name not in move.aliases}  # ignore earlier moves out of this queue
         if marked or (hidden_moves and not _was_sent_to(content, queue)):
             moves.add(_Move())
     if not moves:
@@ -85,7 +85,8 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
     if source is None or others:
         raise InvalidDestinationError("the broker moved it here, and has no reliable record of its queue")
     destination = plain_destination(Queue(source).address)
-    # Workers of earlier releases copied records, so if the property and the record disagree, either may be forged or outdated.
+    # Workers of earlier releases copied the broker's records. So if the property and the record disagree, either may be forged or
+    # outdated.
     if (
         isinstance(stated_origin, str)
         and FAILED_AT in properties

@@ -75,8 +75,9 @@ class Arrival:
         self.expires_at = expires_at
         self.locked_until = locked_until
         self.handed_over = False
-        """Whether the application has seen the message. The core sets it just before. An unsettled delivery increments the delivery
-        count only if this is set.
+        """Whether the application has seen the message. The core sets this just before it passes the message to the application.
+
+        An unsettled delivery increments the delivery count only if this is set.
         """
 
     def __repr__(self) -> str:
@@ -140,9 +141,10 @@ class ReceiverSpec:
     If the receiver reports its own read ahead default, that can still change the decision.
     """
     pool_role: Literal["first", "spare"] | None = None
-    """Set if receivers of this source, each with its own transacted session, are added while the others are busy.
+    """The receiver's role in a pool of receivers on one source, or None outside a pool.
 
-    A backend then keeps no messages for a busy one. If it is short of sessions, it may let a spare one wait for a session.
+    Each receiver in a pool has its own transacted session, and spare receivers are added while the others are busy. A backend must
+    buffer no messages for a busy receiver. If it is short of sessions, it may let a spare receiver wait for a session.
     """
 
 
@@ -150,16 +152,20 @@ class Receiver(ABC):
     """Receives from one destination. It starts without demand, so nothing arrives before `request`."""
 
     default_read_ahead = DefaultReadAhead.UNKNOWN
-    """The destination's read ahead default. This and the next two attributes are set once the receiver is open."""
+    """The destination's read ahead default.
+
+    It is set once the receiver is open, like `error_destination` and `redelivery_delay`.
+    """
     error_destination: Destination | None = None
     """The destination's dead letter queue, or None if unknown."""
     redelivery_delay = 0.0
     """The destination's minimum redelivery delay in seconds, if known."""
     may_drop_released = False
-    """Messages were waiting when the receiver opened, and the broker may delete those that are released too often."""
+    """Whether messages were waiting when the receiver opened, on a broker that may delete those that are released too often."""
     release_counts = False
-    """This destination marks a released message as redelivered or counts it towards a delivery limit, even if the connection
-    declares `release_without_count`."""
+    """Whether this destination marks a released message as redelivered or counts it towards a delivery limit, even if the
+    connection declares `release_without_count`.
+    """
     read_ahead_note = ""
     """A sentence about the provider's own read ahead, which `ReadAhead.explain` appends."""
     hold_limit: float | None = None
@@ -167,12 +173,14 @@ class Receiver(ABC):
     resume_state: object = None
     """Backend state for the receiver that replaces this one after a reconnect, such as a stream position."""
     hand_over_waits = False
-    """`handing_over` waits for another process, so an event loop must not call it directly."""
+    """Whether `handing_over` waits for another process, in which case an event loop must not call it directly."""
 
     @property
     def present(self) -> Receiver | None:
-        """The receiver on the current connection. A backend returns itself; the reconnecting wrapper returns None during an
-        outage."""
+        """The receiver on the current connection.
+
+        A backend's receiver returns itself. The reconnecting wrapper returns None during an outage.
+        """
         return self
 
     @abstractmethod
@@ -202,7 +210,8 @@ class Receiver(ABC):
         """
         self.settle((arrival,), ACCEPT)
 
-    def handing_over(self, arrivals: Sequence[Arrival]) -> None:  # noqa: B027  # most backends need no override
+    # Not abstract, because most backends need no override.
+    def handing_over(self, arrivals: Sequence[Arrival]) -> None:  # noqa: B027
         """Record deliveries so that they count even if the process is killed. Called only with `records_hand_over`.
 
         Args:

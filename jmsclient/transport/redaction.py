@@ -89,6 +89,6 @@ def _redact_query(query: str | None) -> str:
         name, _, value = pair.partition("=")
         if name not in _HARMLESS_PARAMETERS or not _VALUE.fullmatch(value):
             visible.append(f"{name}={HIDDEN}" if name in _HARMLESS_PARAMETERS | _SECRET_PARAMETERS else HIDDEN)
-            break  # the secret may contain an &
+            break  # hide the rest too, because the secret may contain an &
         visible.append(pair)
     return "?" + "&".join(visible)

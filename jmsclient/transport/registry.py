@@ -153,7 +153,7 @@ def parse_url(
     check_text("the user name", username)
     check_text("the password", password)
     check_text("client_id", client_id)
-    if scheme in _BACKEND_BY_NETWORK_SCHEME:  # a local file name may have undecodable bytes
+    if scheme in _BACKEND_BY_NETWORK_SCHEME:  # check only network URLs, because a local file name may have undecodable bytes
         check_text("the URL", url)
     return Endpoint(
         scheme=scheme,
@@ -213,7 +213,8 @@ def with_password(endpoint: Endpoint) -> Endpoint:
         return endpoint
     settings = read_settings()
     file = settings.secret_file("password")
-    password_file = PasswordFile(file.absolute()) if file is not None and file.is_file() else None  # a pipe can be read only once
+    # Reread only a regular file, because a pipe can be read only once.
+    password_file = PasswordFile(file.absolute()) if file is not None and file.is_file() else None
     return replace(endpoint, password=settings["password"], password_function=password_file)
 
 
@@ -230,7 +231,8 @@ def _decoded(text: str) -> str:
     try:
         return unquote(text, errors="strict")
     except UnicodeDecodeError:
-        raise ConfigurationError(_ENCODING_ERROR) from None  # the cause would show the text
+        # Drop the cause, because it would reveal the text, which may be a password.
+        raise ConfigurationError(_ENCODING_ERROR) from None
 
 
 def _parameters(scheme: str, query: str) -> dict[str, str]:

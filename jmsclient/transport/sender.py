@@ -62,7 +62,7 @@ class Sender(ABC):
     """The current limit on the total bytes pending through `begin`. 0 means that only `send` is available."""
 
     def begin(self, messages: Sequence[PlainContent]) -> Begun:
-        """Queue messages behind all earlier ones, without waiting. Called only within `most_ahead`.
+        """Queue messages behind all earlier ones, without waiting. The core calls this only if they fit within `most_ahead`.
 
         Args:
             messages: The contents to send. The backend owns them from now on, so do not change them.
@@ -95,7 +95,7 @@ class Sender(ABC):
             DestinationPausedError: Production or insertion is paused.
         """
 
-    def close(self, deadline: float | None) -> None:  # noqa: B027  # most backends need no override
+    def close(self, deadline: float | None) -> None:  # noqa: B027  # not abstract, because most backends need no override
         """Close the sender. Idempotent.
 
         Args:

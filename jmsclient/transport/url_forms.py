@@ -22,7 +22,7 @@ _ADVICE = {
 
 
 def advice_for(scheme: str) -> str:
-    """Return the end of the error message for a scheme without a backend. It is empty if the scheme is not a known one."""
+    """Return advice to append to the error for a scheme without a backend, or an empty string if the scheme is unknown."""
     return next((f"; {advice}" for schemes, advice in _ADVICE.items() if scheme in schemes.split()), "")
 
 

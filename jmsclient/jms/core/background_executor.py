@@ -118,7 +118,7 @@ class BackgroundExecutor:
                 self._wait_or_run_due()
                 continue
             _run(call, future)
-            del call, future  # otherwise the idle thread would keep the objects that they refer to alive
+            del call, future  # an idle thread must not keep the call's objects alive
 
     def _wait_or_run_due(self) -> None:
         scheduled = self._scheduled

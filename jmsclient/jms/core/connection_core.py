@@ -100,7 +100,7 @@ class ConnectionCore(Context):
     urls: FailoverUrls | None = None
     """The broker's URLs, or None if the transport is borrowed."""
     is_fallback = False
-    """Whether no URL was given, so that the broker is the default one in memory."""
+    """Whether the connection uses the default in-memory broker because no URL was given."""
     _owns_transport = False  # set once the transport is open
 
     def __init__(self, name: str, clock: Clock, request_timeout: float, options: ConnectionOptions, client_id: str | None) -> None:
@@ -180,7 +180,8 @@ class ConnectionCore(Context):
     def open_session(self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, redelivery_delay: float = 0.0) -> SessionCore:
         """Open and register a session."""
         self.check_open()
-        self.transport.ready(self._request_deadline())  # on this thread, so that an outage does not block the background executor
+        # Wait on this thread, so that an outage does not block the background executor.
+        self.transport.ready(self._request_deadline())
         return self.background.call_shielded(lambda: self._open_session(acknowledge, redelivery_delay))
 
     def _open_session(self, acknowledge: AcknowledgeMode, redelivery_delay: float) -> SessionCore:

@@ -60,7 +60,8 @@ class SessionAcknowledger:
         """Accept the messages that acknowledging `arrival` covers, or all of the session's messages if it is None.
 
         Return whether the caller must then call `confirm`. This never waits, so it cannot include a message that is delivered
-        later. Neither method takes the session's try-lock, so a send that waits for credit does not delay an acknowledgement.
+        later. Neither `accept` nor `confirm` takes the session's try-lock, so a send that waits for credit does not delay an
+        acknowledgement.
         """
         session = self._session
         if session.acknowledge_mode not in MANUAL_ACKNOWLEDGE_MODES:
@@ -108,7 +109,8 @@ class SessionAcknowledger:
             else:
                 settle_by_receiver(arrivals, Outcome(verb=Verb.RETRY, delay=delay) if delay else RETRY)
             session.unacknowledged.forget(arrivals)
-            consumers.release_buffered()  # release these last, because some brokers redeliver in the order of release
+            # Release the buffered messages last, because some brokers redeliver in the order of release.
+            consumers.release_buffered()
             session.wait_for_requeue()
         session.close_lingering()
 

@@ -46,7 +46,10 @@ class SessionConsumers:
 
     @contextmanager
     def demand_suspended(self) -> Iterator[None]:
-        """Request no messages inside the block, because messages released in it would come back at once and out of order."""
+        """Suspend requests for messages inside a `with` block.
+
+        Otherwise released messages would return at once and out of order.
+        """
         consumers = self.snapshot
         try:
             for consumer in consumers:

@@ -42,8 +42,9 @@ class SessionProducer(Protocol):
 
 
 class SessionCore(ConsumerOwner):
-    """The implementation of a session. Its connection starts, stops and closes it, and its consumers and producers register with
-    it.
+    """The implementation of a session.
+
+    Its connection starts, stops and closes it. Its consumers and producers register with it.
     """
 
     context: Context
@@ -92,7 +93,7 @@ class SessionCore(ConsumerOwner):
             raise UnsupportedFeatureError("create_temporary_topic: this broker does not support topics")
         return self.run_shielded(lambda: self.transport_session.create_temporary(kind, self.request_deadline())).name
 
-    # -- for producers ----------------------------------------------------------------------------------------------
+    # -- methods that producers call --------------------------------------------------------------------------------
 
     def add_producer(self, producer: SessionProducer) -> None:
         """Have a producer closed with the session. Any thread may call this."""
@@ -109,7 +110,7 @@ class SessionCore(ConsumerOwner):
     def _remove_producer(self, producer: SessionProducer) -> None:
         self._producers = tuple(other for other in self._producers if other is not producer)
 
-    # -- for consumers: see `ConsumerOwner` -------------------------------------------------------------------------
+    # -- ConsumerOwner interface ------------------------------------------------------------------------------------
 
     def acknowledge_message(self, message: Message) -> None:
         self.acknowledger.acknowledge_message(message.arrival)
@@ -162,7 +163,7 @@ class SessionCore(ConsumerOwner):
                 resources.close_lingering()
         self._update_delivery()
 
-    # -- for the connection -----------------------------------------------------------------------------------------
+    # -- methods that the connection calls --------------------------------------------------------------------------
 
     def stop_delivery(self, deadline: float | None) -> None:
         """Stop fetching and wait for the running listener, because the connection has stopped (Jakarta Messaging 6.1.4)."""
@@ -185,7 +186,7 @@ class SessionCore(ConsumerOwner):
     # -- closing ----------------------------------------------------------------------------------------------------
 
     def retry_current(self) -> None:
-        """Have the messages that loops are processing redelivered, because an exception is leaving a `with` block (IF-39)."""
+        """Have the current message of each `for` loop redelivered, because an exception is leaving a `with` block (IF-39)."""
         for consumer in self.consumers:
             consumer.reader.retry_current()
 

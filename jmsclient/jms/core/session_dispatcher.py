@@ -48,7 +48,7 @@ class SessionDispatcher:
             pause.wait(POLL_INTERVAL)
 
     def wait_for_listener(self, deadline: float | None) -> None:
-        """Wait for the running listener call, unless that is the caller. Raises CloseTimeout at the deadline."""
+        """Wait until the running listener returns, unless the caller is that listener. Raises CloseTimeout at the deadline."""
         guard, pause = self._guard, SystemWakeup()
         while guard.serving is not None and not guard.is_dispatcher(get_ident()):
             remaining = self._session.clock.remaining(deadline)

@@ -77,7 +77,7 @@ class SessionGuard:
 
     @property
     def dispatching(self) -> bool:
-        """Whether the dispatcher is running. It outlives a lost connection until the taken messages are delivered."""
+        """Whether the dispatcher thread is running. After a lost connection, it runs until it has delivered the taken messages."""
         return self.dispatcher is not None and self.dispatcher.is_alive()
 
     @property

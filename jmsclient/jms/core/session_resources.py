@@ -24,7 +24,7 @@ from jmsclient.transport.contract import Receiver
 class SessionWakeup(Wakeup):
     """Wakes both a waiting receive and the dispatcher.
 
-    Both wait at once if a listener is set during a receive. With a single wakeup, one of them would consume the other's signal.
+    Both wait at once if a listener is set during a receive. If they shared a wakeup, one of them would consume the other's signal.
     """
 
     __slots__ = ("_receiving", "listening")
@@ -90,10 +90,9 @@ class SessionResources:
             self.transport_session.flush(self.request_deadline())
 
     def close_lingering(self) -> None:
-        """Close the receivers of closed consumers that have no unsettled messages left. Runs in the background or on the
-        dispatcher.
+        """Close the receivers of closed consumers that have no unsettled messages left.
 
-        A TRANSACTED session calls this only after its transaction has ended.
+        Runs in the background or on the dispatcher. A TRANSACTED session calls this only after its transaction has ended.
         """
         if not self.lingering:
             return
@@ -109,9 +108,10 @@ class SessionResources:
             intake.close_receiver(self.request_deadline())
 
     def close_in_background(self, call: Callable[[], object], deadline: float | None) -> None:
-        """Run one step of a close in the background, and raise CloseTimeout `CLOSE_SLACK` after `deadline` (RA-19).
+        """Run one step of a close in the background (RA-19).
 
-        The step observes the deadline itself, but the tasks queued before it may not.
+        Raises CloseTimeout if the step has not finished `CLOSE_SLACK` seconds after `deadline`. The step observes the deadline
+        itself, but the tasks queued before it may not.
         """
         remaining = self.clock.remaining(deadline)
         try:

@@ -108,7 +108,7 @@ class TransactionController:
         session, consumers = self._session, self._consumers
         with consumers.demand_suspended():
             yield from consumers.cancel_demand()
-            # Release these first, because a broker's rollback may take back every message of the session.
+            # Release the buffered messages first, because a broker's rollback may take back every message of the session.
             consumers.release_buffered()
             can_delay = session.context.capabilities.delayed_release  # may have changed in a failover
             delay = session.redelivery_delay if can_delay else 0.0
@@ -118,7 +118,7 @@ class TransactionController:
         yield from self._close_lingering()
 
     def _after_broker_rollback(self) -> WaitSteps[None]:
-        """Release the unread messages, so that they follow the redelivered ones."""
+        """Release the buffered messages, so that they are delivered after the messages that the broker rolled back."""
         with self._consumers.demand_suspended():
             yield from self._consumers.cancel_demand()
             self._consumers.release_buffered()
@@ -133,7 +133,10 @@ class TransactionController:
             yield partial(self._session.background.call, self._session.close_lingering)
 
     def _connection_lost(self) -> bool:
-        """Return whether the connection has failed permanently. A fork does not count, because it makes every call an error."""
+        """Return whether the connection has failed permanently.
+
+        A connection inherited through a fork does not count as lost, because every call on it must raise IllegalStateError.
+        """
         guard = self._guard
         return guard.failed and not guard.closed and guard.fork_error() is None
 

@@ -51,8 +51,8 @@ class AckBatcher:
             self.flush()
         elif not self._flush_scheduled:
             self._schedule(self._clock.monotonic() + MAX_BATCH_DELAY, self._flush_on_timer)
-            # Set this last. If a signal handler raises just before, the next `add` schedules a second flush, which is harmless. In
-            # the opposite order, no flush might be scheduled.
+            # Set the flag after scheduling. If a signal handler raises in between, the next `add` schedules a second flush, which
+            # is harmless. In the opposite order, no flush might be scheduled.
             self._flush_scheduled = True
 
     def _flush_on_timer(self) -> None:

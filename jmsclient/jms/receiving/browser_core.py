@@ -47,7 +47,7 @@ def open_browser(session: SessionCore, destination: str | Queue, selector: str |
 
 
 class BrowserCore:
-    """Opens a cursor for each loop over a queue, and closes the cursors with the browser."""
+    """Opens a cursor for each iteration over a queue, and closes the cursors when the browser closes."""
 
     def __init__(self, session: SessionCore, spec: ReceiverSpec) -> None:
         self.closed = False
@@ -63,7 +63,7 @@ class BrowserCore:
         self._background.call_shielded(lambda: self._open_receiver(_Page()).close(self._session.request_deadline()))
 
     def open_cursor(self) -> BrowserCursor:
-        """Start a loop at the head of the queue."""
+        """Return a new cursor that starts at the head of the queue."""
         if self.closed:
             raise IllegalStateError(f"the browser of {self.destination.address} is closed")
         return self._session.guard.run(lambda: self._background.call_shielded(self._open_cursor))
@@ -78,7 +78,7 @@ class BrowserCore:
         return self._session.transport_session.open_receiver(self._spec, page, self._session.request_deadline())
 
     def close(self) -> None:
-        """Close the browser and end its loops. Idempotent."""
+        """Close the browser and its cursors. Idempotent."""
         if not self.closed:
             self.closed = True
             self._background.post(self._close_cursors)
@@ -97,7 +97,7 @@ class _Page:
     def __init__(self) -> None:
         self.arrivals: deque[Arrival] = deque()
         self.remaining_bytes = MAX_PAGE_BYTES
-        """The bytes that the current page can still take."""
+        """The number of bytes that still fit in the current page."""
         self.error: Exception | None = None
         """The error that ended the browse. A cursor never resumes on a new connection, because it would repeat or skip messages."""
 
@@ -174,7 +174,7 @@ class BrowserCursor(Iterator[Message]):
             self._receiver.close(self._session.request_deadline())
 
     def __del__(self) -> None:
-        """Schedule the close of a loop that was left early. A finalizer must not take a lock."""
+        """Schedule the close of a cursor that was not read to its end. A finalizer must not take a lock."""
         if not self._closed and not self._session.guard.closed:
             receiver, session = self._receiver, self._session
             session.context.background.post(lambda: receiver.close(session.request_deadline()))

@@ -1,7 +1,9 @@
-"""Periodically purges a consumer's old messages, and releases those that are idle or near the broker's hold limit.
+"""Periodically purges a consumer's old messages, and releases messages if the consumer is idle or they near the broker's hold
+limit.
 
-This module decides when, and the intake does the work. A consumer is idle if two checks find the same delivery count, so a receive
-costs nothing here. Its messages are released up to one check early, never late. Rules RA-11, RA-13, RA-15, IF-21.
+This module chooses the times, and `Intake` removes the messages. A consumer is idle if its count of delivered messages does not
+change between checks, so this module adds no cost to a receive. An idle consumer's messages are released up to one check early,
+never late. Rules RA-11, RA-13, RA-15, IF-21.
 """
 
 from __future__ import annotations

@@ -37,7 +37,9 @@ class ConsumerOwner(ABC):
 
     @abstractmethod
     def acknowledge_message(self, message: Message) -> None:
-        """Implement `message.acknowledge()`. The message holds this method, which keeps its session open."""
+        """Implement `message.acknowledge()`. Each message refers to this bound method, which keeps its session from being
+        collected.
+        """
 
     @abstractmethod
     def delivered(self) -> int:
@@ -56,13 +58,14 @@ class ConsumerOwner(ABC):
 
     @abstractmethod
     def end_after_call(self, consumer: ConsumerCore) -> None:
-        """Finish closing `consumer` when the running listener returns. That listener belongs to another consumer and requested the
-        close.
+        """Finish closing `consumer` when the running listener returns.
+
+        That listener belongs to another consumer, and it requested the close.
         """
 
     @abstractmethod
     def call_ended(self) -> None:
-        """Do the work that had to wait for a listener call. Runs on the dispatcher."""
+        """Finish the closes that were postponed until a listener returned. Runs on the dispatcher."""
 
     @abstractmethod
     def consumer_closed(self, consumer: ConsumerCore) -> None:
@@ -182,7 +185,8 @@ class ConsumerCore:
             if not self._context.started or not self.listening or self._redelivery.paused:
                 return False
             if guard.active_thread or guard.owner != thread_id:
-                # The application is using the session, or owns it again. True makes the dispatcher check again instead of sleeping.
+                # An application thread is using the session, or the dispatcher no longer owns it. Return True so that the
+                # dispatcher checks again instead of sleeping.
                 return True
             guard.active_thread = thread_id
             guard.dispatcher_taking = True
@@ -244,7 +248,7 @@ class ConsumerCore:
             self._session.background.post(self._close_forgotten)
 
     def _close_forgotten(self) -> None:
-        self.reader.retry_current()  # an exception may have ended the loop
+        self.reader.retry_current()  # an exception may have ended the application's `for` loop
         self.feed.closing = True
         self._begin_close(True, None)
         self._end()
@@ -278,7 +282,8 @@ class ConsumerCore:
             discard_taken=not (self._delivering_remaining or self._session.transacted),
             keep_receiver=True,
         )
-        self.feed.redelivery_timer.close()  # release these after the demand has ended, or they would come straight back
+        # Release delayed messages only after the demand has ended, or they would be delivered again at once.
+        self.feed.redelivery_timer.close()
         self.owner.update_delivery()  # a listener that was set meanwhile gets the remaining messages
 
     def _close_after_call(self) -> CloseReport:
@@ -297,7 +302,7 @@ class ConsumerCore:
             self._end()
 
     def _wait_for_calls(self, limit: CloseLimit) -> None:
-        """Wait until no call is using the consumer and the listener has had the remaining messages (RA-18)."""
+        """Wait until no call is using the consumer and the listener has received the remaining messages (RA-18)."""
         pause = SystemWakeup()
         while True:
             running = self._being_served

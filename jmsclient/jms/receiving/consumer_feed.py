@@ -203,7 +203,10 @@ class ConsumerFeed:
         return not (self.queue or self.buffer.granted)
 
     def can_expect_messages(self) -> bool:
-        """Return whether more messages can arrive. It is False after a close or a quiesce, and any failure is raised."""
+        """Return whether more messages can arrive. They cannot after a close or a quiesce.
+
+        Raises the error of a connection, session or receiver that has failed or was closed by the broker.
+        """
         self.session.guard.check_alive()
         if self.intake.ended:
             if self.closing:  # a waiting receive returns None (IF-27)

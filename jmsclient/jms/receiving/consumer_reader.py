@@ -24,7 +24,7 @@ B = TypeVar("B", str, bytes, dict, list)  # type: ignore[type-arg]  # unparamete
 
 
 class ConsumerReader(ABC):
-    """Serves a consumer's receives and loops, and holds the current message of each loop in AUTO and DUPS_OK modes."""
+    """Serves a consumer's receives and `for` loops, and holds the current message of each loop in AUTO and DUPS_OK modes."""
 
     @property
     @abstractmethod
@@ -38,7 +38,7 @@ class ConsumerReader(ABC):
 
     @abstractmethod
     def accept_current(self) -> None:
-        """Acknowledge the current message of each loop, because the consumer is closing."""
+        """Acknowledge the current message of each `for` loop, because the consumer is closing."""
 
     @abstractmethod
     def retry_current(self) -> None:
@@ -50,7 +50,7 @@ class ConsumerReader(ABC):
 
 
 class BlockingReader(ConsumerReader):
-    """Receives on the calling thread, which holds the session's try-lock meanwhile."""
+    """Receives messages on the calling thread, which holds the session's try-lock during each receive."""
 
     def __init__(self, feed: ConsumerFeed) -> None:
         self.active = False
@@ -93,8 +93,8 @@ class BlockingReader(ConsumerReader):
     def take(self, timeout: float | None) -> Arrival | None:
         """Wait for a message and make it pending. Return None after the timeout or on a close. The caller holds the try-lock.
 
-        For speed, the clock is read only before a wait and after an expired message. The second check is needed because a broker
-        whose clock is behind may keep sending expired messages.
+        For speed, the clock is read only before a wait and after an expired message. The check after an expired message is needed
+        because a broker whose clock is behind may keep sending expired messages.
         """
         feed, context = self._feed, self._context
         deadline: float | None = None
@@ -117,7 +117,10 @@ class BlockingReader(ConsumerReader):
                 return None
 
     def _wait(self, deadline: float | None) -> bool:
-        """Wait for a change and return True. At the deadline, drain (IF-18, RA-13) and return whether a message arrived."""
+        """Wait for a message or a change of state, and return True.
+
+        At the deadline, drain instead (IF-18, RA-13) and return whether a message arrived.
+        """
         feed, session = self._feed, self._session
         if not feed.can_expect_messages():
             return False
@@ -240,7 +243,7 @@ class BlockingReader(ConsumerReader):
             self.active = False
             guard.active_thread = 0
 
-    # -- for the consumer: see `ConsumerReader` ---------------------------------------------------------------------
+    # -- ConsumerReader interface -----------------------------------------------------------------------------------
 
     @property
     def waiting(self) -> bool:

@@ -22,8 +22,9 @@ class DeliveryRecorder:
         self._announce_error: ConnectionLostError | None = None
 
     def record(self, arrival: Arrival) -> bool:
-        """Record a delivery. Return False if the message's connection was lost, in which case it is redelivered after the
-        reconnect.
+        """Record a delivery, and return whether the message may be delivered.
+
+        Return False if the message's connection was lost. The broker then redelivers the message after the reconnect.
         """
         if arrival is self._announced:
             self._announced = None

@@ -47,7 +47,10 @@ class ListenerDelivery:
         return bool(feed.queue)
 
     def take(self) -> tuple[MessageListener, Message, Arrival] | None:
-        """Take a message and return the arguments for `call`, or None without a message or listener. Needs the try-lock."""
+        """Take a message and return the arguments for `call`, or None if there is no message or listener.
+
+        The caller holds the session's try-lock.
+        """
         feed, session = self._feed, self._session
         if feed.pending is not None:
             feed.restore_pending()

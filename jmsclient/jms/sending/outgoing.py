@@ -223,7 +223,8 @@ def _from_message(message: Message, options: SendOptions, message_id: str, now: 
         body = checked_body(body, source.kind, nested=wire is not None)[1]
     properties = message._properties_to_send() or None
     if properties:
-        properties.pop(ORIGINAL_ID, None)  # every send is a new message, even if the application copied this property
+        # Every send creates a new message, so drop the original id even if the application copied it.
+        properties.pop(ORIGINAL_ID, None)
     content = PlainContent.__new__(PlainContent)  # direct assignments are faster than the constructor
     content.kind = source.kind
     content._body = body

@@ -1,7 +1,7 @@
-"""Pipelines `send_many`: sends the next batch while the previous one awaits confirmation, so neither side idles.
+"""Pipelines `send_many`: sends the next batch while the previous batch awaits confirmation, so neither client nor broker is idle.
 
-A batch starts only if no earlier one is known to have failed, and stops if one does. The sender keeps the order. Not
-thread-safe. Rule IF-30.
+A batch starts only if no earlier batch is known to have failed, and it is stopped if an earlier batch fails. The `Sender` keeps the
+messages in order. Not thread-safe. Rule IF-30.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ Batch = Sequence[PlainContent]
 
 
 def ids_of(receipts: Sequence[Receipt]) -> list[str]:
-    """Return the ids of confirmed messages. A batch of `Texts` serves as its own receipts."""
+    """Return the ids of confirmed messages. A backend may return a `Texts` batch itself in place of a list of receipts."""
     batch: object = receipts
     return batch.ids if isinstance(batch, Texts) else [receipt.message_id for receipt in cast(list[Receipt], batch)]
 
@@ -56,7 +56,7 @@ class PipelinedSend:
         try:
             new_batch = self._begin(batch, 0 if last_batch is None else last_batch.size)
         except ConnectionLostError:
-            pass  # `send` handles a lost connection
+            pass  # the blocking send below handles a lost connection
         except Exception:
             self._wait_for_last(batch)
             raise
@@ -77,7 +77,7 @@ class PipelinedSend:
             last_batch.stop()
 
     def _wait_for_last(self, unsent: Batch) -> list[str]:
-        """Wait for the batch in transit. If it fails, the error lists `unsent` as unsent too."""
+        """Wait for the batch in transit. If it fails, the error also reports the messages in `unsent` as not sent."""
         last_batch = self._last_batch
         return [] if last_batch is None else self._wait(last_batch, None, unsent)
 

@@ -132,11 +132,11 @@ class ProducerCore:
             yield messages
 
     def _build_batch(self, bodies: Iterator[object], *, traced: bool) -> Sequence[PlainContent]:
-        """Copy each body before reading the next, because an iterator may reuse its object."""
+        """Build one batch. Each body is copied before the next is read, because an iterator may reuse the same object."""
         texts: list[object] = []
         for body in bodies:
             texts.append(body)
-            if type(body) is not str or traced:  # a batch of plain texts cannot carry trace properties
+            if type(body) is not str or traced:  # a `Texts` batch can carry neither other body types nor trace properties
                 messages = build_contents(chain(texts, bodies), self.defaults, self._ids, self._clock.wall())
                 for content in messages if self._settings.values else ():
                     self._settings.resolve_reply_to(content)
@@ -296,10 +296,10 @@ class ProducerCore:
             raise _closed_error()
 
     def transmitter(self, destination: Destination) -> Callable[[Sequence[PlainContent]], WaitSteps[list[str]]]:
-        """Return a function that sends messages and waits for their ids. Run one at a time per destination.
+        """Return a function that sends messages and waits for their ids. Only one such call per destination may run at a time.
 
-        Its deadlines count from now, so the timeouts of queued sends do not add up. It does not take the session's guard, so a send
-        that waits for credit blocks no receive or acknowledgement.
+        The function's deadlines count from now, so the timeouts of queued sends do not add up. It does not take the session's
+        guard, so a send that waits for credit blocks no receive or acknowledgement.
         """
         return partial(self._transmit, destination, self.session.request_deadline(), self._clock.deadline(self.send_timeout))
 

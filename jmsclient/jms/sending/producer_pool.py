@@ -36,7 +36,7 @@ class SendArguments(RequestArguments, total=False):
 
 
 class PooledProducers:
-    """A pooled session's producers, one for each recently used destination. One thread at a time."""
+    """A pooled session's producers, one for each recently used destination. Not thread-safe."""
 
     def __init__(self, session: SessionCore) -> None:
         self._session = session

@@ -62,7 +62,7 @@ def prepare_reply(request: Message, body: object, overrides: SendArguments, rule
     if rule == "ibm_mq":
         body_properties = body.properties if isinstance(body, Message) else {}
         properties = {**body_properties, **(overrides.get("properties") or {})}
-        # The type is unset, or was copied from the request.
+        # Mark the message as a reply if its MQ message type is unset or was copied from the request.
         if properties.get("JMS_IBM_MsgType") in (None, request.properties.get("JMS_IBM_MsgType")):
             arguments["properties"] = {**(overrides.get("properties") or {}), "JMS_IBM_MsgType": _MQMT_REPLY}
     return destination, arguments
@@ -72,14 +72,14 @@ def _correlation_id(request: Message, reply_to: Destination, rule: ReplyRule) ->
     """Return the correlation id that the requester expects, or None if it expects the request's message id."""
     if rule == "webmethods":
         return request.correlation_id or next(iter(_tags(request.properties)), None)
-    is_native_mq = rule == "ibm_mq" and ("targetClient", "1") in reply_to.properties  # the request had no MQRFH2 header
+    is_native_mq = rule == "ibm_mq" and ("targetClient", "1") in reply_to.properties  # a native MQ request has no MQRFH2 header
     if is_native_mq and not request.properties.get("JMS_IBM_Report_Pass_Correl_ID"):
         return None
     return request.correlation_id
 
 
 def _sent_id(request: Message) -> str | None:
-    """Return the id that the requester got from its send. A requeued dead letter may have a new one."""
+    """Return the message id that the requester's send returned. A requeued dead letter may have been given a new id since."""
     return original_id(request.content) or request.message_id
 
 
@@ -143,7 +143,7 @@ class ReplyQueue:
         self._session.guard.check_alive()
 
     def close(self) -> None:
-        """Stop listening to a lost queue."""
+        """Close the session of a reply queue that was lost, and make the waiting requests fail."""
         self._replaced = True
         with suppress(JmsClientError):
             self._session.close()

@@ -29,7 +29,7 @@ def is_backpressure(error: BaseException) -> bool:
 
 
 def is_permanent(error: BaseException) -> bool:
-    """Return whether the send fails until the message, the program or the broker's configuration changes."""
+    """Return whether the send will keep failing until the message, the program or the broker's configuration changes."""
     if not isinstance(error, JmsClientError):
         return True
     return _caused_by(error, ConfigurationError, MessageFormatError, MessageTooLargeError, UnsupportedFeatureError)

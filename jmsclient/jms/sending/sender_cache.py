@@ -19,13 +19,16 @@ MAX_SENDERS = 64
 
 
 class LruSenders(Generic[S]):
-    """Holds a sender or producer for each of the `MAX_SENDERS` most recently used destinations. One thread at a time."""
+    """Holds a sender or producer for each of the `MAX_SENDERS` most recently used destinations. Not thread-safe."""
 
     def __init__(self) -> None:
         self._by_route: OrderedDict[str, S] = OrderedDict()  # the least recently used first
 
     def get(self, destination: Destination, open_sender: Callable[[Destination, S | None], S]) -> S:
-        """Return the destination's sender. On a miss, call `open_sender` with the evicted sender, if any, which it must close."""
+        """Return the destination's sender, and call `open_sender` if none is cached.
+
+        `open_sender` receives the destination and the evicted sender, if any. It must close the evicted sender.
+        """
         route = destination.route
         sender = self._by_route.get(route)
         if sender is None:
@@ -41,7 +44,7 @@ class LruSenders(Generic[S]):
 
 
 class SenderCache:
-    """A transport session with its `LruSenders`. `timeout` limits each request. One thread at a time."""
+    """A transport session and its cached senders. `timeout` limits each request to the broker. Not thread-safe."""
 
     def __init__(self, session: TransportSession, clock: Clock, timeout: float = 30.0) -> None:
         self._session = session

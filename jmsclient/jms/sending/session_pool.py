@@ -50,7 +50,7 @@ class SessionPool(Generic[S]):
                 session = self._idle.pop()
             except IndexError:
                 pass
-            if session is None:  # outside the `except` block, so that an error is not chained to the IndexError
+            if session is None:  # open outside the `except` block, so that an error is not chained to the IndexError
                 session = open_session()
             return send(session)
         finally:

@@ -87,8 +87,9 @@ class DestinationSettings:
         return with_defaults(options or ConsumerOptions(), self.lookup(destination))
 
     def _resolve(self, destination: Destination, _queue_manager: str | None) -> Destination:
-        """Apply the settings to a destination. `_queue_manager` only extends the cache key, because destination equality ignores
-        it.
+        """Apply the settings to a destination.
+
+        `_queue_manager` only extends the cache key, because destinations that differ only in their queue manager are equal.
         """
         values, base = self.lookup(destination), type(destination)(destination.name)
         if (name := values.get("name")) is not None:

@@ -49,7 +49,7 @@ def in_test() -> bool:
 
 
 def read_tables(section: str, parsers: Mapping[str, ValueParser], aliases: Mapping[str, str]) -> list[TableValue]:
-    """Return a section's values in rising precedence. Raises ConfigurationError for an unknown key or an invalid value."""
+    """Return a section's values, lowest precedence first. Raises ConfigurationError for an unknown key or an invalid value."""
     keys = {_normalize_key(key): key for key in parsers} | {_normalize_key(alias): key for alias, key in aliases.items()}
     values = []
     for from_environment, entries in ((False, _file_entries(section)), (True, _variables(section))):
@@ -71,7 +71,7 @@ def read_tables(section: str, parsers: Mapping[str, ValueParser], aliases: Mappi
 
 
 def matching(values: list[TableValue], *names: str) -> dict[str, TableValue]:
-    """Return the winning value of each key for an object with these names."""
+    """Return, for each key, the value with the highest precedence among those that match one of `names`."""
     return {value.key: value for value in values if value.matches(*names)}
 
 
@@ -143,6 +143,6 @@ def _normalize_key(key: str) -> str:
 
 
 def with_defaults(options: Options, values: Mapping[str, TableValue]) -> Options:
-    """Return a data class with the values applied to the fields that are still at their default."""
+    """Return `options` with `values` applied to the fields that still have their default."""
     unset = [option.name for option in fields(options) if option.name in values and getattr(options, option.name) == option.default]
     return replace(options, **{name: values[name].value for name in unset}) if unset else options

@@ -33,7 +33,8 @@ class ConnectFailures:
             return
         text = self._reason_by_broker[broker] = printable(str(error) or type(error).__name__, MAX_TEXT_LENGTH)
         self.reason = "; ".join(dict.fromkeys(self._reason_by_broker.values()))
-        key = broker, re.sub(r"[\da-f]*\d[\da-f]*", "", text)  # ports, durations and ids differ between attempts
+        # Ignore numbers, because ports, durations and ids differ between attempts.
+        key = broker, re.sub(r"[\da-f]*\d[\da-f]*", "", text)
         if key not in self._logged and len(self._logged) < MAX_LOGGED_REASONS:
             self._logged.add(key)
             text = f"cannot connect to {broker}: {text}; still trying"

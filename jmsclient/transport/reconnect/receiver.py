@@ -110,7 +110,10 @@ class ReconnectingReceiver(Receiver):
         self._end(error)
 
     def _end(self, error: Exception | None) -> None:
-        """Close the sink and log the error. A consumer with a listener makes no call that could raise the error."""
+        """Close the sink and log the error.
+
+        The log is needed because a consumer with a listener has no call that could raise it.
+        """
         if self.is_renewable:
             text = f"the consumer of {self.spec.destination.address} has ended: {error or 'the broker closed it'}"
             emit("connection", "receiver_refused", text, level=logging.ERROR)

@@ -75,7 +75,7 @@ class ReconnectingSender(Sender):
         room_deadline: float | None,
         confirm_timeout: float | None,
     ) -> WaitSteps[list[Receipt]]:
-        """Finish the batch `batch` if it is given, and otherwise send the messages. Resend them if they were never written."""
+        """Finish `batch` if it is given, and otherwise send the messages. Resend them if they were never written."""
         session = self._session
         while True:
             opened = self._opened if batch is None else batch.opened
@@ -115,7 +115,7 @@ class ReconnectingSender(Sender):
 
     def _reopen(self, messages: Sequence[PlainContent], deadline: float | None) -> WaitSteps[OpenedSender]:
         try:
-            # Wait for the outage separately, so that an event loop occupies a thread only for the `open` call.
+            # Wait for the reconnect in a separate step, so that an event loop needs a thread only for the `open` call.
             yield from as_steps(self._session.wait_for_inner, deadline)
             return (yield from as_steps(self.open, deadline))
         except ConnectionLostError as error:
@@ -135,7 +135,7 @@ class ReconnectingSender(Sender):
 
 
 class ReconnectingBatch(Begun):
-    """A send in progress. If the connection was lost before the write, waiting sends it on the next connection."""
+    """A batch in progress. If the connection was lost before the batch was written, `finish` sends it on the next connection."""
 
     def __init__(self, sender: ReconnectingSender, messages: Sequence[PlainContent], opened: OpenedSender, inner: Begun) -> None:
         self.opened = opened

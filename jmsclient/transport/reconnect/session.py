@@ -188,7 +188,7 @@ class ReconnectingSession(TransportSession):
             inner = self.wait_for_inner(deadline)
             try:
                 with self.transport.opening_gate.enter(deadline):
-                    if self.inner is inner:  # the connection may have been lost during the wait at the gate
+                    if self.inner is inner:  # the connection may have been lost while waiting to enter `opening_gate`
                         return call(inner)
             except ConnectionLostError as error:
                 if not self.wait_for_replacement(inner, deadline):

@@ -36,8 +36,11 @@ from jmsclient.transport.reconnect.session import (
 from jmsclient.transport.registry import find_backend
 
 STEP_TIMEOUT = 2.0
-"""Seconds allowed for each step of a reconnect if there are other brokers to try, because a healthy cluster node also hangs on a
-request that it forwarded to a frozen one. It grows by half after each attempt that timed out, so that slow brokers are reached."""
+"""Seconds allowed for each step of a reconnect if there are other brokers to try.
+
+The limit is needed because a healthy cluster node also hangs on a request that it forwarded to a frozen node. It grows by half
+after each attempt that timed out, so that slow brokers are reached eventually.
+"""
 ABANDON_TIMEOUT = 0.2
 JOIN_TIMEOUT = 1.0
 """The seconds that `close` waits for a running reconnect attempt. If the attempt succeeds later, it closes its own connection."""
@@ -114,7 +117,7 @@ class ReconnectingTransport(Transport):
         """Return a new backoff for repeated attempts to open the connection or one receiver."""
         return Backoff(policy or self._policy, random.random)
 
-    # -- the first connection ---------------------------------------------------------------------------------------
+    # -- making the first connection --------------------------------------------------------------------------------
 
     def open(self, deadline: float | None) -> None:
         """Make the first connection, trying each broker once. Raises the same errors as `open_transport`."""
