@@ -1,32 +1,33 @@
-# What CI runs and what you run are the same commands. `make setup` needs Python 3.11 or later and the network, no compiler.
+# Developers and CI run the same targets. `make setup` needs Python 3.11 or later and network access, but no compiler.
 
 SHELL := bash
 .SHELLFLAGS := -eu -o pipefail -c
 .DELETE_ON_ERROR:
 
-# The first interpreter that really starts and is new enough; override with `make setup PYTHON=/path/to/python`.
+# The first working interpreter of version 3.11 or later. Override it with `make setup PYTHON=/path/to/python`.
 PYTHON ?= $(shell for python in python3.11 python3 python3.12 python3.13 python3.14; do \
 	if $$python -c 'import sys; sys.exit(sys.version_info < (3, 11))' >/dev/null 2>&1; then echo $$python; break; fi; done)
 VENV := .venv
 BIN := $(VENV)/bin
 
-# A target installs what it needs, once: the library alone, with what its quick tests need, or with all tools. More is as good as less.
+# Each target installs its dependencies on first use, and a stamp file records the level: the library alone, the `test` extra or
+# the `dev` extra. A higher level satisfies the lower ones.
 STAMP := $(VENV)/.installed
 QUICK_STAMP := $(firstword $(wildcard $(STAMP)) $(VENV)/.installed-test)
 DEMO_STAMP := $(firstword $(wildcard $(QUICK_STAMP)) $(VENV)/.installed-library)
 $(VENV)/.installed: EXTRAS := [dev]
 $(VENV)/.installed-test: EXTRAS := [test]
 
-# Of the demo; an empty value means its default.
+# Options for `make demo`. An empty value selects the default.
 SEED ?=
 BROKER ?=
 HISTORY ?=
 KEEP ?=
 
-# More arguments for pytest and for the bench, such as `make test ARGS="tests/trigger -x"`.
+# Extra arguments for pytest, the benchmarks or the chaos run, such as `make test ARGS="tests/trigger -x"`.
 ARGS ?=
 
-# What needs a real server or has to take long is left to CI, unless it is asked for.
+# Slow tests and tests that need a real server run only if JMSCLIENT_REQUIRE_REAL=1, which CI sets.
 QUICK := $(if $(filter 1,$(JMSCLIENT_REQUIRE_REAL)),,-m 'not real and not slow')
 
 .PHONY: help setup demo test check lint docs bench chaos simulate jar format clean
@@ -48,8 +49,8 @@ demo: $(if $(HISTORY),$(QUICK_STAMP),$(DEMO_STAMP))  ## announce 2,699 departure
 	@$(BIN)/jmsclient demo $(if $(SEED),--seed '$(SEED)') $(if $(BROKER),--broker '$(BROKER)') \
 		$(if $(HISTORY),--history '$(HISTORY)') $(if $(KEEP),--keep '$(KEEP)')
 
-# Tests start many programs, so byte code is kept, even where the machine says to write none; and they wait more than they compute, so each
-# core has two at once.
+# The tests start many Python processes, so byte code is cached even if PYTHONDONTWRITEBYTECODE is set. They spend most of their
+# time waiting, so two test processes run per core.
 test: export PYTHONDONTWRITEBYTECODE :=
 test: export PYTEST_XDIST_AUTO_NUM_WORKERS ?= $(shell echo $$((2 * $$(getconf _NPROCESSORS_ONLN))))
 test: $(if $(QUICK),$(QUICK_STAMP),$(STAMP))  ## run the quick tests (no servers); JMSCLIENT_REQUIRE_REAL=1 runs all tests

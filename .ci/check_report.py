@@ -1,4 +1,4 @@
-"""Checks the test reports of a CI run: every test ran, none was skipped, no process crashed, and few tests were unsteady.
+"""Checks the test reports of a CI run: every test ran, none was skipped, no process crashed, and few tests were flaky.
 
 The argument is a folder with these files for each test step so far:
 
@@ -16,11 +16,11 @@ from pathlib import Path
 from xml.etree import ElementTree
 
 MAX_UNSTEADY = 3
-"""The number of tests, over all steps, that may fail once and then pass. More suggests a race and not a busy machine."""
+"""The number of tests, over all steps, that may fail once and then pass. More of them suggest a race rather than a busy machine."""
 
 
 def read_cases(report: Path) -> list[ElementTree.Element]:
-    return ElementTree.parse(report).findall(".//testcase")  # noqa: S314  our own report
+    return ElementTree.parse(report).findall(".//testcase")  # noqa: S314  # pytest wrote the report, so it is trusted
 
 
 def name_of(case: ElementTree.Element) -> str:

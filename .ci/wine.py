@@ -45,11 +45,12 @@ def install() -> None:
     """Install the interpreter and the `test` extra unless they are cached, then this project as a wheel."""
     if not (HOME / "python.exe").exists():
         run("micromamba", "create", "-qy", "-p", HOME, "--platform", "win-64", "-c", "conda-forge", f"python={VERSION}")
-        shutil.rmtree(HOME / "lib", ignore_errors=True)  # a Windows program cannot tell it from Lib
-    (HOME / "DLLs/_wmi.pyd").unlink(missing_ok=True)  # optional, and it calls a function that Wine 8 lacks
+        shutil.rmtree(HOME / "lib", ignore_errors=True)  # Windows ignores case, so it would clash with Lib
+    (HOME / "DLLs/_wmi.pyd").unlink(missing_ok=True)  # this optional module calls a function that Wine 8 lacks
     (HOME / "Lib/sitecustomize.py").write_text(SITECUSTOMIZE)
     project = tomllib.loads(Path("pyproject.toml").read_text(encoding="utf-8"))["project"]
-    # pip evaluates markers for the host. So ours are evaluated here, and what our dependencies need on Windows is named.
+    # pip evaluates environment markers for the host. So this project's markers are evaluated for Windows here, and the
+    # Windows-only requirements of its dependencies are listed explicitly.
     wanted = ["colorama", "tzdata"]
     for line in project["dependencies"] + project["optional-dependencies"]["test"]:
         marker = Requirement(line).marker
@@ -65,7 +66,10 @@ def install() -> None:
 
 
 def create_prefix(log: Path) -> None:
-    """Initialise Wine as Windows 10. Its first start occasionally fails. The output goes to a file, which its services inherit."""
+    """Initialise Wine as Windows 10, with retries, because its first start occasionally fails.
+
+    The output goes to a file, because Wine's services would inherit a pipe and keep it open.
+    """
     with log.open("wb") as output:
         for _ in range(3):
             if subprocess.call(["timeout", "120", "wine", "winecfg", "-v", "win10"], stdout=output, stderr=output) == 0:
@@ -89,7 +93,7 @@ def start_servers(stack: ExitStack, folder: Path) -> None:
 
 
 def python(*arguments: str) -> int:
-    """Run python.exe and return its exit code. It gets pipes, because it rejects some Unix files as standard streams."""
+    """Run python.exe and return its exit code. Its standard streams are pipes, because it rejects some Unix files."""
     command = ["timeout", "--kill-after=10", "600", "wine", HOME / "python.exe", *arguments]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.STDOUT) as process:
         # Do not wait for the end of the output: a service that Wine starts on demand inherits the pipe and keeps it open.
@@ -110,7 +114,7 @@ def main(arguments: list[str]) -> int:
             WINEPREFIX=str(folder / "prefix"), WINEDEBUG="-all", WINEDLLOVERRIDES="mscoree,mshtml,winemenubuilder.exe,winedbg.exe="
         )
         stack.enter_context(subprocess.Popen(["wineserver", "--foreground", "--persistent"]))
-        stack.callback(run, "wineserver", "--kill")  # only the processes of this prefix
+        stack.callback(run, "wineserver", "--kill")  # kills only the processes of this Wine prefix
         install()
         create_prefix(folder / "winecfg.log")
         start_servers(stack, folder)

@@ -160,7 +160,6 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "waiting": "_core.waiting",
     },
     "jmsclient.jms.browser.QueueBrowser": {"check": "_core.check"},
-    # jms: producer
     # prefetch
     "jmsclient.buffer": {
         "FIRST_SIZE": "jmsclient.prefetch.buffer:ASSUMED_MESSAGE_SIZE",
@@ -292,7 +291,8 @@ class DeprecatedMember:
             return self if self.parents else getattr(owner, self.attribute, self)
         _warn(self.label)
         if overriders := [cls for cls in type(instance).__mro__ if self.is_overridden_in(cls)]:
-            # An override called `super()`. It also serves as the new name, so skip it to avoid endless recursion.
+            # The subclass's override of the old name called `super()`. That override is also installed under the new name, so look
+            # up the new name above the subclass to avoid endless recursion.
             instance = super(overriders[-1], instance)
         return getattr(reduce(getattr, self.parents, instance), self.attribute)
 

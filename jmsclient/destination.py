@@ -280,7 +280,7 @@ class _Temporary:
 
     def is_owned_by(self, connection: object) -> bool:
         """Return whether `connection` created this destination, and therefore may consume from it."""
-        # The owner is a connection core, which the public `Connection` wraps.
+        # `_connection` returns the core of a connection, so unwrap a public `Connection` before comparing.
         return self._connection() is getattr(connection, "_core", connection)
 
     def delete(self) -> None:
@@ -344,7 +344,7 @@ def parse_destination(value: str | Destination) -> Destination:
     return _parse_uri(value)
 
 
-@lru_cache(maxsize=256)  # handlers name the same few destinations for every message
+@lru_cache(maxsize=256)  # cached because handlers parse the same few destinations for every message
 def _parse_uri(value: str) -> Destination:
     text = value.strip()
     scheme, separator, rest = text.partition("://")

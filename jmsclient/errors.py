@@ -97,10 +97,10 @@ class RequestTimeoutError(JmsClientError):
 
 
 class HandlerTimeoutError(JmsClientError, TimeoutError):
-    """An async handler exceeded its trigger's `timeout` and was cancelled. `retry` covers it by default."""
+    """An async handler exceeded its trigger's `timeout` and was cancelled. The default `retry` policy retries it."""
 
 
-class CloseTimeout(JmsClientError):  # noqa: N818  the name is part of rule RA-19
+class CloseTimeout(JmsClientError):  # noqa: N818  # rule RA-19 specifies this name, without the suffix Error
     """`close` or `stop` reached its timeout. Nothing is lost, and the call may be repeated."""
 
     def __init__(self, text: str, left: int = 0, listener_running: bool = False) -> None:
@@ -108,7 +108,7 @@ class CloseTimeout(JmsClientError):  # noqa: N818  the name is part of rule RA-1
         self.left = left
         """The number of messages still to be delivered."""
         self.listener_running = listener_running
-        """Whether a listener call has not returned."""
+        """Whether a message listener was still running at the timeout."""
 
     def __str__(self) -> str:
         return str(self.args[0])
@@ -125,7 +125,7 @@ class TransactionInDoubtError(JmsClientError):
     """The outcome of a commit is unknown. The commit is not retried."""
 
 
-# -- settlement of pre-settled deliveries (QPID-8345) ------------------------------------------------------------------
+# -- invalid default outcomes -----------------------------------------------------------------------------------------
 
 
 class NotImplementedOutcomeError(JmsClientError):
@@ -202,7 +202,7 @@ MAX_TEXT_LENGTH = 2000
 
 @contextmanager
 def importing_extra(flag: str, extra: str) -> Iterator[None]:
-    """Turn a failed import in the block into a ConfigurationError that names the extra which `flag` needs."""
+    """Turn a failed import in the block into a ConfigurationError, which says that the feature `flag` needs the package `extra`."""
     try:
         yield
     except ModuleNotFoundError as error:

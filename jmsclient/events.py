@@ -88,7 +88,7 @@ class _EscapingFilter(logging.Filter):
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if not hasattr(record, "event"):  # `emit` escapes its own text, and its constant template must be kept
+        if not hasattr(record, "event"):  # `emit` escapes the text of its records, and their message template must stay constant.
             record.msg, record.args = printable(record.getMessage(), MAX_LINE_LENGTH), None
         for name, value in vars(record).items():
             if name.startswith("jms_") and isinstance(value, str):
@@ -100,7 +100,7 @@ class _EscapingFilter(logging.Filter):
 
 
 def omits_traceback(record: logging.LogRecord) -> bool:
-    """Return whether a record carries its exception only for error trackers."""
+    """Return whether the record's exception is attached only for error trackers, so its traceback must not be printed."""
     return hasattr(record, "omit_traceback")
 
 
@@ -108,7 +108,7 @@ def _traceback(error: BaseException) -> str:
     """Format a traceback as Python does, but with each exception's message escaped onto one line."""
     lines: list[str] = []
     for part in traceback.format_exception(error):
-        if part.startswith("  "):  # files, lines and code
+        if part.startswith("  "):  # Indented parts are stack frames, which need no escaping.
             lines.append(part.rstrip("\n"))
         else:
             lines.append(printable(part.strip("\n"), MAX_TEXT_LENGTH))
@@ -203,9 +203,9 @@ def emit_messages(
 ) -> None:
     """Emit events that list these message ids, with at most `MAX_IDS_PER_EVENT` ids in each.
 
-    Each event's text consists of the count, `text` and the ids, so that `grep` finds any id. 100,000 messages take 2,000 lines.
-    Listeners treat the messages in the field `message_ids` as no longer deliverable, so the ids go into the field `ids` unless
-    `is_final` is set.
+    Each event's text consists of the count, `text` and the ids, so that `grep` finds any id. 100,000 messages take 2,000 lines. If
+    `is_final` is true, the ids go into the field `message_ids`, which tells listeners that the messages will not be delivered
+    again. Otherwise they go into the field `ids`.
     """
     if not is_event_enabled(area, level):
         return
@@ -218,9 +218,9 @@ def emit_messages(
 
 
 def latest_warnings() -> list[tuple[float, str]]:
-    """Return the age in seconds and the text of the latest warning or error of each name, newest first.
+    """Return the age in seconds and the text of the latest warning or error for each event name, newest first.
 
-    A listener could collect the same data, but any listener makes the library build the events of every message.
+    A listener could collect the same data, but subscribing would make the library build all of its per-message events.
     """
     return sorted((time.monotonic() - at, printable(text, MAX_WARNING_LENGTH)) for at, text in _warnings.copy().values())
 

@@ -71,7 +71,7 @@ class Instruments:
         self.meters: list[Callable[[MessageTracer | None], MessageTracer]] = []
 
     def update(self) -> None:
-        """Set `tracer` to `span_tracer` wrapped in the `meters`. Call it after changing either."""
+        """Rebuild `tracer` by wrapping `span_tracer` with each function in `meters`. Call this after changing either attribute."""
         tracer = self.span_tracer
         for wrap in self.meters:
             tracer = wrap(tracer)

@@ -129,7 +129,7 @@ class LayeredSettings:
         return source.origin(key) if key == name else f"{source.origin(key)} ({source.values[key]})"
 
     def overridden(self, name: str) -> list[tuple[object, str]]:
-        """Return the unparsed values that lose to another source, with their origins. The value of a secret's file is None."""
+        """Return the overridden values of a setting, unparsed and with their origins. A value given as a secret's file is None."""
         keys = (name, f"{name}_file")
         return [(source.values.get(name), source.origin(key)) for source in self._sources for key in keys if key in source.values][
             1:
@@ -180,7 +180,8 @@ def settings_file(environment: Mapping[str, str] = os.environ) -> Path | None:
 
 
 def _has_jmsclient_table(pyproject: Path) -> bool:
-    return re.search(rb"tool\W+jmsclient", pyproject.read_bytes().replace(b"\0", b"")) is not None  # UTF-16 adds zero bytes
+    # Removing the zero bytes lets the pattern match a UTF-16 file too.
+    return re.search(rb"tool\W+jmsclient", pyproject.read_bytes().replace(b"\0", b"")) is not None
 
 
 def _require_trusted(path: Path) -> Path:
@@ -203,7 +204,7 @@ def read_file(path: Path) -> dict[str, Any]:
     text = _read_text(path, "the settings file")
     try:
         table = tomllib.loads(text)
-        repr(table)  # fails for a hexadecimal number that has too many digits to be shown
+        repr(table)  # Raises ValueError now if a hexadecimal number is too long for Python to convert to decimal text.
     except tomllib.TOMLDecodeError as error:
         raise ConfigurationError(f"the settings file {str(path)!r} is not valid TOML: {error}") from None
     except (ValueError, RecursionError):
@@ -250,7 +251,8 @@ def _flattened(table: Mapping[str, object], path: Path, prefix: str = "") -> Ite
         if isinstance(value, dict):
             yield from _flattened(value, path, f"{prefix}{key}.")
         elif isinstance(value, bool):
-            yield prefix + key, str(value).lower() if prefix or "." in key else ("no", "yes")[value]  # Java expects true or false
+            # Nested keys are properties for a Java client, which expects true or false instead of yes or no.
+            yield prefix + key, str(value).lower() if prefix or "." in key else ("no", "yes")[value]
         else:
             items = value if isinstance(value, list) else [value]
             if not all(isinstance(item, str | int | float) for item in items):

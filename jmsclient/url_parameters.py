@@ -1,6 +1,6 @@
 """Converts the parameter values of connection URLs and destination URIs, so that all accept the same spellings.
 
-Each parameter's owner decides its name, default and range.
+The calling module chooses each parameter's name, default and range.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ def parse_integer(text: str) -> int | None:
 
 
 def parse_keyword(text: str, keywords: Iterable[str]) -> str | None:
-    """Return the keyword that `text` spells in any case, or None. A keyword such as `no` has every spelling of its boolean."""
+    """Return the keyword that matches `text`, ignoring case, or None. A keyword such as `no` also matches `false` and `0`."""
     word, boolean = text.strip().lower(), parse_boolean(text)
     return next((key for key in keywords if key.lower() == word or (boolean is not None and parse_boolean(key) is boolean)), None)
 

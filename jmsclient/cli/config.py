@@ -80,7 +80,7 @@ def _display_value(name: str, value: object) -> object:
 
 
 def masked_url(url: str) -> str:
-    """Return the parts of a connection string that are known to be harmless."""
+    """Return a connection string with everything that may be a secret hidden."""
     return redact(url)
 
 

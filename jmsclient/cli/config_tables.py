@@ -17,7 +17,10 @@ ConfigRow = dict[str, object]
 
 
 def table_rows(tables: TriggerTables, worker: Worker | None) -> Iterator[ConfigRow]:
-    """Yield the tables' values. With a worker, yield the values that apply to each of its triggers."""
+    """Yield a row for each value in the settings file's destination and trigger tables.
+
+    With a worker, the trigger rows show the values that apply to each of its triggers.
+    """
     for table_value in tables.destinations.values:
         yield _row(table_value, None, table_value.value) | {"destination": table_value.pattern}
     if worker is None:

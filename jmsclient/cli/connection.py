@@ -57,5 +57,5 @@ def open_connection(url: str | None, command: str, **options: Any) -> Connection
 
 
 def is_store_owner(connection: Connection) -> bool:
-    """Return whether this command's process holds the embedded store, so that state in memory ends with the command."""
+    """Return whether this process holds the embedded store. If so, the broker's in-memory state ends with the command."""
     return core_of(connection).transport.in_process

@@ -70,7 +70,7 @@ def parse_time(context: click.Context, parameter: click.Parameter, text: str | N
 
 
 def _physical_destination(name: str) -> Destination:
-    """Apply the settings file's physical name, which is the one that dead letters record."""
+    """Parse a destination, and map it to the physical name from the settings file, because dead letters record physical names."""
     return DestinationSettings.read().resolve(parse_destination(name))
 
 
@@ -128,7 +128,7 @@ def list_dead_letters(url: str | None, queue: str | None, limit: int, form: str,
 @click.option("--queue", metavar="NAME", help="Dead letter queue.  [default: DLQ, or the broker's name for it]")
 @url_option
 @table_option
-def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> None:  # noqa: A002  the argument's name
+def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> None:  # noqa: A002  # click passes the argument ID under this name
     """Show a dead letter's failure, headers, properties and body."""
     with open_connection(url, "dead-letters show") as connection:
         destination = _dead_letter_queue(connection, queue)
@@ -255,7 +255,7 @@ class _TriggerHistory(ExitStack):
             return f"namespace {self._namespace!r} has no entries; is --namespace the worker's name?"
         trigger = str(message.content.properties().get(TRIGGER))
         other_namespaces = sorted(name for name, triggers in scope.other_namespaces.items() if trigger in triggers)
-        if other_namespaces and trigger not in scope.triggers:  # no worker would run a copy that is parked here
+        if other_namespaces and trigger not in scope.triggers:  # No worker would run a copy that is parked in this namespace.
             return f"its trigger {trigger!r} has entries only in {', '.join(other_namespaces)}; give --namespace"
         return park_for_trigger(store, message, current_user())
 

@@ -1,8 +1,8 @@
-"""`jmsclient demo`: shows that each departure is announced once or parked for review, despite three worker kills.
+"""`jmsclient demo`: shows that each flight departure is announced once or parked for review, although the worker is killed.
 
 The demo sends real flight departures to a durable embedded queue or to a broker. It runs the worker of `examples/departures` as a
-subprocess, kills it with SIGKILL while handlers run, and restarts it. At the end it compares the announcements with the departures.
-It uses only the public API and the command line.
+subprocess, kills it three times with SIGKILL while handlers run, and restarts it. At the end it compares the announcements with the
+departures. It uses only the public API and the command line.
 """
 
 from __future__ import annotations
@@ -64,7 +64,7 @@ class DemoEndpoints:
         return cls(broker, queue, f"{queue}.errors", RECEIVE_TIMEOUT)
 
     def environment(self) -> dict[str, str]:
-        """Return the worker's environment variables. Its command line would expose the URL's password to other users."""
+        """Return the worker's settings as environment variables, because other users could read a password on its command line."""
         return {"DEPARTURES_BROKER": self.url, "DEPARTURES_QUEUE": self.queue, "DEPARTURES_ERRORS": self.errors}
 
 
@@ -89,7 +89,7 @@ class DemoResult:
 
     @property
     def outcome(self) -> str:
-        """A one-line summary of the departures that were announced, parked or lost."""
+        """A one-line summary of how many of the demo's flight departures were announced, parked or lost."""
         summary = f"{self.announced_once:,} announced once, {self.parked:,} parked for review"
         problems = [
             f"{number:,} {label}" for number, label in ((self.announced_twice, "announced twice"), (self.lost, "lost")) if number
@@ -98,6 +98,7 @@ class DemoResult:
 
     @property
     def balanced(self) -> bool:
+        """Whether every departure was announced exactly once or parked, and the final checks found no problem."""
         nothing_wrong = self.announced_twice == self.lost == self.left_on_queue == self.findings == 0
         return nothing_wrong and self.announced_once + self.parked >= self.departures
 
@@ -123,7 +124,7 @@ def departure_id(row: dict[str, str]) -> str:
 
 
 def messages_to_send(rows: list[dict[str, str]], rng: random.Random) -> list[Message]:
-    """Return one message per departure, and for a third of them a duplicate at most 100 departures later."""
+    """Return one message per flight departure, plus a duplicate for a random third of them, up to 100 positions later."""
     order = [(float(index), row) for index, row in enumerate(rows)]
     repeats = rng.sample(order, len(rows) // REPEAT_EVERY)
     order += [(position + rng.uniform(0.5, 100.0), row) for position, row in repeats]
@@ -159,7 +160,7 @@ class WorkerProcess(StoppableProcess):
 
 
 def last_line(log: Path) -> str:
-    """Return the last line of the worker's log, for an error message that outlives the temporary folder."""
+    """Return the last line of the worker's log. Error messages quote it, because the log is deleted with the temporary folder."""
     lines = log.read_text(encoding="utf-8", errors="replace").split("\n")
     return next((line for line in reversed(lines) if line.strip()), "no output")
 
@@ -167,7 +168,7 @@ def last_line(log: Path) -> str:
 def run_until_finished(
     folder: Path, settings: dict[str, str], history: DocumentHistory, total: int, rng: random.Random, restart_delay: float
 ) -> int:
-    """Run the worker to the end, and kill it at three random points while a handler runs. Return the number of kills."""
+    """Run the worker until all messages are handled, killing and restarting it at three random points. Return the kill count."""
     kills = 0
     kill_points = sorted(rng.uniform(0.08 + 0.3 * part, 0.28 + 0.3 * part) for part in range(KILLS))
     worker = WorkerProcess(folder, settings)

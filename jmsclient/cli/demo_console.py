@@ -22,7 +22,10 @@ from jmsclient.web.tokens import VARIABLE, tokens_from
 
 @contextmanager
 def demo_console(url: str, history: DocumentHistory, label: str, journal: Path) -> Iterator[None]:
-    """Serve the console on a free local port and hold the store until the block ends. Raises ConfigurationError."""
+    """Serve the console on a free local port until the block ends. Raises ConfigurationError.
+
+    This process stays connected to the broker during the block, so it holds the embedded store and the workers attach to it.
+    """
     with importing_extra("--console", "console"):
         from jmsclient.web.console import ConsoleApplication
         from jmsclient.web.server import HttpServer

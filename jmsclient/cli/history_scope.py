@@ -1,4 +1,4 @@
-"""Resolves `--trigger` in a history, and explains an empty result so that a wrong name is not mistaken for an all-clear."""
+"""Resolves `--trigger` in a history, and explains empty results, which may be caused by a mistyped name."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from jmsclient.worker.trigger_names import default_trigger_name, match_trigger
 
 
 class HistoryScope:
-    """The namespaces and triggers of an open history. They are listed once and only if needed, because that scans Redis."""
+    """The namespaces and triggers of an open history. They are listed on first use only, because listing them scans Redis."""
 
     def __init__(self, history: DocumentHistory) -> None:
         self._history = history
@@ -31,7 +31,10 @@ class HistoryScope:
         return {name: triggers for name, triggers in self._namespaces.items() if name != self._history.namespace}
 
     def resolve(self, trigger: str, message_id: str | None = None) -> str:
-        """Return the trigger's stored name. An entry for `message_id` under the given name saves the scan."""
+        """Return the name under which the history stores this trigger.
+
+        If `message_id` has an entry under the given name, that name is returned without listing all triggers.
+        """
         if trigger == default_trigger_name(trigger):
             return trigger
         if message_id and any(

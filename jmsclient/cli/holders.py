@@ -1,6 +1,6 @@
 """`jmsclient destinations stuck` and `release`: find and requeue messages that consumers hold without settling.
 
-Some brokers can only release more than was requested, such as all of a consumer's messages. The command reports that first.
+On some brokers a release has side effects, such as closing the consumer's connection. `release` describes them before it acts.
 """
 
 from __future__ import annotations

@@ -82,7 +82,7 @@ def show_parked(
     trigger: str | None,
     source: str | None,
     form: str,
-    id: str,  # noqa: A002  the argument's name
+    id: str,  # noqa: A002  # click passes the argument ID under this name
 ) -> None:
     """Show why a message is In Doubt, with its headers, properties and body."""
     with open_store(history, namespace) as store:

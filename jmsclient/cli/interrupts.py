@@ -17,9 +17,10 @@ WRITE_TIMEOUT = 1.0
 
 
 class DeferredInterrupts:
-    """A block in which the first signal raises KeyboardInterrupt only in `wait`, in a blocked `write`, or at the block's end.
+    """A context manager that defers the first SIGINT or SIGTERM. Use it on the main thread.
 
-    A second signal raises at once. Use it on the main thread.
+    The first signal raises KeyboardInterrupt only in `wait`, in a blocked `write`, or at the end of the block. A second signal
+    raises it at once.
     """
 
     def __init__(self) -> None:
@@ -67,7 +68,7 @@ class DeferredInterrupts:
         repeated, self._signalled = self._signalled, True
         if repeated or self._waiting:
             raise KeyboardInterrupt
-        set_alarm(WRITE_TIMEOUT)  # repeats, because the write may not have begun
+        set_alarm(WRITE_TIMEOUT)  # The alarm repeats, because the blocking write may begin after the first alarm.
 
     def _on_alarm(self, number: int, frame: FrameType | None) -> None:
         if self._writing:

@@ -54,7 +54,7 @@ class LineFormatter(logging.Formatter):
 
     def formatMessage(self, record: logging.LogRecord) -> str:  # noqa: N802  # overrides a method of logging.Formatter
         record.message = printable(record.message)
-        # The text of an event already identifies the message.
+        # Append the id of the message being handled to application records. The text of a library event already has it.
         if not hasattr(record, "event") and all(hasattr(record, name) for name in FIELDS):
             record.message += " [trigger {jms_trigger}, message {jms_message_id}, attempt {jms_attempt}]".format_map(vars(record))
         return super().formatMessage(record)

@@ -71,7 +71,7 @@ class LazyGroup(click.Group):
         if args[0] in READ_ONLY or " ".join(args[:2]) in READ_ONLY:
             ctx.with_resource(without_migration("store", "history"))
         # `config` imports the application, which opens its history. The store may still be migrated, because the application may
-        # send.
+        # send messages during the import.
         elif args[0] == "config":
             ctx.with_resource(without_migration("history"))
         return super().resolve_command(ctx, args)

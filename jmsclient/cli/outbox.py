@@ -44,7 +44,7 @@ def _store_options(command: Callable[..., Any]) -> Callable[..., Any]:
 
 
 class _ConnectionWatcher:
-    """Wakes the command when reconnecting has given up."""
+    """A transport listener that wakes the command when the connection is lost and cannot be restored."""
 
     def __init__(self) -> None:
         self.wakeup = SYSTEM_CLOCK.wakeup()

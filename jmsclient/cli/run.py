@@ -45,7 +45,8 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     set_up_logging(settings["log_level"], settings["log_format"])
     if assignment := take_assignment():
         return _run_as_child(address, settings["app_dir"], flags, assignment)
-    command = _child_command(address, flags)  # before the import, which may change the working directory and sys.path
+    # Build the command before importing the application, which may change the working directory and `sys.path`.
+    command = _child_command(address, flags)
     if reload:
         return _run_reloading(command, settings["app_dir"])
     worker = _load(address, settings["app_dir"], flags)
@@ -68,7 +69,10 @@ def _run_in_process(worker: Worker) -> int:
 
 
 def _child_command(address: str, flags: dict[str, object]) -> ChildCommand:
-    """Return this command without `--reload`. The child gets the working directory on its `sys.path` only if the parent has it."""
+    """Return the command line for a child process: the current command without `--reload`.
+
+    The child has the working directory on its `sys.path` only if the parent does.
+    """
     source = flags_source(flags)
     python = [sys.executable, *(f"-W{option}" for option in sys.warnoptions), *([] if os.getcwd() in sys.path else ["-P"])]
     arguments = [f"{source.origin(key)}={value}" for key, value in source.values.items()]

@@ -18,7 +18,10 @@ from jmsclient.message import Body, Message, MessageKind, PropertyValue
 from jmsclient.message.json_text import JSON
 
 BATCH_SIZE = 500
-"""Messages per `send_many` call: enough for pipelining, and few enough that an interrupted command has printed most ids."""
+"""The number of messages per `send_many` call.
+
+Ids are printed after each batch, so an interruption loses at most one batch of ids.
+"""
 
 _BOOLEANS = {"true": True, "false": False}
 _TYPES: dict[str, Callable[[str], PropertyValue]] = {

@@ -36,7 +36,7 @@ _JSON_ONLY_FIELDS = {"fencing_token", "claimed", "recorded", "history_lost"}
 @url_option
 @table_option
 def trace(
-    id: str,  # noqa: A002  the argument's name
+    id: str,  # noqa: A002  # click passes the argument ID under this name
     *,
     journals: tuple[str, ...],
     history: str | None,

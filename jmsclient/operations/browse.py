@@ -80,7 +80,7 @@ def body_of(message: Message) -> Any:
 
 
 def unparsed_body(message: Message) -> Body:
-    """Return the body with JSON as text, or the raw message of an undecodable dead letter. Raises MessageFormatError."""
+    """Return the body without parsing JSON, or the encoded message for an undecodable dead letter. Raises MessageFormatError."""
     content = message.content
     try:
         return content.body()

@@ -235,7 +235,10 @@ class DeadLetterQueue:
         return {"hidden_moves": self._capabilities.hidden_moves, "marked": self._is_marked(message)}
 
     def _is_marked(self, message: Message) -> bool:
-        """Return whether the broker's hidden marker indicates that the broker may have moved this message to the queue."""
+        """Return whether the broker may have moved this message to the queue, according to a marker that only selectors can read.
+
+        If the browser may have truncated the list of marked messages, every message counts as marked.
+        """
         if (marker := self._capabilities.move_marker) is None:
             return False
         if self._marked_ids is None:

@@ -1,7 +1,7 @@
 """Selects dead letters and decides where to replay them (TR-34, TR-45, TR-70).
 
-Republishing to a topic would reach every subscriber again. Such a dead letter goes only to its trigger, as a parked copy in the
-history that is marked New.
+Republishing a dead letter to its topic would reach every subscriber again. So a dead letter from a topic is instead parked in the
+history and marked New, and only its own trigger runs it.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 SEARCH_LIMIT = 1000
 """The maximum number of messages to receive and requeue for a listing, if the broker cannot browse."""
 LEASE = 5.0
-"""The lease in seconds for parking a dead letter. It is short because the same history call also ends the claim."""
+"""The lease in seconds of the claim that parks a dead letter. It is short because the same history call also ends the claim."""
 PUT_BACK = "put_back"
 """The reason stored with a parked copy of a requeued dead letter."""
 
@@ -107,7 +107,10 @@ def failed_at(message: Message) -> float:
 
 
 def displayed_origin(message: Message) -> str | None:
-    """Return the message's original destination for display and filtering. Fall back to its unverified property."""
+    """Return the address of the message's original destination, for display and filtering only.
+
+    If the origin cannot be verified, the value of the message's property is returned unchecked.
+    """
     with suppress(JmsClientError):
         return origin_of(message.content).destination.address
     unverified = properties_of(message).get(ORIGINAL_DESTINATION)
@@ -227,5 +230,5 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
 
 
 def _is_claimable(entry: Entry, run: str) -> bool:
-    """Return whether the dead letter of this run could claim the entry if it arrived on a queue."""
+    """Return whether a dead letter from the failed handler run `run` would be allowed to claim this history entry."""
     return entry.is_left_by(run) or (entry.state is State.RETRYING and not entry.lease_alive)

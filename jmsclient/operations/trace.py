@@ -38,7 +38,7 @@ class TraceStep:
     source: str
     event: str
     location: str | None = None
-    """The trigger or the destination."""
+    """The name of the trigger or destination at which the event occurred."""
     actor: str | None = None
     details: dict[str, Any] = field(default_factory=dict)
 
@@ -48,6 +48,7 @@ class Trace:
 
     def __init__(self, ids: Iterable[str], triggers: Iterable[str]) -> None:
         self.names = {name for id_ in ids for name in (id_, stored_id_from_listing(id_))}
+        """All known ids of the message. The set grows as the sources reveal related ids."""
         self.triggers = dict.fromkeys(triggers)
         """The names of the triggers that may have received the message."""
         self.gaps: list[str] = []
@@ -78,7 +79,8 @@ class Trace:
         files = list(dict.fromkeys(journals))
         lines: list[dict[str, Any]] = []
         known_count = 0
-        while len(self.names) > known_count:  # a uuid links several message ids, whose lines are needed too
+        # Repeat while new ids appear, because a uuid can link several message ids whose lines are needed too.
+        while len(self.names) > known_count:
             known_count = len(self.names)
             lines = [line for file in files for line in _matching_lines(file, self.names, last_bytes)]
             self.names.update(str(line[name]) for line in lines for name in ("id", "message_id") if line.get(name) is not None)

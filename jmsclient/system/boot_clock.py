@@ -1,4 +1,4 @@
-"""A clock that all processes of a machine share. On Linux it counts during sleep and cannot be set."""
+"""A clock that all processes of a machine share. On Linux it includes the time spent in suspend, and cannot be set."""
 
 from __future__ import annotations
 
@@ -26,5 +26,5 @@ class BootClock:
         return wall_time()
 
     def wall(self) -> float:
-        """Return the Unix time in seconds. Callers read it once per boot."""
+        """Return the Unix time in seconds. The history reads it once per boot, as the base for its timestamps."""
         return time.time()

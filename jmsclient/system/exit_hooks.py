@@ -1,4 +1,4 @@
-"""Orders the library's work at interpreter exit. With plain `atexit`, a backend would stop before its connections are closed."""
+"""Runs the library's exit hooks in a defined order. With plain `atexit`, a backend could stop before its connections close."""
 
 from __future__ import annotations
 

@@ -113,7 +113,10 @@ def has_trusted_owner(file: int, path: Path) -> bool:
 
 
 def may_be_planted(path: Path) -> bool:
-    """Return whether another user owns a file in a folder that all users can write to. On Windows, any folder counts as one."""
+    """Return whether another user may have planted this file, because that user owns it and its folder is world-writable.
+
+    On Windows, only the owner is checked.
+    """
     if sys.platform == "win32":
         try:
             with path.open("rb") as file:

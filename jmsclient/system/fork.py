@@ -20,7 +20,7 @@ T = TypeVar("T")
 
 
 class ForkCounter:
-    """Counts in `number` the forks between the process that imported this module and the current process."""
+    """Counts forks. `number` is 0 in the process that imported this module, and is one higher in each forked child."""
 
     __slots__ = ("number",)
 
@@ -121,7 +121,7 @@ class Inherited(Protocol):
     """An object with descriptors that a forked child must not keep open."""
 
     def disown(self) -> None:
-        """Close the child's copies without affecting the parent."""
+        """Close the forked child's copies of the descriptors, without affecting the parent."""
 
 
 _inherited: WeakSet[Inherited] = WeakSet()

@@ -1,4 +1,4 @@
-"""Detects a free-threaded interpreter that runs without the GIL, which the session's guard and the receive path rely on."""
+"""Warns if a free-threaded interpreter runs without the GIL. The session guard and the receive path rely on the GIL."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ def warn_if_gil_disabled() -> None:
 
     This checks the current state and not the build, because `PYTHON_GIL=1` or a C extension can enable the GIL in any build.
     """
-    is_gil_enabled = getattr(sys, "_is_gil_enabled", None)  # since Python 3.13
+    is_gil_enabled = getattr(sys, "_is_gil_enabled", None)  # this function exists since Python 3.13
     if is_gil_enabled is not None and not is_gil_enabled():
         warnings.warn(
             "jmsclient needs the GIL, which is disabled in this interpreter, so messages can be lost or delivered twice; "

@@ -1,4 +1,7 @@
-"""A pipe from a parent to its child process, for stop requests. The child inherits a descriptor, or a handle on Windows."""
+"""A lifeline is a pipe through which a parent sends stop requests to its child process.
+
+The child inherits the read end as a descriptor, or as a handle on Windows.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ if sys.platform == "win32":
     import msvcrt
 
     def read_byte(lifeline: int) -> bytes:
-        """Wait for the parent's next byte. Return no bytes once the pipe is closed."""
+        """Wait for the parent's next byte. Return `b""` if the pipe is closed."""
         try:
             return bytes(_winapi.ReadFile(lifeline, 1)[0])
         except BrokenPipeError:
@@ -35,7 +38,8 @@ if sys.platform == "win32":
         options: dict[str, Any] = {
             "env": {**environment, VARIABLE: str(handle)},
             "startupinfo": subprocess.STARTUPINFO(lpAttributeList={"handle_list": [handle]}),
-            "stderr": sys.__stderr__,  # with a handle list, the standard streams are inherited only if one is named
+            # With a handle list, the child inherits the standard streams only if at least one of them is passed explicitly.
+            "stderr": sys.__stderr__,
         }
         if program == sys.executable and sys.prefix != sys.base_prefix:
             # A virtual environment's python.exe is only a launcher. Skip it, so that the process ID is the interpreter's.
@@ -47,7 +51,7 @@ else:
     from jmsclient.system.polling import READABLE, poller
 
     def read_byte(lifeline: int) -> bytes:
-        """Wait for the parent's next byte. Return no bytes once the pipe is closed."""
+        """Wait for the parent's next byte. Return `b""` if the pipe is closed."""
         return os.read(lifeline, 1)
 
     def is_readable(lifeline: int) -> bool:
@@ -64,7 +68,7 @@ def spawn(arguments: Sequence[str], environment: Mapping[str, str], **options: A
     """Start a process with these `Popen` options, and return it with the parent's end of its lifeline. Raises OSError."""
     read_end, write_end = os.pipe()
     try:
-        # Runs jmsclient itself.
+        # The arguments are trusted, because they start jmsclient itself.
         process = subprocess.Popen(arguments, **(_inheritance_options(read_end, arguments[0], environment) | options))  # noqa: S603
     except OSError:
         os.close(write_end)
@@ -81,7 +85,7 @@ class StoppableProcess:
         if sys.platform == "win32":
             self.process, self._lifeline = spawn(arguments, environment, **options)
         else:
-            self.process = subprocess.Popen(arguments, env=environment, **options)  # noqa: S603  # runs jmsclient itself
+            self.process = subprocess.Popen(arguments, env=environment, **options)  # noqa: S603  # a trusted jmsclient command
 
     def stop(self, timeout: float, *, kill: bool = False) -> int:
         """Stop or kill the process, and return its exit code. Raises subprocess.TimeoutExpired."""

@@ -1,7 +1,7 @@
-"""Replaces a Unix socket on Windows: a TCP port on 127.0.0.1, and an address file that only its owner can read.
+"""Replaces a Unix socket on Windows with a TCP port on 127.0.0.1 and an address file that only its owner can read.
 
-The file holds the port and two random keys. The client sends the first, and the listener responds with the second, so each
-proves that it can read the file. Every listener has new keys: a program that takes over a dead listener's port gains nothing.
+The file holds the port and two random keys. The client sends the first key and the listener responds with the second, so each side
+proves that it can read the file. Every listener has new keys, so a program that takes over a dead listener's port gains nothing.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from jmsclient.system.processes import has_exited, start_time
 HOST = "127.0.0.1"
 KEY_BYTES = 32
 MAX_PENDING = 64
-"""The maximum number of connections that have not sent their key yet. A further connection closes the oldest."""
+"""The maximum number of connections that have not sent their key yet. Beyond it, the oldest of them is closed."""
 _MAGIC = b"JMSSOCK1"
 _FORMAT = struct.Struct(f">8sH{KEY_BYTES}s{KEY_BYTES}sQ32p")
 
@@ -36,7 +36,7 @@ class LoopbackAddress(NamedTuple):
 
 
 class LoopbackAcceptor:
-    """A listening port that yields only authenticated connections. It never blocks, so a silent client delays no other."""
+    """A listening port that accepts only authenticated connections. It never blocks, so a slow client cannot delay the others."""
 
     def __init__(self, path: Path, backlog: int) -> None:
         if os.path.lexists(path) and not is_socket(path):
@@ -75,7 +75,7 @@ class LoopbackAcceptor:
         raise BlockingIOError
 
     def close(self) -> None:
-        """Close the port and the pending connections, and leave the file."""
+        """Close the port and the pending connections. The address file is not deleted."""
         for sock in self.sockets():
             sock.close()
 

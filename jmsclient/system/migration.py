@@ -1,4 +1,4 @@
-"""Lets a command that only reads open files of an older format without migrating them.
+"""Lets read-only commands open files of an older format without migrating them.
 
 An older release refuses a migrated file, so inspecting its files with a newer command line must not change their format.
 """
@@ -17,7 +17,7 @@ _exempt: list[tuple[FileKind, ...]] = []
 
 @contextmanager
 def without_migration(*kinds: FileKind) -> Iterator[None]:
-    """Keep the format of the files of these kinds that this process opens inside the block. The caller must only read them."""
+    """Disable the migration of these kinds of file during the block. The caller must only read such files."""
     _exempt.append(kinds)
     try:
         yield

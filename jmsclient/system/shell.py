@@ -14,7 +14,10 @@ _EXPANDED_ON_WINDOWS = re.compile("[$!\u201c-\u201e]")
 
 
 def quote_argument(text: str, placeholder: str, *, windows: bool = sys.platform == "win32") -> str:
-    """Return `text` as one argument, or `placeholder` if no quoting is safe. A backtick would seem to end the suggestion."""
+    """Quote `text` as one shell argument, or return `placeholder` if it cannot be quoted safely.
+
+    Text with a backtick is refused too, because error messages enclose suggested commands in backticks.
+    """
     if not text.isprintable() or "`" in text or (windows and _EXPANDED_ON_WINDOWS.search(text)):
         return placeholder
     if not text:
@@ -23,9 +26,10 @@ def quote_argument(text: str, placeholder: str, *, windows: bool = sys.platform 
         return "\\\\".join(part and shlex.quote(part) for part in _ESCAPE_IN_FISH.split(text))
     if _PLAIN_ON_WINDOWS.fullmatch(text):
         return text
-    return "^%".join(part and _double_quoted(part) for part in text.split("%"))  # cmd.exe expands %NAME% between quotes
+    # Escape each % outside the quotes, because cmd.exe expands %NAME% even between quotes.
+    return "^%".join(part and _double_quoted(part) for part in text.split("%"))
 
 
 def _double_quoted(text: str) -> str:
-    """Double each quote, because cmd.exe takes `\\"` for the end of the quoted text."""
+    """Enclose text in double quotes. Inner quotes are doubled, because cmd.exe does not recognize a backslash as an escape."""
     return '"' + re.sub(r'(\\+)(?="|$)', r"\1\1", text).replace('"', '""') + '"'

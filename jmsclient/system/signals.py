@@ -1,4 +1,4 @@
-"""Signals. Windows has Ctrl-C and Ctrl-Break, but no alarms, no signal masks and no SIGTERM from other processes."""
+"""Portable signal handling. Windows has Ctrl-C and Ctrl-Break, but no alarms, signal masks or SIGTERM from other processes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def kill_self(number: int) -> None:
 
 
 def set_alarm(interval: float) -> None:
-    """Raise the alarm signal, if there is one, every `interval` seconds. 0 cancels it."""
+    """Send SIGALRM to this process every `interval` seconds, or cancel the alarm if it is 0. Does nothing on Windows."""
     if sys.platform != "win32":
         signal.setitimer(signal.ITIMER_REAL, interval, interval)
 

@@ -107,7 +107,7 @@ def _read_header(path: Path) -> tuple[int, int]:
 
 
 def record_name(connection: sqlite3.Connection, path: Path) -> None:
-    """Record the name under which the file is now used, for `check_name`. Call this outside a transaction."""
+    """Record the database's current path and inode inside it, for `check_name`. Call this outside a transaction."""
     connection.execute("CREATE TABLE IF NOT EXISTS last_name (path BLOB NOT NULL, inode TEXT NOT NULL)")
     name = os.fsencode(path), _inode(path)
     if connection.execute("SELECT path, inode FROM last_name").fetchall() == [name]:
@@ -116,7 +116,7 @@ def record_name(connection: sqlite3.Connection, path: Path) -> None:
     connection.execute("DELETE FROM last_name")
     connection.execute("INSERT INTO last_name VALUES (?, ?)", name)
     connection.execute("COMMIT")
-    # Write the name to the main file, because a process that uses another name does not see this log.
+    # Checkpoint the name into the main file, because a process that opens the file under another name cannot see this log.
     connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 

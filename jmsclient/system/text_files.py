@@ -8,7 +8,10 @@ from typing import BinaryIO, cast
 
 
 def as_text(file: BinaryIO) -> io.TextIOWrapper:
-    """Wrap a binary file or pipe. Reading raises UnicodeError if it is in another encoding. Closing the result closes `file`."""
+    """Wrap a binary file or pipe in a text reader. Closing the reader closes `file`.
+
+    Reading raises UnicodeError unless the content is UTF-8, UTF-16, or UTF-32 with a byte order mark.
+    """
     buffered = io.BufferedReader(cast(io.RawIOBase, file))
     return io.TextIOWrapper(buffered, encoding=_encoding(buffered.peek(4)[:4]))
 

@@ -11,7 +11,7 @@ from pathlib import Path
 
 assert sys.platform != "win32"
 
-_CREDENTIALS = struct.Struct("3i")  # process, user, group
+_CREDENTIALS = struct.Struct("3i")  # the layout of SO_PEERCRED: process id, user id and group id
 
 
 class UnixAcceptor:
@@ -29,7 +29,7 @@ class UnixAcceptor:
         return self._socket.accept()[0]
 
     def close(self) -> None:
-        """Close the socket, and leave its file."""
+        """Close the socket. Its file is not deleted."""
         self._socket.close()
 
 

@@ -44,8 +44,8 @@ class EventfdWakeup(Wakeup):
         if timeout is not None and timeout < _MAX_POLL_TIMEOUT and not self._poll.poll(max(0.0, timeout) * 1000.0):
             return False
         os.eventfd_read(self._file)  # type: ignore[attr-defined,unused-ignore]  # Linux only
-        # A `wake` between the read and this line writes nothing. It is not lost, because the caller checks its condition
-        # afterwards.
+        # If another thread calls `wake` between the read above and this reset, it finds `_woken` still set and writes nothing. That
+        # wakeup is not lost, because the caller checks its condition after `wait` returns.
         self._woken = False
         return True
 

@@ -22,7 +22,7 @@ import win32file
 import win32security
 
 ADMINISTRATORS = ("S-1-5-18", "S-1-5-32-544")
-"""The security IDs of the system account and the Administrators group, which are trusted as root is."""
+"""The security IDs of the system account and the Administrators group, which are trusted like root on Unix."""
 _OPEN_TIMEOUT = 0.5
 
 
@@ -35,7 +35,7 @@ def current_user() -> str:
 
 
 def has_trusted_owner(file: int, path: Path) -> bool:
-    """Return whether an open file belongs to this user or an administrator. On FAT, no file does. Raises OSError."""
+    """Return whether an open file belongs to this user or an administrator. FAT files have no owner. Raises OSError."""
     with _as_os_error(path):
         security = win32security.GetKernelObjectSecurity(msvcrt.get_osfhandle(file), win32security.OWNER_SECURITY_INFORMATION)
         owner = security.GetSecurityDescriptorOwner()
@@ -53,7 +53,8 @@ def open_file(path: str | Path, flags: int, *, follow_links: bool = False) -> in
             with _as_os_error(path):
                 file = _create_file(path, flags, follow_links)
             break
-        except PermissionError:  # also while another process deletes the file, or a virus scanner reads it
+        # Retry, because Windows also raises this while another process deletes the file or a virus scanner reads it.
+        except PermissionError:
             if time.monotonic() >= deadline:
                 raise
             time.sleep(0.01)

@@ -1,7 +1,7 @@
 """Serves an ASGI application on its own thread, because the worker needs the main thread for signals (OP-1).
 
-The socket is open from before the worker starts until it has stopped. Connections that send no complete request are closed, as
-is the oldest when there are too many, so clients cannot exhaust the worker's file descriptors.
+The socket opens before the worker starts and closes after it has stopped. Idle connections are closed, and so is the oldest
+connection when there are too many, so that clients cannot exhaust the worker's file descriptors.
 """
 
 from __future__ import annotations
@@ -98,7 +98,8 @@ class _EventDrivenServer(Server):
         await asyncio.wrap_future(self._stop_requested)
         for server in self.servers:
             asyncio.get_running_loop().remove_reader(server.sockets[0])
-        await asyncio.sleep(0.01)  # Let asyncio finish setting up accepted connections, which it would leak when the server closes.
+        # Let asyncio finish setting up the connections that it has just accepted. Closing the server now would leak their sockets.
+        await asyncio.sleep(0.01)
 
     def request_stop(self) -> None:
         """Make the server shut down. Idempotent and thread-safe."""

@@ -164,7 +164,10 @@ class ConsoleActions:
         }
 
     def steps_of(self, ids: Collection[str]) -> list[TraceStep]:
-        """Return this console's recent retries and drops of these messages, for timelines that have no journal."""
+        """Return trace steps for this console's recent retries and drops of these messages.
+
+        They are used if there is no journal.
+        """
         return [step for id_, step in self._steps.copy() if id_ in ids]
 
     def _perform_on_key(self, request: ActionRequest, key: str, by: str, worker_errors: list[str]) -> str | None:

@@ -48,6 +48,8 @@ _REASON_PROPERTIES = (names.TRIGGER, names.REASON, names.ERROR_TYPE, names.ERROR
 
 
 class ListedLetter(NamedTuple):
+    """A dead letter in the index. `message` is None if the full message is not cached."""
+
     key: MessageKey
     message_id: str | None
     failed_at: float
@@ -119,9 +121,9 @@ class DeadLetterIndex:
         return list(self._groups.copy().values())
 
     def groups_with(self, keys: Collection[MessageKey], reason: str) -> list[FailureGroup]:
-        """Return all groups, after a new scan if the index lacks `reason` or one of `keys`.
+        """Return all groups. Scan again first if the index lacks the group `reason` or one of `keys`.
 
-        The page may have received these keys from a console in another process.
+        The index may lack them because the page received them from a console in another process.
 
         Raises:
             JmsClientError: The broker cannot be read, so it is unknown whether the messages still exist.

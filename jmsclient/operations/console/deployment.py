@@ -68,7 +68,7 @@ class Deployment:
         return [history.outbox for history in self.histories().values() if history.outbox is not None]
 
     def query_processes(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
-        """Implement `ProcessQuery`. This class can reach no process directly, so both lists are empty."""
+        """Send an optional request to the directly reachable processes, as a `ProcessQuery` does. This base class reaches none."""
         return [], []
 
     def disconnect(self) -> None:

@@ -146,7 +146,7 @@ class DestinationMetrics:
         core_of(connection).transport.ready(core_of(connection).clock.monotonic())
         self.error_queues(connection)
         if now - self._listed_at > CACHE_TTL:
-            # Reading `administration` may raise too.
+            # The lambda is needed because the `administration` property can raise too.
             listed = _query_or_none(lambda: connection.administration.destinations()) or []  # noqa: PLW0108
             self._all_addresses = [
                 destination.address for destination in listed if not isinstance(destination, TemporaryQueue | TemporaryTopic)

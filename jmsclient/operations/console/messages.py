@@ -78,7 +78,7 @@ class MessageViews:
         return _page(self._parked(), after, self._parked_row)
 
     def reasons(self, *, rescan: bool) -> Json:
-        """Return the groups of dead letters, after finding out which error queues the running triggers use."""
+        """Return the groups of dead letters. The processes are queried first, because their triggers name the error queues."""
         self._overview.processes()
         return self._letters.reasons(rescan=rescan)
 

@@ -133,7 +133,10 @@ class Overview:
         return {problem.key: problem.since or self._first_seen.get(problem.key) or now for problem in problems}
 
     def _own_warnings(self) -> list[tuple[float, str]]:
-        """Return this process's recent warnings. A parent process has no worker status, but it reports why a child exited."""
+        """Return this process's recent warnings.
+
+        A supervisor has no worker status, so its warnings about children come from here.
+        """
         return [(time.time() - age, text) for age, text in latest_warnings() if age <= time.monotonic() - self._started]
 
     def _count_dead_letters(self, rows: dict[str, Json]) -> int | None:

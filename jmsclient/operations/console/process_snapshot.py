@@ -17,7 +17,10 @@ ProcessState = Literal["alive", "silent", "dead"]
 
 @dataclass(frozen=True, slots=True)
 class ProcessSnapshot:
-    """A process's status at the time `at`, which is a Unix timestamp by the console's clock."""
+    """A process's status at the time `at`, which is a Unix timestamp by the console's clock.
+
+    `answers` maps the id of each operator request that the process has handled to an error message, which is empty on success.
+    """
 
     status: ProcessStatus
     at: float

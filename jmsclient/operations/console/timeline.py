@@ -49,7 +49,8 @@ _ALSO_IN_JOURNAL = {"last claimed": "claimed", "is processing": "claimed", "is i
 def timeline_of(steps: Sequence[TraceStep]) -> list[Json]:
     """Return the timeline's rows in chronological order.
 
-    History steps that repeat a journal step are omitted. A timeline with more than `MAX_STEPS` steps loses those in the middle.
+    History steps that repeat a journal step are omitted. If there are more than `MAX_STEPS` steps, the middle steps are omitted
+    too.
     """
     in_journal = {(step.event, step.location) for step in steps if step.source == "journal"}
     visible_steps = [

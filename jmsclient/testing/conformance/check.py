@@ -1,7 +1,7 @@
 """The definition of a conformance check, the list of all checks, and their shared steps.
 
-Checks depend on capabilities, never on products. Without a capability, they verify the behaviour that the core then relies on.
-No check waits for time to pass.
+Checks depend on capabilities, never on broker products. If a backend lacks a capability, the check verifies the fallback behaviour
+that the library relies on. No check sleeps for a fixed time.
 """
 
 from __future__ import annotations

@@ -77,7 +77,10 @@ def what_is_accepted_is_gone_after_the_commit(context: CheckContext) -> None:
 
 @check("T12")
 def a_commit_never_consumes_an_unseen_message(context: CheckContext) -> None:
-    """Check that a commit keeps unseen messages. A provider that can only commit everything it delivered must roll back."""
+    """Check that a commit does not consume messages that the application has not seen.
+
+    A provider that can only commit everything it delivered must roll back instead.
+    """
     session = open_transacted(context)
     if session is None:
         return

@@ -88,7 +88,7 @@ class ScriptedBackend(Backend):
         for transport in self._transports:
             transport.wake()
 
-    # -- the script: messages -----------------------------------------------------------------------------------------
+    # -- queue contents -----------------------------------------------------------------------------------------------
 
     def deliver(
         self,
@@ -135,7 +135,7 @@ class ScriptedBackend(Backend):
         with self._state.lock:
             return self._state.queues.contents(parse_destination(destination).address)
 
-    # -- the script: faults -------------------------------------------------------------------------------------------
+    # -- fault injection ----------------------------------------------------------------------------------------------
 
     def refuse_connect(self, error: Exception | None) -> None:
         """Fail all further connection attempts.

@@ -65,10 +65,10 @@ class ScriptedReceiver(Receiver):
             self.transport.wake_all()
 
     def _accept(self, transaction: ScriptedTransaction, arrival: Arrival) -> None:
-        """Move a message into the transaction.
+        """Move a message from `unsettled` into the transaction.
 
-        It is added there before it is removed from `unsettled`. If a signal handler interrupts in between, the message is in both,
-        and the transaction takes precedence.
+        The message is added before it is removed. If a signal handler interrupts in between, the message is in both, and the
+        transaction takes precedence.
         """
         message, _ = transaction.accepted[arrival.tag] = self.unsettled[arrival.tag]
         del self.unsettled[arrival.tag]

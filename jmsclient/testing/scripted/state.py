@@ -62,7 +62,7 @@ class ScriptedMessage:
 
 
 class Queues:
-    """Waiting messages by address. Not thread-safe: the backend's lock guards it."""
+    """The waiting messages of each queue, by address. Not thread-safe: `ScriptedState.lock` guards it."""
 
     def __init__(self) -> None:
         self._waiting: dict[str, list[ScriptedMessage]] = {}
@@ -110,7 +110,7 @@ class Queues:
         return [message for message in waiting if message.number > number and message.due <= now][:count]
 
     def next_due(self, now: float) -> float | None:
-        """The monotonic time at which the next delayed message falls due."""
+        """Return the monotonic time at which the next delayed message is due, or None if no message is delayed."""
         return min((message.due for waiting in self._waiting.values() for message in waiting if message.due > now), default=None)
 
 
@@ -183,7 +183,8 @@ class ScriptedState:
         if (outcome.delay or outcome.back_off) and not self.capabilities.delayed_release:
             self.violations.append(f"{outcome} with a delay, though delayed_release is not declared")
         expires_at = message.content.expiration
-        if outcome.verb is not Verb.EXPIRE or expires_at is None or expires_at > wall:  # An expired message is discarded.
+        # A message that is settled as expired is discarded, if it has also expired by the provider's clock.
+        if outcome.verb is not Verb.EXPIRE or expires_at is None or expires_at > wall:
             self._apply(message, outcome, receiver, now)
 
     def log(self, message: ScriptedMessage, outcome: Outcome, *, handed_over: bool) -> None:

@@ -108,7 +108,7 @@ class ScriptedTransport(Transport):
             pushed = receiver.push() or pushed
         return pushed
 
-    # -- the contract -----------------------------------------------------------------------------------------------
+    # -- the Transport interface ------------------------------------------------------------------------------------
 
     def check_alive(self) -> None:
         if self.failure is not None:

@@ -76,7 +76,7 @@ function groupDetails(group) {
 	);
 }
 
-/** Return the Retry and Drop buttons. They apply to the selection, or else to the group without messages that fail later. */
+/** Return the Retry and Drop buttons. They apply to the selection, or else to the group's messages that have failed so far. */
 function groupActions(group) {
 	const keys = [...page.selected];
 	const remaining = group.count - (page.list?.items ?? []).filter((message) => page.handled.has(message.key)).length;

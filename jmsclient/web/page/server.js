@@ -15,7 +15,7 @@ export function openStream() {
 }
 
 let justSignedIn = false; // true from a sign-in until the first event arrives
-/** Find out with a normal request why the stream was refused, because `EventSource` does not expose the status code. */
+/** Send a normal request to find out why the stream was refused, because `EventSource` does not expose the status code. */
 async function onStreamRefused() {
 	const { status } = await get("now").catch((error) => error);
 	if (status !== 401) return setTimeout(openStream, 2000);

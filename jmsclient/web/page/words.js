@@ -26,7 +26,7 @@ export function duration(seconds) {
 export const elapsed = (at) => duration(Math.max(1, Math.floor(page.now.at - at))).replace(".0", "");
 export const elapsedElement = (at) =>
 	at ? h("time", { datetime: new Date(at * 1000).toISOString(), title: clockTime(at) }, elapsed(at)) : "";
-/** Format the time of day, with the date if it is over 12 hours ago. List rows use this because they are not updated. */
+/** Format the time of day, with the date if it is over 12 hours ago. List rows use this because a relative time would go stale. */
 export const dateTime = (at) =>
 	page.now.at - at < 43200 ? clockTime(at) : `${DAYS.format(at * 1000)} ${clockTime(at).slice(0, 5)}`;
 export const PENDING_KINDS = {
