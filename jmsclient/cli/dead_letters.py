@@ -128,7 +128,7 @@ def list_dead_letters(url: str | None, queue: str | None, limit: int, form: str,
 @click.option("--queue", metavar="NAME", help="Dead letter queue.  [default: DLQ, or the broker's name for it]")
 @url_option
 @table_option
-def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> None:  # noqa: A002  # click passes the argument ID under this name
+def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> None:  # noqa: A002  # click sets this name
     """Show a dead letter's failure, headers, properties and body."""
     with open_connection(url, "dead-letters show") as connection:
         destination = _dead_letter_queue(connection, queue)
