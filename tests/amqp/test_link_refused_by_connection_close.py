@@ -38,7 +38,7 @@ def address(frame: Frame) -> str:
 
 def attach_counts(peer: Peer) -> Counter[str]:
     """Return the number of attach frames for each address, over all connections."""
-    return Counter(address(frame) for conversation in peer.conversations for frame in conversation.event_names(ATTACH))
+    return Counter(address(frame) for conversation in peer.conversations for frame in conversation.frames_of(ATTACH))
 
 
 def closing(name: str, *unwanted: str) -> Callable[[Conversation, Frame], None]:
@@ -122,7 +122,7 @@ def test_concurrent_attaches_are_retried_individually_after_close(peer: Peer, co
     together = threading.Event()
 
     def all_at_once(conversation: Conversation, frame: Frame) -> None:
-        if len(conversation.event_names(ATTACH)) == len(names):
+        if len(conversation.frames_of(ATTACH)) == len(names):
             peer.on[ATTACH] = closing("amqp:internal-error", "bad")
             together.set()
             conversation.send(0, CLOSE, error("amqp:internal-error"))
@@ -149,7 +149,7 @@ def test_concurrent_attaches_are_retried_individually_after_close(peer: Peer, co
     connection.create_session()  # waits for the reconnect
     assert attach_counts(peer)["bad"] == 2  # once with the other attaches, and once alone
     assert len(peer.conversations) == 3
-    assert {address(frame) for frame in peer.last.event_names(ATTACH)} == {"a", "c"}
+    assert {address(frame) for frame in peer.last.frames_of(ATTACH)} == {"a", "c"}
 
 
 @pytest.mark.parametrize("how", ["cut", "amqp:connection:forced"])
