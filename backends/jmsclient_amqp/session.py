@@ -67,7 +67,7 @@ class AmqpSession(TransportSession):
         self._product = context.product
         self._closed = False
         self._error: JmsClientError | None = None  # set if the broker ended the session
-        self._receivers: dict[AmqpReceiver, None] = {}  # only the I/O thread uses the following attributes
+        self._receivers: dict[AmqpReceiver, None] = {}  # Only the I/O thread uses `_receivers` and the following attributes.
         self._other_links: dict[SessionMember, None] = {}  # senders and all other links except receivers
         self._begin_future: SignalSafeFuture[None] | None = None
         self._end_future: SignalSafeFuture[None] | None = None

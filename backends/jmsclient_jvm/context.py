@@ -57,7 +57,8 @@ class JvmContext:
         """Java objects to close before the connection."""
         self._secrets = find_secrets(endpoint.password, parameters)
         self._on_lost = on_lost
-        self._ended = threading.Lock()  # acquired once and never released
+        # The first call of `end` acquires this lock and never releases it, so the connection ends only once.
+        self._ended = threading.Lock()
 
     def connect(self) -> None:
         """Open and start the Java connection. Raises Java exceptions."""
@@ -102,7 +103,11 @@ class JvmContext:
         return True
 
     def _on_exception(self, error: Exception) -> None:
-        """Handle an asynchronous error. Some clients also report the problems of a listener's queue here."""
+        """Handle an error that the client reports to the ExceptionListener.
+
+        Some clients also report errors here that concern only the queue of a MessageListener. Such errors are logged, and all other
+        errors end the connection.
+        """
         translated = self.translate(error)
         if isinstance(translated, DestinationPausedError | MessageTooLargeError | MessageFormatError):
             emit("connection", "receive_failed", f"a consumer of {self.endpoint} is waiting: {translated}", level=logging.WARNING)
@@ -161,7 +166,10 @@ class JvmContext:
                 self.naming.close()
 
     def create_session(self, mode: int, connection: Any = None) -> Any:
-        """Create a JMS session, by default on the main connection. Use `sessions` instead to handle the broker's session limit."""
+        """Create a JMS session, by default on the main connection.
+
+        This method does not handle the broker's session limit. `self.sessions.open` does.
+        """
         return self.api.Session @ (connection or self.connection).createSession(mode == TRANSACTED, mode)
 
     def close_consumer(self, consumer: Any) -> None:
@@ -211,7 +219,7 @@ class JvmContext:
         return self.profile.error(error, text) or standard_error(error, text) or default(text)
 
     def diagnose(self, error: Exception, default: type[JmsClientError] = JmsClientError) -> JmsClientError:
-        """Translate the error of a call, and end the connection if it no longer works."""
+        """Translate the exception of a Java call, and end the connection if the connection no longer works."""
         translated = self.translate(error, default)
         if isinstance(translated, ConnectionLostError) or (translated is not error and not self.is_alive()):
             self.lose(translated)

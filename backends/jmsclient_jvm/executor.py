@@ -25,7 +25,7 @@ IDLE_TIMEOUT = 20.0
 class SerialExecutor:
     """Runs tasks in order on one thread, which exists only while there is work. Thread-safe.
 
-    `on_idle` is the last task before the thread ends for lack of work.
+    `on_idle` is called on that thread just before the thread ends after `IDLE_TIMEOUT` seconds without a task.
     """
 
     def __init__(self, context: JvmContext, name: str, on_idle: Callable[[], object] | None = None) -> None:
@@ -69,7 +69,10 @@ class SerialExecutor:
             self._tasks.put(task)
 
     def submit(self, call: Callable[[], T], default: type[JmsClientError] = JmsClientError) -> SignalSafeFuture[T]:
-        """Queue a call and return its future. `default` is the error for Java exceptions without a standard meaning."""
+        """Queue a call and return its future.
+
+        `default` is the error class for Java exceptions that have no specific translation.
+        """
         context = self._context
         future: SignalSafeFuture[Any] = SignalSafeFuture(context.clock)
 

@@ -64,7 +64,7 @@ class _Experiment:
         self.session = self.transport.open_session(transacted=transacted, deadline=self.deadline)
 
     def send(self, *bodies: str, **headers: Any) -> None:
-        # Not persistent, because IBM MQ's temporary queues refuse persistent messages.
+        # Send non-persistent messages, because IBM MQ's temporary queues refuse persistent messages.
         headers |= {
             "kind": MessageKind.TEXT,
             "persistent": False,

@@ -49,13 +49,13 @@ def start_jvm(classpath: Sequence[str]) -> None:
 
 
 def attach_thread() -> None:
-    """Give this thread the context class loader by which clients find their own classes."""
+    """Set this thread's context class loader, which Java clients use to find their own classes."""
     loader = jpype.JClass("jmsclient.MessageReader").class_.getClassLoader()
     jpype.JClass("java.lang.Thread").currentThread().setContextClassLoader(loader)
 
 
 def detach_thread() -> None:
-    """Free the Java side of a thread that is about to end."""
+    """Detach the current thread from the JVM, because the thread is about to end."""
     if jpype.isJVMStarted():
         jpype.JClass("java.lang.Thread").detach()
 
@@ -106,7 +106,7 @@ def _stop_callbacks() -> None:
     """Stop JPype's thread that frees Python objects. That thread would abort the process by taking the GIL during finalization."""
     if _owner_pid == os.getpid():
         _remove_gc_hook()
-        # The class is not public. JPype itself stops the thread only when it destroys the JVM.
+        # JPype stops this thread only when it destroys the JVM. Its class is not public API, so ignore a missing class or method.
         with suppress(TypeError, AttributeError):
             jpype.JClass("org.jpype.ref.JPypeReferenceQueue").getInstance().stop()
 

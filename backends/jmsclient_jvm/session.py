@@ -92,7 +92,7 @@ class JvmSession(TransportSession):
             receiver.check_settlements()
 
     def problems(self) -> list[str]:
-        """Return the reason for each receiver that cannot receive."""
+        """Return a description of the problem of each receiver that currently cannot receive."""
         return [problem for receiver in self._receivers.copy() if (problem := receiver.problem)]
 
     @waits

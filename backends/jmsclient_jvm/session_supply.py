@@ -25,18 +25,24 @@ from jmsclient.events import emit
 from jmsclient.transport.contract import Endpoint
 
 RETRY_INTERVAL = 10.0
-"""The seconds after a refusal during which no extra session is requested, unless an extra session has closed."""
+"""The seconds to wait before requesting another extra session after the broker refused a session.
+
+The wait ends early if an extra session is closed.
+"""
 SHARE_INTERVAL = 1.0
 """The seconds between a consumer's requests for an extra session while the broker's limit is reached.
 
-It is also how long a consumer may then keep a session unused.
+While a consumer is waiting, other consumers close the extra sessions that they have not used for this long.
 """
 WAIT_TIMEOUT = 10.0
 """The seconds that a request for a required session waits for an extra session to close."""
 WAIT_INTERVAL = 0.1
 
 Shrink = Callable[[], object]
-"""A callback that makes a receiver close its unused extra sessions. It returns at once, and also serves as the receiver's key."""
+"""A callback that makes a receiver close its unused extra sessions.
+
+It does not block. `SessionSupply` also uses it as the key under which it counts that receiver's extra sessions.
+"""
 
 
 class SessionSource(Protocol):
@@ -53,15 +59,17 @@ class SessionSource(Protocol):
 
 
 class SessionSupply:
-    """Opens and counts a connection's sessions. Thread-safe. All methods call Java."""
+    """Opens and counts a connection's sessions. Thread-safe. The methods may call Java, but the properties do not."""
 
     def __init__(self, context: SessionSource) -> None:
         self._context = context
-        self._lock = threading.RLock()  # guards the attributes below, and the use of the reserve
+        self._lock = threading.RLock()  # guards the attributes below, and calls on the reserve session
         self._reserve: Any = None
         self._extras: Counter[Shrink] = Counter()
         self._waiting: dict[int, bool] = {}
-        """The threads that wait for a required session, and for each thread whether it must leave the reserve open."""
+        """The ids of the threads that wait for a required session. Each maps to whether that thread must leave the reserve session
+        open.
+        """
         self._retry_at = 0.0
         self._has_capacity = False
         """Whether an extra session was closed since the last refusal."""
@@ -81,10 +89,10 @@ class SessionSupply:
         return time.monotonic() < self._contended_until
 
     def open(self, mode: int, *, is_for_receiving: bool = False) -> Any:
-        """Open a required session, closing an extra session if necessary.
+        """Open a session that a sender or consumer requires, closing an extra session if necessary.
 
-        A consumer takes the reserve only as a last resort, because handlers may need it to finish and free their sessions. Raises
-        ResourceAllocationError at the limit, or a Java exception.
+        For a consumer, the reserve session is closed to make room only as a last resort. Handlers may need that room to send,
+        before they can finish and free their own sessions. Raises ResourceAllocationError at the limit, or a Java exception.
         """
         reserved_until = time.monotonic() + (WAIT_TIMEOUT / 2 if is_for_receiving else 0.0)
         deadline, expects_capacity = time.monotonic() + WAIT_TIMEOUT, True
@@ -108,7 +116,7 @@ class SessionSupply:
             self._waiting.pop(threading.get_ident(), None)
 
     def _create_beside_reserve(self, mode: int) -> Any:
-        """Create a session while keeping the reserve open. Return None while a sender is waiting for a session."""
+        """Create a session without closing the reserve session. Return None while a sender is waiting for a session."""
         with self._lock:
             if False in self._waiting.copy().values():
                 return None
@@ -125,7 +133,7 @@ class SessionSupply:
         return session
 
     def _request_shrink(self) -> bool:
-        """Request that all holders close their unused extra sessions. Return False if there are no extra sessions."""
+        """Request that all receivers close their unused extra sessions. Return False if there are no extra sessions."""
         with self._lock:
             holders = tuple(self._extras)
         for shrink in holders:
@@ -163,7 +171,7 @@ class SessionSupply:
     def is_limit(self, error: Any) -> bool:
         """Return whether a session was refused by a limit, and not because the connection is lost.
 
-        Many clients throw a plain JMSException for both, so the reserve serves as a test of the connection.
+        Many clients throw a plain JMSException for both, so a call on the reserve session tests the connection.
         """
         if isinstance(self._context.translate(error), ResourceAllocationError):
             return True
@@ -177,9 +185,10 @@ class SessionSupply:
         return True
 
     def _free_capacity(self, keeps_reserve: bool) -> bool:
-        """Close the reserve unless `keeps_reserve` is set, and request that extra sessions or else unused sending sessions close.
+        """Make room for a required session. Return False if there is no extra session and no unused session of a sender.
 
-        Return False if no such session can close.
+        Close the reserve session unless `keeps_reserve` is set. Then request that the receivers close their unused extra sessions
+        or, if there are no extra sessions, that a sender close its unused session.
         """
         with self._lock:
             self._waiting[threading.get_ident()] = keeps_reserve

@@ -45,7 +45,7 @@ class Slot:
         self._mode = mode
         self._session = session
         self._holder: Shrink | None = None
-        """The holder's callback while the session comes from `open_extra`, otherwise None."""
+        """The receiver's `Shrink` callback if the session was opened with `open_extra`, otherwise None."""
 
     @property
     def has_session(self) -> bool:
@@ -54,7 +54,7 @@ class Slot:
 
     @property
     def session(self) -> Any:
-        """The Java session."""
+        """The Java session, which is opened on first use."""
         if self._session is None:
             if self.is_closed:
                 raise IllegalStateError("this session is closed")
@@ -62,7 +62,7 @@ class Slot:
         return self._session
 
     def open_extra(self, holder: Shrink) -> bool:
-        """Open the Java session as an extra session. Return False at the broker's limit."""
+        """Open the Java session through `SessionSupply.open_extra`. Return False if the broker's session limit is reached."""
         self._session = self.context.sessions.open_extra(holder)
         self._holder = holder if self.has_session else None
         return self.has_session
@@ -121,7 +121,9 @@ class ConsumerSlot(Slot):
         self.idle_since = 0.0
 
     def close_consumer(self) -> None:
-        """Close the consumer, unless that would release unsettled messages, as it does on some providers in CLIENT mode."""
+        """Close the consumer, unless the session is in CLIENT mode and has unsettled messages, which some providers would then
+        release.
+        """
         with self.lock:
             if self.consumer is not None and (self.is_transacted or self.work.is_empty):
                 consumer, self.consumer = self.consumer, None

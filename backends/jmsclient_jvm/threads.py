@@ -14,7 +14,10 @@ from jmsclient.system.exit_hooks import at_exit
 
 EXIT_TIMEOUT = 3.0
 STARTING_EXIT_TIMEOUT = 20.0
-"""The exit timeout while a thread starts Java and the first client, which cannot be interrupted and is slow on a busy machine."""
+"""The seconds that exit waits for a thread that is starting the JVM and the first client.
+
+That step cannot be interrupted and is slow on a busy machine.
+"""
 
 
 class JavaThread(threading.Thread):

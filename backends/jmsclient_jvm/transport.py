@@ -1,4 +1,7 @@
-"""One connection to a JMS provider. Its thread starts Java, connects, waits until the connection ends, and then disconnects."""
+"""One connection to a JMS provider.
+
+The connection has a thread that starts Java, connects, waits until the connection ends, and then disconnects.
+"""
 
 from __future__ import annotations
 

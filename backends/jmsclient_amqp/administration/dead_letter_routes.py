@@ -32,7 +32,8 @@ class DeadLetterRoutes:
             case "artemis":
                 return self._artemis_queue_for(spec)
             case "activemq" if spec.kind in ("queue", "durable") and "DLQ" not in address.split("."):
-                return product.dead_letters  # ActiveMQ Classic's default policy, which cannot be queried over AMQP
+                # Assume ActiveMQ Classic's default dead letter policy, because the actual policy cannot be queried over AMQP.
+                return product.dead_letters
             case "service-bus" if not address.lower().endswith("$deadletterqueue"):
                 return f"{address}/$DeadLetterQueue"
         return None

@@ -1,7 +1,7 @@
 """The base class and helper functions of the AMQP administration classes.
 
-No broker supports the whole contract in `jmsclient/transport/administration.py`. Each subclass overrides the calls that its broker
-supports.
+No AMQP broker supports the whole interface in `jmsclient/transport/administration.py`. Each subclass overrides the calls that its
+broker supports.
 """
 
 from __future__ import annotations

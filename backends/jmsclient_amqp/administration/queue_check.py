@@ -83,7 +83,10 @@ class QueueCheck:
 
 
 def _check_name(product: ProductProfile, destination: Destination) -> None:
-    """Raise NotAQueueError if the broker reads this queue name as topics, or as an exchange that confirms unrouted messages."""
+    """Raise NotAQueueError if the broker treats this queue name as a list of topics or as an exchange.
+
+    An exchange is allowed if the broker reports unrouted messages instead of confirming them.
+    """
     address_format = product.address_format
     if address_format.exchange(destination) and not product.releases_unheard:
         raise NotAQueueError.of(destination)
@@ -94,7 +97,7 @@ def _check_name(product: ProductProfile, destination: Destination) -> None:
 
 
 def _attach_browser(session: AmqpSession, destination: Destination, deadline: float | None) -> None:
-    # A fully qualified name would also attach to a multicast queue.
+    # Use only the address part, because a fully qualified name would also attach to a multicast queue.
     address = Queue(destination.name.partition("::")[0] or destination.name)
     try:
         session.open_receiver(ReceiverSpec(destination=address, kind="browse"), _IdleSink(), deadline)
@@ -102,7 +105,7 @@ def _attach_browser(session: AmqpSession, destination: Destination, deadline: fl
         if any(text in str(error) for text in _NO_ANYCAST_QUEUE):
             raise NotAQueueError.of(destination) from error
     except ConfigurationError:
-        pass  # a user who may only send has to rely on the broker's confirmation
+        pass  # The user may not browse, so the check is skipped and only the broker's confirmation of the send remains.
 
 
 class _IdleSink:

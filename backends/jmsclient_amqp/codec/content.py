@@ -353,12 +353,12 @@ class AmqpContent(Content):
             stop = offset + size
             is_one_short_section = raw[offset] == 0xA0 and raw[offset + 1] == size - 2
             data = raw[offset + 2 : stop] if is_one_short_section else self._read_data(offset, stop)
-            # RabbitMQ's usual form of a text message.
+            # Fast path: UTF-8 text in a data section, which is the usual form of a text message on RabbitMQ.
             if kind is _TEXT and fields and _find_utf8_headers(raw, fields, application or offset):
                 try:
                     text = data.decode()
                 except UnicodeDecodeError:
-                    return self._decode_text(data)  # UTF-16 with a byte order mark, or an error
+                    return self._decode_text(data)  # The text is either UTF-16 with a byte order mark, or invalid.
                 # In a message from a JMS client, a leading byte order mark or XML declaration is just part of the text.
                 if text[:1] not in _ENCODING_MARKERS or KIND in self.annotations():
                     return text

@@ -21,7 +21,7 @@ FIELD_PROPERTIES: Final = ("JMSXGroupID", "JMSXGroupSeq", "JMSXUserID", "JMSXDel
 """The JMS properties that AMQP carries outside the application-properties section."""
 _BODY_ANNOTATIONS: Final = (KIND, ENCODED_TEXT)
 _HEADER_ANNOTATIONS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, "x-basic-delivery-mode", "x-basic-priority")
-"""The annotations that repeat or qualify a JMS header."""
+"""The annotations that duplicate a JMS header or add a detail to it, such as the type of a destination."""
 _STRING_CODES: Final = (0xA1, 0xB1)
 _ID, _USER, _TO, _REPLY_TO, _CONTENT_TYPE, _EXPIRY, _REPLY_TO_GROUP, _FIELD_COUNT = 0, 1, 2, 4, 6, 8, 12, 13
 

@@ -68,9 +68,9 @@ _KINDS = {
 _PROPERTIES = b"\x00\x53\x73"
 _LONG_DATA = b"\x00\x53\x75\xb0"
 _LARGE_BODY_SIZE = 1024
-"""The body size in bytes from which the body's section header is written separately, which saves copying the body once."""
+"""The minimum size in bytes of a body that `encode_all` appends directly to the message, which saves one copy of the body."""
 _SPLIT_BODY_SIZE = 4096
-"""The body size in bytes from which head and body stay separate, because handling two pieces costs less than joining them."""
+"""The minimum size in bytes of a body that is returned as a (head, body) pair. For smaller bodies, joining the two is cheaper."""
 _OCTET_STREAM = symbol("application/octet-stream")
 _CONTENT_TYPES = {MessageKind.BYTES: _OCTET_STREAM, MessageKind.OBJECT: symbol(JAVA_SERIALIZED)}
 _RABBITMQ_CONTENT_TYPES = {**_CONTENT_TYPES, MessageKind.TEXT: symbol("text/plain")}

@@ -13,7 +13,7 @@ from jmsclient_amqp.codec.sections import ANNOTATIONS, INITIAL_SCAN_STATE, ScanS
 from jmsclient_amqp.primitives import read
 
 _MAX_CACHED_HEADERS = 1024
-# After adding 1 for the current delivery, the count still fits a JMS int and every history store.
+# This limit leaves room to add 1 for the current delivery, so that the count still fits a JMS int and every history store.
 _MAX_DELIVERY_COUNT = (1 << 31) - 2
 _PROPERTIES = b"\x00\x53\x73"  # the usual descriptor of the properties section
 

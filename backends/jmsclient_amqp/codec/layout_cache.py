@@ -15,7 +15,7 @@ from jmsclient_amqp.primitives import skip
 
 _MAX_LAYOUTS: Final = 256
 _LEARN_INTERVAL: Final = 16
-"""The number of cache misses after caching a layout during which no further layout is cached.
+"""The number of cache misses to ignore after a layout was cached, before the next layout is cached.
 
 If all messages differ, caching every layout would cost more than it saves.
 """
@@ -81,7 +81,7 @@ class LayoutCache:
         end = properties + 2 + raw[properties + 1]
         timestamp_size = 8 if raw[properties + 2] == _FIELDS_THROUGH_CREATION_TIME and raw[end - 9] == 0x83 else 0
         if id_end > end - timestamp_size:
-            return  # malformed: reading the id will raise the error
+            return  # The message is malformed, so do not cache its layout.
         struct_format = f"{id_start}s{id_end - id_start}x{end - timestamp_size - id_end}s{timestamp_size}x"
         if application:
             if raw[application] != 0xC1:

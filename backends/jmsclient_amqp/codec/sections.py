@@ -68,7 +68,7 @@ _unpack_u32 = Struct(">I").unpack_from
 _PROPERTIES_LIST, _APPLICATION_MAP = 0x005373C0, 0x005374C1
 _SHORT_BODIES = (0x005375A0, 0x005377A1)  # a data section, and an amqp-value section with a string
 _LONG_BODIES = (0x005375B0, 0x005377B1)
-_new_tuple = tuple.__new__  # three times as fast as the NamedTuple constructor
+_new_tuple = tuple.__new__  # Calling `tuple.__new__` is three times as fast as calling the NamedTuple constructor.
 
 
 def scan_common(raw: bytes, start: ScanState) -> Sections | None:

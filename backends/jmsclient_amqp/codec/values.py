@@ -67,12 +67,15 @@ def as_annotation(value: Any) -> Any:
 
 
 def split_list(raw: bytes, offset: int) -> list[bytes]:
-    """Return the encoded elements of the list at `offset`, or none if `offset` is 0. Raises MessageFormatError."""
+    """Return the encoded elements of the list at `offset`, or an empty list if `offset` is 0. Raises MessageFormatError."""
     return _split(raw, offset, _LISTS) if offset and raw[offset] != 0x45 else []
 
 
 def split_map(raw: bytes, offset: int) -> dict[str, tuple[bytes, bytes]]:
-    """Return the encoded (key, value) pairs of the map at `offset` by name, or none if `offset` is 0. Raises MessageFormatError."""
+    """Return the encoded (key, value) pairs of the map at `offset`, indexed by the decoded key.
+
+    The result is empty if `offset` is 0. Raises MessageFormatError.
+    """
     parts = _split(raw, offset, _MAPS) if offset and raw[offset] != 0x40 else []
     if len(parts) % 2:
         raise MessageFormatError(f"byte {offset}: a map with a key that has no value")

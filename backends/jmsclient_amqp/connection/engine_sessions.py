@@ -1,8 +1,10 @@
 """Allocates a connection's AMQP sessions: one per owner, or a single shared session if the broker allows only one.
 
-Also confirms that the broker has processed all earlier frames, by beginning a session and waiting for the broker's begin. A broker
-that allows only one session gets a flow frame with echo instead, with a short timeout because it need not respond (AMQP 1.0
-sections 2.5.1 and 2.7.4). Runs on the I/O thread.
+An owner is the object that handles a session's events, such as an `AmqpSession` or a receiver.
+
+This module also confirms that the broker has processed all earlier frames, by beginning a session and waiting for the broker's
+begin. A broker that allows only one session gets a flow frame with echo instead, with a short timeout because it need not respond
+(AMQP 1.0 sections 2.5.1 and 2.7.4). All code here runs on the I/O thread.
 """
 
 from __future__ import annotations
@@ -107,7 +109,11 @@ class BarrierSession:
         session.owner = self
 
     def on_event(self) -> None:
-        """Handle the broker's begin by running the callbacks and ending the session, and its end by releasing the channel."""
+        """Handle an event of the session.
+
+        When the broker's begin arrives, end the session and run the callbacks. When the broker's end arrives, reuse the channel for
+        the callbacks that are waiting for a free channel.
+        """
         callbacks, self._callbacks = self._callbacks, []
         if not self._session.remote_closed:
             self._session.end()

@@ -28,9 +28,12 @@ from jmsclient_amqp.engine.errors import Condition, EngineError
 T = TypeVar("T")
 
 MAX_READ_BYTES = 1 << 20
-"""The number of bytes after which the loop stops reading and lets its owner handle the engine's events."""
+"""The number of bytes after which the loop stops reading and lets the transport handle the engine's events."""
 MAX_POLL_TIMEOUT = 1.0
-"""The longest wait in seconds. It bounds the delay of a command if an exception interrupted `post` before the wakeup."""
+"""The longest time in seconds that one poll of the sockets may wait.
+
+It bounds the delay of a command if an exception interrupted `post` before the wakeup was sent.
+"""
 JOIN_TIMEOUT = 5.0
 
 
@@ -219,7 +222,7 @@ class IoLoop:
             self._read()
 
     def _read(self) -> None:
-        """Read up to `MAX_READ_BYTES`, then notify the owner once, so that waiting threads are woken once per batch."""
+        """Read up to `MAX_READ_BYTES`, then notify the transport once, so that waiting threads are woken once per batch."""
         engine, encrypted = self.engine, self._encrypted
         bytes_read = 0
         failure: Exception | None = None

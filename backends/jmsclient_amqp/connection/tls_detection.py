@@ -58,7 +58,7 @@ class TlsMismatchDetector:
                     self._mismatch = True
                     self._connection.shutdown(socket.SHUT_RDWR)
         except OSError:
-            pass  # inconclusive, so let the handshake continue
+            pass  # The detection was inconclusive, so let the handshake continue.
         finally:
             self._connection.close()
 

@@ -101,10 +101,10 @@ class Engine(AmqpEndpoint):
         """The handlers that process runs of similar frames without decoding them, keyed by bytes 4 to 15 of the frame."""
         self._events: dict[EngineEvent, None] = {}
         self.pending_flows: dict[ReceivingLink, None] = {}
-        """The links whose credit has changed. Each sends one flow frame for all its changes, after the other frames.
+        """The links whose credit has changed. Each link sends one flow frame for all its changes, after the other queued frames.
 
-        The broker therefore receives the outcomes before it sends more messages. A single flow frame also prevents a broker that
-        miscounts credit from adding two grants together.
+        The broker therefore receives pending dispositions before it uses the new credit. A single flow frame also prevents a broker
+        that miscounts credit from adding two grants together.
         """
         # The frames that are sent before `output`: the protocol header, the open frame, and the close frame with the frames that
         # precede it.

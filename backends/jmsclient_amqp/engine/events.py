@@ -26,7 +26,7 @@ class EventType(Enum):
     SESSION_FLOW = "session_flow"
     """The peer sent a flow frame for a session, for example in response to an echo request."""
     CLOSED = "closed"
-    """The peer sent close, end or detach, or the engine did after a protocol violation.
+    """The peer closed the endpoint with close, end or detach, or the engine closed it after a protocol violation.
 
     The endpoint's `condition` has the reason.
     """

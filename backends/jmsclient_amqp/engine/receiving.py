@@ -1,10 +1,10 @@
 """A receiving link, which grants credit and reassembles messages (AMQP 1.0 sections 2.6.7, 2.6.12 and 2.7.5).
 
-Credit is counted in messages, however many frames each needs. The link keeps nothing of a message after `take`: the caller settles
-it by its delivery number.
+Credit is counted in messages, however many frames each needs. After `take` has returned a message, the link keeps no state for it,
+and the caller settles it by its delivery number.
 
-`_read_run` is the hot path. A single-frame message becomes the template with which later frames are compared instead of decoded,
-and a run of equally sized frames is unpacked in one call.
+`_read_run` is the hot path. The frame of a single-frame message becomes a template. Later frames are compared with that template
+instead of being decoded, and a run of equally sized frames is unpacked in one call.
 """
 
 from __future__ import annotations
@@ -68,7 +68,8 @@ class ReceivingLink(Link):
     def __init__(self, session: SessionContext, name: str) -> None:
         super().__init__(session, name)
         self._limit = 0  # the delivery-count up to which the peer may send
-        # The highest limit ever granted. The peer may send up to it before it learns that credit was withdrawn.
+        # The highest value that `_limit` has had. The peer may send up to this delivery-count until a withdrawal of credit reaches
+        # it.
         self._highest_limit = 0
         self._excess_frames = 0
         self._draining = False

@@ -43,7 +43,7 @@ class SendBatch:
         self.written = 0
         """The number of messages that have been passed to the engine."""
         self.written_at: float | None = None
-        """The monotonic time at which the last message was passed to the engine, or None until then."""
+        """The monotonic time at which the last message was passed to the engine or the batch was cancelled, or None until then."""
         self.remaining = len(messages)
         """The number of messages without an outcome, including unwritten messages."""
         self.outcomes: list[PeerOutcome | None] = [None] * len(messages)
@@ -51,7 +51,7 @@ class SendBatch:
         self.error: JmsClientError | None = None
         self.cancelled = False
         self.backpressured = False
-        """Whether the send was cancelled although there was credit, because the broker had not read earlier data."""
+        """Whether the send was cancelled while it waited for the broker to read earlier data, as opposed to waiting for credit."""
         self.blocked = False
         """Whether the send was cancelled while a memory or disk alarm on RabbitMQ blocked publishers."""
         self.pipelined = False

@@ -7,7 +7,7 @@ from jmsclient_amqp.links.receiver_link import Phase, ReceiverLink
 
 
 class LinkCredit:
-    """The demand of one receiver that has not been sent to the broker yet."""
+    """Grants the credit of one receiver, and tracks the credit that has not been sent to the broker yet."""
 
     def __init__(self, context: AmqpContext, link: ReceiverLink) -> None:
         self.pending = 0
@@ -31,7 +31,9 @@ class LinkCredit:
             self.pending += count
             self._context.sessions.after_round_trip(self._on_barrier)
         elif self._context.product.forgets_what_it_sent and self._link.endpoint.credit:
-            self.pending += count  # hold it until the earlier credit is used up
+            # This broker miscounts credit that is granted while messages are in transit, so wait until the earlier credit is used
+            # up.
+            self.pending += count
         else:
             self._link.endpoint.grant(count)
 

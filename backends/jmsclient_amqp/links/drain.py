@@ -14,7 +14,10 @@ from jmsclient_amqp.links.receiver_link import Phase, ReceiverLink
 REPEAT_INTERVAL: Final = 0.25
 """Seconds after which a drain without a response is sent again."""
 BROWSER_RETRIES: Final = 3
-"""How often a browser repeats a drain that brought no message. A broker may respond before it has checked the queue."""
+"""The number of times that a browser repeats a drain that brought no message.
+
+A broker may respond before it has checked the queue.
+"""
 
 
 class DrainTimeout:
@@ -68,7 +71,7 @@ class LinkDrain:
         self.timeout = DrainTimeout(context.settings.drain_timeout)
         self.waiters: list[SignalSafeFuture[None]] = []
         self.received = 0
-        """The number of messages since the last request or drain. The receiver counts them."""
+        """The number of messages received since credit was last requested or a drain last completed. `AmqpReceiver` updates it."""
         self._context = context
         self._link = link
         self._transaction = transaction
@@ -96,7 +99,7 @@ class LinkDrain:
     def send(self) -> None:
         """Send the drain, and repeat it until the broker responds.
 
-        Artemis never responds to a drain that arrives just as it responds to the previous one.
+        The repetition is needed because Artemis ignores a drain that arrives while it is responding to the previous drain.
         """
         self._link.endpoint.drain()
         if not self._is_timer_set:

@@ -18,7 +18,10 @@ from jmsclient_amqp.products.profiles import ProductProfile
 _DELIVERY_FAILED: Final = modified(failed=True, undeliverable=False)
 _UNDELIVERABLE_HERE: Final = modified(failed=True, undeliverable=True)
 _ACCEPT_EXPIRED: Final = DeliveryState(*ACCEPT)
-"""A separate instance of `ACCEPT`, so that it joins no transaction. An expired message is discarded even after a rollback."""
+"""The accepted state for an expired message, which is discarded even if the session's transaction rolls back.
+
+The receiver enlists only the object `ACCEPT` in a transaction. This equal but distinct object bypasses that check.
+"""
 _REJECT_CONDITION: Final = "jmsclient:rejected"
 
 
@@ -49,7 +52,7 @@ def state_of_default(outcome: DefaultOutcome, product: ProductProfile) -> Delive
 
 
 def _service_bus_rejected(outcome: Outcome) -> DeliveryState:
-    """Reject a message on Service Bus, which stores the error's info map as properties of the dead letter."""
+    """Return the rejected state for Service Bus, which stores the error's info map as properties of the dead letter."""
     reason = (outcome.reason or "rejected")[:1024]
     error = [outcome.properties.get(name) for name in ("JMS_jmsclient_error_type", "JMS_jmsclient_error_text")]
     description = ": ".join(str(part) for part in error if part)[:1024] or reason

@@ -61,7 +61,7 @@ def integer_annotation(arrival: Arrival, name: str) -> int | None:
 class AmqpReceiver(Receiver):
     """A receiver, created by `AmqpSession.open_receiver`.
 
-    `open` and the methods of the contract are thread-safe. All other methods run on the I/O thread. Variants for particular brokers
+    `open` and the methods of `Receiver` are thread-safe. All other methods run on the I/O thread. Subclasses for particular brokers
     and destinations override `_request`, `_deliver`, `_settle`, `_apply`, `_recycle`, `_detach` and `_return_held`.
     """
 
@@ -79,7 +79,8 @@ class AmqpReceiver(Receiver):
         self._keeps_returned = product.keeps_returned
         self._is_topic = isinstance(spec.destination, Topic)
         self._drainable = context.capabilities.drain != "no"
-        # Unless a drain flushes all pre-settled messages, a close would lose the messages in transit.
+        # Let the broker pre-settle all messages only if a drain flushes pre-settled messages. Otherwise a close would lose the
+        # messages in transit.
         self._takes_all = spec.takes_all and product.drain_flushes_presettled
         self._closed = False
         """Whether delivery to the sink has stopped. Any thread may set this."""
@@ -196,7 +197,7 @@ class AmqpReceiver(Receiver):
     def _on_drain_timeout(self) -> None:
         """Abandon the link after its drain has timed out (IF-18).
 
-        The sink releases its messages first, because only the sink records which messages the application has not seen.
+        The sink first releases its buffered messages, because only the sink records which messages the application has not seen.
         """
         if self.link.phase is Phase.STOPPING:
             self._detach()
@@ -309,10 +310,10 @@ class AmqpReceiver(Receiver):
             emit("amqp", "persistent_taken", text, level=logging.WARNING, destination=address)
 
     def _replace_credit(self) -> None:
-        """Grant one more credit to replace a message that the consumer never receives (IF-19)."""
+        """Grant one more credit to make up for an oversized, undecodable or duplicate message that is not delivered (IF-19)."""
         if not self._closed:
             self._credit.grant(1)
-            if self._drain.waiters:  # new credit ends a drain
+            if self._drain.waiters:  # Granting credit cancels a drain, so send the drain again.
                 self._drain.send()
 
     # -- settling ---------------------------------------------------------------------------------------------------
@@ -378,8 +379,8 @@ class AmqpReceiver(Receiver):
     def _apply(self, arrivals: list[Arrival], state: DeliveryState) -> None:
         held = self._held
         numbers = [arrival.tag for arrival in arrivals if held.pop(arrival.tag, None) is not None]
-        # If the link is about to detach, do not send the release. A broker with `keeps_returned` counts a release as a delivery,
-        # but requeues unsettled messages uncounted when the link detaches.
+        # If the link is about to detach, do not send the release. ActiveMQ Classic (`keeps_returned`) increments the delivery count
+        # for a release, but not when a detach requeues the message.
         if numbers and not (self._keeps_returned and state.code == RELEASED and self._is_about_to_detach(held)):
             self.link.endpoint.settle(numbers, state)
         if len(numbers) < len(arrivals):
@@ -494,7 +495,7 @@ class AmqpReceiver(Receiver):
             pass  # the connection is lost, so no further message can be delivered
 
     def _close(self, future: SignalSafeFuture[None], _: Any) -> None:
-        """Drain the link, then detach it or keep it until its messages are settled (IF-27)."""
+        """Drain the link and detach it. If messages are still unsettled, postpone the detach until they are settled (IF-27)."""
         if self.link.phase in (Phase.CLOSED, Phase.LINGERING):
             future.set_result(None)
             return
@@ -574,8 +575,9 @@ class AmqpReceiver(Receiver):
 
     @property
     def needs_detach(self) -> bool:
-        """Whether the link must be detached explicitly on close, because it has its own AMQP session or uses the shared AMQP
-        session.
+        """Whether the link must be detached explicitly when the receiver's session closes.
+
+        That is the case if the link has its own AMQP session, or if the whole connection shares one AMQP session.
         """
         return self.link.own_session is not None or self._context.sessions.shared
 

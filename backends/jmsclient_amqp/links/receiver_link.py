@@ -157,7 +157,7 @@ class ReceiverLink:
     # -- unreceivable deliveries ------------------------------------------------------------------------------------
 
     def unreceivable(self) -> UnreceivableDeliveries:
-        """Return the oversized and undecodable deliveries of the current endpoint."""
+        """Return the tracker of the current link's oversized and undecodable deliveries, creating it if necessary."""
         if self._unreceivable is None:
             context = self._context
             self._unreceivable = UnreceivableDeliveries(context, self.endpoint, self._spec, self.address, context.loop.post)
@@ -169,7 +169,7 @@ class ReceiverLink:
             self._unreceivable.release()
 
     def release_expired_unreceivable(self, numbers: range) -> None:
-        """Settle the unreceivable deliveries that the broker has taken back."""
+        """Settle the oversized or undecodable deliveries in `numbers`, which the broker has requeued after its consumer timeout."""
         if self._unreceivable is not None:
             self._unreceivable.release_expired(numbers)
 
@@ -193,7 +193,8 @@ class ReceiverLink:
         if session is None or self._durable:
             self.endpoint.close_or_detach(condition)
             return
-        # Close the link first. A close requeues unsettled messages uncounted, but ending the session may count them.
+        # Close the link before ending the session. A close requeues unsettled messages without incrementing their delivery count,
+        # but the end of the session may increment it.
         if self._product.confirms_link_close:
             self.endpoint.close(condition)
         session.end(condition)

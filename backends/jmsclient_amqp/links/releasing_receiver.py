@@ -1,7 +1,8 @@
-"""A receiver whose default outcome releases messages: it gets each message once, and requeues them when it closes.
+"""A receiver for a consumer whose default outcome requeues messages. The consumer gets each message once, and the messages are
+requeued when it closes.
 
-Brokers ignore such a default outcome on a pre-settled link and remove the message. This link is therefore unsettled, and
-messages that the application has seen stay unsettled until it closes. Unseen messages are released as on any other link.
+Brokers ignore such a default outcome on a pre-settled link and remove the message. This link is therefore unsettled, and messages
+that the application has seen stay unsettled until the link closes. Unseen messages are released as on any other link.
 """
 
 from __future__ import annotations
@@ -41,7 +42,10 @@ class ReleasingReceiver(AmqpReceiver):
             self._sink.closed(self._outcome_error)
 
     def _apply(self, arrivals: list[Arrival], state: DeliveryState) -> None:
-        """Settle only the unseen messages now. An accept on arrival comes from read ahead, so that message counts as seen."""
+        """Settle the messages that the application has not seen, and keep the seen messages unsettled until the link closes.
+
+        An accepted message always counts as seen, because read ahead accepts messages before it delivers them.
+        """
         unseen = []
         for arrival in arrivals:
             if not arrival.handed_over and state is not ACCEPT:
@@ -65,7 +69,7 @@ class ReleasingReceiver(AmqpReceiver):
 
     def _release_seen(self) -> None:
         seen, self._seen = self._seen, []
-        # A broker with `keeps_returned` counts a release as a delivery. In that case, leave the messages to the detach, which
-        # requeues them uncounted.
+        # ActiveMQ Classic (`keeps_returned`) increments the delivery count for a release. Send no release to it, because the detach
+        # requeues the messages without incrementing the count.
         if not self._keeps_returned or self._state.code != RELEASED:
             self.link.endpoint.settle(seen, self._state)

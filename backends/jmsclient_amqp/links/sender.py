@@ -48,7 +48,7 @@ MESSAGE_OVERHEAD_BYTES = 200
 MAX_PIPELINED_BYTES = 8 << 20
 """The maximum number of bytes in flight through `begin`, counting this sender's queue, the engine and the socket buffer."""
 MAX_IDLE_LINKS = 128
-"""The number of links per session at which idle senders are detached.
+"""The number of sending links in a session at which an idle sender is detached before another link is attached.
 
 Each routing key needs its own link, and RabbitMQ allows 256 links per session by default.
 """

@@ -1,4 +1,7 @@
-"""Tracks a consumer's position in a RabbitMQ stream. The broker does not store the position, so each link passes it to the next."""
+"""Tracks a consumer's position in a RabbitMQ stream.
+
+The broker does not store the position, so a receiver passes it to the receiver that replaces it after a reconnect.
+"""
 
 from __future__ import annotations
 

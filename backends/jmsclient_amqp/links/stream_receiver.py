@@ -20,8 +20,9 @@ _RECREATED: Final = "if the stream was deleted and created again, its first mess
 
 
 class StreamReceiver(RedeliveringReceiver):
-    """A receiver that starts at the destination's offset, or where the previous link stopped, and warns if
-    messages may be skipped.
+    """A receiver that starts at the destination's offset, or where the previous link stopped.
+
+    It logs a warning if messages may be skipped.
     """
 
     def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink, source: SourceQueue) -> None:
@@ -48,7 +49,10 @@ class StreamReceiver(RedeliveringReceiver):
         super()._request(count, _)
 
     def _check_resumed(self, offset: int | None) -> None:
-        """Warn if a message that is known to exist has not arrived. The broker silently waits for an offset beyond the end."""
+        """Warn if the message at `offset`, which an earlier link received, has not arrived again.
+
+        The stream may have been recreated. The broker reports no error for an offset beyond the end of a stream.
+        """
         if self.link.phase is Phase.OPEN and self._expected == offset:
             self._warn(f"does not find offset {offset} again; {_RECREATED}")
 

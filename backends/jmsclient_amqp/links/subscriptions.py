@@ -50,7 +50,7 @@ class SubscriptionRemoval:
             link.close()
 
     def _on_detached(self, condition: Condition | None) -> None:
-        """Handle the end of the link, which either the broker refused or this object closed."""
+        """Handle the end of the link. Either the broker refused the attach, or this object closed the link."""
         if self._is_verifying:
             in_use = f"subscription {self._name!r}: a consumer is open on it"
             self._end(IllegalStateError(in_use) if self._subscription_exists else None)

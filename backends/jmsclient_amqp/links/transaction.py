@@ -35,7 +35,8 @@ class AmqpTransaction:
         self._declaring: int | None = None  # the delivery number of the declare in progress
         self._discharging: dict[int, SignalSafeFuture[None] | None] = {}  # The discharges in progress, by delivery number.
         self._declared_callbacks: list[Callable[[], None]] = []  # the operations that wait for the transaction id
-        self._end_callbacks: list[Callable[[DeliveryState | None], None]] = []  # Called just before the discharge is sent.
+        # The callbacks to run just before the discharge is sent.
+        self._end_callbacks: list[Callable[[DeliveryState | None], None]] = []
         self._begin_future: SignalSafeFuture[None] | None = None
         self._pending_discharge: tuple[SignalSafeFuture[None] | None, bool] | None = None  # a discharge that waits for credit
         self.abort_error: JmsClientError | None = None
@@ -202,8 +203,9 @@ class AmqpTransaction:
             future.fail(TransactionInDoubtError("the broker did not report whether it committed"))
 
     def abandon(self, future: SignalSafeFuture[None]) -> None:
-        """Stop waiting for a discharge that timed out. The next transaction gets a new link, so that the old discharge cannot delay
-        it.
+        """Stop waiting for a discharge that timed out.
+
+        The next transaction gets a new coordinator link, so that the old discharge cannot delay it.
         """
         for number, pending in self._discharging.items():
             if pending is future:

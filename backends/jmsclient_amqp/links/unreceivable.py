@@ -61,13 +61,14 @@ class UnreceivableDeliveries:
 
     def release(self) -> None:
         """Return the unsettled deliveries to the broker, because the link is about to close."""
-        # A broker with `keeps_returned` counts a release as a delivery, so leave the messages to the detach, which is not counted.
+        # ActiveMQ Classic (`keeps_returned`) increments the delivery count for a release. Send no release to it, because the detach
+        # requeues the messages without incrementing the count.
         if not self._context.product.keeps_returned:
             self._link.settle([*self._left_on_queue, *self._pending], RELEASE)
         self.clear()
 
     def release_expired(self, numbers: range) -> None:
-        """Settle the deliveries that the broker has taken back."""
+        """Settle the deliveries in `numbers`, which the broker has requeued after its consumer timeout."""
         self._link.settle([number for number in self._left_on_queue if number in numbers], RELEASE)
         self._left_on_queue = [number for number in self._left_on_queue if number not in numbers]
 

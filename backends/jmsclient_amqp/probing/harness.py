@@ -28,7 +28,7 @@ from jmsclient_amqp.products.profiles import ProductProfile
 REQUEST_TIMEOUT: Final = 10.0
 """The maximum time in seconds to wait for a response."""
 SHORT_WAIT: Final = 1.0
-"""Seconds to wait before concluding that an unexpected message does not arrive."""
+"""The seconds to wait for a message that is not expected, before concluding that it will not arrive."""
 LONG_WAIT: Final = 4.0
 """Seconds to wait for an expected message. This allows for a busy broker."""
 MARKER_PROPERTY: Final = "jmsclient_probe"
@@ -185,7 +185,7 @@ class ProbeHarness:
         self.owns_dead_letter_queue = False
         """Whether the dead letter queue holds only the probe's messages."""
         self.administration: Administration | None = None
-        """The administration that created the queue and can delete it, if any."""
+        """The administration object that created the queue and can delete it, or None if the queue was obtained in another way."""
         self.leftovers: list[str] = []
         self.product: ProductProfile
         """The product profile that the library assumes for this broker. `capabilities` holds the assumed capabilities."""

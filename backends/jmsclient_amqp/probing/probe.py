@@ -117,7 +117,8 @@ def _clean_up(harness: ProbeHarness) -> None:
         return
     for queue in (harness.queue, harness.dead_letter_queue):
         try:
-            harness.administration.delete_destination(queue)  # type: ignore[arg-type]  # both queues exist
+            # The dead letter queue is never None if the probe created its queue through administration.
+            harness.administration.delete_destination(queue)  # type: ignore[arg-type]
         except JmsClientError as error:
             harness.leftovers.append(f"{queue}: {error}")
 

@@ -64,7 +64,8 @@ class ProductProfile:
     session_per_receiver: bool = False
     """Whether each receiver needs its own session.
 
-    Such a broker requeues the messages that were in flight at a detach only when the session ends.
+    RabbitMQ requeues the messages that were in flight at a detach only when the session ends, and refuses a link by ending its
+    session.
     """
     refuses_by_ending_session: bool = False
     """Whether the broker refuses a link or a message by ending the whole session."""
@@ -92,7 +93,10 @@ class ProductProfile:
     keeps_returned: bool = False
     """Whether released messages stay assigned to the same link, and reach other consumers only after that link closes."""
     peek_lock: bool = False
-    """Whether Service Bus conventions apply: all messages are durable, carry a lock expiry, and take a dead letter reason map."""
+    """Whether the conventions of Azure Service Bus apply.
+
+    Every message is then durable and has a lock expiry, and a rejection carries its dead letter reason in the error's info map.
+    """
     requeues_asynchronously: bool = False
     """Whether credit granted just after a release may deliver later messages before the released ones.
 
@@ -230,7 +234,7 @@ GENERIC: Final = ProductProfile(
 SERVICE_BUS: Final = replace(
     GENERIC,
     provider="service-bus",
-    # The hold limit is the default lock duration, which applies until a message reveals the actual one.
+    # `hold_limit` starts as the default lock duration. Each receiver replaces it with the duration that its messages report.
     capabilities=replace(GENERIC.capabilities, reject="dead_letter", release_without_count=False, hold_limit=60.0),
     dead_letters=None,
     peek_lock=True,
@@ -284,7 +288,7 @@ def select_profile(peer: Peer, override: str | None, offered: frozenset[str] = f
 
 
 def _for_version(product: ProductProfile, version: str) -> ProductProfile:
-    """Add the default consumer timeout, which RabbitMQ applies to AMQP 1.0 since version 4.3."""
+    """Return the profile adjusted to the broker's version. Since version 4.3, RabbitMQ applies its consumer timeout to AMQP 1.0."""
     if product is RABBITMQ_4 and [int(part) for part in re.findall(r"\d{1,6}", version)[:2]] >= [4, 3]:
         return replace(product, capabilities=replace(product.capabilities, hold_limit=1800.0))
     return product

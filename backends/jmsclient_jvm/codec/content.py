@@ -1,4 +1,4 @@
-"""Represents properties that a JMS provider cannot carry as they are, and bodies that only Java can hold."""
+"""Packs or escapes the properties that a JMS provider cannot carry, and represents bodies that Python cannot decode."""
 
 from __future__ import annotations
 

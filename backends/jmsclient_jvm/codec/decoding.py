@@ -1,4 +1,4 @@
-"""Turns Java messages into content. `java/MessageReader.java` produces the format that is read here."""
+"""Converts Java messages to `PlainContent`. It parses the format that `java/MessageReader.java` writes."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ class MessageDecoder:
             if PACKED in properties:
                 properties = unpack_properties(properties)
             if stable_id := self._context.profile.stable_id(properties):
-                properties.setdefault(ORIGINAL_ID, stable_id)  # so that a history recognises a redelivery
+                properties.setdefault(ORIGINAL_ID, stable_id)  # The stable id lets a trigger's history recognise a redelivery.
         content = (UnreadableContent if error else PlainContent)(
             kind=_KINDS[kind],
             body=body if kind == "text" else self._opaque(index, raw) if error or kind == "object" else _body(kind, body, raw),
@@ -143,7 +143,8 @@ class MessageDecoder:
             elif kind == "bytes" and content_type == SERIALIZED_OBJECT:
                 content.kind = MessageKind.OBJECT
         if type(content) is UnreadableContent:
-            if not self._context.is_alive():  # a large body is streamed while it is read
+            # A large body is streamed while it is read, so the error may be caused by a lost connection.
+            if not self._context.is_alive():
                 raise ConnectionLostError(f"the connection failed while message {message_id} was read: {error}")
             content.reason = error
         return content, count if count is not None and count > 0 else -1
@@ -156,7 +157,8 @@ class MessageDecoder:
     def _reply_to(self, index: int) -> str | None:
         try:
             return usable_reply_address(from_java(self._context, self._reader.messages[index].getJMSReplyTo()).route)
-        except (jpype.JException, InvalidDestinationError, AttributeError, UnicodeError):  # not a usable queue or topic
+        # The reply address is not a usable queue or topic.
+        except (jpype.JException, InvalidDestinationError, AttributeError, UnicodeError):
             return None
 
 

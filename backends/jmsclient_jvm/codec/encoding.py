@@ -1,4 +1,4 @@
-"""Turns content into Java messages."""
+"""Converts `PlainContent` to Java messages."""
 
 from __future__ import annotations
 
@@ -103,7 +103,7 @@ def _set_property(message: Any, name: str, value: Any) -> None:
 
 
 def _set_vendor_property(profile: Profile, message: Any, name: str, value: Any, *, is_copy: bool) -> None:
-    """Set a property that the vendor acts on.
+    """Set a property that has a meaning to the provider, such as IBM MQ's `JMS_IBM_*` properties.
 
     If the client refuses the property, the send fails. A copy, such as a dead letter, is sent with the property's name escaped
     instead.

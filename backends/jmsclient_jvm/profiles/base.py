@@ -16,15 +16,15 @@ class Profile:
     """Adapts one connection to its vendor. All methods except `parameters` run on threads that may call Java."""
 
     schemes: ClassVar[tuple[str, ...]] = ()
-    """The schemes of the vendor's short URLs."""
+    """The URL schemes that select this vendor directly, such as `artemis`, as a short form of a `jvm:` URL."""
     packages: ClassVar[tuple[str, ...]] = ()
     """Prefixes of the vendor's factory class names, which select this profile for a `jvm:` URL."""
     internal_properties: ClassVar[tuple[str, ...]] = ()
     """Prefixes of message properties that are hidden from the application, so that copies do not repeat them."""
     own_properties: ClassVar[tuple[str, ...]] = ()
-    """Prefixes of the message properties that the vendor acts on.
+    """Prefixes of the message properties that have a meaning to the provider, such as `JMS_IBM_`.
 
-    If the client refuses such a property, the send fails instead of escaping the property's name.
+    If the client refuses such a property, the send fails. The name of any other refused property is escaped instead.
     """
     error_destination: ClassVar[Destination | None] = Queue("DLQ")
     max_sessions: ClassVar[int] = 256
@@ -44,10 +44,13 @@ class Profile:
     knows_delivery_limits: ClassVar[bool] = False
     """Whether the profile implements `delivery_limit`."""
     individual_acknowledge: ClassVar[tuple[int, str] | None] = None
-    """The session mode for acknowledging single messages during read ahead, and the chain of methods to call on each message."""
+    """The vendor's way to acknowledge single messages during read ahead, or None if it has none.
+
+    The pair holds the session mode, and the dot-separated chain of Java methods to call on each message.
+    """
 
     def parameters(self, endpoint: Endpoint) -> dict[str, str]:
-        """Translate a short URL into the parameters of a `jvm:` URL."""
+        """Translate a vendor's URL, such as `artemis://host`, into the parameters of the equivalent `jvm:` URL."""
         return dict(endpoint.parameters)
 
     def configure(self, factory: Any) -> None:
@@ -75,7 +78,7 @@ class Profile:
         return True
 
     def capabilities(self, detected: Capabilities) -> Capabilities:
-        """Correct the capabilities that follow from the provider's JMS version."""
+        """Return the capabilities of this vendor, given the capabilities `detected` from the provider's JMS version."""
         return detected
 
     def enter_thread(self, environment: Mapping[str, str]) -> Any:
@@ -131,7 +134,10 @@ class Profile:
         """Adjust the producer or the Java message before each send."""
 
     def set_delay(self, producer: Any, message: Any, milliseconds: int) -> None:
-        """Delay the next message. Called with 0 for the first undelayed message after a delayed one."""
+        """Set the delivery delay of the next message.
+
+        If the previous message was delayed and the next is not, `milliseconds` is 0.
+        """
         producer.setDeliveryDelay(milliseconds)
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:

@@ -16,7 +16,10 @@ KNOWN_PREFETCH_SETTINGS = {
     "prefetchPolicy.durableTopicPrefetch": 1000,
     "consumerWindowSize": 1 << 20,
 }
-"""Settings for which 0 is known to mean no prefetch, with their usual values. Qpid JMS, HornetQ and their forks have them."""
+"""The prefetch settings that a value of 0 is known to turn off, each with the value that turns prefetch on.
+
+Qpid JMS, HornetQ and their forks have these settings.
+"""
 _PREFETCH_GETTER = re.compile(r"get\w*(?:prefetch|consumerWindow|readAhead)\w*", re.IGNORECASE)
 
 

@@ -98,7 +98,8 @@ class IbmMqProfile(Profile):
         return replace(detected, reply_rule="ibm_mq")
 
     def delivery_limit(self, source: Any, endpoint: Endpoint) -> int | None:
-        if not self._is_direct:  # a wrapper may connect with other settings than the factory's
+        # A wrapped connection may use other settings than the factory, so the inquiry could reach the wrong queue manager.
+        if not self._is_direct:
             return None
         return backout_threshold(self._factory, str(source.getBaseQueueName()), endpoint) or None
 
@@ -176,7 +177,10 @@ def connection_factory() -> Any:
 
 
 def _full_name(destination: Destination) -> str:
-    """Return the name in IBM's terms. A topic URI has no queue manager, so `topic://prices/tea` is the topic `prices/tea`."""
+    """Return the destination's name on IBM MQ.
+
+    A topic URI has no queue manager, so `topic://prices/tea` is the topic `prices/tea`.
+    """
     if isinstance(destination, Topic) and destination.queue_manager:
         return f"{destination.queue_manager}/{destination.name}"
     return destination.name

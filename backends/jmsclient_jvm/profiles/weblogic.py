@@ -33,7 +33,10 @@ class WebLogicProfile(Profile):
     def __init__(self) -> None:
         self._lock = threading.Lock()  # guards changes to `_received`
         self._received: dict[Destination, Any] = {}
-        """Recent reply destinations. Their names are not JNDI names, so they cannot be looked up."""
+        """The Java destinations of recently received reply addresses.
+
+        Their names are not JNDI names, so they cannot be looked up.
+        """
         self._environment: Mapping[str, str] = {}
         self._members_lock = threading.Lock()  # guards `_members`, and is held until a queue's members are known
         self._members: dict[str, QueueMembers] = {}
@@ -111,7 +114,8 @@ class WebLogicProfile(Profile):
 
 
 def _is_jndi_name(destination: Destination) -> bool:
-    return destination.jndi or "!" not in destination.name  # Server/Module!Queue is a name for createQueue
+    # A name of the form Server/Module!Queue is passed to createQueue instead.
+    return destination.jndi or "!" not in destination.name
 
 
 def _uncast(java_object: Any) -> Any:

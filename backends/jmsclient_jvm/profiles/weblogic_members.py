@@ -98,7 +98,9 @@ class MemberConsumers:
         self._poll(lambda _consumer: None, first_only=True)
 
     def receive(self, milliseconds: int) -> Any:
-        """Return a waiting message of any member. If there is none, wait on one member."""
+        """Return an available message from any member. If there is none, wait up to `milliseconds` on the first member in polling
+        order.
+        """
         message = self.receiveNoWait()
         return self._poll(lambda consumer: consumer.receive(milliseconds), first_only=True) if message is None else message
 
@@ -135,7 +137,11 @@ class MemberConsumers:
         return message
 
     def _sources(self) -> list[tuple[str, Any]]:
-        """Return the members in polling order, after closing the consumers that are no longer wanted."""
+        """Return the members in polling order.
+
+        First close the consumers of members that are no longer available. While the members are unknown, also close the queue's
+        consumer every `REBALANCE_INTERVAL` seconds.
+        """
         sources = self._members.available or {_UNKNOWN_MEMBER: self._queue}
         unwanted = self._consumers.keys() - sources.keys()
         if (now := time.monotonic()) >= self._rebalance_at:

@@ -36,7 +36,7 @@ MAX_BATCH = 500
 FIRST_BACKOFF = 0.1
 MAX_BACKOFF = 5.0
 PREFETCH_WARNING_THRESHOLD = 50
-"""The number of messages without an empty poll after which a warning about the client's prefetch is logged."""
+"""The number of consecutive messages, without an empty poll, after which a warning about the client's prefetch is logged."""
 
 
 class PollingReceiver(Receiver):
@@ -61,7 +61,7 @@ class PollingReceiver(Receiver):
         self._acknowledges_on_arrival = False
         """Whether every message is acknowledged on arrival, which makes the vendor's own read ahead safe."""
         self._source_outlives_consumers = spec.kind in ("queue", "shared_durable")
-        """Whether the source allows several consumers, and keeps its messages while it has no consumer."""
+        """Whether the queue or subscription allows several consumers, and keeps its messages while it has no consumer."""
 
     @property
     def problem(self) -> str | None:
@@ -85,7 +85,10 @@ class PollingReceiver(Receiver):
         return []
 
     def check_settlements(self) -> None:
-        """Raise TransactionRolledBackError, once, if accepted messages will be redelivered although the connection works."""
+        """Raise TransactionRolledBackError if accepted messages will be redelivered although the connection works.
+
+        Each such failure is raised only once.
+        """
 
     @abstractmethod
     def _fetch(self) -> None:
@@ -93,7 +96,7 @@ class PollingReceiver(Receiver):
 
     @abstractmethod
     def _recover(self, error: JmsClientError) -> None:
-        """Prepare the next poll after a failure. The client may have consumed a message that it could not return."""
+        """Prepare the next poll after a failed poll. The Java client may have received a message without returning it."""
 
     @abstractmethod
     def _detach(self) -> None:
@@ -119,7 +122,7 @@ class PollingReceiver(Receiver):
                 self._is_polling = True
 
     def withdraw(self) -> int:
-        if not self.executor.is_current:  # a poll may be running
+        if not self.executor.is_current:  # On any other thread, a running poll may be using the demand.
             return 0
         with self._lock:
             count, self._served = self._requested - self._served, self._requested
@@ -258,7 +261,8 @@ class PollingReceiver(Receiver):
         content, count = received
         expires_at = content.expiration
         if expires_at is not None and expires_at <= self._context.clock.wall():
-            expires_at = None  # the provider considers it unexpired, so a wrong local clock must not discard it
+            # The provider has just delivered the message as unexpired, so the local clock may be wrong. Do not discard the message.
+            expires_at = None
         return Arrival(
             self, tag, content, delivery_count=count, persistent=content.persistent, size=content.size, settled=settled,
             expires_at=expires_at,

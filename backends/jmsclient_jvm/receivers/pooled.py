@@ -39,9 +39,10 @@ class PooledReceiver(PollingReceiver):
         self._shares_session = spec.settled_together or not self._source_outlives_consumers
         self._slots = [ConsumerSlot(context, context.receive_mode)]
         self._current: ConsumerSlot | None = self._slots[0]
-        """The session being polled.
+        """The session that is being polled.
 
-        It stays current until it has a message, because the broker may deliver to it after a timeout.
+        It stays current until it has received a message, because the broker may deliver a message to it after `receive` has timed
+        out.
         """
         self._free: list[ConsumerSlot] = []
         self._finishing: dict[ConsumerSlot, SerialExecutor] = {}
@@ -74,7 +75,8 @@ class PooledReceiver(PollingReceiver):
             arrival.settled = True
             work.unsettled -= 1
             if not work.unsettled:
-                # Commits run in parallel if there is other work. Rollbacks precede the next poll, which keeps the order.
+                # If other work is in progress, commit on the session's own thread, so that commits run in parallel. Roll back on
+                # the receiver's thread, so that the rollback precedes the next poll and the message order is kept.
                 is_alone = not self._is_polling and len(self._slots) - len(self._free) == 1
                 executor = self.executor if is_alone or work.has_releases or self._shares_session else slot.executor
                 self._finishing[slot] = executor
@@ -123,8 +125,9 @@ class PooledReceiver(PollingReceiver):
             self._close_other_consumers(slot)
 
     def _close_other_consumers(self, polled: ConsumerSlot | None) -> None:
-        """Close all consumers except that of `polled`. The broker may reserve messages for them, such as the rest of a message
-        group.
+        """Close all consumers except the consumer of `polled`.
+
+        The broker may reserve messages for the other consumers, such as the rest of a message group.
         """
         self._messages_since_empty_poll = 0
         for slot in tuple(self._slots):

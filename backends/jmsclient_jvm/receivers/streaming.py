@@ -32,14 +32,15 @@ SINGLE_RECEIVES_AFTER_PERSISTENT = 100
 
 
 class StreamingReceiver(PooledReceiver):
-    """Receives non-persistent messages in batches, and persistent messages like `PooledReceiver`.
+    """Receives non-persistent messages in batches. Persistent messages are received one by one, as in `PooledReceiver`.
 
-    Batches use a second connection if the client can prefetch.
+    Batches use a second connection if the Java client can prefetch.
     """
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, spec, sink)
-        self._shares_session = False  # a taken message must not wait for the commit of a persistent one
+        # Use separate sessions, so that acknowledging a non-persistent message never waits for the commit of a persistent message.
+        self._shares_session = False
         self._may_prefetch = False
         self._prefetching_slot: ConsumerSlot | None = None
         self._has_recent_delivery = False
@@ -134,7 +135,7 @@ class StreamingReceiver(PooledReceiver):
         self._occupy(slot, len(batch))
         arrivals = [self._arrival(received, slot) for received in batch]
         for arrival in arrivals:
-            # Mark the message as persistent, so that the consumer keeps it unacknowledged instead of taking it.
+            # Mark every message of the batch as persistent, so that read ahead does not acknowledge it before it is processed.
             arrival.persistent = True
         self._push(arrivals)
 
@@ -153,7 +154,10 @@ class StreamingReceiver(PooledReceiver):
             self._drop_accepted(slot)
 
     def _drop_accepted(self, slot: ConsumerSlot) -> None:
-        """Consume the accepted messages at the start of a rolled back batch now, before another consumer gets them."""
+        """Receive and commit the leading messages of a rolled back batch that the application had already accepted.
+
+        Otherwise another consumer would receive those messages again.
+        """
         with self._lock:
             remaining = len(list(takewhile(lambda content: _identity(content) in self._accepted, self._mixed_batches[slot])))
         while remaining and (batch := self._receive_batch(slot, remaining)):
@@ -215,7 +219,9 @@ class StreamingReceiver(PooledReceiver):
     def _stop_prefetching(self) -> None:
         if (slot := self._prefetching_slot) is not None:
             slot.close()
-            self._prefetching_slot = None  # reset last, so that no poll overtakes the messages that the client held
+            # Clear the attribute only after the close. An earlier poll would overtake the messages that the Java client had
+            # prefetched.
+            self._prefetching_slot = None
 
 
 def _identity(content: Content) -> object:

@@ -18,7 +18,7 @@ from jmsclient_jvm.session_supply import RETRY_INTERVAL, SHARE_INTERVAL
 from jmsclient_jvm.slot import Slot
 
 SHARED_POLL_MILLISECONDS = 10
-"""The timeout of a poll while the session's other receivers are waiting for their poll."""
+"""The timeout of one poll if the session has several receivers. It is short because they share one thread."""
 
 
 class Transaction:
@@ -89,7 +89,7 @@ class Transaction:
             receiver.resume()
 
     def _release(self) -> None:
-        """Release messages at once if the transaction holds nothing else."""
+        """Roll back at once if the transaction holds only released messages, so that the broker can redeliver them."""
         work = self.slot.work
         if work.has_releases and not (work.unsettled or work.has_accepts or work.has_sends or self.slot.is_closed):
             self.rollback()
@@ -177,14 +177,15 @@ class TransactedReceiver(PollingReceiver):
 
 
 class SpareReceiver(TransactedReceiver):
-    """A receiver that only adds concurrency.
+    """An additional receiver of a consumer pool, which only increases concurrency.
 
-    It waits for an extra session, and closes that session between transactions if sessions are scarce.
+    It polls only once `SessionSupply` has granted it an extra JMS session, and closes that session between transactions if sessions
+    are scarce.
     """
 
     _is_resolved = False
     _empty_since: float | None = None
-    """The time since which every poll has been empty."""
+    """The monotonic time since which every poll has been empty, or None if the last poll returned a message."""
 
     def open(self) -> None:
         self._transaction.receivers.append(self)

@@ -201,7 +201,8 @@ class ArtemisAdministration(PartialAdministration):
     def _removable_ids(self, queue: ListedQueue, selection: Selector | None, collector: ResultCollector) -> list[str | None]:
         """Return the ids of the selected messages that no consumer holds.
 
-        If the whole queue is selected, only the first messages are listed, because listing all ids would fetch every message.
+        If the whole queue is selected, the result has the ids of the delayed messages and of only the first 200 available messages,
+        because listing all ids would fetch every message.
         """
         if collector.selects_all:
             visible = self._queues.first_visible(queue)
@@ -247,7 +248,8 @@ class ArtemisAdministration(PartialAdministration):
         self._apply_settings(queue, settings)
         self._ensure_queue(queue.name)
         if settings.get("consumption_paused_at_startup"):
-            self._control.call(_pausable_resource(queue), "pause", True)  # True makes the pause survive a broker restart
+            # The argument True makes the pause survive a broker restart.
+            self._control.call(_pausable_resource(queue), "pause", True)
 
     def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
         self._check_settings(topic, settings, TOPIC_SETTINGS)

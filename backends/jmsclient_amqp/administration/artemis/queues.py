@@ -23,7 +23,7 @@ from jmsclient_amqp.connection.container_id import parse_host_and_pid
 OWNER_PREFIX: Final = "consumer-"
 """The prefix that turns Artemis's consumer number into an owner name."""
 _TEMPORARY_NAME: Final = re.compile(r"[0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12}")
-"""The name format of temporary destinations. Only the name identifies them, because the address listing has no flag."""
+"""The name format of temporary destinations. The address listing has no flag for them, so they are recognized by name."""
 _CONSUMER_NAME: Final = re.compile(r"\[id=[^:]*:([^:]*):(\d+),")
 """Extracts the session id and the consumer id from a consumer's name."""
 

@@ -14,7 +14,7 @@ from jmsclient_amqp.administration.artemis.control import ArtemisControl
 
 
 def find_route(control: ArtemisControl, destination: Destination, messages: Sequence[Content]) -> Destination | None:
-    """Return the destination to send to so that consumers of `destination` get the messages, or None if no queue exists yet.
+    """Return the address through which `messages` reach the consumers of `destination`, or None if no queue exists yet.
 
     Raises:
         NotAQueueError: The queue may discard one of the messages, or the address has only subscriptions.
@@ -28,7 +28,8 @@ def find_route(control: ArtemisControl, destination: Destination, messages: Sequ
     named = [queue for queue in control.list_all("listQueues", "name", name) if address in ("", queue["address"])]
     if named:
         _check_stored(destination, named, messages)
-        kind = Queue if named[0]["routingType"] == "ANYCAST" else Topic  # the routing type must match, even with a full name
+        # The routing type must match the queue's type, even if the name is fully qualified.
+        kind = Queue if named[0]["routingType"] == "ANYCAST" else Topic
         return kind(f"{named[0]['address']}::{name}")
     if queues:
         raise NotAQueueError.of(destination)

@@ -35,7 +35,7 @@ _FILTER_FIELDS: Final = {
     "JMSExpiration": "AMQExpiration",
     "JMSDeliveryMode": "AMQDurable",
 }
-"""Artemis's names for the JMS headers in a management filter. The JMS names silently match nothing."""
+"""Artemis's names for the JMS headers in a management filter. A filter with the JMS names is accepted but matches nothing."""
 _DELIVERY_MODES: Final = {"'PERSISTENT'": "'DURABLE'", "'NON_PERSISTENT'": "'NON_DURABLE'"}
 _WORD: Final = re.compile(r"""'(?:[^']|'')*'|"[^"]*"|[A-Za-z_$][\w$.]*""")
 _BROKER_FIELDS: Final = frozenset(

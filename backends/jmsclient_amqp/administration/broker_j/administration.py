@@ -108,7 +108,7 @@ class BrokerJAdministration(PartialAdministration):
         return self._queues.destinations()
 
     def statistics(self, destination: DestinationLike) -> DestinationStatistics:
-        """Return a queue's statistics. A topic has none, because its subscriptions are separate queues."""
+        """Return a queue's statistics. For a topic the counts are unknown, because its subscriptions are separate queues."""
         parsed = parse_destination(destination)
         if isinstance(parsed, Topic):
             # Raises if the exchange does not exist.
@@ -182,7 +182,7 @@ class BrokerJAdministration(PartialAdministration):
         return result
 
     def _find_candidates(self, name: str, selector: str | None, message_ids: tuple[str, ...] | None) -> _RemovalCandidates:
-        """List the selected messages. For a whole queue without consumers, listing the first messages is enough."""
+        """List the selected messages. If a whole queue without consumers is selected, list at most `_MAX_REPORTED_IDS` messages."""
         selection = compile_selector(selector)
         collector = ResultCollector(message_ids, has_selector=selection is not None)
         has_consumers = self._control.statistic(name, "consumerCount") > 0

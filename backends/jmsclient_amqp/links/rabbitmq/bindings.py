@@ -1,4 +1,4 @@
-"""Looks up, creates and deletes the bindings of RabbitMQ 4 queues. Calls wait for the broker."""
+"""Looks up, creates and deletes the bindings of RabbitMQ 4 queues. Each call blocks until the broker responds."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 """Names the queues of subscriptions on RabbitMQ 4, so that two subscriptions never share a queue.
 
-Earlier releases always used `jmsclient.durable.CLIENT.NAME`, which is ambiguous if either part has a dot. The first client that
-opens such a legacy queue with the queue's bound topic becomes its owner. The owner is recorded in the arguments of a binding,
-because a queue's own arguments cannot change.
+Earlier releases always used the name `jmsclient.durable.CLIENT.NAME`, which is ambiguous if either part has a dot. Such a legacy
+queue is adopted by the first client id that subscribes with the topic to which the queue is bound. That owner is recorded in the
+arguments of a binding, because a queue's own arguments cannot change.
 """
 
 from __future__ import annotations
@@ -61,7 +61,8 @@ class SubscriptionNames:
         problem = f"subscription {name!r}: queue {legacy!r} is from an earlier release and may belong to another client id"
         if topic is None:
             raise IllegalStateError(f"{problem}; open the subscription once with its topic, then unsubscribe")
-        # A connection without a client id still creates queues whose names have this form, so such a queue is never adopted.
+        # If the client id starts with a dot, the legacy name could be a current queue of a connection without a client id. Never
+        # adopt such a queue.
         reserved = self._client_id.startswith(".")
         if not reserved and self._bindings.find(Binding(TOPIC_EXCHANGE, topic, legacy), deadline):
             self._adopt(marker, deadline)
