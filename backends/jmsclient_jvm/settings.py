@@ -37,15 +37,15 @@ def parse_settings(parameters: Mapping[str, str]) -> JvmSettings:
             raise ConfigurationError(f"unknown URL parameter {name!r}; use {', '.join(PARAMETERS)}, set.PROPERTY or jndi.PROPERTY")
     if not parameters.get("factory"):
         raise ConfigurationError("the URL names no connection factory; add factory= with a class, a JNDI name or module:function")
-    typed = UrlParameters(parameters, hide_values=True)
+    url_parameters = UrlParameters(parameters, hide_values=True)
     return JvmSettings(
         factory=parameters["factory"],
         properties=_prefixed(parameters, "set."),
         jndi=_prefixed(parameters, "jndi."),
-        transactions=typed.boolean("transactions", default=True),
-        sessions=typed.integer("sessions", None, "a positive integer", lambda value: value > 0),
-        poll_interval=typed.number("poll_interval", None, "a positive number", lambda value: 0 < value < math.inf),
-        detects_profile=typed.choice("profile", default=True, choices={"auto": True, "none": False}),
+        transactions=url_parameters.boolean("transactions", default=True),
+        sessions=url_parameters.integer("sessions", None, "a positive integer", lambda value: value > 0),
+        poll_interval=url_parameters.number("poll_interval", None, "a positive number", lambda value: 0 < value < math.inf),
+        detects_profile=url_parameters.choice("profile", default=True, choices={"auto": True, "none": False}),
         classpath=expand_classpath(parameters.get("classpath") or os.environ.get("CLASSPATH", "")),
     )
 

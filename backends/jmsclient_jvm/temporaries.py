@@ -27,9 +27,9 @@ class TemporaryDestinations:
 
         def create() -> Destination:
             session = self._slot.session
-            created = session.createTemporaryQueue() if kind == "queue" else session.createTemporaryTopic()
-            destination = from_java(self._slot.context, created)
-            self._created[destination.address] = created
+            java_destination = session.createTemporaryQueue() if kind == "queue" else session.createTemporaryTopic()
+            destination = from_java(self._slot.context, java_destination)
+            self._created[destination.address] = java_destination
             return destination
 
         return self._slot.executor.submit(create, UnsupportedFeatureError).wait(deadline, f"creating a temporary {kind}")

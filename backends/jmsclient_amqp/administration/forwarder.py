@@ -84,10 +84,10 @@ class Forwarder:
 
         Indices identify the messages because message ids need not be unique.
         """
-        names = [str(index) for index in range(len(page))]
+        indices = [str(index) for index in range(len(page))]
         messages = [encode_forwarded(arrival.content.encoded() or b"", _trusted_properties(arrival.content)) for arrival in page]
         try:
-            sender.forward(names, messages, room_deadline=self._deadline(), confirm_timeout=REQUEST_TIMEOUT)
+            sender.forward(indices, messages, room_deadline=self._deadline(), confirm_timeout=REQUEST_TIMEOUT)
         except SendError as error:
             return {int(name) for name in error.confirmed}, f"stayed: {error.args[0]}"
         return set(range(len(page))), ""

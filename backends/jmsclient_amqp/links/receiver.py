@@ -252,15 +252,15 @@ class AmqpReceiver(Receiver):
 
     def _push(self, runs: list[ReceivedRun]) -> None:
         batch: list[Arrival] = []
-        add, held, find, now = batch.append, self._held, self._context.layout_cache.find, self._context.clock.wall()
-        product, topic, is_derived, new = self._product, self._is_topic, self._derives_count, Arrival.__new__
+        add, held, find_layout, now = batch.append, self._held, self._context.layout_cache.find, self._context.clock.wall()
+        product, is_topic, is_derived, allocate = self._product, self._is_topic, self._derives_count, Arrival.__new__
         count_of = derived_count if is_derived else exact_count if self._has_delivery_count else no_count
         last_layout: MessageLayout | None = None
         for first, messages, settled in runs:
             self._drain.received += len(messages)
             for number, raw in enumerate(messages, first):
                 try:
-                    layout = find(raw)
+                    layout = find_layout(raw)
                 except MessageFormatError as error:
                     self.link.unreceivable().add_undecodable(number, raw, error, settled=settled)
                     self._replace_credit()
@@ -273,10 +273,10 @@ class AmqpReceiver(Receiver):
                     # RabbitMQ 4.3 and later also report a delivery count for classic queues.
                     if is_derived and count > 1 and product.needs_queue_declaration:
                         count = max(count, exact_count(header))
-                arrival = new(Arrival)  # assigning the attributes takes half as long as calling the constructor
+                arrival = allocate(Arrival)  # assigning the attributes takes half as long as calling the constructor
                 arrival.receiver = self
                 arrival.tag = number
-                arrival.content = AmqpContent(raw, sections, header, product, topic, expires_at)
+                arrival.content = AmqpContent(raw, sections, header, product, is_topic, expires_at)
                 arrival.delivery_count = count
                 arrival.persistent = persistent
                 arrival.size = len(raw)

@@ -402,9 +402,9 @@ class AmqpSender(Sender):
         if batch in self._queued:
             position = self._queued.index(batch)
             waiting = list(self._queued)
-            stopped = [batch, *(queued for queued in waiting[position + 1 :] if queued.pipelined and batch.pipelined)]
-            self._queued = deque(queued for queued in waiting if queued not in stopped)
-            for queued in stopped:
+            cancelled_batches = [batch, *(queued for queued in waiting[position + 1 :] if queued.pipelined and batch.pipelined)]
+            self._queued = deque(queued for queued in waiting if queued not in cancelled_batches)
+            for queued in cancelled_batches:
                 queued.cancelled = True
                 queued.backpressured = self._paused
                 queued.blocked = self._blocked

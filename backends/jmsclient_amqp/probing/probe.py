@@ -138,7 +138,7 @@ def _run_scenario(harness: ProbeHarness, scenario: Scenario, earlier: dict[str, 
 
 def _document(harness: ProbeHarness, findings: list[Finding]) -> dict[str, Any]:
     measured = {finding.name: finding.measured for finding in findings}
-    relied_on = {
+    overrides = {
         finding.name: finding.measured for finding in findings if finding.measured is not None and not finding.is_conservative
     }
-    return build_document(harness.transport.peer, measured, relied_on)
+    return build_document(harness.transport.peer, measured, overrides)

@@ -79,11 +79,11 @@ def _probe_durable(harness: ProbeHarness, transport: Transport, topic: Topic) ->
         pass
     harness.send(to=topic)
     with harness.open_receiver(transport, **spec) as subscriber:
-        kept = subscriber.take(1, LONG_WAIT)
-        subscriber.settle(kept, ACCEPT)
+        arrivals = subscriber.take(1, LONG_WAIT)
+        subscriber.settle(arrivals, ACCEPT)
     session = transport.open_session(transacted=False, deadline=harness.deadline())
     session.unsubscribe(name, harness.deadline())
-    return Observation(bool(kept), f"a message sent while the subscriber was offline was {'kept' if kept else 'lost'}")
+    return Observation(bool(arrivals), f"a message sent while the subscriber was offline was {'kept' if arrivals else 'lost'}")
 
 
 def _probe_shared(harness: ProbeHarness, transport: Transport, topic: Topic) -> Observation:

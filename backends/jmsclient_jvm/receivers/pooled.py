@@ -77,8 +77,8 @@ class PooledReceiver(PollingReceiver):
             if not work.unsettled:
                 # If other work is in progress, commit on the session's own thread, so that commits run in parallel. Roll back on
                 # the receiver's thread, so that the rollback precedes the next poll and the message order is kept.
-                is_alone = not self._is_polling and len(self._slots) - len(self._free) == 1
-                executor = self.executor if is_alone or work.has_releases or self._shares_session else slot.executor
+                is_only_work = not self._is_polling and len(self._slots) - len(self._free) == 1
+                executor = self.executor if is_only_work or work.has_releases or self._shares_session else slot.executor
                 self._finishing[slot] = executor
                 executor.post(partial(self._finish, slot))
 

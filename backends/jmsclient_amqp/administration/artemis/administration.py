@@ -188,11 +188,11 @@ class ArtemisAdministration(PartialAdministration):
             ids_before = self._removable_ids(queue, selection, collector)
             count, reason = self._run_operation(queue, selection, collector, operation, arguments)
             refreshed = queue._replace(attributes=self._control.list_all("listQueues", "name", queue.name)[0])
-            stayed = Counter(ids_before) & Counter(self._removable_ids(refreshed, selection, collector))
-            removed = Counter(ids_before) - stayed
-            collector.done += removed.elements()
-            collector.unnamed += max(0, count - removed.total())
-            collector.refuse(stayed.elements(), reason)
+            remaining_ids = Counter(ids_before) & Counter(self._removable_ids(refreshed, selection, collector))
+            removed_ids = Counter(ids_before) - remaining_ids
+            collector.done += removed_ids.elements()
+            collector.unnamed += max(0, count - removed_ids.total())
+            collector.refuse(remaining_ids.elements(), reason)
             for held in self._queues.held(refreshed, selection):
                 if collector.includes(held.message_id):
                     collector.refuse([held.message_id], held.state)

@@ -25,12 +25,12 @@ def find_route(control: ArtemisControl, destination: Destination, messages: Sequ
     if anycast := [queue for queue in queues if queue["routingType"] == "ANYCAST"]:
         _check_stored(destination, anycast, messages)
         return destination
-    named = [queue for queue in control.list_all("listQueues", "name", name) if address in ("", queue["address"])]
-    if named:
-        _check_stored(destination, named, messages)
+    queues_with_name = [queue for queue in control.list_all("listQueues", "name", name) if address in ("", queue["address"])]
+    if queues_with_name:
+        _check_stored(destination, queues_with_name, messages)
         # The routing type must match the queue's type, even if the name is fully qualified.
-        kind = Queue if named[0]["routingType"] == "ANYCAST" else Topic
-        return kind(f"{named[0]['address']}::{name}")
+        kind = Queue if queues_with_name[0]["routingType"] == "ANYCAST" else Topic
+        return kind(f"{queues_with_name[0]['address']}::{name}")
     if queues:
         raise NotAQueueError.of(destination)
     return None
