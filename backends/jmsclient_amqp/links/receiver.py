@@ -495,7 +495,7 @@ class AmqpReceiver(Receiver):
             pass  # the connection is lost, so no further message can be delivered
 
     def _close(self, future: SignalSafeFuture[None], _: Any) -> None:
-        """Drain the link and detach it. If messages are still unsettled, postpone the detach until they are settled (IF-27)."""
+        """Drain the link, then detach it once all its messages are settled (IF-27)."""
         if self.link.phase in (Phase.CLOSED, Phase.LINGERING):
             future.set_result(None)
             return
@@ -575,10 +575,7 @@ class AmqpReceiver(Receiver):
 
     @property
     def needs_detach(self) -> bool:
-        """Whether the link must be detached explicitly when the receiver's session closes.
-
-        That is the case if the link has its own AMQP session, or if the whole connection shares one AMQP session.
-        """
+        """Whether closing the session must detach the link, because the link's AMQP session is its own or the connection's."""
         return self.link.own_session is not None or self._context.sessions.shared
 
     def release_all(self) -> None:

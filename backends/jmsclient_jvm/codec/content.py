@@ -21,9 +21,8 @@ def pack_properties(properties: dict[str, Any], limit: int) -> dict[str, Any]:
     if len(properties) <= limit:
         return properties
     names = [name for name in properties if not name.startswith("JMS_jmsclient")]
-    unpacked_names = sorted(names, key=lambda name: not name.startswith("JMS"))[
-        : limit - 1
-    ]  # keep the provider's properties unpacked
+    # Prefer to leave the provider's properties unpacked.
+    unpacked_names = sorted(names, key=lambda name: not name.startswith("JMS"))[: limit - 1]
     packed = {name: value for name, value in properties.items() if name not in unpacked_names}
     return {**{name: properties[name] for name in unpacked_names}, PACKED: json.dumps(packed)}
 
