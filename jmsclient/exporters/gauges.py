@@ -32,7 +32,7 @@ def gauges(worker: HasTriggers) -> dict[str, dict[str, float]]:
     values = {}
     for name, run in runs.items():
         values[name] = {"handler.longest": max((seconds for _, seconds in triggers[name].running_for(0)), default=0.0)}
-        # A failed or late query reports nothing, because a zero would resolve an alert.
+        # Omit the gauges of a failed or late query, because reporting zero would wrongly clear an alert.
         if run is not None and run.wait(QUERY_TIMEOUT) and run.future.exception() is None:
             values[name] |= run.future.result()
     return values

@@ -44,9 +44,9 @@ class Journal:
         """The id of this process run. Every line includes it, because processes may share a journal or be restarted."""
         self.dropped = 0
         self._drops_recorded = 0
-        """The number of dropped events that the file already reports.
+        """The number of dropped events that a `journal_dropped` line in the file already reports.
 
-        The report is retried until it is written, because the journal would otherwise appear complete to `JournalCheck`.
+        Writing that line is retried until it succeeds, because the journal would otherwise appear complete to `JournalCheck`.
         """
         self._drops_in_batch = 0
         """The number of dropped events that the first line of the current batch reports."""

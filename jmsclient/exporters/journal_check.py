@@ -16,7 +16,7 @@ from typing import Any
 from jmsclient.exporters.journal import CLOSED, DROPPED, OPENED
 
 KILL_LOSS_WINDOW = 1.0
-"""The seconds before a process was killed for which its journal lines may be missing."""
+"""The length in seconds of the period before a process is killed, whose journal lines may be lost."""
 Line = dict[str, Any]
 RUN_TWICE = "run twice"
 UNRECORDED = "acknowledged without a record"

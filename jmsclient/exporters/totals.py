@@ -91,7 +91,7 @@ def totals(worker: HasTriggers) -> dict[str, dict[str, float]]:
 def outboxes(worker: HasTriggers) -> dict[str, dict[str, float]]:
     """Return the `OUTBOX_GAUGES` of the worker's relays by trigger, without querying a database.
 
-    A relay that cannot count its messages is left out, because an old number or a zero would resolve an alert.
+    A relay that cannot count its messages is left out, because an old number or a zero would wrongly clear an alert.
     """
     gauges = {}
     for trigger, relay in list(getattr(worker, "relays", {}).items()):
@@ -105,7 +105,7 @@ def outboxes(worker: HasTriggers) -> dict[str, dict[str, float]]:
 
 
 def standstills(worker: HasTriggers) -> dict[tuple[str, str], Standstill | None]:
-    """Return the longest current wait for each trigger and cause. Thread-safe, and does not block."""
+    """Return the longest current stall by trigger and cause, such as "history" or "send". Thread-safe, and does not block."""
     waits = {
         (name, kind): standstill
         for name, trigger in list(worker.triggers.items())

@@ -26,7 +26,7 @@ TriggerSummary = dict[str, Any]
 
 
 def remember_request(slots: Sequence[ProcessSlot], request: OperatorRequest) -> dict[str, Any]:
-    """Apply the request to the children that start later, in each slot that runs its trigger. Return an empty response."""
+    """Record the request in each slot that runs its trigger, so that it applies to restarted children. Return an empty response."""
     for slot in slots:
         if request["trigger"] in slot.assignment.triggers:
             for verb in _VERBS[request["act"]]:
@@ -81,6 +81,9 @@ def _unreachable_summary(slot: ProcessSlot, name: str, reason: str) -> TriggerSu
 
 
 def _merge_summaries(parts: list[TriggerSummary]) -> TriggerSummary:
-    """Merge one trigger's summaries from all processes. Add up the counters, and prefer the state of a stopped trigger."""
+    """Merge one trigger's summaries from all processes.
+
+    Add up the counters. Take the other fields from a process in which the trigger is not running, if there is one.
+    """
     counters = {name: sum(part["counters"][name] for part in parts) for name in COUNTERS}
     return {**min(parts, key=lambda part: part["running"]), "counters": counters}

@@ -27,8 +27,9 @@ class New:
 
 @dataclass(frozen=True, slots=True)
 class Duplicate:
-    """The decision to acknowledge the message without running it. `unfinished` means that it must first be dead-lettered, because
-    an earlier attempt to do so was interrupted.
+    """The decision to acknowledge the message without running it.
+
+    `unfinished` means that an earlier attempt to dead-letter the message was interrupted, and must be completed first.
     """
 
     unfinished: bool = False

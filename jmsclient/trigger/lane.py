@@ -90,7 +90,8 @@ class Lane:
         initial_decision = _decide_read_ahead(declaration, default_read_ahead, options, capable=capable)
         takes_all = declaration.destination.persistence is Persistence.NON and initial_decision.used
         unseen = UnseenMessages(declaration.name, declaration.history if declaration.needs_history else None)
-        is_journaled = is_event_enabled("trigger", logging.DEBUG)  # a worker opens its journal before its triggers
+        # One check suffices, because a worker opens its journal before its triggers.
+        is_journaled = is_event_enabled("trigger", logging.DEBUG)
         intake = Intake(
             window=declaration.window,
             window_bytes=options.buffer_bytes,

@@ -165,7 +165,7 @@ class LanePool:
         return True
 
     def _stop_surplus(self) -> None:
-        """Stop the idle lanes beyond the recent peak, and begin a new period. Called under the lock."""
+        """Stop the idle spare lanes that exceed the recent peak load, and reset the peak. Requires the lock."""
         spare = [number for number in tuple(self._lanes)[1:] if number not in self._stopping]
         idle = [number for number in reversed(spare) if self._lanes[number].pipeline.is_idle]
         for number in idle[: 0 if self._is_frozen else max(0, len(spare) - self._peak)]:

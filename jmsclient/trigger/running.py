@@ -260,7 +260,7 @@ class RunningTrigger:
 
     @property
     def standstills(self) -> dict[str, Standstill | None]:
-        """The longest current wait for the history and for a send's confirmation (not for applications)."""
+        """The longest current stalls, with the keys "history" and "send" (not for applications)."""
         waits = [*self._lane_group.history_standstills.copy().values(), *(pipeline.rerun_standstill for pipeline in self.pipelines)]
         if self.declaration.same_transaction and self.declaration.history is not None:
             waits.append(self.declaration.history.transaction_standstill)

@@ -74,7 +74,7 @@ class WorkerConfig:
         """The flags of the command line."""
         self.clock: Clock = SYSTEM_CLOCK
         self.isolated = False
-        """Whether this is a copy made by `within`."""
+        """Whether this is a copy for a test (see `within`), which ignores the environment variables and the settings file."""
         self.initial_states: Mapping[str, TriggerState] = {}
         self.on_request: Callable[[OperatorRequest], None] = lambda _: None
         self._history = history

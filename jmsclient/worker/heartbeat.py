@@ -21,7 +21,10 @@ from jmsclient.history.notices import NoticeBoard
 from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
 
 HEARTBEATS, REQUESTS = "heartbeats.1", "requests.1"
-"""The notice subjects. Increase their version when the format changes, so that no release misreads another's notices."""
+"""The subjects under which heartbeats and operator requests are posted as notices in the history.
+
+Increase a subject's version when its format changes, so that no release misreads another's notices.
+"""
 WATCHED = "watched"
 """The name of the notice that a console posts while a user is viewing it."""
 WATCHED_INTERVAL = 1.0

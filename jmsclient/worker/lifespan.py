@@ -1,4 +1,4 @@
-"""Runs an async `lifespan` for the worker's thread."""
+"""Runs an async `lifespan` on an event loop, while the worker's thread enters and exits it as a plain context manager."""
 
 from __future__ import annotations
 

@@ -179,7 +179,7 @@ class WorkerRun:
         )
         if not settings["url"] and (config.outbox is not None or any(durable_outboxes)):
             raise ConfigurationError(NO_BROKER)
-        if config.outbox is not None:  # the lifespan may have set it
+        if config.outbox is not None:  # read only now, because the lifespan may have set the outbox
             self._start_relay(config.outbox.store, APPLICATION)
         for declaration in declarations:
             if self._start_cancelled():
@@ -221,7 +221,10 @@ class WorkerRun:
         )
 
     def _open_history(self, history: str | DocumentHistory | None, operation_timeout: float) -> DocumentHistory | None:
-        """Open one history per URL and timeout. A history passed as an object belongs to the caller and is not closed."""
+        """Return the history, opening it if it is a URL. Triggers with the same URL and timeout share one history.
+
+        A history passed as an object belongs to the caller, and the worker does not close it.
+        """
         if not isinstance(history, str):
             return history
         key = (history, 0.0 if history.startswith("memory:") else operation_timeout)  # a memory history is shared at any timeout
@@ -233,7 +236,7 @@ class WorkerRun:
         options = self._config.options
         urls = self._config.broker_urls(options.client_id)
         self._connector = Connector(urls, self, clock=self._clock, timeout=options.request_timeout, name=self._name)
-        if self.stopping:  # the request came before there was a connector to stop
+        if self.stopping:  # the stop was requested before the connector existed
             raise StoppedEarly
         return self._connector.connect_with_retries(self.unblock_application) if self._blocking else self._connector.connect_once()
 

@@ -30,7 +30,10 @@ class LongRun(TypedDict):
 
 
 class TriggerStatus(TypedDict):
-    """The status of one trigger in one process. `median` and `p99` measure recent runs from the claim to the handler's return."""
+    """The status of one trigger in one process.
+
+    `median` and `p99` are the seconds from claim to success of recent handler calls.
+    """
 
     name: str
     destinations: list[str]
@@ -48,7 +51,11 @@ class TriggerStatus(TypedDict):
 
 
 class ProcessStatus(TypedDict):
-    """The status of one worker run. `owner` identifies the process as in claims. Each warning is an age and a text."""
+    """The status of one worker run.
+
+    `owner` is the name of the process, as recorded in its claims. `warnings` holds the age in seconds and the text of each recent
+    warning.
+    """
 
     run: str
     owner: str

@@ -53,7 +53,7 @@ class TriggerTables:
         return matching(self.values, *_names(definition))
 
     def source(self, definition: TriggerDefinition) -> SettingsSource:
-        """Return the trigger's values for the settings that also exist for the whole worker."""
+        """Return the `history` and `concurrency` that the tables set for a trigger, which override the worker-wide settings."""
         values = self.of(definition)
         shared: dict[str, TableValue] = {key: values[key] for key in ("history", "concurrency") if key in values}
         settings = self.apply(definition).settings

@@ -94,7 +94,10 @@ def is_async(function: Callable[..., Any]) -> bool:
 
 
 def wraps_async(function: Callable[..., Any]) -> bool:
-    """Return whether this is a plain decorator around an async function. Only a call shows whether it returns the coroutine."""
+    """Return whether the function is a plain (not async) wrapper around an async function.
+
+    Whether the wrapper returns the coroutine is known only after it has been called.
+    """
     if is_async(function):
         return False
     while isinstance(function, functools.partial):
@@ -201,7 +204,7 @@ class SetCall:
 
 
 def _set_element_type(hint: Any) -> Any:
-    """Return the per-message type of a join handler's annotation. `Delivery` is not a list, because a set has only one."""
+    """Return the per-message type of a join handler's annotation. `Delivery` is returned as is, because a set has one delivery."""
     return hint if hint is Delivery else _list_element_type(hint)
 
 

@@ -23,7 +23,7 @@ from jmsclient.options import check_choice, check_seconds
 from jmsclient.system.fork import call_contained
 
 SET_SOURCE = "activation"
-"""The id source of a join set's history entry."""
+"""The `source` under which the history stores a join set, whose id is the activation id."""
 JoinKind = Literal["and", "or", "xor"]
 Activation = str | Callable[[Message], str | None]
 
@@ -57,7 +57,10 @@ class JoinSpec:
 
 
 def members(entry: Entry | None) -> list[str]:
-    """Return the occupied slots of a join set, in the order in which their messages joined."""
+    """Return the slots of a join set that hold a message, in the order in which the messages joined.
+
+    An AND join has one slot per destination address, and an XOR join has a single slot.
+    """
     lines = (entry.body_hash if entry is not None else None) or b""
     return [unquote(line.split(b" ")[0].decode()) for line in lines.splitlines() if line]
 
@@ -95,8 +98,8 @@ def messages(message: Message) -> Sequence[Message]:
 def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
     """Return a member's envelope with its destination header set to `source`, the destination that it was consumed from.
 
-    If `source` is a topic, it may be a wildcard, so the topic that the sender wrote is kept unless it is another of the join's
-    destinations. Keeping it is safe, because no dead letter is sent to a topic.
+    A topic `source` may be a wildcard. The header then keeps the topic that the message was published to, unless that topic is
+    another of the join's destinations. This is safe, because no dead letter is sent to a topic.
     """
     stored = decode(envelope)
     sent_to = stored.header("destination") or ""

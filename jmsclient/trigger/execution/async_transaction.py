@@ -94,7 +94,7 @@ class AsyncHandlerTransaction(HandlerTransaction):
         self._pending_sends = self._state.begin_sends()
 
     def is_in_session_call(self) -> bool:
-        """Return whether the handler has ended, in which case the call is only waiting for its pending sends."""
+        """Return whether the handler has ended, so that its call only waits for the session's pending sends."""
         return self._state is not None and not self._state.in_use
 
     def wait_for_sends(self) -> None:

@@ -69,7 +69,7 @@ class MessageArguments:
         self.items: Sequence[WorkItem] = (item,)
 
     def close(self) -> SendRequests:
-        """Close the delivery, and return its sends."""
+        """Mark the delivery's handler as returned, and return the sends that it queued."""
         token = self.items[0].token
         return [(token, pending) for pending in self._delivery.mark_returned()]
 
@@ -101,7 +101,9 @@ class BatchArguments:
         return [item for item, _ in self._members if item.token not in self._errors]
 
     def close(self) -> SendRequests:
-        """Close the deliveries, and return their sends, except for the deliveries on which the handler called `fail`."""
+        """Mark the handler as returned, and return the sends that it queued. Omit the sends of deliveries on which it called
+        `fail`.
+        """
         requests: SendRequests = []
         for item, delivery in self._members:
             sent = delivery.mark_returned()

@@ -50,7 +50,7 @@ OnDone = Callable[[JmsClientError | None], None]
 
 @dataclass(frozen=True, slots=True)
 class PendingCopy:
-    """The dead letter of one delivery that is waiting to be sent: one message, or all members of a join set."""
+    """A dead letter that waits to be sent. It consists of one message, or of all members of a join set."""
 
     destination: Destination
     messages: Sequence[Message]
@@ -71,7 +71,8 @@ class DeadLetterSender:
         self._waiting: deque[PendingCopy] = deque()
         self._sending = False
         """Whether the sending thread exists and will check `_waiting` again."""
-        self._results: deque[tuple[PendingCopy, BaseException | None]] = deque()  # append and popleft are atomic: no lock
+        # Needs no lock, because append and popleft are atomic.
+        self._results: deque[tuple[PendingCopy, BaseException | None]] = deque()
 
     def send(self, destination: Destination, messages: Sequence[Message], properties: dict[str, Any], done: OnDone) -> None:
         """Queue the messages and return at once. A later `tick` calls `done` with the result."""

@@ -48,7 +48,7 @@ from jmsclient.trigger.state.history_client import unclaimed_completion
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 Send = Callable[[CallRecord, Sequence[WorkItem]], None]
-"""Accepts the outgoing messages of a call. May block only inside a broker or history transaction."""
+"""A function that sends or stores the outgoing messages of a call. It may block only inside a broker or history transaction."""
 Arguments = MessageArguments | BatchArguments
 
 
@@ -327,7 +327,10 @@ class HandlerExecutor:
         return None
 
     def _record_return(self, call: CallRecord, arguments: Arguments, requests: SendRequests) -> None:
-        """Record the handler's return and its outgoing messages. Raises if it failed its message or was abandoned."""
+        """Record the handler's return, and prepare its outgoing messages.
+
+        Raises the error that the handler passed to `Delivery.fail`, or IllegalStateError if the call was abandoned.
+        """
         call.advance(RETURNED)
         arguments.raise_failure()
         if requests:
@@ -353,7 +356,7 @@ class HandlerExecutor:
             call.fail(transaction.as_rollback(error) if call.state is RUNNING else error, CallPhase.TRANSACTION)
 
     def _call_in_transaction(self, item: WorkItem, arguments: Arguments) -> None:
-        """Call a handler inside the history's transaction (TR-36), whose commit callbacks may still send."""
+        """Call a handler inside the history's transaction (TR-36), and then send the messages that its commit callbacks queued."""
         declaration, call, delivery = self._declaration, item.call, arguments.values[-1]
         assert declaration.history is not None
         completion = unclaimed_completion(declaration, item) if declaration.outbox else None

@@ -43,7 +43,9 @@ _RUN: ContextVar[object] = ContextVar("run")
 
 
 class HandlerSessionGuard(SessionGuard):
-    """A session guard whose owner is the running handler, unless a listener has claimed the session for the dispatcher."""
+    """A session guard that admits only the running handler or, if the session has a message listener, only the
+    listener's thread.
+    """
 
     _handler_thread = NO_THREAD
     _listener_thread = 0
@@ -70,7 +72,10 @@ class HandlerSessionGuard(SessionGuard):
         self._handler_thread = NO_THREAD
 
     def run(self, call: Callable[[], T]) -> T:
-        """Run `call`, checking the owner again under the try-lock because access may have been revoked since the first check."""
+        """Run `call` with exclusive use of the session.
+
+        The owner is checked again once the session is locked, because access may have been revoked after the first check.
+        """
 
         def checked() -> T:
             self.check_owner(get_ident())

@@ -102,7 +102,7 @@ class MiddlewareChain:
         )
 
     def _store(self, record: CallRecord, result: BaseException | None) -> None:
-        """Record the middleware's result as the call's result, unless doing so could lose or repeat a message."""
+        """Record the error that left the middleware, or None, as the call's result, unless that could lose or repeat a message."""
         if result is None or record.error is not None:
             record.overrule(result)
         elif record.state in (COMMITTED, RECORDED):

@@ -75,7 +75,7 @@ class PooledSession:
 
 
 class Publisher:
-    """Sends one trigger's messages through a pool of transport sessions. `ordered` is the trigger's setting."""
+    """Sends one trigger's messages through a pool of transport sessions. `ordered` is whether a call's sends must stay in order."""
 
     def __init__(
         self, transport: Transport, clock: Clock, trigger: str, settings: DestinationSettings, ordered: bool = True
@@ -117,7 +117,7 @@ class Publisher:
         Give up after `SEND_TIMEOUT` without progress, because the transaction must not stay open for a whole outage. Raises
         SendInDoubtError, or the broker's error if the broker refuses all messages permanently.
         """
-        if call.is_follow_up:  # the transaction has ended
+        if call.is_follow_up:  # these are sends of commit callbacks, so no transaction is open
             self.send_later(call, items)
             return
         publication, done = self._publication(call), self._clock.wakeup()
@@ -164,7 +164,7 @@ class Publisher:
             try:
                 return _send_in_transaction(senders, part.destination, part.contents)
             except DestinationPausedError as error:  # nothing was sent
-                if call.state is not SENDING:  # a stop has failed the call
+                if call.state is not SENDING:  # the trigger is stopping, and has marked the call as failed
                     raise
                 if not delay:
                     self.queue.warn_of_delay(part.destination, error)
@@ -190,7 +190,8 @@ class Publisher:
     def _publication(self, call: CallRecord) -> Publication:
         """Create the call's publication, and start its send spans in the handler's context. The send queue ends the spans."""
         publication = Publication(call.outgoing)
-        publication.maybe_sent = call.is_follow_up  # a refused send must park the message, because the handler's work has committed
+        # The handler's work has already committed, so a refused follow-up send must park the message instead of failing it.
+        publication.maybe_sent = call.is_follow_up
         if (tracer := instruments.tracer) is not None:
             for part in publication.parts:
                 part.span = tracer.sending(self._transport.peer, part.destination)

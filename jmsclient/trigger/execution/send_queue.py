@@ -1,8 +1,8 @@
-"""Sends the publications of many handler calls together, and retries messages that are known to be unsent. Thread-safe.
+"""Sends the outgoing messages of many handler calls together, and retries those that are known to be unsent. Thread-safe.
 
-Each destination has a backlog and at most one batch in flight, which preserves the order. A few threads share the backlogs.
-`SendMode` keeps the messages of one call in order even if the broker refuses one message and accepts the next. The queue needs no
-size limit, because a handler's slot stays occupied until its publication is done.
+A `Publication` holds the messages of one call. Each destination has a backlog and at most one batch in flight, which preserves the
+order. A few threads share the backlogs. `SendMode` keeps the messages of one call in order even if the broker refuses one message
+and accepts the next. The queue needs no size limit, because a handler's slot stays occupied until its publication is done.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ REFUSAL_TIMEOUT = 60.0
 
 
 class SendMode(Enum):
-    """The method for sending several messages of one call to a destination. Messages of different calls always share an attempt."""
+    """The way in which several messages of one call are sent to a destination. In every mode, different calls share a batch."""
 
     PIPELINED = auto()
     """Send the messages together, because a refusal ends the whole send or their order does not matter."""
@@ -45,12 +45,15 @@ class SendMode(Enum):
 
 
 SendBatch = Callable[[Destination, list[PlainContent], float | None, bool], None]
-"""Sends one batch and waits for its confirmation. Takes the deadline for send capacity, and whether to use a transaction."""
+"""A function that sends one batch to a destination and waits for the confirmation.
+
+Its last two arguments are the deadline for send capacity, and whether to use a transaction.
+"""
 
 
 @dataclass(slots=True)
 class SendBacklog:
-    """The publications whose next part goes to one destination."""
+    """The publications whose next unconfirmed messages go to one destination."""
 
     destination: Destination
     waiting: list[Publication] = field(default_factory=list)
@@ -214,12 +217,12 @@ class SendQueue:
             backlog.waiting.append(publication)
 
     def _record_result(self, backlog: SendBacklog, error: BaseException | None) -> bool:
-        """Apply the result of an attempt. Return whether the destination is blocked."""
+        """Apply the result of a send attempt. Return whether a temporary error forces a retry to this destination."""
         batch, backlog.sending = backlog.sending, []
         confirmed, in_doubt = (set(error.confirmed), set(error.in_doubt)) if isinstance(error, SendError) else (set(), set())
         to_retry = []
         for publication in batch:
-            if publication.on_done is None:  # withdrawn by force
+            if publication.on_done is None:  # `withdraw(force=True)` has already ended this publication
                 continue
             unconfirmed = publication.confirm(None if error is None else confirmed)
             if error is None or not unconfirmed:
@@ -231,7 +234,7 @@ class SendQueue:
                 continue
             if publication.parts[0].destination.route == backlog.destination.route:
                 to_retry.append(publication)
-            else:  # no messages are left for this destination
+            else:  # the publication's remaining messages are for another destination
                 self._enqueue(publication)
         backlog.waiting[:0] = to_retry
         blocked = bool(to_retry) and error is not None and not is_permanent(error)

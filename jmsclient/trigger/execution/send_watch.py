@@ -16,7 +16,7 @@ from jmsclient.events import emit
 from jmsclient.jms.sending.send_errors import is_permanent
 
 STANDSTILL_TTL = 10.0
-"""Seconds for which a standstill is remembered after a failed attempt. If no new attempt follows, the send was given up."""
+"""Seconds for which a destination counts as stalled after a failed attempt. If no attempt follows, the send was given up."""
 
 
 @dataclass(slots=True)
@@ -62,7 +62,8 @@ class SendWatch:
     def _failed(self, address: str, wait: _Wait, error: BaseException) -> None:
         wait.standstill.cause, wait.expires = f"cannot send to {address}: {error}", self._clock.monotonic() + STANDSTILL_TTL
         unconfirmed = isinstance(error, SendError) and error.in_doubt and not isinstance(error.__cause__, ConnectionLostError)
-        if unconfirmed and not wait.logged:  # the retry or the reconnect logs other errors
+        # Log only unconfirmed sends here. The send queue logs refusals, and the transport logs a lost connection.
+        if unconfirmed and not wait.logged:
             wait.logged = True
             text = (
                 f"trigger {self._trigger!r}: the broker does not confirm sends to {address} ({error}); "

@@ -47,7 +47,7 @@ again.
 class InlineMode:
     """Decides whether handlers run on the pipeline's thread.
 
-    The watching thread calls `take_over`; the current pipeline thread calls the rest.
+    The watcher thread calls `take_over`. The thread that currently runs the pipeline calls all other methods.
     """
 
     def __init__(self, timer: Callable[[], float] = time.perf_counter) -> None:
@@ -150,7 +150,7 @@ class HandlerThreads:
         self._wake_pipeline = wake
         self._is_adaptive = is_adaptive and concurrency > 1
         self.inline_mode = InlineMode()
-        self._jobs: deque[Job] = deque()  # append and popleft are atomic: no lock
+        self._jobs: deque[Job] = deque()  # needs no lock, because append and popleft are atomic
         self._inline_jobs: deque[Job] = deque()
         """The jobs of the current `run_inline` group that have not started.
 

@@ -58,7 +58,8 @@ class CallThread(threading.Thread):
             try:
                 return self.calls.get(timeout=IDLE_TIMEOUT)
             except queue.Empty:
-                with suppress(ValueError):  # this thread has just been taken from the pool for a call
+                # The removal fails if another thread has just taken this thread from the pool for a call.
+                with suppress(ValueError):
                     self.idle.remove(self)
                     return None
 
@@ -121,7 +122,7 @@ class HandlerTimeout:
                     if self._transaction is not None:
                         self._transaction.abandon(error)
                     return
-                done.wait()  # sends and commits have their own timeouts
+                done.wait()  # the handler returned in time, and its sends and commit have their own timeouts
         finally:
             del self._stuck.deadlines[job]
         self._idle.append(thread)

@@ -134,7 +134,10 @@ class HandlerTransaction:
         return self._handler_session
 
     def on_handler_return(self) -> None:
-        """React to the end of an `async def` handler. Called on its event loop, before any other task runs."""
+        """Do nothing here.
+
+        An `async def` handler's event loop calls this hook when the handler ends, before any other task runs.
+        """
 
     def wait_for_sends(self) -> None:
         """Wait for the handler's pending sends. Only a handler with an `aio.Session` can have any."""
@@ -144,7 +147,7 @@ class HandlerTransaction:
         self.lane_session.revoke_access(self._clock.deadline(self._timeout))
 
     def is_in_session_call(self) -> bool:
-        """Return whether a running call is inside its session, and not in the handler's own code."""
+        """Return whether the running handler is inside a method of its session, as opposed to its own code."""
         return bool(self.session.guard.active_thread)
 
     def is_disconnected(self) -> bool:

@@ -121,7 +121,7 @@ class AdmissionControl:
         if self._is_serial:
             for item in self._in_flight.running.values():
                 if (item.call.error is not None or item.copying) and not item.unsendable:
-                    return 0  # keeps the order, because the failed message may be retried or released
+                    return 0  # the failed message may be retried or released, and no later message may overtake it
         calls = self._executor.busy + len(self._sends)
         capacity = max(0, self._concurrency - calls) * self._batch if self._batch > 1 else self._capacity - calls
         return capacity - len(self._ready) - len(self._claim_batcher.waiting)
@@ -141,8 +141,8 @@ class AdmissionControl:
     def _is_buffer_blocked(self) -> bool:
         """Return whether the buffered messages have to wait for an earlier one.
 
-        A serial trigger waits for a message that it has deferred or is about to release (TR-62, TR-67). Any trigger waits for the
-        parked sends of a batch.
+        A serial trigger waits for a message that it has deferred or is about to release (TR-62, TR-67). Any trigger waits while it
+        resends the stored outgoing messages of a parked batch.
         """
         if self._decided.sends_in_order and not self._in_flight.stopping:
             return True

@@ -48,7 +48,7 @@ class MessageSource:
     """The session and the buffer that a lane has opened for its pipeline."""
 
     transport: Transport
-    """The peer and capabilities are read on each use, because a failover may lead to another product."""
+    """The broker connection. Its peer and capabilities are read on each use, because a failover may lead to another product."""
     session: TransportSession
     transaction: HandlerTransaction | None
     intake: Intake

@@ -1,7 +1,7 @@
 """Claims arriving messages in groups, and passes New messages straight to the handlers.
 
-Messages without duplicate detection are not claimed. Duplicates are acknowledged directly if their events have no listener. All
-other results go to `DuplicatePolicy`.
+Messages without duplicate detection are not claimed. Duplicates are acknowledged directly if nothing subscribes to the `duplicate`
+event. All other results go to `DuplicatePolicy`.
 
 Requires the pipeline lock. Rules: TR-31, TR-32, TR-38, TR-47.
 """
@@ -109,7 +109,7 @@ class ClaimBatcher:
             self._claim_group(group)
 
     def _reject_unsafe_key(self, arrival: Arrival, message: Message) -> bool:
-        """Dead-letter the message if its keys are unsafe to compute. Return whether that is the case."""
+        """Dead-letter the message if computing its keys exceeded a size limit or may crash the worker. Return True in that case."""
         exceeded = getattr(arrival, "exceeded_limit", None)
         if exceeded is None and (not self._reads_identity or may_compute_key(arrival, self._duplicate_policy.max_deliveries)):
             return False
@@ -222,7 +222,8 @@ class ClaimBatcher:
             items = self._accept_duplicates(items)
         running = in_flight.running
         for item in items:
-            # Add before removing, because another lane may search both at any time (`CopyWaiters.has_run_ended`).
+            # Add the message to `running` before removing it from `waiting`, because another lane may search both at any time
+            # (`CopyWaiters.has_run_ended`).
             running[id(item)] = item
             del waiting[item.token]
         if (

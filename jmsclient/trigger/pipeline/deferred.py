@@ -46,7 +46,7 @@ class DeferredMessages:
         self._sequence = count()
         self._copies: list[tuple[float, int, Arrival, Key]] = []
         self._failed: list[tuple[float, int, WorkItem, Outcome]] = []
-        self._ended_keys: deque[Key] = deque()  # the keys of messages whose original delivery has ended; any thread may append
+        self._ended_keys: deque[Key] = deque()  # the keys of copies whose original delivery has ended; any thread may append
         self._reported: deque[str | None] = deque(maxlen=context.declaration.window)
         """The ids of the messages for which `order_waits` has been emitted."""
         self._rechecked_tokens: deque[str] = deque(maxlen=context.declaration.window)
@@ -172,7 +172,7 @@ class DeferredMessages:
     def _has_just_ended(self, item: WorkItem) -> bool:
         """Return whether the run that blocks this copy was in this trigger and has ended since the history reported it.
 
-        Returns True at most once per run.
+        The result is True at most once per run.
         """
         entry = item.entry
         if (

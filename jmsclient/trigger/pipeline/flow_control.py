@@ -64,8 +64,8 @@ class PrefetchPacer:
 class FlowControl:
     """Requests messages from the broker and releases those buffered for too long.
 
-    `idle_timeout` is in seconds, 0 for never. Idle messages are kept if the broker counts a release as a delivery, because that
-    count decides what is In Doubt.
+    `idle_timeout` is the number of seconds after which messages that no handler has taken are released, or 0 for never. It does not
+    apply if the broker counts a release as a delivery, because the higher count could make the messages In Doubt.
     """
 
     def __init__(
@@ -165,7 +165,7 @@ class FlowControl:
             # A low rate limit allows no prefetch, so request a message only when it can run.
             if self._rate_limited and not self._intake.buffered:
                 self._intake.top_up()
-        # All buffered messages may have been released (RA-15).
+        # Request again if the buffer is empty, because the hold limit may have forced the release of all its messages (RA-15).
         if self._intake.idle or (self._max_hold and not self._intake.buffered):
             self._intake.request_window()
 

@@ -126,16 +126,16 @@ class HistoryOutage:
             self._settle_overdue(self._clock.monotonic())
 
     def _record_cause(self, error: HistoryUnavailableError, is_first: bool) -> None:
-        """Record the error as the cause of the lane's standstill.
+        """Record the error as the cause of the lane's stall.
 
-        If the outage began with another error, such as a lost connection, and the database now responds but accepts no writes, log
-        that once, because it needs a different remedy.
+        An outage may begin with another error, such as a lost connection. If the database then responds but accepts no writes, log
+        this once, because it needs a different remedy.
         """
         standstills = self._suspension.lane_group.history_standstills
         standstills.setdefault(self, Standstill(self._clock, "")).cause = str(error)
         if not self._refuses_writes and any(map(is_write_outage, causes(error))):
             self._refuses_writes = True
-            # Only the first affected lane logs, so that the trigger logs once.
+            # Only the first affected lane logs, so that the warning appears once per trigger.
             if not is_first and next(iter(standstills.copy())) is self:
                 self._emit("history_refuses_writes", f"the history responds, but accepts no writes ({error})", logging.WARNING)
 

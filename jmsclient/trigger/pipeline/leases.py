@@ -30,7 +30,10 @@ class Leases:
         self._lease = context.declaration.lease
         self._max_run_time = context.declaration.options.max_run_time
         self._next_renewal = math.inf
-        """A lower bound for the time of the next renewal. The message that set it may have completed since."""
+        """A lower bound for the time of the next renewal.
+
+        It may be too early, because the message that was due may have completed.
+        """
 
     def begin(self, item: WorkItem, reply: Reply) -> None:
         """Record a successful claim's entry and attempt number, and schedule the first renewal."""

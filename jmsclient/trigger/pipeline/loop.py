@@ -50,7 +50,7 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 class PipelineParts:
     """The objects that a pipeline's loop drives. None of them refers to the pipeline."""
 
-    # The path of a message, in order.
+    # The parts that a message passes through, in order.
     intake: Intake
     admission: AdmissionControl
     claim_batcher: ClaimBatcher
@@ -62,7 +62,7 @@ class PipelineParts:
     sends: PendingSends
     in_flight: InFlight
 
-    # Messages that fail, wait or are parked.
+    # The parts for messages that fail, wait or are parked.
     policy_runner: PolicyRunner
     failure_policy: FailurePolicy
     dead_letters: DeadLetterSender
@@ -89,7 +89,7 @@ class Pipeline:
         self.counters = context.counters
         self.error_destination = error_destination
         self.durations = durations
-        """The durations of recent calls in seconds, with one sample per successful group."""
+        """The durations of recent calls in seconds. Successful calls that are collected together add one sample."""
         self.error: BaseException | None = None
         """The error that ended the pipeline unexpectedly."""
         self._clock = context.clock
@@ -100,7 +100,7 @@ class Pipeline:
         self._finished = context.clock.wakeup()
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{self.declaration.name}-pipeline", daemon=True)
 
-    # -- status, from any thread ------------------------------------------------------------------------------------
+    # -- status (any thread may read these) -------------------------------------------------------------------------
 
     @property
     def suspended(self) -> str | None:
@@ -146,7 +146,7 @@ class Pipeline:
 
     @property
     def rerun_standstill(self) -> Standstill | None:
-        """The current period of failing history transactions, or None."""
+        """The stall caused by handlers' history transactions that keep failing, or None."""
         return self._parts.failure_policy.history_policy.standstill
 
     def running_for(self, min_seconds: float) -> list[tuple[WorkItem, float]]:
@@ -155,7 +155,7 @@ class Pipeline:
         running = (item for item in items if item.call.state is RUNNING and not item.freed)
         return [(item, now - item.started) for item in running if item.started <= now - min_seconds]
 
-    # -- requests, from any thread ----------------------------------------------------------------------------------
+    # -- requests (any thread may call these) -----------------------------------------------------------------------
 
     def suspend(self, actor: str) -> None:
         """Stop fetching. Buffered messages still run (TR-59)."""
@@ -183,7 +183,7 @@ class Pipeline:
         self._requests.append(request)
         self._parts.waker.wake()
 
-    # -- start and stop, from any thread ----------------------------------------------------------------------------
+    # -- start and stop (any thread may call these) -----------------------------------------------------------------
 
     def start(self) -> None:
         """Start the loop."""
@@ -194,10 +194,10 @@ class Pipeline:
             watchdog.add(self._watchdog_step, self.declaration.lease / 6)
 
     def stop(self, deadline: float | None, *, default_grace: bool = False) -> None:
-        """Begin to stop. No more handlers start, except for taken messages under DELIVER_ALL.
+        """Begin to stop. No more handlers start, except that DELIVER_ALL still runs the messages that read ahead has acknowledged.
 
-        May be called again, also from a signal handler. The earliest deadline applies, and an explicit deadline overrides a default
-        one.
+        This method may be called again, also from a signal handler. The earliest deadline applies, and an explicit deadline
+        overrides a default one.
 
         Args:
             deadline: The monotonic time until which running handlers may continue, or None for no limit.
@@ -337,7 +337,8 @@ class Pipeline:
         parts.decided.tick(now)
         release_all = parts.admission.is_paused() and not parts.suspension.release_counts()
         parts.deferred.tick(now, release_all=release_all, may_fetch=not parts.shutdown.requested and not parts.suspension)
-        # Skip flow control while an ordered message is being released, because that also releases the messages behind it.
+        # Skip flow control while an ordered message is being released, because `InFlight.settle` also releases the buffered
+        # messages behind it.
         if not parts.in_flight.released_heads:
             parts.flow_control.tick(now)
 

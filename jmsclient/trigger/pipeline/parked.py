@@ -34,7 +34,7 @@ class DecidedCopies(Receiver):
     """Holds parked copies with a decision until a handler is free. Each arrival's `tag` is its `ParkedMessage`."""
 
     def __init__(self, context: TriggerContext, in_flight: InFlight, *, polls: bool) -> None:
-        """Create an empty collection. Only one lane of a trigger has `polls` set."""
+        """Create an empty collection. `polls` is whether this lane polls the history, which only one lane of a trigger does."""
         self._in_flight = in_flight
         self._declaration = context.declaration
         self._history = context.declaration.history if polls else None
@@ -52,7 +52,7 @@ class DecidedCopies(Receiver):
 
     @property
     def sends_in_order(self) -> bool:
-        """Whether this lane is sending a batch's stored messages, which the sends of a new call must not interrupt."""
+        """Whether this lane is resending a parked batch's outgoing messages, which the sends of a new call must not overtake."""
         return bool(self._active) and any(not self._active.isdisjoint(pair) for pair in self._predecessors.items())
 
     def tick(self, now: float) -> None:
@@ -70,7 +70,7 @@ class DecidedCopies(Receiver):
         self._predecessors = {(parked.id, parked.source): key for parked in decided if (key := predecessor_of(parked)) is not None}
 
     def _poll(self, history: DocumentHistory) -> list[ParkedMessage]:
-        """List the decided copies. Raise the limit until the list includes the first message of a large batch."""
+        """List the decided copies. Double the limit while every listed copy has to wait for an earlier message of its batch."""
         limit = POLL_LIMIT
         while len(decided := history.decided(self._declaration.name, limit=limit)) == limit and all(map(predecessor_of, decided)):
             limit *= 2
@@ -131,7 +131,7 @@ class DecidedCopies(Receiver):
         size = len(parked.envelope)
         return Arrival(self, parked, content, delivery_count=parked.delivery_count, persistent=persistent, size=size)
 
-    # -- as the receiver of these arrivals ----------------------------------------------------------------------------
+    # -- the `Receiver` interface -------------------------------------------------------------------------------------
 
     def request(self, count: int) -> None:
         """Do nothing, because `tick` polls for copies."""

@@ -28,7 +28,7 @@ class PendingSends:
         self._repeatable = declaration.in_doubt == "run" or declaration.options.abandoned == "retry"
         self._ordered = declaration.ordered
         self._jobs: dict[Publication, HandlerJob] = {}
-        self._done: deque[Publication] = deque()  # append and popleft are atomic: no lock
+        self._done: deque[Publication] = deque()  # needs no lock, because append and popleft are atomic
 
     def __len__(self) -> int:
         """Count the handler calls that wait for a confirmation."""

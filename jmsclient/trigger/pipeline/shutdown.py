@@ -100,7 +100,7 @@ class Shutdown:
         self._winds_down = False
         self._requested_at = 0.0
         self.requested = False
-        """Whether a stop was requested. `InFlight.stopping` follows in the next loop iteration, or after the wind-down."""
+        """Whether a stop was requested. `InFlight.stopping` is set in the next loop iteration, or after the `WindDown` phase."""
         self.all_released = context.clock.wakeup()
         """Signalled when all messages have been released to the broker. A handler may still be running."""
         self._deadline: float | None = None
@@ -114,7 +114,7 @@ class Shutdown:
         self._unfinished = 0
         self._cut_short = False
 
-    # -- from any thread --------------------------------------------------------------------------------------------
+    # -- called from any thread -------------------------------------------------------------------------------------
 
     def request(self, deadline: float | None, *, default_grace: bool = False, detach: bool = False) -> None:
         """Request a stop. For `default_grace`, see `Pipeline.stop`. For `detach`, see `Pipeline.detach`."""
@@ -172,7 +172,7 @@ class Shutdown:
             self._warn_of_taken_messages(taken_count)
 
     def _wind_down_deadline(self) -> float | None:
-        """Return the end of the grace period during a wind-down, else None."""
+        """Return the end of the grace period if the stop is in its `WindDown` phase, or else None."""
         if not self._winds_down or self._in_flight.stopping:
             return None
         return self._requested_at + DEFAULT_GRACE if self._deadline is None else self._deadline
@@ -192,7 +192,7 @@ class Shutdown:
         in_flight = self._in_flight
         if self._is_past_deadline():
             if self._intake.release_counts(self._capabilities()):
-                self.tick()  # ends the wind-down, with its warning
+                self.tick()  # ends the wind-down, and warns if unprocessed messages have to be released
             if not self._detaches:
                 return self._cancel_after_grace(self._clock.monotonic())
             self._close_receiver()
@@ -254,7 +254,7 @@ class Shutdown:
         """
         try:
             self._in_flight.settle()
-            # Collect these first, because the release below marks the other messages as settled too.
+            # List the taken messages first, because the release below marks the other messages as settled too.
             taken = self._taken_in_flight()
             unstarted = [item.arrival for item in self._claim_batcher.waiting.values()]
             unstarted += [job.item.arrival if isinstance(job, ResolverCall) else job.arrival for job in ready]

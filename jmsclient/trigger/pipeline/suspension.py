@@ -51,7 +51,9 @@ class Suspension:
 
     @property
     def blocks_buffer(self) -> bool:
-        """Whether buffered messages must not run either, which is so for every reason except an application's request."""
+        """Whether the suspension also stops buffered messages from running. Only a suspension that the application requested does
+        not.
+        """
         return bool(self._reasons) and any(reason != APPLICATION for reason in self._reasons)
 
     @property
@@ -120,8 +122,8 @@ class Suspension:
 class MonitorPoller:
     """Polls the application's monitor function while the trigger is suspended after exhausted retries.
 
-    Calls `recovered` when the function returns True. Only one lane of a trigger has `polls` set. Without a monitor function, the
-    trigger waits for `resume` or a restart.
+    It calls `recovered` when the function returns True. `polls` is whether this lane calls the function, which only one lane of a
+    trigger does. Without a monitor function, the trigger waits for `resume` or a restart.
     """
 
     def __init__(

@@ -59,13 +59,17 @@ class Throttle:
         return 0
 
     def on_taken(self, now: float) -> None:
-        """Start the next batch's wait afresh, and have the loop run again to request more messages."""
+        """Record that messages were taken from the buffer.
+
+        Reset the `batch_wait` timer, and schedule another loop iteration at once, which requests more messages.
+        """
         self._fill_until = None
         self.wake_at = now
 
     def refund_unused(self, ready: Sequence[WorkItem | ResolverCall]) -> None:
-        """Refund the permits of messages that start no call, such as Duplicates. Retries are not counted, because they reserve
-        separate permits.
+        """Refund the rate limit permits of messages that start no call, such as Duplicates.
+
+        Retries in `ready` use none of this iteration's permits, because they reserve their own.
         """
         if self._limiter is not None and self._granted:
             started = sum(isinstance(job, ResolverCall) or not job.retries for job in ready)

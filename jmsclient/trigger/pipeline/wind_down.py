@@ -1,7 +1,8 @@
 """The first phase of a stop on a broker that counts a release as a delivery.
 
-Releasing the prefetched messages there would make them In Doubt or use up their delivery limit. So the trigger stops fetching and
-otherwise runs as usual, with retries and in order, until no message is waiting or too little of the grace period is left.
+On such a broker, releasing the prefetched messages would make them In Doubt or use up their delivery limit. The trigger therefore
+stops fetching and otherwise runs as usual, with retries and in order, until no message is waiting or too little of the grace period
+is left.
 
 Requires the pipeline lock. Rules: TR-66.
 """
@@ -23,7 +24,7 @@ RESERVED_FRACTION = 0.2
 A handler that is cut off would leave its message In Doubt.
 """
 DURATION_MARGIN = 1.5
-"""A handler starts only if this multiple of its usual duration is left."""
+"""The safety factor for starting a handler: the time left must be at least this multiple of the handler's usual duration."""
 IN_TRANSIT_TIMEOUT = 0.2
 """Seconds to wait for messages in transit if the broker cannot confirm that there are none."""
 
@@ -105,7 +106,7 @@ class WindDown:
         return copies + self._intake.buffered - self._intake.buffered_taken
 
     def _call_duration(self) -> float:
-        """Return the 90th percentile of recent calls or, until one has ended, the age of the oldest running call."""
+        """Return the 90th percentile of recent call durations or, until a call has ended, the age of the oldest running call."""
         if self._durations:
             return sorted(self._durations)[len(self._durations) * 9 // 10]
         now = self._clock.monotonic()

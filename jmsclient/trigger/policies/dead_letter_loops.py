@@ -26,7 +26,7 @@ The source queue's own dead letter route is unsuitable, because it usually is th
 
 
 class DeadLetterLoop:
-    """Reads the record of earlier queues that a message carries when `queue` delivers it to `trigger`."""
+    """Reads a message's dead-lettering records, to detect a retry loop. `queue` has delivered the message to `trigger`."""
 
     def __init__(self, arrival: Arrival, trigger: str, queue: Destination) -> None:
         self._arrival, self._trigger, self._queue = arrival, trigger, queue
@@ -39,7 +39,10 @@ class DeadLetterLoop:
 
     @property
     def may_be_first_delivery(self) -> bool:
-        """Whether the redelivered flag may be set only because the message comes from another queue, as on a classic queue."""
+        """Whether this may be a first delivery despite the redelivered flag.
+
+        A classic queue sets that flag on a message that was dead-lettered from another queue.
+        """
         is_flagged = self._arrival.count_derived and self._arrival.delivery_count == 2 and isinstance(self._queue, Queue)
         return is_flagged and bool(self._deaths) and self._deaths[0].get("queue") != self._queue.name
 
@@ -70,7 +73,7 @@ class DeadLetterLoop:
         return [] if any(death.get("queue") == _EXIT_QUEUE.name for death in self._deaths) else [_EXIT_QUEUE]
 
     def dead_letter_properties(self) -> dict[str, PropertyValue]:
-        """Return the properties that count this round."""
+        """Return the properties that record one more round through the loop on the message's dead letter."""
         return {ROUNDS: self.rounds + 1} if self._is_rabbitmq else {}
 
     def replacement_properties(self) -> dict[str, PropertyValue]:

@@ -112,7 +112,10 @@ class Disposal:
             self._destinations.append(fallback)
         self._has_fallback = fallback is not None
         self._refusals: dict[Destination, tuple[float, JmsClientError]] = {}
-        """The time until which each refusing destination is skipped, and its error. Some brokers disconnect at every refusal."""
+        """For each destination that refused a copy, the time until which it is skipped and its error.
+
+        Such a destination is skipped because some brokers close the connection at every refusal.
+        """
         self._rejects = rejects
         self._entry_changed = entry_changed
         self._reported_refusals: set[str] = set()
@@ -148,7 +151,9 @@ class Disposal:
         return (yield from self._reject_or_park(item, reason, error))
 
     def resume_dead_letter(self, item: WorkItem) -> PolicySteps:
-        """Finish dead-lettering that was interrupted. A message that may have taken effect is still marked In Doubt."""
+        """Finish an interrupted attempt to dead-letter the message. If the earlier attempt had an In Doubt reason, keep that
+        reason.
+        """
         reason = item.entry.reason if item.entry is not None else None
         return self.dead_letter(item, reason if reason and reason.startswith(IN_DOUBT) else "unfinished")
 
@@ -227,7 +232,7 @@ class Disposal:
             if self._in_flight.stopping:
                 return Redeliver(RELEASE)
             redelivered = isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not taken
-            if item.parked is not None or redelivered:  # the entry is `failed`, so the next delivery continues here
+            if item.parked is not None or redelivered:  # the entry is `failed`, so the next delivery retries the copy
                 return Redeliver(RETRY)
             if not (yield Wait(delay, interruptible=True)) or (self._in_flight.detached and not taken):
                 return Redeliver(RELEASE)
@@ -237,9 +242,12 @@ class Disposal:
     def _attempt_copy(
         self, item: WorkItem, destinations: list[Destination], reason: str, error: BaseException | None
     ) -> Generator[Any, Any, JmsClientError | None]:
-        """Try the destinations in order while they refuse permanently. Return the last error, or None on success.
+        """Send the dead letter to the first destination that does not refuse it permanently. Return the last error, or None on
+        success.
 
-        A topic is removed from `destinations`, so that later attempts do not publish the message again."""
+        A destination that turns out to be a topic is removed from `destinations`, so that later attempts do not publish the message
+        again.
+        """
         refusal: JmsClientError | None = None
         for destination in list(destinations):
             until, refusal = self._refusals.get(destination, (0.0, None))
@@ -349,7 +357,8 @@ class Disposal:
         """
         if self._in_flight.stopping:
             return (yield from self.postpone(item))
-        if self._loop_has_ended(item):  # the broker's own delivery limit would only route it through the loop again
+        # Dead-letter the message now, because the broker's own delivery limit would only send it through the retry loop again.
+        if self._loop_has_ended(item):
             return (yield from self.dead_letter(item, reason, error))
         description = reason if error is None else type(error).__name__
         outcome = replace(RETRY, reason=description, properties=self._failure_properties(item, reason, error))
@@ -367,7 +376,7 @@ class Disposal:
         return (yield from self.park(item, "not_committed"))
 
     def postpone(self, item: WorkItem, error: BaseException | None = None) -> PolicySteps:
-        """Release the message because the trigger is stopping or suspended. The redelivery is planned, and uses up no limit."""
+        """Release the message because the trigger is stopping or suspended. The redelivery is New, and counts against no limit."""
         yield from self.release(item, State.RETRYING)
         return Redeliver(RELEASE if error is None else replace(RELEASE, reason=type(error).__name__))
 
@@ -486,7 +495,8 @@ def _parked_id(item: WorkItem, reason: str) -> str | None:
     if item.id is not None and reason in OWN_KEY_REASONS and item.source != reason:
         return stored_id(f"{item.id}#{_digest(item)}")
     if reason == "join_taken" and item.failed_run is not None and item.parked is None and not item.claimed:
-        return stored_id(f"{item.id}#{item.failed_run}")  # a requeued member's own entry is completed, and cannot hold a copy
+        # A requeued member needs a separate id, because its own entry is completed and cannot hold a parked copy.
+        return stored_id(f"{item.id}#{item.failed_run}")
     return item.id
 
 

@@ -106,12 +106,14 @@ class DuplicatePolicy:
                 self._report_decision(item)
                 if reply.entry is not None and reply.entry.decision == SEND_AGAIN:
                     return (yield from self.failure_policy.send_policy.send_again(item))
-            elif self.join_spec is not None and reply.entry is not None:  # a requeued member has to restart its set (TR-70)
+            # The message may be a requeued member of a dead-lettered set, and then has to restart the set (TR-70).
+            elif self.join_spec is not None and reply.entry is not None:
                 item.failed_run = failed_run(item.arrival.content.properties())
             return (yield from self._handle_new(item))
         if reply is not None and reply.entry is not None and item.failed_run is None and item.parked is None:
             item.failed_run = failed_run(item.arrival.content.properties())
-            if item.failed_run is not None:  # a requeued dead letter, which may run again if it names the entry's run (TR-70)
+            # This is a requeued dead letter, which may run again if its token matches the entry's (TR-70).
+            if item.failed_run is not None:
                 return (yield from self._claim_again(item))
         if reply is not None and reply.entry is None and reply.cautious and self._in_flight.unseen.explains(item.arrival):
             text = "is New despite its delivery count: the connection was lost before any handler received it"
@@ -119,7 +121,7 @@ class DuplicatePolicy:
             return (yield from self._claim_again(item, despite_loss=True))
         if reply is not None:
             self._count_abandoned(item, reply)
-            # The copy was settled and its entry removed after the poll found it.
+            # The parked copy was completed and its entry removed after the poll found it.
             if item.parked is not None and reply.entry is None:
                 return Redeliver(RELEASE)
         return (yield from self._apply_decision(item, self._classify(item, reply)))
@@ -149,7 +151,8 @@ class DuplicatePolicy:
                 _adopt_claim(item)
                 return MarkCompleted("decided: duplicate")
             case Duplicate() if self.join_spec is not None and item.failed_run is not None and _has_joined(item):
-                return (yield from self._join_policy.join(item, self.join_spec))  # its set may have been dead-lettered (TR-70)
+                # Add the requeued member again, because its join set may have been dead-lettered (TR-70).
+                return (yield from self._join_policy.join(item, self.join_spec))
             case Duplicate():
                 self._counters.duplicate += 1
                 self._emit("duplicate", item, logging.INFO, "was processed before: acknowledged, not run")
@@ -349,13 +352,14 @@ class DuplicatePolicy:
         The reason `parked` marks a further delivery of a message that is already parked, which is not reported again. A parked copy
         that is In Doubt again is parked again under any policy, because the history has the only copy.
         """
-        # Another process has changed the entry since the poll.
+        # Another process has changed the parked copy's entry since this worker polled for it.
         if item.parked is not None and reason in ("parked", "unknown_version"):
             return Redeliver(RELEASE)
         # Keep a message parked after a timeout under any policy, because its handler may still be running.
         timed_out = reason == "parked" and item.entry is not None and item.entry.reason == "timeout"
         policy = self._declaration.policy if item.parked is None and not timed_out else "park"
-        if policy == "run" and reason == "join_taken":  # a member cannot run alone, and its slot in the set is occupied
+        # A member of a join cannot run alone, and another message has its slot in the set.
+        if policy == "run" and reason == "join_taken":
             policy = "park"
         if reason != "parked":
             self._counters.in_doubt += 1
@@ -384,7 +388,8 @@ class DuplicatePolicy:
         if runs_in_progress and isinstance(decision, InProgress):  # the policy would run a message that has to be parked
             return (yield from self.disposal.park(item, "in_progress"))
         is_conclusive = isinstance(decision, Duplicate | InProgress)
-        # With `in_progress="in_doubt"`, InProgress would retry the same parking at once.
+        # Defer the message directly, because with `in_progress="in_doubt"` an InProgress decision would try to park it again at
+        # once.
         if not is_conclusive and self._declaration.in_progress == "in_doubt":
             return Defer(ENTRY_CHANGED_DELAY)
         return (yield from self._apply_decision(item, decision if is_conclusive else InProgress(ENTRY_CHANGED_DELAY)))

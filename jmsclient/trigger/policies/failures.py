@@ -102,7 +102,10 @@ class FailurePolicy:
         return (yield from self._disposal.dead_letter(item, "no_key", error))
 
     def key_not_computed(self, item: WorkItem) -> PolicySteps:
-        """Dead-letter a message that is far past `max_deliveries`. It may be In Doubt, so `on_max_deliveries` does not apply."""
+        """Dead-letter a message that is so far past `max_deliveries` that computing its keys may be crashing the worker.
+
+        `on_max_deliveries` does not apply, because the message was not checked against the history and may be In Doubt.
+        """
         text = f"was delivered {item.arrival.delivery_count} times, which exceeds the delivery limit: its keys are not computed"
         self._emit("delivery_limit", item, logging.ERROR, text)
         return (yield from self._disposal.dead_letter(item, "delivery_limit"))
@@ -172,7 +175,8 @@ class FailurePolicy:
         number = item.attempt - item.earlier_runs
         delay = retry.pause(number) if requested_delay is None else requested_delay
         until = item.arrival.locked_until
-        # The delay would come too close to the broker's hold limit (RA-15).
+        # Release the message instead of holding it, if the delay would use more than half of the time left until the broker's hold
+        # limit (RA-15).
         if until is not None and redeliverable and delay > (until - self._clock.monotonic()) / 2:
             text = (
                 f"failed ({describe_error(error)}): it will be redelivered in {delay:g} s, because the broker does not "

@@ -24,11 +24,13 @@ REASON = "history_refused"
 MAX_RERUNS = 20
 """The number of failed history transactions after which the message itself is the likely cause.
 
-Further runs count as deliveries, so that the delivery limit ends them.
+The message is then redelivered instead of being rerun in place, so that the delivery limit ends its runs.
 """
 MAX_RERUN_DELAY = 5.0
 STANDSTILL_ATTEMPT = 3
-"""The attempt from which failed transactions count as a standstill. Earlier failures may be an outage, which has its own report."""
+"""The first attempt whose failed transaction is reported as a stall. Earlier failures may be an outage, which is reported
+separately.
+"""
 
 
 class HistoryFailurePolicy:
@@ -39,11 +41,11 @@ class HistoryFailurePolicy:
         self._in_flight = in_flight
         self._disposal = disposal
         self._stalled: tuple[Standstill, int, float] | None = None
-        """The current standstill, the count of completed messages at its start, and the time at which it expires."""
+        """The current stall, the count of completed messages at its start, and the time at which it expires."""
 
     @property
     def standstill(self) -> Standstill | None:
-        """The time for which transactions have kept failing while no message completed. Any thread may read it."""
+        """The stall during which transactions keep failing and no message completes, or None. Any thread may read it."""
         if (stalled := self._stalled) is None:
             return None
         standstill, completed, until = stalled

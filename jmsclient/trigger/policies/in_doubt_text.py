@@ -26,12 +26,12 @@ _CAUSES = {
 
 
 def describe(reason: str, policy: str) -> str:
-    """Return the text that follows "message ID"."""
+    """Return the part of the log line that follows the message id: the reason, its explanation and the policy."""
     return f"is In Doubt ({reason}): {_CAUSES.get(reason, 'it may have been processed')}. Policy: {policy}."
 
 
 def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, reason: str) -> str:
-    """Return how to resolve a parked message. The sender chooses the id, so it is quoted for the shell."""
+    """Return instructions for resolving a parked message. The id is quoted for the shell, because any sender can choose it."""
     url = history.display_url or "URL"
     options = {"trigger": trigger, "namespace": history.namespace, "history": url}
     arguments = [f"--{name} {quote_argument(value, name.upper())}" for name, value in options.items()]

@@ -78,7 +78,10 @@ class JoinPolicy:
         return MarkCompleted("joined")
 
     def _slot(self, item: WorkItem, join: JoinSpec) -> str:
-        """Return the address that the message came from. A parked copy's header is used, because any lane may process the copy."""
+        """Return the address of the destination that the message came from, which is its slot in an AND set.
+
+        For a parked copy, read the address from its header, because the lane of any destination may process the copy.
+        """
         lane_address = self._declaration.destination.address
         stored_address = item.arrival.content.header("destination") if item.parked is not None else lane_address
         return stored_address if stored_address in [destination.address for destination in join.destinations] else lane_address

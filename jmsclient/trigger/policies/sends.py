@@ -23,7 +23,7 @@ REASON = "send_in_doubt"
 
 
 class SendPolicy:
-    """Parks messages together with their unconfirmed outgoing messages, and resumes them."""
+    """Parks messages together with their unconfirmed outgoing messages, and sends those again after a decision."""
 
     def __init__(self, context: TriggerContext, in_flight: InFlight, disposal: Disposal) -> None:
         self._context = context
@@ -33,15 +33,20 @@ class SendPolicy:
         self._warned = False
 
     def unconfirmed(self, item: WorkItem, error: SendInDoubtError) -> PolicySteps:
-        """Apply the trigger's In Doubt policy at once. Skip the resolver, which could only confirm that the handler ran."""
-        if item.call.state is not UNCONFIRMED:  # sent inside a history transaction, whose rollback has undone the handler's work
+        """Apply the trigger's In Doubt policy to a message whose outgoing messages the broker has not confirmed.
+
+        Skip the resolver, which could only confirm that the handler ran.
+        """
+        # The messages were sent inside a history transaction, whose rollback has undone the handler's work.
+        if item.call.state is not UNCONFIRMED:
             self._emit(REASON, item, logging.ERROR, f"is rolled back, because its send was not confirmed ({error})", error=error)
             return (yield from self._disposal.redeliver_uncommitted(item, error, reason=REASON))
         outgoing = [
             (message.destination, message.content) for message in item.call.outgoing_of(item.token) if not message.confirmed
         ]
         policy = self._declaration.policy if item.parked is None and not item.call.is_follow_up else "park"
-        if item.call.is_follow_up and item.id is not None:  # the message's own entry is completed, and cannot hold a copy
+        # Park under a separate id, because the message's own entry is completed and cannot hold a copy.
+        if item.call.is_follow_up and item.id is not None:
             item.id = stored_id(f"{item.id}#{item.token}")
         withdrawn = isinstance(error, SendWithdrawnError)
         if withdrawn and policy == "park":
@@ -63,7 +68,7 @@ class SendPolicy:
         return (yield from self._disposal.dead_letter(item, IN_DOUBT + REASON, error))
 
     def continue_after_commit(self, item: WorkItem, follow_up: CallRecord) -> None:
-        """Switch the item to the sends of its commit callbacks.
+        """Replace the item's call record with `follow_up`, which holds the messages that the commit callbacks sent.
 
         The item is now unclaimed, because the commit completed its entry.
         """

@@ -33,9 +33,9 @@ class CallState(StrEnum):
     COMMITTED = auto()
     """The transaction has committed, but the completion is not yet recorded in the history."""
     RECORDED = auto()
-    """The history's transaction has committed together with the completion."""
+    """The handler's history transaction has committed, and has also marked the message as completed."""
     SUCCEEDED = auto()
-    """Only the completion is left to write, together with any outbox messages."""
+    """The call has succeeded. The pipeline still has to mark its messages as completed, and store any outbox messages."""
     FAILED = auto()
     SUPPRESSED = auto()
     """Middleware has suppressed the error, so the message is completed without its sends."""

@@ -44,7 +44,7 @@ QueuedCommands = tuple[CommandBatch, Sequence[WorkItem], OnReplies, OnUnconfirme
 """A batch of commands, their messages, the callback for the replies, and the callback for an outage."""
 
 DEAD_OWNER_DELAY = 5.0
-"""Seconds within which a process's last writes before its death are sure to reach the history (TR-69)."""
+"""The number of seconds within which a dead process's last writes are sure to have reached the history (TR-69)."""
 MAX_BACKGROUND_WRITES = 1000
 MIN_GROUP_SIZE = 64
 """The number of queued commands at which a group is sent without waiting for `exchange`.
@@ -90,7 +90,7 @@ class HistoryClient:
         """
         start, count = 0, len(items)
         while self._command_count + count - start >= self._send_threshold:
-            # The part is empty if background writes already fill the group.
+            # `end` equals `start` if background writes already fill the group.
             end = start + max(0, int(self._send_threshold) - self._command_count)
             if end > start:
                 self._enqueue(batch.part(start, end), items[start:end], on_replies, on_unconfirmed)
@@ -223,7 +223,7 @@ class HistoryClient:
 
 
 def _has_new_data(command: Command) -> bool:
-    """Return whether a command stores data of its message. The others only repeat a key that the store has accepted."""
+    """Return whether a command stores new data of its message. Other commands only repeat a key that the store has accepted."""
     return isinstance(command, Claim | Park | Join) or (isinstance(command, Complete) and bool(command.outgoing))
 
 
@@ -333,7 +333,8 @@ class HistoryCommands:
             take_over=take_over,
             owner=self._worker,
             body_hash=item.body_hash,
-            despite_loss=despite_loss or self._same_transaction,  # if the entry was lost, the handler's writes were lost with it
+            # With a shared transaction, a lost entry is harmless, because the handler's database changes were lost with it.
+            despite_loss=despite_loss or self._same_transaction,
             brief=item.body_hash is None and item.failed_run is None,
             failed_run=item.failed_run,
         )

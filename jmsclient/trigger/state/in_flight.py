@@ -31,7 +31,7 @@ from jmsclient.trigger.state.work_item import WorkItem, is_usable_id
 
 FLUSH_TIMEOUT = 5.0
 _METRIC_EVENTS = frozenset({"new", "duplicate", "in_doubt", "completed", "retrying", "handler_failed"})
-"""The events that become metrics by destination."""
+"""The events that include the destination, because exporters use it as a metric attribute."""
 DETAIL_LEVEL = logging.DEBUG
 """The level of the events that occur for every message. These are meant for a journal, not for a log."""
 
@@ -48,7 +48,7 @@ class UnseenMessages:
         self._trigger = trigger
         self._history = history
         self._last_loss: object = None  # the history's last data loss, as known when the connection was lost
-        # Replaced at each connection loss, because a second loss raises the delivery count again.
+        # The ids are replaced at each connection loss, because a second loss raises the delivery count again.
         self._ids: frozenset[str | None] = frozenset()
 
     def lost(self, arrivals: Sequence[Arrival]) -> None:
@@ -233,7 +233,8 @@ class InFlight:
 
     def settle(self) -> None:
         """Send this iteration's settlements: all acknowledgements in one call, and the other outcomes individually."""
-        # Closing the receiver has released the messages whose acknowledgement was waiting for a handler's transaction.
+        # Drop the acknowledgements that were waiting for a handler's transaction, because closing the receiver has released their
+        # messages.
         if self.detached:
             self._accepted, self._unreported = [], []
         if self._accepted and (self._commit is None or not self._is_handler_running()):
@@ -272,7 +273,8 @@ class InFlight:
         with suppress(JmsClientError):  # a failure here loses only the order, not a message
             intake.release_buffered(is_blocked)
             self.flush(clock.monotonic() + DRAIN_TIMEOUT)
-            if intake.release_buffered(is_blocked):  # some brokers cannot report the messages in transit
+            # Release again, because some brokers cannot confirm that no message is still in transit.
+            if intake.release_buffered(is_blocked):
                 self.flush(clock.monotonic() + DRAIN_TIMEOUT)
         if was_fetching:
             intake.start()
@@ -396,7 +398,9 @@ class InFlight:
         by: str | None = None,
         **fields: Any,
     ) -> None:
-        """Emit an event about a message. `text` follows "message ID" in the log line, and `fields` are added to the event."""
+        """Emit an event about a message. The log line names the trigger and the message, followed by `text`. `fields` are added to
+        the event.
+        """
         if is_event_enabled("trigger", level):
             if name in _METRIC_EVENTS and self._context.declaration.join is None:
                 fields["destination"] = self._context.declaration.destination.address

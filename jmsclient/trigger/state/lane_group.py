@@ -131,7 +131,7 @@ class LaneGroup:
     suspended: LaneReasons = field(default_factory=LaneReasons)
     outages: LaneReasons = field(default_factory=LaneReasons)
     history_standstills: dict[object, Standstill] = field(default_factory=dict)
-    """The current history standstill of each lane. A lane changes only its own entry."""
+    """The stall of each lane that is waiting for the history. A lane changes only its own entry."""
     copy_waiters: CopyWaiters = field(default_factory=CopyWaiters)
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)

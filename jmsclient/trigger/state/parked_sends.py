@@ -30,7 +30,10 @@ _SIGNATURE_BYTES = 3
 
 
 def with_outgoing(copy: bytes, source: str | None, messages: Sequence[Outgoing], follows: tuple[str, str] | None = None) -> bytes:
-    """Return a parked copy that holds `messages` in place of any earlier ones. `source` is the source of its id."""
+    """Return the parked `copy` with `messages` stored in it, in place of any earlier outgoing messages.
+
+    `source` is the source of the copy's id. `follows` is the id and source of the parked message whose outgoing messages go first.
+    """
     if source == SET_SOURCE:
         first, others = _split(copy)
         return _framed(with_outgoing(first, None, messages)) + others

@@ -87,7 +87,7 @@ class Publication:
     maybe_sent = False
     """Whether a message may have arrived without a confirmation, or may have been sent by an earlier worker."""
     refused: Mapping[str, BaseException] = MappingProxyType({})
-    """The errors of individual messages of a batch, by token. The publication continues without their outgoing messages."""
+    """The send errors of a batch, by the token of the received message. The publication drops that message's outgoing messages."""
     withdrawn = False
     one_at_a_time = False
     """Whether each attempt covers only one received message, because the broker refused an attempt for several."""
@@ -95,12 +95,15 @@ class Publication:
     attempted: list[OutgoingMessage]
     """The messages of the latest attempt, which are at the front of `parts[0]`."""
     window = MAX_WINDOW
-    """The maximum size of the next attempt. It shrinks after a refusal, so that a full queue does not make the cost quadratic."""
+    """The maximum number of messages in the next attempt.
+
+    It shrinks after a refusal, because resending all remaining messages to a full queue at each attempt would take quadratic time.
+    """
 
     def __init__(self, messages: Sequence[OutgoingMessage]) -> None:
         self._messages = messages
         self.parts = by_destination(messages)
-        """The parts that are not confirmed yet. Each is sent once the previous one is confirmed."""
+        """The unconfirmed messages, grouped by destination. Each group is sent once the previous group is confirmed."""
 
     def attempt(self, *, singly: bool) -> None:
         """Choose the messages to send next."""
@@ -114,7 +117,10 @@ class Publication:
         return self.maybe_sent or any(message.confirmed for message in self._messages if message.token == token)
 
     def refuse(self, token: str, error: BaseException) -> bool:
-        """Drop the outgoing messages of one received message. Return False, and change nothing, if they are the only ones left."""
+        """Record that the broker refused the sends of the received message with this token, and drop those outgoing messages.
+
+        Return False, and change nothing, if the publication has no other messages left.
+        """
         if all(message.token == token for part in self.parts for message in part.messages):
             return False
         self.refused, self.refused_at = {**self.refused, token: error}, None

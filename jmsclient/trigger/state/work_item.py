@@ -80,7 +80,9 @@ class WorkItem:
     copying: bool = False
     """Whether the message's dead letter is being sent. The message is not settled until that send is confirmed."""
     unsendable: bool = False
-    """Whether the broker can never accept the dead letter, so that a serial trigger does not wait for it."""
+    """Whether the broker refuses the dead letter because of its size or format. A serial trigger then does not wait for the
+    message.
+    """
     entry: Entry | None = None
     failed_run: str | None = None
     """For a requeued dead letter, the token of the run that failed. Empty if the dead letter names no run."""
