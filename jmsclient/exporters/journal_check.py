@@ -166,15 +166,15 @@ class JournalCheck:
         claim, state.claimed = state.claimed, None
         took_over = claim is not None and claim.get("over") is not None
         rerun_intended = claim is not None and claim.get("over") in ("forgotten", "dead_lettered")
-        earlier = (None if rerun_intended else state.completed) or (None if took_over else state.running)
-        if earlier is not None and timestamp - earlier["time"] < self._history_ttl:
+        earlier_line = (None if rerun_intended else state.completed) or (None if took_over else state.running)
+        if earlier_line is not None and timestamp - earlier_line["time"] < self._history_ttl:
             circumstance = "after it was completed" if state.completed is not None else "although a first run has no known end"
-            lost = ", the history had lost it" if line.get("history_lost") else ""
+            loss_note = ", the history had lost it" if line.get("history_lost") else ""
             self._add_finding(
                 RUN_TWICE,
                 line["trigger"],
                 line["id"],
-                f"{circumstance}{lost}: first {_describe_origin(earlier)}, again {_describe_origin(line)}",
+                f"{circumstance}{loss_note}: first {_describe_origin(earlier_line)}, again {_describe_origin(line)}",
             )
         state.running, state.completed, state.recorded = line, None, False
 

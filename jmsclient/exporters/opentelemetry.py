@@ -146,35 +146,35 @@ class OpenTelemetryExporter:
         self._send_duration.record(seconds, attributes)
 
     def _observe(self, meter: Meter, worker: HasTriggers) -> None:
-        def observed(read: Callable[[HasTriggers], Numbers], name: str, _: CallbackOptions) -> Iterable[Observation]:
+        def observe_values(read: Callable[[HasTriggers], Numbers], name: str, _: CallbackOptions) -> Iterable[Observation]:
             if self._unsubscribe is None:
                 return
             for trigger, values in read(worker).items():
                 if name in values:
                     yield Observation(values[name], {"messaging.system": self._system, "jmsclient.trigger": trigger})
 
-        def observed_standstills(_: CallbackOptions) -> Iterable[Observation]:
+        def observe_standstills(_: CallbackOptions) -> Iterable[Observation]:
             if self._unsubscribe is None:
                 return
             for (trigger, cause), standstill in standstills(worker).items():
                 attributes = {"messaging.system": self._system, "jmsclient.trigger": trigger, "jmsclient.cause": cause}
                 yield Observation(0.0 if standstill is None else standstill.seconds, attributes)
 
-        meter.create_observable_gauge("jmsclient.standstill", [observed_standstills], "s", STANDSTILL_DESCRIPTION)
+        meter.create_observable_gauge("jmsclient.standstill", [observe_standstills], "s", STANDSTILL_DESCRIPTION)
         for name in COUNTERS:
             meter.create_observable_counter(
                 f"jmsclient.trigger.{name}",
-                callbacks=[partial(observed, totals, name)],
+                callbacks=[partial(observe_values, totals, name)],
                 unit="s" if name.endswith("_time") else "1",
                 description=DESCRIPTIONS[name],
             )
         for name, (unit, description) in GAUGES.items():
-            meter.create_observable_gauge(f"jmsclient.{name}", [partial(observed, gauges, name)], unit, description)
+            meter.create_observable_gauge(f"jmsclient.{name}", [partial(observe_values, gauges, name)], unit, description)
         for name, description in OUTBOX_GAUGES.items():
             unit = "s" if name == "age" else "{message}"
-            meter.create_observable_gauge(f"jmsclient.outbox.{name}", [partial(observed, outboxes, name)], unit, description)
+            meter.create_observable_gauge(f"jmsclient.outbox.{name}", [partial(observe_values, outboxes, name)], unit, description)
         for name in BUFFER_COUNTERS:
-            metric, callbacks = f"jmsclient.buffer.{name}", [partial(observed, buffers, name)]
+            metric, callbacks = f"jmsclient.buffer.{name}", [partial(observe_values, buffers, name)]
             unit, description = "By" if name.endswith("_bytes") else "1", BUFFER_DESCRIPTIONS[name]
             if name in GAUGE_NAMES:
                 meter.create_observable_gauge(metric, callbacks=callbacks, unit=unit, description=description)

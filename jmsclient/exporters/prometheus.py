@@ -104,7 +104,7 @@ class TriggerCounters(Collector):
 
     def describe(self) -> Iterable[Metric]:
         return [
-            *map(_family, COUNTERS),
+            *map(_counter_family, COUNTERS),
             *map(_buffer_family, BUFFER_COUNTERS),
             *map(_outbox_family, OUTBOX_GAUGES),
             *map(_gauge_family, GAUGES),
@@ -114,7 +114,7 @@ class TriggerCounters(Collector):
     def collect(self) -> Iterable[Metric]:
         counters = totals(self._worker)
         for name in COUNTERS:
-            family = _family(name)
+            family = _counter_family(name)
             for trigger, values in counters.items():
                 family.add_metric([trigger], values[name])
             yield family
@@ -158,7 +158,7 @@ def _outbox_family(name: str) -> GaugeMetricFamily:
     return GaugeMetricFamily(f"jmsclient_outbox_{name}", OUTBOX_GAUGES[name], labels=["trigger"], unit=unit)
 
 
-def _family(name: str) -> CounterMetricFamily:
+def _counter_family(name: str) -> CounterMetricFamily:
     is_duration = name.endswith("_time")
     metric = name.removesuffix("_time") + "_seconds" if is_duration else name
     return CounterMetricFamily(f"jmsclient_trigger_{metric}", DESCRIPTIONS[name], labels=["trigger"])

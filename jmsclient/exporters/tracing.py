@@ -149,13 +149,13 @@ class _ProducerSpan(SendSpan):
         self._span = span
         self._guard = guard
         self._count = 0
-        self._last: Attributes = {}
+        self._last_id_attributes: Attributes = {}
 
     def inject(self, contents: Sequence[PlainContent]) -> None:
         """Add the trace context to each message. A message that already has one keeps it, and the span links to that context."""
         with self._guard:
             self._count += len(contents)
-            self._last = _id_attributes(contents[-1])
+            self._last_id_attributes = _id_attributes(contents[-1])
             carrier: dict[str, str] = {}
             propagate.inject(carrier, trace.set_span_in_context(self._span))
             properties = checked_properties({name.replace("-", DASH): value for name, value in carrier.items()})
@@ -167,7 +167,9 @@ class _ProducerSpan(SendSpan):
 
     def end(self, error: BaseException | None) -> None:
         with self._guard:
-            self._span.set_attributes(self._last if self._count == 1 else {"messaging.batch.message_count": self._count})
+            self._span.set_attributes(
+                self._last_id_attributes if self._count == 1 else {"messaging.batch.message_count": self._count}
+            )
             _end(self._span, error)
 
 

@@ -34,7 +34,7 @@ class ChildProcess:
     """A child process, which the constructor starts. Call `join` once. Raises OSError if the process cannot be started."""
 
     def __init__(self, command: ChildCommand, variables: Mapping[str, str]) -> None:
-        self._process, self._lifeline = spawn(command.arguments, {**os.environ, **variables}, cwd=command.folder)
+        self._process, self._stop_pipe = spawn(command.arguments, {**os.environ, **variables}, cwd=command.folder)
         self.pid = self._process.pid
 
     @property
@@ -54,11 +54,11 @@ class ChildProcess:
             self._process.kill()
         else:
             with suppress(OSError, ValueError):  # the child has already exited
-                self._lifeline.write(bytes([requests]))
+                self._stop_pipe.write(bytes([requests]))
 
     def join(self) -> bool:
         """Wait for the child to exit. Return True if it stopped cleanly, or if Ctrl-C or SIGTERM ended it during startup."""
-        with self._lifeline:
+        with self._stop_pipe:
             return self._process.wait() in (0, INTERRUPTED, *STOPPED_EXIT_CODES)
 
 
@@ -70,9 +70,9 @@ def terminate_on_stop_request() -> Iterator[None]:
     """
     finished = threading.Event()
 
-    def watch(lifeline: int) -> None:
+    def watch(pipe_fd: int) -> None:
         while not finished.wait(POLL_INTERVAL):
-            if is_readable(lifeline):
+            if is_readable(pipe_fd):
                 kill_self(signal.SIGTERM)
                 return
 

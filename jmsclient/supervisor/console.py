@@ -60,8 +60,10 @@ class ChildStatuses:
             except JmsClientError as error:
                 failures.append(f"process {slot.number}: {'no response' if isinstance(error, StoreError) else error}")
         with self._lock:
-            earlier = {run_id: _with_current_state(snapshot) for run_id, snapshot in self._snapshots.items()}
-            self._snapshots = {run_id: snapshot for run_id, snapshot in earlier.items() if time.time() - snapshot.at < STATUS_TTL}
+            previous_snapshots = {run_id: _with_current_state(snapshot) for run_id, snapshot in self._snapshots.items()}
+            self._snapshots = {
+                run_id: snapshot for run_id, snapshot in previous_snapshots.items() if time.time() - snapshot.at < STATUS_TTL
+            }
             self._snapshots |= {snapshot.status["run"]: snapshot for snapshot in snapshots}
             return snapshots if request else list(self._snapshots.values()), failures
 

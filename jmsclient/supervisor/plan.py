@@ -26,17 +26,17 @@ def distribute_triggers(worker: Worker, processes: int) -> list[list[str]]:
 
     Triggers that must run in a single process are assigned round-robin. Processes without any trigger are omitted.
     """
-    shares: list[list[str]] = [[] for _ in range(processes)]
-    single_count = 0
+    names_by_process: list[list[str]] = [[] for _ in range(processes)]
+    single_process_triggers = 0
     for name, declared in config_of(worker).declared().items():
         reason = _single_process_reason(declared)
-        for share in shares if reason is None else [shares[single_count % processes]]:
-            share.append(name)
+        for names in names_by_process if reason is None else [names_by_process[single_process_triggers % processes]]:
+            names.append(name)
         if reason is not None:
-            single_count += 1
+            single_process_triggers += 1
             text = f"trigger {name!r} runs in one process only, because {reason}"
             emit("worker", "not_spread", text, level=logging.WARNING, trigger=name)
-    return [share for share in shares if share] or [[]]  # without triggers, start one child, which reports the error
+    return [names for names in names_by_process if names] or [[]]  # without triggers, start one child, which reports the error
 
 
 def _single_process_reason(arguments: Mapping[str, Any]) -> str | None:

@@ -87,7 +87,7 @@ class RunningTrigger:
         self._rate_limiter = None if rate_limit is None else RateLimiter(parse_rate(rate_limit), declaration.batch)
         self._stuck_calls = StuckCalls()
         self._lane_group = self._new_lane_group()
-        self._ending = False
+        self._is_closing = False
         self._repeat_stop: Callable[[], None] = lambda: None
         """Repeats the last `stop`, which a concurrent `disable` or `enable` would otherwise undo."""
         self._detached_lanes: tuple[Lane, ...] = ()
@@ -344,7 +344,7 @@ class RunningTrigger:
         """
         check_seconds("grace", grace)
         with self._state_lock:
-            if self._disabled or self._ending:
+            if self._disabled or self._is_closing:
                 return 0
             self._disabled = True
             self._freeze()
@@ -376,7 +376,7 @@ class RunningTrigger:
 
     def _enable(self, actor: str, *, suspended: Container[str]) -> None:
         with self._state_lock:
-            if self._ending:
+            if self._is_closing:
                 raise IllegalStateError(f"trigger {self.declaration.name!r}: its worker has stopped")
             if self._disabled:
                 self._open(actor if APPLICATION in suspended else None, exhausted=RETRY_FAILURE in suspended)
@@ -451,7 +451,7 @@ class RunningTrigger:
     def join(self) -> TriggerReport:
         """Wait until all lanes have stopped, close their sessions, and return the combined report."""
         with self._state_lock:
-            self._ending = True
+            self._is_closing = True
             self._freeze()
             report = TriggerReport.combine([lane.join() for lane in self._all_lanes()])
         self._publisher.close()

@@ -43,7 +43,7 @@ class Signals:
 
     def __init__(self, stop: Callable[[int], None]) -> None:
         self._stop = stop
-        self._forking = threading.local()
+        self._fork_state = threading.local()
         self._received = 0
         self._forwarded = 0
 
@@ -88,10 +88,10 @@ class Signals:
         """Block the stop signals while this thread forks, because Python discards signals that a child receives just after the
         fork.
         """
-        self._forking.held = block(self._handled_signals())
+        self._fork_state.held = block(self._handled_signals())
 
     def _unblock_signals(self) -> None:
-        unblock(self._forking.held)
+        unblock(self._fork_state.held)
 
     def _restore_default_handlers(self) -> None:
         """Restore the default signal handlers in a forked child, such as a pool process, so that its first signal ends it."""

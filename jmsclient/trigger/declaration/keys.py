@@ -72,9 +72,9 @@ def order_key_function(source: object, max_deliveries: int) -> OrderKeyFunction:
         return partial(_computed_key, key_function("order_by", source), max_deliveries)
     if not is_expression(source):
         return partial(_property_key, source)
-    computed = partial(_computed_key, key_function("order_by", source), max_deliveries)
+    compute_key = partial(_computed_key, key_function("order_by", source), max_deliveries)
     # A property may also be named "type" or "body.id", and then takes precedence over the expression.
-    return lambda arrival: computed(arrival) if (key := _property_key(source, arrival)) is None else key
+    return lambda arrival: compute_key(arrival) if (key := _property_key(source, arrival)) is None else key
 
 
 def _property_key(name: str, arrival: Arrival) -> PropertyValue:

@@ -38,7 +38,7 @@ NO_THREAD = -1
 POLL_INTERVAL = 0.001
 
 T = TypeVar("T")
-_RUN: ContextVar[object] = ContextVar("run")
+_CURRENT_CALL: ContextVar[object] = ContextVar("run")
 """Identifies a handler call. Tasks that the handler starts inherit the value, and keep it after the handler returns."""
 
 
@@ -55,7 +55,7 @@ class HandlerSessionGuard(SessionGuard):
     def owner(self) -> int:
         if self._listener_thread:
             return self._listener_thread
-        return self._handler_thread if _RUN.get(self._run) is self._run else NO_THREAD
+        return self._handler_thread if _CURRENT_CALL.get(self._run) is self._run else NO_THREAD
 
     @owner.setter
     def owner(self, thread: int) -> None:
@@ -64,7 +64,7 @@ class HandlerSessionGuard(SessionGuard):
     def grant_access(self, thread: int) -> None:
         """Allow session calls from the current context on the thread with the id `thread`. The id 0 allows any thread."""
         self._run = run = object()
-        _RUN.set(run)
+        _CURRENT_CALL.set(run)
         self._handler_thread = thread
 
     def revoke(self) -> None:
@@ -94,7 +94,7 @@ class LaneSession:
         self.guard = HandlerSessionGuard(connection)
         self.core = SessionCore(connection, AcknowledgeMode.TRANSACTED, redelivery_delay=0.0, guard=self.guard)
         self.rollback_requested = False
-        self._requested: Counter[object] = Counter()  # counts the current handler's producers by destination and settings
+        self._producer_counts: Counter[object] = Counter()  # counts the current handler's producers by destination and settings
         # The references are weak, because the session itself keeps its open producers alive.
         self._open_producers: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()
 
@@ -103,7 +103,7 @@ class LaneSession:
 
         For `thread`, see `HandlerSessionGuard.grant_access`.
         """
-        self._requested.clear()
+        self._producer_counts.clear()
         self.guard.grant_access(thread)
 
     def revoke_access(self, deadline: float | None) -> None:
@@ -125,9 +125,9 @@ class LaneSession:
         self.guard.check_alive()
         self.guard.check_owner(get_ident())
         arguments = (None if destination is None else str(parse_destination(destination)), *settings.items())
-        self._requested[arguments] += 1
+        self._producer_counts[arguments] += 1
         # A handler that creates two equal producers gets distinct objects, because it may close one and keep using the other.
-        key = (arguments, self._requested[arguments])
+        key = (arguments, self._producer_counts[arguments])
         producer = self._open_producers.get(key)
         if producer is None or producer.closed or producer.closing:
             producer = self._open_producers[key] = ProducerCore(self.core, destination, **settings)

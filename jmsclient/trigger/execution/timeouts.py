@@ -117,7 +117,7 @@ class HandlerTimeout:
                 error = HandlerAbandonedError(self._text).with_traceback(_traceback_of(thread))
                 if job.call.fail(error, state=ABANDONED):
                     self._stuck.abandoned[thread] = job.items
-                    thread.calls.put(partial(self._returned_late, thread))
+                    thread.calls.put(partial(self._report_late_return, thread))
                     thread.calls.put(None)
                     if self._transaction is not None:
                         self._transaction.abandon(error)
@@ -182,7 +182,7 @@ class HandlerTimeout:
         except IndexError:
             return None
 
-    def _returned_late(self, thread: CallThread) -> None:
+    def _report_late_return(self, thread: CallThread) -> None:
         for item in self._stuck.abandoned.pop(thread):
             text = f"trigger {self._trigger!r}: the handler of message {item.id} ended after its timeout; its sends are dropped"
             emit("trigger", "handler_ended_late", text, level=logging.WARNING, trigger=self._trigger, id=item.id)
@@ -193,10 +193,10 @@ def _traceback_of(thread: threading.Thread) -> TracebackType | None:
     stack = dropwhile(lambda frame: frame.filename == threading.__file__, thread_stacks().get(thread.ident or 0, []))
     traceback = None
     for frame in reversed(list(stack)):
-        code = _stand_in.__code__.replace(co_filename=frame.filename, co_name=frame.name, co_qualname=frame.name)
+        code = _dummy_generator.__code__.replace(co_filename=frame.filename, co_name=frame.name, co_qualname=frame.name)
         traceback = TracebackType(traceback, FunctionType(code, {})().gi_frame, -1, frame.lineno or 0)
     return traceback
 
 
-def _stand_in() -> Iterator[None]:
+def _dummy_generator() -> Iterator[None]:
     yield

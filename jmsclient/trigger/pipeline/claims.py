@@ -68,7 +68,7 @@ class ClaimBatcher:
         self._reads_identity = self._id_from is not None or (callable(self._body_check) and context.history is not None)
         self._computes_keys = self._reads_identity or declaration.order_key is not None
         self._runs_in_doubt = declaration.in_doubt == "run"
-        self._takes_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._runs_in_doubt
+        self._may_take_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._runs_in_doubt
         """Whether a claim may take over an abandoned run. For a join this is safe, because joining a set is idempotent."""
 
     def submit(self, arrivals: Iterable[Arrival]) -> None:
@@ -171,7 +171,7 @@ class ClaimBatcher:
         except BaseException as error:  # noqa: BLE001  # the body is unreadable, or the application's `body_check` raised
             self._policy_runner.begin(item, self._duplicate_policy.failure_policy.failed(item, error))
             return
-        self._claim(item, take_over=self._takes_over)
+        self._claim(item, take_over=self._may_take_over)
 
     def _claim(self, item: WorkItem, *, take_over: bool) -> None:
         assert self._context.history is not None
@@ -191,7 +191,7 @@ class ClaimBatcher:
             for item in items:
                 self._policy_runner.decide_without_history(item)
             return
-        claims = self._context.commands.claims(items, take_over=self._takes_over, despite_loss=self._runs_in_doubt)
+        claims = self._context.commands.claims(items, take_over=self._may_take_over, despite_loss=self._runs_in_doubt)
         self.waiting.update(zip(claims.tokens, items, strict=True))
         history.add_all(claims, items, self._on_replies, self._on_unconfirmed)
 

@@ -30,8 +30,8 @@ class DeadLetterLoop:
 
     def __init__(self, arrival: Arrival, trigger: str, queue: Destination) -> None:
         self._arrival, self._trigger, self._queue = arrival, trigger, queue
-        wire = arrival.content.wire_details()
-        annotations = wire.annotations if wire else {}
+        wire_details = arrival.content.wire_details()
+        annotations = wire_details.annotations if wire_details else {}
         self._is_rabbitmq = arrival.count_derived or "x-exchange" in annotations
         deaths = annotations.get("x-opt-deaths")
         self._deaths: list[dict[str, Any]] = [death for death in deaths if type(death) is dict] if type(deaths) is list else []

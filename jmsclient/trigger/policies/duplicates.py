@@ -291,7 +291,7 @@ class DuplicatePolicy:
 
     # -- the resolver (TR-55, TR-56) -----------------------------------------------------------------------------------
 
-    def _resolve(self, item: WorkItem, pending: AskResolver) -> PolicySteps:
+    def _resolve(self, item: WorkItem, pending_decision: AskResolver) -> PolicySteps:
         """Call the resolver, at most once per delivery. Record its result in the history if a later delivery could need it."""
         self._counters.resolver_calls += 1
         call: ResolverCall = yield Resolve(
@@ -304,11 +304,11 @@ class DuplicatePolicy:
                 entry=item.entry,
             )
         )
-        decision = self._resolver_decision(item, pending, call)
+        decision = self._resolver_decision(item, pending_decision, call)
         if isinstance(call.error, TransientError) and self._declaration.on_retry_failure == "suspend":
             self._suspend(describe_error(call.error))
             return Redeliver(RELEASE)
-        if isinstance(decision, New) and (item.entry is not None or pending.reason == "history_lost"):
+        if isinstance(decision, New) and (item.entry is not None or pending_decision.reason == "history_lost"):
             item.resolved = True
             decided = item.parked is not None
             return (yield from self._claim_again(item, take_over=True, despite_loss=True, decided=decided))
@@ -317,7 +317,7 @@ class DuplicatePolicy:
             return MarkCompleted("resolver: duplicate")
         return (yield from self._apply_decision(item, decision))
 
-    def _resolver_decision(self, item: WorkItem, pending: AskResolver, call: ResolverCall) -> Decision:
+    def _resolver_decision(self, item: WorkItem, pending_decision: AskResolver, call: ResolverCall) -> Decision:
         """Convert the resolver's result to a decision, and count and log it. An error, timeout or invalid result gives In Doubt."""
 
         def failed(name: str, text: str, error: BaseException | None = None) -> InDoubt:
@@ -334,7 +334,7 @@ class DuplicatePolicy:
             call.result.close()  # a plain resolver returned a coroutine, which will never be awaited
         status, *extras = call.result if isinstance(call.result, tuple) and call.result else (call.result,)
         try:
-            decision = pending.after_resolver(status)
+            decision = pending_decision.after_resolver(status)
         except BaseException as error:  # noqa: BLE001  # IllegalStateError, or an error from the result's `__repr__`
             return failed("resolver_failed", f"could not be resolved: {describe_error(error)}")
         counter = f"resolver_{status.value}"

@@ -172,12 +172,12 @@ class FailurePolicy:
         if in_flight.stopping and redeliverable:
             return (yield from self._disposal.postpone(item, error))
         requested_delay = _requested_delay(error)
-        number = item.attempt - item.earlier_runs
-        delay = retry.pause(number) if requested_delay is None else requested_delay
-        until = item.arrival.locked_until
+        retry_number = item.attempt - item.earlier_runs
+        delay = retry.pause(retry_number) if requested_delay is None else requested_delay
+        locked_until = item.arrival.locked_until
         # Release the message instead of holding it, if the delay would use more than half of the time left until the broker's hold
         # limit (RA-15).
-        if until is not None and redeliverable and delay > (until - self._clock.monotonic()) / 2:
+        if locked_until is not None and redeliverable and delay > (locked_until - self._clock.monotonic()) / 2:
             text = (
                 f"failed ({describe_error(error)}): it will be redelivered in {delay:g} s, because the broker does not "
                 "allow holding it that long"
@@ -188,7 +188,7 @@ class FailurePolicy:
         item.renew_until = None
         self._counters.retrying += 1
         level = logging.WARNING if in_flight.failures.record(item.arrival, error).is_new else DETAIL_LEVEL
-        text = f"failed ({describe_error(error)}): retry {number} of {retry.times} in {delay:g} s"
+        text = f"failed ({describe_error(error)}): retry {retry_number} of {retry.times} in {delay:g} s"
         self._emit("retrying", item, level, text, error=error)
         store_errors = self._counters.store_errors
         yield from self._disposal.release(item, State.RETRYING, lease=declaration.lease)

@@ -317,19 +317,19 @@ class InFlight:
         item.renew_at = None
         item.outcome = outcome
         if item.call.state is RECORDED:
-            self._finished(item, recorded=True)
+            self._acknowledge_completed(item, recorded=True)
             return
         if not item.claimed and self._context.declaration.outbox and item.outgoing and self._context.history is not None:
-            self._context.history.add(unclaimed_completion(self._context.declaration, item), item, self._completed)
+            self._context.history.add(unclaimed_completion(self._context.declaration, item), item, self._on_completion_reply)
             return
         if not item.claimed:
             # Record the completion later, so that a later copy of the message is a Duplicate.
             if item.unrecorded and self._context.history is not None and item.id is not None:
                 self._context.history.write_later(self._context.commands.complete(item, outcome), item)
-            self._finished(item, recorded=False)
+            self._acknowledge_completed(item, recorded=False)
             return
         assert self._context.history is not None
-        self._context.history.add(self._context.commands.complete(item, outcome), item, self._completed)
+        self._context.history.add(self._context.commands.complete(item, outcome), item, self._on_completion_reply)
 
     def complete_all(self, items: Sequence[WorkItem]) -> None:
         """Complete the messages of successful calls, in groups with the same id source."""
@@ -348,24 +348,24 @@ class InFlight:
 
     def _complete_group(self, items: Sequence[WorkItem]) -> None:
         assert self._context.history is not None
-        self._context.history.add_all(self._context.commands.completions(items, "done"), items, self._all_completed)
+        self._context.history.add_all(self._context.commands.completions(items, "done"), items, self._on_completion_replies)
 
-    def _all_completed(self, items: Sequence[WorkItem], replies: Sequence[Reply]) -> None:
+    def _on_completion_replies(self, items: Sequence[WorkItem], replies: Sequence[Reply]) -> None:
         if self.has_debug_listeners or [reply for reply in replies if reply.lease_lost]:
             for item, reply in zip(items, replies, strict=True):
-                self._completed(item, reply)
+                self._on_completion_reply(item, reply)
             return
         self._context.counters.completed += len(items)
         self._wake_relay()
         self.accept_all(items)
 
-    def _completed(self, item: WorkItem, reply: Reply) -> None:
+    def _on_completion_reply(self, item: WorkItem, reply: Reply) -> None:
         if reply.lease_lost:
             self.lease_lost(item)
         else:
-            self._finished(item, recorded=True)
+            self._acknowledge_completed(item, recorded=True)
 
-    def _finished(self, item: WorkItem, *, recorded: bool) -> None:
+    def _acknowledge_completed(self, item: WorkItem, *, recorded: bool) -> None:
         self._context.counters.completed += 1
         if item.call.outgoing:
             self._wake_relay()

@@ -47,7 +47,7 @@ def outgoing_of(parked: ParkedMessage) -> list[Outgoing] | None:
     """Return the messages stored with a parked copy, or None if it has no readable record of a send."""
     try:
         header, _ = _header_and_body(_split(parked.envelope)[0] if parked.source == SET_SOURCE else parked.envelope)
-        return [_restored(uri, base64.b64decode(data)) for uri, data in header["outgoing"]]
+        return [_restore_message(uri, base64.b64decode(data)) for uri, data in header["outgoing"]]
     except (struct.error, ValueError, KeyError, TypeError, MessageFormatError):
         return None
 
@@ -88,7 +88,7 @@ def send_again(history: DocumentHistory, parked: ParkedMessage, by: str) -> None
         raise IllegalStateError(f"message {parked.id!r} of trigger {parked.trigger!r} is no longer In Doubt")
 
 
-def _restored(uri: str, envelope: bytes) -> Outgoing:
+def _restore_message(uri: str, envelope: bytes) -> Outgoing:
     """Rebuild a message with its original id and times, so that a consumer can recognize it as a duplicate."""
     destination, stored = parse_destination(uri), decode(envelope)
     content = build_content(
