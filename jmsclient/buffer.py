@@ -1,4 +1,4 @@
-"""Re-exports `jmsclient.prefetch.buffer` under its released import path."""
+"""Re-exports `jmsclient.prefetch.buffer` under the import path that earlier releases used."""
 
 from typing import TYPE_CHECKING
 

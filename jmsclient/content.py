@@ -1,4 +1,4 @@
-"""Re-exports `jmsclient.message.content` under its released import path."""
+"""Re-exports `jmsclient.message.content` under the import path that earlier releases used."""
 
 from jmsclient.message.content import (
     DEFAULT_PRIORITY,

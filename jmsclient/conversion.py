@@ -1,4 +1,4 @@
-"""Re-exports `jmsclient.message.conversion` under its released import path."""
+"""Re-exports `jmsclient.message.conversion` under the import path that earlier releases used."""
 
 from jmsclient.message.conversion import (
     DELIVERY_COUNT,

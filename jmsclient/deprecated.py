@@ -1,7 +1,7 @@
-"""Keeps released but undocumented names working after they move or are renamed.
+"""Keeps the undocumented names of earlier releases working after they move or are renamed.
 
-The names are added at run time and left out of `dir()`, so editors and type checkers do not suggest them. Using one gives a
-DeprecationWarning. The library itself uses only the current names.
+The names are added at run time and left out of `dir()`, so editors and type checkers do not suggest them. Using such a name issues
+a DeprecationWarning. The library itself uses only the current names.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "check_count(least)": "minimum",
         "check_count(none)": "allow_none",
     },
-    # jms: connection
+    # jmsclient.jms: Connection
     "jmsclient.jms.connection.Connection": {
         "after_fork": "_core.after_fork",
         "background": "_core.background",
@@ -88,7 +88,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "session_closed": "_core.session_closed",
         "transport": "_core.transport",
     },
-    # jms: session and consumer
+    # jmsclient.jms: Session, MessageConsumer and QueueBrowser
     "jmsclient.jms.session.Session": {
         "acknowledge_message": "_core.acknowledge_message",
         "adapt": "_core.update_delivery",
@@ -181,7 +181,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "want_one": "plan_single_request",
         "withdrawn": "record_withdrawal",
     },
-    # aio: connection and producer
+    # jmsclient.aio
     "jmsclient.aio.sending.Sending": {
         "batch_end": "_batch_done",
         "content": "_content",
@@ -332,10 +332,10 @@ def forward_deprecated_members(cls: type[T]) -> type[T]:
 
 
 def forward_deprecated_names(module: str) -> Callable[[str], Any]:
-    """Return a module's `__getattr__`, which serves its deprecated names from `FORWARDERS`.
+    """Return a module's `__getattr__`, which serves the module's deprecated names from `FORWARDERS`.
 
-    Assign it under `if not TYPE_CHECKING:`, because type checkers accept any name in a module that has a `__getattr__`.
-    If the module's functions have renamed keywords, call it after their definitions, because it wraps them.
+    Assign the result under `if not TYPE_CHECKING:`, because type checkers accept any name in a module that has a `__getattr__`.
+    This function also wraps the module's functions that have renamed keywords, so call it after they are defined.
     """
     targets = {}
     for name, target in FORWARDERS[module].items():

@@ -47,7 +47,7 @@ class Persistence(IntEnum):
     """A destination's persistence, as in IBM MQ. It overrides the producer's."""
 
     APP = -2
-    """The application decides."""
+    """The application chooses the persistence of each message."""
     QDEF = -1
     """IBM MQ's value for "as the queue defines". It is treated like APP."""
     NON = 1
@@ -280,7 +280,7 @@ class _Temporary:
 
     def is_owned_by(self, connection: object) -> bool:
         """Return whether `connection` created this destination, and therefore may consume from it."""
-        # `_connection` returns the core of a connection, so unwrap a public `Connection` before comparing.
+        # `_connection` returns the internal `ConnectionCore`, so unwrap a public `Connection` before comparing.
         return self._connection() is getattr(connection, "_core", connection)
 
     def delete(self) -> None:

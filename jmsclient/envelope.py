@@ -1,4 +1,4 @@
-"""Re-exports `jmsclient.message.envelope` under its released import path."""
+"""Re-exports `jmsclient.message.envelope` under the import path that earlier releases used."""
 
 from jmsclient.message.envelope import FORMAT, EnvelopeContent, decode, decode_body, encode, encode_body
 

@@ -202,7 +202,10 @@ MAX_TEXT_LENGTH = 2000
 
 @contextmanager
 def importing_extra(flag: str, extra: str) -> Iterator[None]:
-    """Turn a failed import in the block into a ConfigurationError, which says that the feature `flag` needs the package `extra`."""
+    """Turn a failed import in the block into a ConfigurationError that explains how to install `jmsclient[extra]`.
+
+    `flag` names the feature that needs the import, such as `--http`.
+    """
     try:
         yield
     except ModuleNotFoundError as error:

@@ -88,7 +88,8 @@ class _EscapingFilter(logging.Filter):
     """
 
     def filter(self, record: logging.LogRecord) -> bool:
-        if not hasattr(record, "event"):  # `emit` escapes the text of its records, and their message template must stay constant.
+        # Skip the records of `emit`, because their text is already escaped and their message template must stay constant.
+        if not hasattr(record, "event"):
             record.msg, record.args = printable(record.getMessage(), MAX_LINE_LENGTH), None
         for name, value in vars(record).items():
             if name.startswith("jms_") and isinstance(value, str):
@@ -203,9 +204,9 @@ def emit_messages(
 ) -> None:
     """Emit events that list these message ids, with at most `MAX_IDS_PER_EVENT` ids in each.
 
-    Each event's text consists of the count, `text` and the ids, so that `grep` finds any id. 100,000 messages take 2,000 lines. If
-    `is_final` is true, the ids go into the field `message_ids`, which tells listeners that the messages will not be delivered
-    again. Otherwise they go into the field `ids`.
+    Each event's text consists of the count, `text` and the ids, so that `grep` finds any id. For example, 100,000 messages produce
+    2,000 log lines. If `is_final` is true, the ids go into the field `message_ids`, which indicates to listeners that the messages
+    will not be delivered again. Otherwise they go into the field `ids`.
     """
     if not is_event_enabled(area, level):
         return

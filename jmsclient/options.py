@@ -187,10 +187,11 @@ class TriggerOptions:
     abandoned: AbandonedPolicy = "ask"
     """With "retry", a message whose worker died runs again as New, without a call to the resolver."""
     body_check: bool | Callable[[Message], bytes | str] = False
-    """Store a hash of the body, or of this function's result. A message with a known id and another hash is parked as
-    `id_reused`."""
+    """Whether to store a hash of each body in the history. A function selects the content to hash. A message with a known id and a
+    different hash is parked as `id_reused`.
+    """
     on_max_deliveries: OnMaxDeliveries = "dead_letter"
-    """Whether to dead-letter or acknowledge a New message that exceeds `max_deliveries`. It does not run."""
+    """Whether to dead-letter or acknowledge a New message that exceeds `max_deliveries`. The handler is not called."""
     max_abandoned_threads: int = 10
     """The liveness check fails while more than this number of handler threads are still running after their `timeout`."""
     max_run_time: float | None = None
@@ -206,8 +207,9 @@ class TriggerOptions:
     monitor_tries: int | None = None
     """The maximum number of monitor calls per suspension, or None for no limit."""
     strict: bool = False
-    """Instead of warning, refuse to start if the history store may evict entries, and dead-letter messages without an id as
-    `no_id`."""
+    """Whether to turn two warnings into errors: the trigger refuses to start if the history store may evict entries, and it
+    dead-letters messages without an id as `no_id`.
+    """
     max_outage: float = 3600.0
     """The longest expected broker outage in seconds. `history_ttl` must cover it."""
 
@@ -254,7 +256,7 @@ class WorkerOptions:
             if value is not None and (not isinstance(value, str | Path) or not str(value)):
                 raise ConfigurationError(f"{name}={value!r}: expected the path of a file, or None")
 
-    def __repr__(self) -> str:  # omits the password
+    def __repr__(self) -> str:  # omit the password
         arguments = f"username={self.username!r}, client_id={self.client_id!r}, request_timeout={self.request_timeout}"
         return f"WorkerOptions({arguments}, journal={_path(self.journal)}, control={_path(self.control)})"
 

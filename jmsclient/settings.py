@@ -27,7 +27,8 @@ TEST_CONFIG_VARIABLE = "_JMSCLIENT_TEST_CONFIG"
 TEST_HISTORY_URL = "memory://"
 """The URL that replaces a configured history during a test.
 
-Any worker can open it. `Jms.run` recognizes this exact spelling, and substitutes a history that behaves as a durable history does.
+It is a valid URL of an in-memory history, so a worker outside the fixture can open it too. `Jms.run` recognizes this exact
+spelling, and substitutes a history that behaves like a durable history.
 """
 TABLES = ("destinations", "triggers")
 TABLE_PREFIXES = tuple(f"{PREFIX}{section.upper()}__" for section in TABLES)
@@ -129,7 +130,10 @@ class LayeredSettings:
         return source.origin(key) if key == name else f"{source.origin(key)} ({source.values[key]})"
 
     def overridden(self, name: str) -> list[tuple[object, str]]:
-        """Return the overridden values of a setting, unparsed and with their origins. A value given as a secret's file is None."""
+        """Return the values of a setting that a source of higher precedence overrides, unparsed and with their origins.
+
+        The value is None if its source names a secret file instead.
+        """
         keys = (name, f"{name}_file")
         return [(source.values.get(name), source.origin(key)) for source in self._sources for key in keys if key in source.values][
             1:

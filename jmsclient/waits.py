@@ -1,4 +1,4 @@
-"""Provides `jmsclient.concurrency.waits` under its released import path and names."""
+"""Provides `jmsclient.concurrency.waits` under the import path and names that earlier releases used."""
 
 from typing import TYPE_CHECKING, Any, Protocol
 
@@ -10,13 +10,16 @@ __all__ = ["BellHolder", "F", "P", "Rung", "T", "WaitSteps", "steps_of", "waits"
 
 
 class BellHolder(Protocol):
-    """The released form of `WakeupHolder`, which stores its wakeup in the attribute `bell`."""
+    """The `WakeupHolder` of earlier releases, kept for compatibility. It stores its wakeup in the attribute `bell`."""
 
     bell: Wakeup
 
 
 class Rung(WaitForWakeup):
-    """The released form of `WaitForWakeup`, which takes a `BellHolder`."""
+    """The `WaitForWakeup` of earlier releases, kept for compatibility.
+
+    It reads the wakeup from the attribute `bell` of its holder.
+    """
 
     __slots__ = ()
     holder: Any

@@ -1,8 +1,8 @@
 """`jmsclient dead-letters list|show|retry|drop`: inspects, requeues and deletes dead letters (TR-45, TR-70).
 
-`list` and `show` consume nothing if the broker supports browsing. `retry` requeues a message on its original destination, and its
-trigger runs it once. Messages are selected by id, reason or time. A message that fails again while the command runs is not retried
-a second time.
+`list` and `show` consume nothing if the broker supports browsing. `retry` requeues a message on its original destination, and the
+message's trigger processes it once. Messages are selected by id, reason or time. A message that fails again while the command runs
+is not retried a second time.
 """
 
 from __future__ import annotations
@@ -96,7 +96,7 @@ def filter_options(command: Any) -> Any:
     return command
 
 
-# -- list and show --------------------------------------------------------------------------------------------------------
+# -- commands: list and show ----------------------------------------------------------------------------------------------
 
 
 @dead_letters.command("list")
@@ -161,7 +161,7 @@ def _search(connection: Connection, destination: Destination, letter_filter: Dea
     return messages
 
 
-# -- retry and drop -------------------------------------------------------------------------------------------------------
+# -- commands: retry and drop ---------------------------------------------------------------------------------------------
 
 
 def selection_options(command: Any) -> Any:
@@ -231,7 +231,10 @@ def retry(
 
 
 class _TriggerHistory(ExitStack):
-    """Parks dead letters from topics for their triggers. The history is opened on first use."""
+    """Parks dead letters that came from a topic in the history, so that only their own trigger runs them again.
+
+    The history is opened on first use.
+    """
 
     def __init__(self, url: str | None, namespace: str) -> None:
         super().__init__()

@@ -1,4 +1,4 @@
-"""`jmsclient demo`: shows that each flight departure is announced once or parked for review, although the worker is killed.
+"""`jmsclient demo`: shows that each flight departure is announced once or parked for review, even if the worker is killed.
 
 The demo sends real flight departures to a durable embedded queue or to a broker. It runs the worker of `examples/departures` as a
 subprocess, kills it three times with SIGKILL while handlers run, and restarts it. At the end it compares the announcements with the
@@ -39,7 +39,7 @@ REPEAT_EVERY = 3  # simulates an unreliable gateway that sends every third depar
 TRIGGER = "departures"
 TIME_LIMIT = 300.0
 CONSOLE_RESTART_DELAY = 4.0
-"""Seconds before a killed worker is restarted with `--console`, so that the viewer can see its messages being requeued."""
+"""Seconds before a killed worker is restarted with `--console`, so that the user can watch its messages being requeued."""
 RECEIVE_TIMEOUT = 1.0
 """Seconds to wait for a message from a remote broker before the queue counts as empty."""
 
@@ -60,7 +60,7 @@ class DemoEndpoints:
     def choose(cls, broker: str | None, folder: Path, namespace: str) -> DemoEndpoints:
         if broker is None:
             return cls(f"embedded:departures?store={folder / 'shop.db'}", "queue:///departures", "queue:///DLQ", 0.0)
-        queue = f"queue:///departures.{namespace.replace('-', '_')}"  # OpenMQ and IBM MQ allow no hyphen
+        queue = f"queue:///departures.{namespace.replace('-', '_')}"  # OpenMQ and IBM MQ allow no hyphen in a queue name
         return cls(broker, queue, f"{queue}.errors", RECEIVE_TIMEOUT)
 
     def environment(self) -> dict[str, str]:
@@ -140,7 +140,7 @@ def send_all(endpoints: DemoEndpoints, messages: list[Message]) -> None:
 
 
 EXCLUDED_VARIABLES = {variable for key, variable in VARIABLES.items() if not key.startswith("password")}
-"""The settings variables that the demo's worker does not inherit, so that it cannot take the port or socket of a real worker."""
+"""The environment variables that the demo's worker does not inherit, so that it cannot take the port or socket of a real worker."""
 
 
 class WorkerProcess(StoppableProcess):

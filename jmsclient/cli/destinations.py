@@ -68,7 +68,8 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
         administration = connection.administration
         if parsed is not None and is_store_owner(connection) and is_missing_queue(connection, parsed):
             echo(f"the store has no data for {parsed.address}: it was emptied, or never used", err=True)
-            list(connection.create_session().create_browser(parsed.address))  # creates the queue until this command ends
+            # Browsing creates the queue, which exists until this command ends.
+            list(connection.create_session().create_browser(parsed.address))
         results = _all_statistics(administration) if parsed is None else [(parsed, administration.statistics(parsed))]
     if form == "json":
         print_json_lines({"destination": source.address, **asdict(statistics)} for source, statistics in results)

@@ -144,7 +144,8 @@ def trust(url: str, namespace: str, triggers: tuple[str, ...]) -> None:
     A new or restarted history may have lost entries, so it treats redelivered messages with no record as In Doubt.
     """
     with _open_history(url, namespace) as store:
-        # Pass both spellings of each name, because a new trigger has no entries from which its stored name could be found.
+        # Pass each name both as typed and in the form of a default trigger name. A new trigger has no entries, so the history
+        # cannot reveal which form the worker uses.
         was_untrusted = store.trust({*triggers, *map(default_trigger_name, triggers)})
         scope = HistoryScope(store)
         if not scope.triggers and scope.other_namespaces:

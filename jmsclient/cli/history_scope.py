@@ -48,7 +48,7 @@ class HistoryScope:
         return bool(self._namespaces) and trigger not in self.triggers
 
     def hints(self, trigger: str | None = None) -> list[str]:
-        """Return the reasons to suspect that a search which found nothing used the wrong history, namespace or trigger."""
+        """Return hints that explain an empty search result: the user may have chosen the wrong history, namespace or trigger."""
         if not self._namespaces:
             return ["this history has no entries in any namespace: check that --history is the worker's"]
         hints = []

@@ -127,7 +127,8 @@ def decide_parked(
     user = by if by is not None else current_user()
     with open_store(history, namespace) as store:
         scope = HistoryScope(store)
-        messages = [_find(store, scope, trigger, source, id_) for id_ in ids]  # an unknown id fails before any message is decided
+        # Find all messages first, so that an unknown id fails the command before any message is decided.
+        messages = [_find(store, scope, trigger, source, id_) for id_ in ids]
         if send:
             for message in messages:
                 check_can_send_again(message)

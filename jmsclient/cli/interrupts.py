@@ -13,7 +13,7 @@ from jmsclient.system.signals import ALARM_SIGNALS, STOP_SIGNALS, set_alarm
 T = TypeVar("T")
 
 WRITE_TIMEOUT = 1.0
-"""Seconds that a write may still take after a signal."""
+"""Seconds that a write to stdout may continue after a stop signal before it is interrupted."""
 
 
 class DeferredInterrupts:
@@ -44,7 +44,7 @@ class DeferredInterrupts:
             raise KeyboardInterrupt
 
     def wait(self, call: Callable[[float | None], T], timeout: float | None) -> T:
-        """Run `call(timeout)`, which a deferred or new signal interrupts at once."""
+        """Return `call(timeout)`. Raise KeyboardInterrupt at once if a signal was deferred earlier or arrives during the call."""
         try:
             self._waiting = True
             if self._signalled:
@@ -54,7 +54,7 @@ class DeferredInterrupts:
             self._waiting = False
 
     def write(self, call: Callable[[str], None], text: str) -> None:
-        """Run `call(text)`, which is interrupted only if it still blocks WRITE_TIMEOUT after a signal."""
+        """Run `call(text)`. Raise KeyboardInterrupt only if the call still blocks `WRITE_TIMEOUT` seconds after a signal."""
         try:
             self._writing = True
             call(text)

@@ -72,5 +72,5 @@ def set_up_logging(level: str, form: str) -> None:
 
 
 def json_line(level: int, text: str) -> str:
-    """Format a line that bypasses `logging` in the same way as the JSON log records."""
+    """Format `text` as a JSON log line, for output that bypasses `logging`."""
     return JsonFormatter().format(logging.LogRecord("jmsclient", level, "", 0, text, None, None))

@@ -43,7 +43,7 @@ def probe(url: str, *, queue: str | None, error_queue: str | None, output: str) 
     request = ProbeRequest(queue=queue, error_queue=error_queue, on_progress=lambda text: echo(f"measuring: {text}", err=True))
     report = find_backend(endpoint.scheme).probe(endpoint, request)
     _print_report(report)
-    if not report.document:  # this backend reads no capabilities file
+    if not report.document:  # There is nothing to write for a backend that does not use a capabilities file.
         return
     try:
         Path(output).write_text(json.dumps(report.document, indent=2) + "\n", encoding="utf-8")

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from jmsclient.message import Message
 
 PREFETCH = 10
-"""The maximum number of prefetched messages. It is small because other consumers may be faster than a terminal."""
+"""The maximum number of prefetched messages. It is small, so that this slow command withholds few messages from other consumers."""
 ACK_BATCH_SIZE = 100
 """The maximum number of printed messages to acknowledge together. A smaller batch is acknowledged if no message is waiting."""
 _FAILED = 1
@@ -98,7 +98,9 @@ def _is_paused(connection: Connection, destination: Destination) -> bool:
         return False
     try:
         return bool(connection.administration.statistics(destination).consumption_paused)
-    except JmsClientError:  # an unused topic or a missing permission; the result only improves an error message
+    # An unused topic or a missing permission can cause this error. Ignore it, because the result only adds a hint to an error
+    # message.
+    except JmsClientError:
         return False
 
 

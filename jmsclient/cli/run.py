@@ -1,6 +1,6 @@
 """`jmsclient run MODULE:WORKER`: runs a worker until a signal stops it.
 
-The command loads the worker and applies the flags. `worker.shutdown` handles the signals and chooses the exit code. With
+The command loads the worker and applies the flags. `jmsclient.worker.shutdown` handles the signals and chooses the exit code. With
 `--workers` or `--reload`, this process becomes a parent whose children run the same command.
 """
 

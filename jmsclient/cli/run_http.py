@@ -44,7 +44,7 @@ def serve_http(worker: Worker, supervisor: Supervisor | None = None) -> Iterator
     metrics_tokens = tokens_from(settings, "metrics_tokens")
     health_source = WorkerHealthSource(worker) if supervisor is None else SupervisorHealthSource(supervisor)
     console = ConsoleApplication(create_service(worker, None if supervisor is None else ChildStatuses(supervisor.slots)), tokens)
-    # The console is closed first, which ends the streams that the server would wait for.
+    # Close the console first. That ends its event streams, which would otherwise delay the server's shutdown.
     with HttpServer(address, application(health_source, [tokens, metrics_tokens], console)) as server, closing(console):
         emit("worker", "http_listening", f"worker {worker.name!r} answers at {server.url}", worker=worker.name, url=server.url)
         tokens.announce(f"{server.url}/" if metrics_tokens else f"{server.url}/ and /metrics", worker.name)

@@ -1,4 +1,4 @@
-"""`jmsclient send DESTINATION BODY`: send one message, or the same one several times, and print the ids."""
+"""`jmsclient send DESTINATION BODY`: sends one message, or several copies of it, and prints the message ids."""
 
 from __future__ import annotations
 

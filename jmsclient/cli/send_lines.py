@@ -26,7 +26,7 @@ def send_lines(
     path: str, parse: Callable[[str], Message], producer_context: AbstractContextManager[MessageProducer], batch_size: int
 ) -> None:
     """Validate the whole file, then send it in order. Raises ConfigurationError for an invalid line, before connecting."""
-    # The copy keeps memory use constant, and lets a pipe be read twice.
+    # The input is read twice, so copy it to a temporary file. This also works for a pipe, and keeps memory use constant.
     with tempfile.TemporaryFile("w+", encoding="utf-8") as copy:
         _copy(path, copy)
         total = sum(1 for _ in _messages(copy, parse))

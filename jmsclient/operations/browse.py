@@ -80,7 +80,10 @@ def body_of(message: Message) -> Any:
 
 
 def unparsed_body(message: Message) -> Body:
-    """Return the body without parsing JSON, or the encoded message for an undecodable dead letter. Raises MessageFormatError."""
+    """Return the body without parsing JSON. Raises MessageFormatError if the body cannot be decoded.
+
+    For a dead letter that is marked as unreadable, return the encoded message instead of raising.
+    """
     content = message.content
     try:
         return content.body()

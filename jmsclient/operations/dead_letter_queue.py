@@ -5,8 +5,8 @@ transactions, the send and the removal are atomic. Otherwise the message is sent
 between leaves it on both queues, and the history ensures that it runs only once. Some brokers increase the delivery count of the
 messages that are received and released.
 
-A Java client cannot hold some messages while it commits others. With such a client, the queue is browsed, and each group of
-messages is then received by id.
+With a Java client, a commit consumes every message that the session has received, including those that were not selected. With such
+a client, the queue is therefore browsed first, and only the selected messages are received, by their ids.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ PREFETCH = 100
 TRANSACTION_SIZE = 100
 """The maximum number of messages per transaction."""
 SELECTION_TIMEOUT = 5.0
-"""Seconds to wait for the next message that was selected by its id."""
+"""Seconds to wait for the next message from a receiver that selects messages by their ids."""
 BROWSE_LIMIT = 400
 """The maximum number of messages that ActiveMQ Classic shows to a browser by default."""
 IDLE_TIMEOUT = 1.0
@@ -115,7 +115,7 @@ class DeadLetterQueue:
         return origin_of(message.content, self._queue, **self._origin_evidence(message))
 
     def was_removed(self, message: Message) -> bool:
-        """Return whether a message was removed although requeuing its group failed, which can happen without transactions."""
+        """Return whether this message left the queue although `requeue` raised an error. That can happen without transactions."""
         return not self._transacted and message.arrival is not None and message.arrival.settled
 
     def requeue(self, messages: Sequence[Message], target: Destination, delay: float = 0.0) -> None:
@@ -147,7 +147,8 @@ class DeadLetterQueue:
     def close(self) -> None:
         """Release the unsettled messages, without counting a delivery if the broker allows that. Idempotent."""
         unsettled, self._received = [arrival for arrival in self._received if not arrival.settled], []
-        self._intake.stop_and_drain(self._deadline())  # otherwise released messages would be redelivered here and counted twice
+        # Stop deliveries first. Otherwise this receiver would get the released messages again, and they would be counted twice.
+        self._intake.stop_and_drain(self._deadline())
         self._intake.settle(unsettled, RELEASE)
         self._intake.close(self._deadline())
         self._session.close(self._deadline())
@@ -235,9 +236,10 @@ class DeadLetterQueue:
         return {"hidden_moves": self._capabilities.hidden_moves, "marked": self._is_marked(message)}
 
     def _is_marked(self, message: Message) -> bool:
-        """Return whether the broker may have moved this message to the queue, according to a marker that only selectors can read.
+        """Return whether the broker may have moved this message to the queue.
 
-        If the browser may have truncated the list of marked messages, every message counts as marked.
+        Such messages have the property that the capability `move_marker` names. Only selectors can read that property, so the
+        marked messages are found by browsing. If the browser may have truncated that list, every message counts as marked.
         """
         if (marker := self._capabilities.move_marker) is None:
             return False

@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 SEARCH_LIMIT = 1000
 """The maximum number of messages to receive and requeue for a listing, if the broker cannot browse."""
 LEASE = 5.0
-"""The lease in seconds of the claim that parks a dead letter. It is short because the same history call also ends the claim."""
+"""The lease in seconds of the claim that is needed to park a dead letter. It is short because one history call claims and parks."""
 PUT_BACK = "put_back"
 """The reason stored with a parked copy of a requeued dead letter."""
 
@@ -141,7 +141,7 @@ class DeadLetterRetry:
     target: Destination | None = None
     delay: float = 0.0
     advice: str = "give --to"
-    """The advice for a message without a usable origin."""
+    """The advice that is appended to the error text if a message's original destination is unknown or cannot be used."""
 
     def run(self, messages: Sequence[Message]) -> Iterator[RetryResult]:
         """Retry the messages, and yield a result for each. A message that cannot be requeued does not stop the others.
@@ -181,7 +181,10 @@ class DeadLetterRetry:
                 yield RetryResult(message, problem=f"it cannot be sent to {target.address}: {failure}")
 
     def _retry_to_non_queue(self, message: Message, target: Destination, error: NotAQueueError) -> str | None:
-        """Retry a message whose target is a topic or may discard it. Return None on success, or the reason for the failure."""
+        """Retry a message whose target is not a plain queue, such as a topic or an exchange that may discard the message.
+
+        Return None on success, or the reason for the failure.
+        """
         try:
             if self.target is not None:
                 self.letters.publish([message], target, self.delay)
@@ -220,7 +223,7 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
             ]
         )
         is_parked = all(reply.done for reply in replies)
-    else:  # an earlier retry may have stopped halfway
+    else:  # An earlier retry may have parked the message and then stopped before it recorded the decision.
         is_parked = entry.state is State.IN_DOUBT and entry.reason == PUT_BACK and entry.decision != "duplicate"
     if is_parked and history.exchange([Decide(trigger=trigger, id=id_, source=source, token=token, decision="new", by=by)])[0].done:
         return None

@@ -72,9 +72,10 @@ class Trace:
             self.gaps.append(f"{source} gave incomplete results: {error}")
 
     def read_journals(self, journals: Iterable[str], last_bytes: int | None = None) -> None:
-        """Add the message's steps from the journals, or from their `last_bytes`. Raises OSError.
+        """Add the message's steps from the journals. Raises OSError.
 
-        The files are read again until they reveal no further id of the message.
+        If `last_bytes` is given, only that many bytes at the end of each file are read. The files are read again until they reveal
+        no further id of the message.
         """
         files = list(dict.fromkeys(journals))
         lines: list[dict[str, Any]] = []
@@ -97,7 +98,10 @@ class Trace:
             self._steps.append(TraceStep(time=sent, source=source, event="sent", details={"message_id": message_id}))
 
     def query_broker(self, connection: Connection, destinations: Iterable[Destination]) -> None:
-        """Add a step for each copy of the message on these destinations. Destinations that cannot be browsed go to `gaps`."""
+        """Add a step for each copy of the message on these destinations.
+
+        Record in `gaps` each destination that cannot be browsed.
+        """
         for destination in destinations:
             self.triggers[str(destination)] = None  # a trigger without `name=` is named after its destination
             try:

@@ -10,7 +10,7 @@ _hooks: list[Callable[[], None]] = []
 
 
 def at_exit(hook: Callable[[], None], *, last: bool = False) -> None:
-    """Call `hook` at exit. Hooks run in reverse order of registration, except that those with `last` follow the others."""
+    """Call `hook` at exit. Hooks run in reverse order of registration, but hooks registered with `last` run after all others."""
     _hooks.insert(0 if last else len(_hooks), hook)
 
 

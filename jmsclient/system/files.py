@@ -1,7 +1,8 @@
 """Creates files that only their owner can read.
 
-Any user who can read a file could also lock it and block the library. Existing files keep their mode, because a group may share
-them. Symbolic links are refused, because another user could point a link at one of this user's files.
+Read access is restricted because any user who can read a file could also lock it and block the library. Existing files keep their
+mode, because a group may share them. Symbolic links are refused, because another user could point a link at one of this user's
+files.
 """
 
 from __future__ import annotations

@@ -2,7 +2,8 @@
 
 A child that returned from a handler would process messages a second time on its parent's connections. So the child exits at that
 point, without cleanup or `atexit`: with code 0 after a return, or with code 1 and a traceback after an exception. Call application
-code through `call_contained` or `await_contained`. Hot paths compare `forks.number` themselves.
+code through `call_contained` or `await_contained`. Performance-critical code instead compares `forks.number` before and after the
+call, and calls `exit_child` itself.
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ def after_fork(in_child: Callable[[], object]) -> None:
 def around_fork(
     *, before: Callable[[], object], after_in_parent: Callable[[], object], after_in_child: Callable[[], object]
 ) -> None:
-    """Register callbacks for both sides of every later fork."""
+    """Register callbacks that run before every later fork, and after it in the parent and in the child."""
     if sys.platform != "win32":
         os.register_at_fork(before=before, after_in_parent=after_in_parent, after_in_child=after_in_child)
 

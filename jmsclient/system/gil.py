@@ -1,4 +1,4 @@
-"""Warns if a free-threaded interpreter runs without the GIL. The session guard and the receive path rely on the GIL."""
+"""Warns if a free-threaded interpreter runs without the GIL. `SessionGuard` and the code that receives messages rely on the GIL."""
 
 from __future__ import annotations
 

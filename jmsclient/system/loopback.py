@@ -20,7 +20,7 @@ from jmsclient.system.processes import has_exited, start_time
 HOST = "127.0.0.1"
 KEY_BYTES = 32
 MAX_PENDING = 64
-"""The maximum number of connections that have not sent their key yet. Beyond it, the oldest of them is closed."""
+"""The maximum number of connections that have not sent their key yet. If another client connects, the oldest is closed."""
 _MAGIC = b"JMSSOCK1"
 _FORMAT = struct.Struct(f">8sH{KEY_BYTES}s{KEY_BYTES}sQ32p")
 

@@ -18,7 +18,9 @@ class PerformanceClock(SystemClock):
 
 
 def precise(clock: Clock) -> Clock:
-    """Return `clock`, or a substitute if it is too coarse. The monotonic times of the two cannot be compared."""
+    """Return `clock`, or a more precise substitute on Windows. The substitute's monotonic time cannot be compared with the
+    original's.
+    """
     if sys.platform == "win32" and type(clock) is SystemClock:
         return PerformanceClock()
     return clock

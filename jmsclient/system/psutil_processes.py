@@ -35,7 +35,7 @@ def start_time(pid: int) -> str:
 
 @lru_cache(maxsize=1)
 def pid_scope(pid: int) -> str:
-    """Return a name for the system in which this process's ID is valid, or an empty string if that is unknown."""
+    """Return a hash that identifies the system within which process IDs are comparable, or an empty string if it is unknown."""
     try:
         identity = _system_identity()
     except (OSError, subprocess.SubprocessError):

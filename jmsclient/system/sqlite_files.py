@@ -21,7 +21,10 @@ HEADER_SIZE = 100
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class DatabaseKind:
-    """A type of SQLite file that the library creates: its `name` in error messages, and the values that identify its header."""
+    """A type of SQLite file that the library creates.
+
+    `name` is used in error messages, and the other fields identify the header.
+    """
 
     name: str
     application_id: int

@@ -1,4 +1,4 @@
-"""The encoding of the standard streams."""
+"""Sets the encoding of the standard output streams."""
 
 from __future__ import annotations
 

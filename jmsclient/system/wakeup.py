@@ -15,7 +15,7 @@ from jmsclient.clock import Clock, SystemClock, Wakeup
 from jmsclient.system.polling import READABLE, poller
 
 _MAX_POLL_TIMEOUT = 1e6
-"""The timeout in seconds from which a wait is treated as unlimited, because `poll` takes milliseconds as a 32-bit integer."""
+"""Timeouts of at least this many seconds are treated as unlimited, because `poll` takes milliseconds as a 32-bit integer."""
 _local = threading.local()
 
 

@@ -272,4 +272,4 @@ class _CollectingSink:
         self.wakeup.wake()
 
     def recall(self) -> None:
-        """Do nothing, because this sink holds messages for one call only."""
+        """Do nothing, because the sink exists only during one call to `receive` or `messages`, which settles its messages."""

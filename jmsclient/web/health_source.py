@@ -35,7 +35,10 @@ class HealthSource(Protocol):
 
 
 class WorkerHealthSource:
-    """The `HealthSource` of one worker, which need not have started. Each method must be called from a single thread."""
+    """The `HealthSource` of one worker, which need not have started yet.
+
+    Different methods may run on different threads, but each method must always be called from the same thread.
+    """
 
     def __init__(self, worker: Worker) -> None:
         self._worker = worker

@@ -125,7 +125,7 @@ class _IdleTimeoutProtocol(H11Protocol):
     def _close_if_idle(self, previous_cycle: Any) -> None:
         """Close the connection if no request has arrived since the last check and no response is in progress.
 
-        `previous_cycle` is the request that was the latest at the last check.
+        `previous_cycle` is Uvicorn's object for the most recent request at the time of the last check.
         """
         cycle: Any = self.cycle
         if self.transport.is_closing():

@@ -1,7 +1,7 @@
-"""Runs console actions, and records each under the user name that the caller has verified. Thread-safe.
+"""Runs console actions, and records each action with the name of the authenticated user (TR-70, OP-11). Thread-safe.
 
-A bulk action continues after a failure, and lists the failures with their reasons. Only dead letters that the operator has seen
-are replayed or dropped. Rules TR-70, OP-11.
+A bulk action continues after a failure, and lists the failures with their reasons. Only dead letters that the operator has seen are
+replayed or dropped.
 """
 
 from __future__ import annotations
@@ -132,7 +132,8 @@ class ConsoleActions:
         self._processes = processes
         self._letters = letters
         self._steps: deque[tuple[str, TraceStep]] = deque(maxlen=MAX_LISTED_KEYS)
-        # Held for a whole retry or drop, because the messages that one action has received are invisible to a concurrent action.
+        # This lock is held for a whole retry or drop, because the messages that one action has received are invisible to a
+        # concurrent action.
         self._settle_lock = threading.Lock()
 
     def perform(self, request: ActionRequest, by: str) -> Json:
@@ -166,7 +167,7 @@ class ConsoleActions:
     def steps_of(self, ids: Collection[str]) -> list[TraceStep]:
         """Return trace steps for this console's recent retries and drops of these messages.
 
-        They are used if there is no journal.
+        A message's timeline shows these steps if no journal has recorded the actions.
         """
         return [step for id_, step in self._steps.copy() if id_ in ids]
 

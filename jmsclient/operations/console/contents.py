@@ -25,7 +25,7 @@ MAX_HINT_FIELDS = 3
 class ContentFormatter:
     """Formats and searches message content.
 
-    If `bodies` is false, bodies are never read, because even a hint or a search result would reveal their content.
+    If `bodies` is false, bodies are never read, because even a short preview or a search result would reveal their content.
     """
 
     def __init__(self, *, bodies: bool) -> None:

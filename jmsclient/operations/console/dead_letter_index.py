@@ -36,7 +36,7 @@ from jmsclient.trigger.execution.dead_letters import dead_letter_id
 MAX_LETTERS = 200_000
 MAX_REASONS = 200
 MAX_CACHED_BYTES = 8 << 20
-"""The total size of the messages that the index keeps in memory. Other messages are browsed again when they are opened."""
+"""The total size of the messages that the index keeps in memory. Any other message is browsed again when an operator opens it."""
 OVERHEAD_BYTES = 1000
 SCAN_TIMEOUT = 0.05
 """Seconds that a request waits for the scan to finish before it returns a partial index."""
@@ -104,7 +104,10 @@ class DeadLetterIndex:
             self._ensure_scan(rescan=True)
 
     def reasons(self, *, rescan: bool) -> Json:
-        """Return one row per group, largest first. `complete` is true once the scan has finished. Raises the scan's error."""
+        """Return one row per group of dead letters, largest first. Raises the error of a failed scan.
+
+        The field `complete` of the result is true once the scan has finished.
+        """
         scan = self._ensure_scan(
             rescan=rescan and (len(self) <= SEARCH_LIMIT or time.monotonic() - self._scan_started > MIN_RESCAN_INTERVAL)
         )
@@ -123,7 +126,7 @@ class DeadLetterIndex:
     def groups_with(self, keys: Collection[MessageKey], reason: str) -> list[FailureGroup]:
         """Return all groups. Scan again first if the index lacks the group `reason` or one of `keys`.
 
-        The index may lack them because the page received them from a console in another process.
+        The index may lack them because the browser may have loaded its list from a console in another process.
 
         Raises:
             JmsClientError: The broker cannot be read, so it is unknown whether the messages still exist.

@@ -68,7 +68,10 @@ class Deployment:
         return [history.outbox for history in self.histories().values() if history.outbox is not None]
 
     def query_processes(self, request: OperatorRequest | None) -> tuple[list[ProcessSnapshot], list[str]]:
-        """Send an optional request to the directly reachable processes, as a `ProcessQuery` does. This base class reaches none."""
+        """Send an optional request to the directly reachable processes. Return their snapshots and one error per failure.
+
+        This base class has no such processes.
+        """
         return [], []
 
     def disconnect(self) -> None:
@@ -83,7 +86,10 @@ class Deployment:
 
 
 class WorkerDeployment(Deployment):
-    """The data sources for a worker that runs in this process or in `children`, and for the workers that share its histories."""
+    """The console's data sources for a given worker, and for the other workers that share its histories.
+
+    The worker runs in this process, or in the child processes that the function `children` queries.
+    """
 
     def __init__(self, worker: Worker, children: ProcessQuery | None = None) -> None:
         super().__init__(worker.name, lambda: config_of(worker).connect(), {}, config_of(worker).settings()["journal"])

@@ -29,7 +29,7 @@ CHART_POINTS, CHART_STEP = 30, 20.0
 MAX_OTHER_DESTINATIONS = 20
 """The number of destinations to display in addition to those of the triggers."""
 OTHERS_PER_SAMPLE = 4
-"""The number of other destinations to refresh per sample. It is small because the queries compete with the handlers."""
+"""The number of destinations without a trigger to refresh per sample. It is small because the queries compete with the handlers."""
 CACHE_TTL = 5.0
 """Seconds after which the destination list, a destination's row and an unused filter expire."""
 PAUSE_KINDS = ("consumption", "production", "insertion")
@@ -163,7 +163,9 @@ class DestinationMetrics:
         return self._rows
 
     def _addresses_due(self, displayed: set[str], now: float) -> set[str]:
-        """Return the addresses to query now: those of the triggers, those with an expired row, and the next few in rotation."""
+        """Return the addresses to query now: the triggers' destinations, destinations with an expired row, and the
+        next few others.
+        """
         since = max(now - CACHE_TTL, self._changed_at)
         others = sorted((self._sampled_at.get(other, -math.inf), other) for other in displayed - self.consumed - self.errors)
         return displayed - {address for sampled_at, address in others[OTHERS_PER_SAMPLE:] if sampled_at > since}

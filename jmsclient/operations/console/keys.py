@@ -11,8 +11,8 @@ from jmsclient.errors import ConfigurationError
 class MessageKey(NamedTuple):
     """Identifies a message in the console.
 
-    `id` is the message's id in the history. `part` distinguishes messages with the same id. It is the id's source for a parked
-    message, and a digest of the failure for a dead letter.
+    `id` is the message's id in the history. `part` distinguishes messages with the same id. For a parked message, `part` is the
+    source of the id, such as `uuid`. For a dead letter, it is a digest of the failure.
     """
 
     kind: str

@@ -34,7 +34,7 @@ PAGE_SIZE = 100
 JOURNAL_TAIL_BYTES = 32 << 20
 """The number of bytes to read from the end of a journal. `jmsclient trace` reads the whole file."""
 MAX_SEARCH_DEPTH = 20_000
-"""The maximum depth of a destination that is searched, because a broker may block while it lists the messages."""
+"""The maximum number of messages on a destination for it to be searched, because a broker may block while it lists them."""
 IN_DOUBT_REASONS = {
     "abandoned": "The worker stopped while handling this message. It may be partly processed.",
     "redelivered": "The message was redelivered, and no history records the earlier outcome.",
@@ -78,7 +78,10 @@ class MessageViews:
         return _page(self._parked(), after, self._parked_row)
 
     def reasons(self, *, rescan: bool) -> Json:
-        """Return the groups of dead letters. The processes are queried first, because their triggers name the error queues."""
+        """Return the groups of dead letters.
+
+        The worker processes are queried first, because their triggers name the error queues.
+        """
         self._overview.processes()
         return self._letters.reasons(rescan=rescan)
 

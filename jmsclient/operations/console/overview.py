@@ -133,9 +133,9 @@ class Overview:
         return {problem.key: problem.since or self._first_seen.get(problem.key) or now for problem in problems}
 
     def _own_warnings(self) -> list[tuple[float, str]]:
-        """Return this process's recent warnings.
+        """Return the time and text of this process's recent warnings.
 
-        A supervisor has no worker status, so its warnings about children come from here.
+        A supervisor reports no worker status, so this is the only source of its warnings about child processes.
         """
         return [(time.time() - age, text) for age, text in latest_warnings() if age <= time.monotonic() - self._started]
 
@@ -149,7 +149,7 @@ class Overview:
 
     def _watch_heartbeats(self) -> dict[str, ProcessSnapshot]:
         heartbeats, (direct, _) = self._processes.from_heartbeats(), self._direct_processes()
-        # Fast heartbeats are needed only from processes that cannot be queried directly.
+        # Request more frequent heartbeats only if some process cannot be queried directly.
         if not direct or heartbeats.keys() - direct.keys():
             self._processes.watch()
         return heartbeats

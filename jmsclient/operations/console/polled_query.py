@@ -41,7 +41,8 @@ class PolledQuery(Generic[T]):
     def refresh(self) -> tuple[QueryRun[T], Future[T] | None]:
         """Start the query if the result is out of date. Return the latest run, and the previous result if it is recent."""
         with self._lock:
-            max_previous_age = self._cache.max_age + RESPONSE_TIMEOUT  # read first, because a new run changes it
+            # Read `max_age` before the refresh, because a new run of the query changes it.
+            max_previous_age = self._cache.max_age + RESPONSE_TIMEOUT
             last_run, run = self._latest, self._cache.refresh()
             if run is not last_run:
                 self._latest = run

@@ -15,7 +15,7 @@ from jmsclient.operations.console.destinations import PAUSE_KINDS
 from jmsclient.operations.console.text import Json, pluralize
 
 SLOW_RUN_FACTOR = 3
-"""A long run becomes a problem when it takes this many times its trigger's 99th percentile duration."""
+"""A handler run is reported as slow when it takes this many times its trigger's 99th percentile duration."""
 MAX_OUTBOX_AGE = 60.0
 MIN_GROWING_DEPTH = 100
 """The minimum number of waiting messages for a queue to be reported as growing."""
@@ -199,7 +199,7 @@ def _destination_problems(destination: Json) -> Iterator[Problem]:
 
 
 def _is_growing(chart: Json | None) -> bool:
-    """Return whether the depth rose across the last four complete points of the chart, and has not dropped back since."""
+    """Return whether the queue depth rose across the last four complete points of the chart, and has not dropped back since."""
     if chart is None or None in chart["waiting"][-5:]:
         return False
     *points, present = chart["waiting"][-5:]

@@ -36,7 +36,7 @@ class ProcessSnapshot:
 
 
 def process_state(status: ProcessStatus, age: float, interval: float = 0.0) -> ProcessState:
-    """Return the state of a process whose status is `age` seconds old. Death is detected only on this machine."""
+    """Return the state of a process whose status is `age` seconds old. Only a process on this machine can be recognized as dead."""
     if is_dead(status["owner"]):
         return "dead"
     return "silent" if age > max(MIN_HEARTBEAT_TIMEOUT, MAX_MISSED_HEARTBEATS * interval) else "alive"

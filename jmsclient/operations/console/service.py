@@ -28,7 +28,9 @@ POLL_INTERVAL = 1.0
 
 
 class ConsoleService:
-    """The console of one deployment, which it closes in `close`. If `bodies` is false, message bodies are hidden."""
+    """The console's views and actions for one deployment, which `close` also closes. If `bodies` is false, message bodies are
+    hidden.
+    """
 
     def __init__(self, deployment: Deployment, *, bodies: bool = True) -> None:
         contents, processes, destinations = (
@@ -92,6 +94,12 @@ class ConsoleService:
 
 
 def create_service(worker: Worker, children: ProcessQuery | None = None, *, bodies: bool | None = None) -> ConsoleService:
-    """Create the console of a worker that runs in this process or in `children`. `bodies` defaults to `console_bodies`."""
+    """Create the console service for a worker.
+
+    Args:
+        worker: The worker to show.
+        children: Queries the worker's child processes, or is None if the worker runs in this process.
+        bodies: Whether to show message bodies. Default: the setting `console_bodies`.
+    """
     show_bodies = config_of(worker).settings()["console_bodies"] == "show" if bodies is None else bodies
     return ConsoleService(WorkerDeployment(worker, children), bodies=show_bodies)

@@ -12,7 +12,7 @@ from jmsclient.worker.status import TriggerStatus
 STATE_PRECEDENCE = ("failed", "suspended", "disabled", "enabled")
 """If a trigger's state differs between processes, the state that comes first in this list is displayed."""
 RATE_WINDOW = (0.5, 60.0)
-"""The minimum and maximum number of seconds between the two counts from which a rate is computed."""
+"""The minimum and maximum number of seconds between two readings of a trigger's message count for a rate to be computed."""
 
 
 class TriggerMetrics:
@@ -20,7 +20,7 @@ class TriggerMetrics:
 
     def __init__(self) -> None:
         self._last_counts: dict[tuple[str, str], tuple[float, int, float | None]] = {}
-        """Maps a run id and a trigger name to the uptime, the number of finished messages and their rate."""
+        """Maps a process's run id and a trigger name to the process's uptime, the number of finished messages and their rate."""
 
     def rows(self, alive: Sequence[ProcessSnapshot]) -> list[Json]:
         """Return one row per trigger. The latencies are those of the slowest process."""

@@ -63,7 +63,10 @@ class Harness(ABC):
         return Topic(f"conformance.{next(_numbers)}.{time.monotonic_ns()}")
 
     def error_destination(self, queue: Destination) -> Destination | None:
-        """Return the dead letter queue of `queue`, or None if it cannot be read. Called only if `reject` is `dead_letter`."""
+        """Return the dead letter queue of `queue`, or None if it cannot be read.
+
+        This is called only if the capability `reject` is `dead_letter`.
+        """
         return None
 
     def close(self) -> None:  # noqa: B027  # most harnesses need no cleanup
@@ -98,7 +101,7 @@ class RecordingSink:
                 pass
 
     def recall(self) -> None:
-        """Do nothing, because each check settles its own messages."""
+        """Ignore the request to release buffered messages, because each check settles its own messages."""
 
     def closed(self, error: Exception | None) -> None:
         self.closings.append(error)
@@ -197,7 +200,7 @@ class CheckContext:
         )
 
     def hand_over(self, arrivals: Sequence[Arrival]) -> None:
-        """Mark the messages as delivered to the application, as the core does before application code sees them."""
+        """Mark the messages as delivered to the application, as the library does before application code sees them."""
         for arrival in arrivals:
             arrival.handed_over = True
         persistent = [arrival for arrival in arrivals if arrival.persistent]

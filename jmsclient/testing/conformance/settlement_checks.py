@@ -189,7 +189,9 @@ def a_delayed_release_comes_back_later_and_not_before(context: CheckContext) -> 
 
 @check("IF-12")
 def what_failed_waits_at_least_so_long(context: CheckContext) -> None:
-    """Check that a retried message waits for its backoff delay. Without `delayed_release`, the core requests no delay."""
+    """Check that a retried message waits for its backoff delay. A delay is requested only if the backend declares
+    `delayed_release`.
+    """
     back_off = 0.15
     receiver, arrivals = send_and_receive(context, "failed", "other")
     context.hand_over(arrivals)

@@ -28,7 +28,7 @@ _CHECKS = (
     "subscription_checks",
     "transaction_checks",
 )
-# Makes failed assertions show their values.
+# Let pytest rewrite the assertions in these modules, so that a failure shows the compared values.
 pytest.register_assert_rewrite(*(f"jmsclient.testing.conformance.{name}" for name in _CHECKS))
 
 from jmsclient.testing.conformance import (  # noqa: E402  # importing a module registers its checks

@@ -79,7 +79,7 @@ def what_is_accepted_is_gone_after_the_commit(context: CheckContext) -> None:
 def a_commit_never_consumes_an_unseen_message(context: CheckContext) -> None:
     """Check that a commit does not consume messages that the application has not seen.
 
-    A provider that can only commit everything it delivered must roll back instead.
+    If a provider's commit always consumes every delivered message, the backend must roll back instead.
     """
     session = open_transacted(context)
     if session is None:
@@ -153,7 +153,7 @@ def a_browser_shows_all_in_order_and_changes_nothing(context: CheckContext) -> N
     sink = RecordingSink()
     spec = ReceiverSpec(destination=context.queue, kind="browse")
     if not context.capabilities.browse:
-        return  # the core refuses to browse if the capability is missing
+        return  # the library never opens a browser on a backend without this capability
     context.send("a", "b", "c")
     browser = context.session.open_receiver(spec, sink, context.deadline)
     browser.request(2)

@@ -35,7 +35,7 @@ DEFAULT_CAPABILITIES = Capabilities(
     transactions=True,
     browse=True,
 )
-"""The default capabilities. They omit `delayed_release`, so the core holds delayed messages itself (TR-67)."""
+"""The default capabilities. They omit `delayed_release`, so the library holds delayed messages in the client (TR-67)."""
 
 _schemes = (f"scripted-{number}" for number in itertools.count(1))
 
@@ -103,7 +103,7 @@ class ScriptedBackend(Backend):
         Args:
             destination: A queue name, a URI or a destination.
             contents: One message or body, or a list or tuple of them.
-            delivery_count: The count of their first delivery, or -1 for unknown.
+            delivery_count: The delivery count of each message's first delivery, or -1 for unknown.
             persistent: The persistence of messages given as plain bodies.
 
         Returns:
@@ -130,7 +130,7 @@ class ScriptedBackend(Backend):
             destination: A queue name, a URI or a destination.
 
         Returns:
-            Their contents in order, except those that receivers hold.
+            The messages' contents in order. Messages that receivers hold are omitted.
         """
         with self._state.lock:
             return self._state.queues.contents(parse_destination(destination).address)
@@ -169,7 +169,7 @@ class ScriptedBackend(Backend):
 
         Args:
             error: The error to raise, or None to stop failing.
-            applied: Whether they take effect anyway, instead of rolling back.
+            applied: Whether a failing commit still takes effect. Otherwise the transaction is rolled back.
         """
         with self._state.lock:
             self._state.refused_commit = None if error is None else (error, applied)
@@ -200,7 +200,7 @@ class ScriptedBackend(Backend):
 
         Args:
             error: Passed to each `Sink.closed`.
-            destination: Only this destination's receivers, or None for all.
+            destination: The destination whose receivers to close, or None for all destinations.
         """
         address = None if destination is None else parse_destination(destination).address
         for transport in self._transports:
@@ -231,7 +231,7 @@ class ScriptedBackend(Backend):
 
     @property
     def violations(self) -> list[str]:
-        """The core's violations of the backend contract. Tests should assert that there are none."""
+        """The library's violations of the backend contract. Tests should assert that there are none."""
         with self._state.lock:
             return list(self._state.violations)
 
@@ -269,7 +269,7 @@ class ScriptedBackend(Backend):
             destination: A queue name, a URI or a destination.
 
         Returns:
-            Their ids in delivery order.
+            The message ids in delivery order.
         """
         address = parse_destination(destination).address
         with self._state.lock:

@@ -21,9 +21,9 @@ ERROR_DESTINATION = "queue:///scripted.error"
 
 
 class ScriptedTransaction:
-    """The sends and accepts of an open transaction. Not thread-safe.
+    """The messages that an open transaction has sent and accepted. Not thread-safe.
 
-    An accept may be repeated, because an exception from a signal handler can interrupt it between its steps.
+    Accepting a message is idempotent, because an exception from a signal handler can interrupt it halfway.
     """
 
     def __init__(self) -> None:

@@ -1,7 +1,7 @@
 """The scripted backend's transport and its delivery thread.
 
-Push, drain, close and connection loss run in order on that thread, so nothing is delivered after a close. Requests and
-settlements only change the shared state and wake the thread.
+Deliveries, drains, closes and the loss of the connection are processed in order on that thread, so nothing is delivered after a
+close. Requests and settlements only change the shared state and wake the thread.
 """
 
 from __future__ import annotations
