@@ -223,7 +223,9 @@ def latest_warnings() -> list[tuple[float, str]]:
 
     A listener could collect the same data, but subscribing would make the library build all of its per-message events.
     """
-    return sorted((time.monotonic() - at, printable(text, MAX_WARNING_LENGTH)) for at, text in _warnings.copy().values())
+    return sorted(
+        (time.monotonic() - emitted_at, printable(text, MAX_WARNING_LENGTH)) for emitted_at, text in _warnings.copy().values()
+    )
 
 
 def is_event_enabled(area: str, level: int) -> bool:

@@ -146,14 +146,14 @@ def _pause_or_resume(verb: str, kind: str, destination: str | None, everything: 
         raise ConfigurationError(f"{verb} {kind}: give one DESTINATION, or --all")
     parsed = None if destination is None else parse_destination(destination)
     with open_connection(url, f"destinations {verb}") as connection:
-        _require_running_owner(connection, verb)
+        _require_other_store_owner(connection, verb)
         changed = getattr(connection.administration, f"{verb}_{kind}")(parsed)
     name = "every destination" if parsed is None else parsed.address
     state = {"pause": "paused", "resume": "not paused"}[verb]
     echo(f"{kind} of {name} is {state}{'' if changed else ' (unchanged)'}")
 
 
-def _require_running_owner(connection: Connection, verb: str) -> None:
+def _require_other_store_owner(connection: Connection, verb: str) -> None:
     if is_store_owner(connection):
         raise click.ClickException(
             f"no process holds this store, so there is nothing to {verb}: a pause lasts only as long as the "
@@ -179,8 +179,8 @@ def _print_move_result(result: ManagementResult, form: str) -> None:
     echo(f"{len(result.done) + result.unnamed} moved, {len(result.refused)} not moved", err=True)
 
 
-_COUNTS = ("current", "pending", "high", "received")
-_COLUMNS = ("destination", *_COUNTS, "bytes", "consumers", "blocked", "paused", "pending by kind")
+_MESSAGE_COUNT_COLUMNS = ("current", "pending", "high", "received")
+_COLUMNS = ("destination", *_MESSAGE_COUNT_COLUMNS, "bytes", "consumers", "blocked", "paused", "pending by kind")
 
 
 def _cells(destination: Destination, statistics: DestinationStatistics) -> list[str]:
@@ -188,7 +188,7 @@ def _cells(destination: Destination, statistics: DestinationStatistics) -> list[
     paused = [kind for kind in PAUSE_KINDS if getattr(statistics, f"{kind}_paused")]
     return [
         destination.address,
-        *[_format_sum(getattr(statistics, f"messages_{column}")) for column in _COUNTS],
+        *[_format_sum(getattr(statistics, f"messages_{column}")) for column in _MESSAGE_COUNT_COLUMNS],
         _format_sum(statistics.bytes_current, statistics.bytes_pending),
         _format_sum(statistics.consumers_current),
         _format_sum(statistics.blocked_senders),

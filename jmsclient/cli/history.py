@@ -193,12 +193,12 @@ def check(journals: tuple[str, ...], history_ttl: float, form: str) -> int:
     return 0 if report.clean else 1
 
 
-def _report_lines(report: Report, journals: int) -> Iterable[str]:
+def _report_lines(report: Report, journal_count: int) -> Iterable[str]:
     for finding in report.findings:
         subject = "" if finding.id is None else f": trigger {finding.trigger}, id {finding.id}"
         yield f"{'' if finding.certain else 'perhaps '}{finding.kind}{subject}: {finding.text}"
     processes = f"{report.runs} processes ({report.cut} killed or still running)"
-    yield f"{journals} journals, {report.lines} lines, {processes}, {report.ids} ids"
+    yield f"{journal_count} journals, {report.lines} lines, {processes}, {report.ids} ids"
     if report.unreadable:
         yield f"{report.unreadable} lines cannot be read"
     if report.unfinished:

@@ -188,5 +188,8 @@ def _print_rows(rows: list[dict[str, Any]], columns: tuple[str, ...], form: str,
 
 
 def _print_other_namespaces(store: OutboxStore) -> None:
-    if others := ", ".join(map(repr, store.other_namespaces())):
-        echo(f"other namespaces have unsent messages: {others} (select one with --namespace or JMSCLIENT_NAMESPACE)", err=True)
+    if other_namespaces := ", ".join(map(repr, store.other_namespaces())):
+        echo(
+            f"other namespaces have unsent messages: {other_namespaces} (select one with --namespace or JMSCLIENT_NAMESPACE)",
+            err=True,
+        )

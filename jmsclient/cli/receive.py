@@ -120,7 +120,7 @@ class _MessagePrinter:
         self._interrupts = interrupts
         self._consumer = consumer
         self._form = form
-        self._written: list[Message] = []
+        self._unacknowledged: list[Message] = []
 
     def run(self, limit: int | None, timeout: float | None) -> int:
         """Print up to `limit` messages, waiting `timeout` seconds for each. Return the number of messages printed."""
@@ -132,7 +132,7 @@ class _MessagePrinter:
                     break
                 self._write(message)
                 received += 1
-                if len(self._written) >= ACK_BATCH_SIZE:
+                if len(self._unacknowledged) >= ACK_BATCH_SIZE:
                     self._acknowledge()
         finally:
             self._acknowledge()
@@ -144,10 +144,10 @@ class _MessagePrinter:
         except KeyboardInterrupt:
             discard_stdout()  # otherwise the flush at exit blocks on the same line
             raise
-        self._written.append(message)
+        self._unacknowledged.append(message)
 
     def _next(self, timeout: float | None) -> Message | None:
-        if self._written:
+        if self._unacknowledged:
             message = self._interrupts.wait(self._consumer.receive, 0.0)
             if message is not None or timeout == 0:
                 return message
@@ -156,7 +156,7 @@ class _MessagePrinter:
 
     def _acknowledge(self) -> None:
         """Acknowledge the printed messages, but not a message that was received and not yet printed."""
-        written, self._written = self._written, []
+        written, self._unacknowledged = self._unacknowledged, []
         if written:
             settle_by_receiver([message.arrival for message in written[:-1]], ACCEPT)
             written[-1].acknowledge()  # also waits until the earlier acknowledgements have reached the broker

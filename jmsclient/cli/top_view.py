@@ -23,28 +23,32 @@ _TEXT_COLUMNS = ("10 minutes", "in-flight detail", "state")
 
 def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
     """Render the overview. `stale` dims it and adds a warning that the console has stopped responding."""
-    at, clock = overview["at"], time.strftime("%H:%M:%S", time.localtime(overview["at"]))
+    now, time_of_day = overview["at"], time.strftime("%H:%M:%S", time.localtime(overview["at"]))
     destinations = ("destination", "10 minutes", "waiting", "in/s", "out/s", "in flight", "in-flight detail")
     triggers = ("trigger", "state", "running", "longest", "done/s", "median", "p99", "buffered")
     view = Group(
-        Text.assemble((printable(overview["headline"]), "bold"), (printable(f"  {overview['name']}, {clock}"), "dim")),
+        Text.assemble((printable(overview["headline"]), "bold"), (printable(f"  {overview['name']}, {time_of_day}"), "dim")),
         Text(printable(overview["summary"])),
-        *(_problem_line(row, at) for row in overview["problems"]),
+        *(_problem_line(row, now) for row in overview["problems"]),
         _table(destinations, map(_destination_row, overview["destinations"]["items"])),
-        _table(triggers, (_trigger_row(row, at) for row in overview["triggers"])),
+        _table(triggers, (_trigger_row(row, now) for row in overview["triggers"])),
         _table(("worker", "state", "up", "running"), map(_worker_row, overview["workers"])),
         _table(
             ("history", "latency"), ((row["name"], format_duration(row["seconds"])) for row in overview["history"].get("items", ()))
         ),
     )
-    return Group(Text(f"No response since {clock}. This data is out of date.", "bold red"), Styled(view, "dim")) if stale else view
+    return (
+        Group(Text(f"No response since {time_of_day}. This data is out of date.", "bold red"), Styled(view, "dim"))
+        if stale
+        else view
+    )
 
 
-def _problem_line(problem: Json, at: float) -> Text:
+def _problem_line(problem: Json, now: float) -> Text:
     sign, style = LEVELS[problem["level"]]
     return Text.assemble(
         (sign + printable(problem["title"]), style),
-        (f" ({format_duration(max(1, at - problem['since']))}) ", "dim"),
+        (f" ({format_duration(max(1, now - problem['since']))}) ", "dim"),
         printable(problem["text"]),
     )
 
@@ -68,8 +72,8 @@ def _destination_row(destination: Json) -> list[str]:
     return [destination["name"], _sparkline(destination["chart"]["waiting"][2::3]) if destination["chart"] else "", *numbers, kinds]
 
 
-def _trigger_row(trigger: Json, at: float) -> list[str]:
-    longest = format_duration(at - trigger["long_runs"][0]["since"]) if trigger["long_runs"] else ""
+def _trigger_row(trigger: Json, now: float) -> list[str]:
+    longest = format_duration(now - trigger["long_runs"][0]["since"]) if trigger["long_runs"] else ""
     latencies = (UNKNOWN if trigger[name] is None else format_duration(trigger[name]) for name in ("median", "p99"))
     running = f"{trigger['running']} of {trigger['concurrency']}"
     return [

@@ -148,10 +148,10 @@ class Trace:
 def _matching_lines(file: str, names: set[str], last_bytes: int | None) -> Iterator[dict[str, Any]]:
     """Yield the journal lines that refer to one of these ids. A substring test avoids parsing most lines."""
     encoded_names = [as_json({"": name})[5:-2].encode() for name in names]
-    with open(file, "rb") as opened:
+    with open(file, "rb") as journal:
         if last_bytes is not None:
-            opened.seek(max(0, os.path.getsize(file) - last_bytes))
-        for text in opened:
+            journal.seek(max(0, os.path.getsize(file) - last_bytes))
+        for text in journal:
             if any(value in text for value in encoded_names):
                 try:
                     line = json.loads(text)
@@ -166,7 +166,7 @@ def _matching_lines(file: str, names: set[str], last_bytes: int | None) -> Itera
 
 def _journal_step(line: dict[str, Any]) -> TraceStep:
     return TraceStep(
-        time=begun if isinstance(begun := line.get("begun"), float) else float(line["time"]),
+        time=start_time if isinstance(start_time := line.get("begun"), float) else float(line["time"]),
         source="journal",
         event=str(line["event"]),
         location=line.get("trigger") or line.get("destination") or line.get("queue"),

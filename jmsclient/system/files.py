@@ -23,7 +23,7 @@ if sys.platform == "win32":
 
 MODE = 0o600
 HAS_MODES = CAN_REMOVE_OPEN_FILES = sys.platform != "win32"
-_warned: set[tuple[int, int]] = set()
+_warned_files: set[tuple[int, int]] = set()
 """The device and inode numbers of the files whose permissions this process has already warned about."""
 
 
@@ -67,9 +67,9 @@ def warn_if_world_accessible(path: Path, area: str, description: str) -> None:
     if not HAS_MODES:
         return
     status = path.stat()
-    if not stat.S_ISREG(status.st_mode) or not status.st_mode & 0o007 or (status.st_dev, status.st_ino) in _warned:
+    if not stat.S_ISREG(status.st_mode) or not status.st_mode & 0o007 or (status.st_dev, status.st_ino) in _warned_files:
         return
-    _warned.add((status.st_dev, status.st_ino))
+    _warned_files.add((status.st_dev, status.st_ino))
     mode, files = f"{stat.S_IMODE(status.st_mode):o}", f"{shlex.quote(str(path))}*"
     text = (
         f"{description} {str(path)!r} is accessible to every user of this machine (mode {mode}); restrict it with: "

@@ -118,26 +118,26 @@ def around_fork(
         os.register_at_fork(before=before, after_in_parent=after_in_parent, after_in_child=after_in_child)
 
 
-class Inherited(Protocol):
+class InheritedResource(Protocol):
     """An object with descriptors that a forked child must not keep open."""
 
     def disown(self) -> None:
         """Close the forked child's copies of the descriptors, without affecting the parent."""
 
 
-_inherited: WeakSet[Inherited] = WeakSet()
+_inherited_resources: WeakSet[InheritedResource] = WeakSet()
 
 
-def disown_after_fork(resource: Inherited) -> None:
+def disown_after_fork(resource: InheritedResource) -> None:
     """Call `resource.disown()` in forked children. Keeps only a weak reference."""
-    _inherited.add(resource)
+    _inherited_resources.add(resource)
 
 
 def _disown_all() -> None:
     with contextlib.ExitStack() as stack:  # one failure must not leave the other resources open
-        for resource in list(_inherited):
+        for resource in list(_inherited_resources):
             stack.callback(resource.disown)
-        _inherited.clear()
+        _inherited_resources.clear()
 
 
 after_fork(_disown_all)

@@ -11,20 +11,20 @@ from typing import Literal
 
 FileKind = Literal["store", "history"]
 
-_exempt: list[tuple[FileKind, ...]] = []
+_read_only_kinds: list[tuple[FileKind, ...]] = []
 """The file kinds of each active `without_migration` block. It is process-wide because background threads open connections."""
 
 
 @contextmanager
 def without_migration(*kinds: FileKind) -> Iterator[None]:
     """Disable the migration of these kinds of file during the block. The caller must only read such files."""
-    _exempt.append(kinds)
+    _read_only_kinds.append(kinds)
     try:
         yield
     finally:
-        _exempt.remove(kinds)
+        _read_only_kinds.remove(kinds)
 
 
 def may_migrate(kind: FileKind) -> bool:
     """Return whether a file that is being opened now may be brought to the current format."""
-    return not any(kind in kinds for kinds in _exempt)
+    return not any(kind in kinds for kinds in _read_only_kinds)

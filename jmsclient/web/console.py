@@ -93,7 +93,7 @@ class ConsoleApplication:
         )
 
     async def _action(self, request: Request) -> Response:
-        by, body = self._access.authenticate(request), bytearray()
+        user, body = self._access.authenticate(request), bytearray()
         try:
             async for part in request.stream():
                 body += part
@@ -102,7 +102,7 @@ class ConsoleApplication:
             action = ActionRequest(**json.loads(body))
         except (ValueError, TypeError, RecursionError, ConfigurationError, ClientDisconnect) as error:
             raise HTTPException(400, f"Invalid action: {error}") from None
-        return _json_response(await _call_in_thread(partial(self._service.perform_action, action, by)))
+        return _json_response(await _call_in_thread(partial(self._service.perform_action, action, user)))
 
     async def _events(self, request: Request) -> Response:
         self._access.authenticate_reader(request)

@@ -55,7 +55,7 @@ class SupervisorHealthSource:
         self._supervisor = supervisor
         self._combined_metrics = MetricsAggregator()
         self._unresponsive_since: WeakKeyDictionary[ChildProcess, float] = WeakKeyDictionary()
-        self._reported: WeakSet[ChildProcess] = WeakSet()
+        self._children_reported_stuck: WeakSet[ChildProcess] = WeakSet()
         self._liveness = CachedQuery(self._query_liveness, max_age=CACHE_TTL)
         self._readiness = CachedQuery(self._query_readiness, max_age=CACHE_TTL)
         self._metrics = CachedQuery(self._query_metrics, max_age=CACHE_TTL)
@@ -87,8 +87,8 @@ class SupervisorHealthSource:
             return bool(response["text"] != "alive")
         if now - self._unresponsive_since.setdefault(child, now) <= UNRESPONSIVE_TIMEOUT:
             return False
-        if child not in self._reported:
-            self._reported.add(child)
+        if child not in self._children_reported_stuck:
+            self._children_reported_stuck.add(child)
             process = f"process {slot.number} (pid {child.pid})"
             text = f"{process} has not answered for {UNRESPONSIVE_TIMEOUT:g} s; to replace it, use kill -9"
             emit("worker", "process_stands", text, level=logging.ERROR, process=slot.number, pid=child.pid)

@@ -71,12 +71,12 @@ class FailureGroup:
 
 def identify(queue: str, message: Message) -> tuple[MessageKey, float]:
     """Return a dead letter's key and its failure time, which is 0 if unknown. A message that fails again gets a new key."""
-    id_, failed, body = message.message_id or "(no id)", 0.0, None
+    id_, failure_time, body = message.message_id or "(no id)", 0.0, None
     with suppress(JmsClientError):
-        id_, failed = (dead_letter_id(message) or (id_,))[0], valid_timestamp(failed_at(message)) or 0.0
+        id_, failure_time = (dead_letter_id(message) or (id_,))[0], valid_timestamp(failed_at(message)) or 0.0
         body = None if message.message_id else message.content.body()
     trigger = str(properties_of(message).get(names.TRIGGER, ""))[:500]
-    return MessageKey("dead", id_, trigger, _digest((queue, message.message_id, failed, body))), failed
+    return MessageKey("dead", id_, trigger, _digest((queue, message.message_id, failure_time, body))), failure_time
 
 
 class DeadLetterIndex:
@@ -199,20 +199,20 @@ class DeadLetterIndex:
         return peek_messages(self._deployment.connection(), parse_destination(queue), SEARCH_LIMIT)
 
     def _add(self, queue: str, message: Message, *, cache_message: bool) -> None:
-        properties, (key, failed) = properties_of(message), identify(queue, message)
+        properties, (key, failure_time) = properties_of(message), identify(queue, message)
         group_key = (queue, displayed_origin(message) or "", *(str(properties.get(name, "")) for name in _REASON_PROPERTIES))
         group = self._groups.get(group_key) or self._groups.setdefault(
-            group_key, FailureGroup(queue, _group_summary(group_key, failed))
+            group_key, FailureGroup(queue, _group_summary(group_key, failure_time))
         )
         summary = group.summary
-        summary["first"], summary["last"] = min(summary["first"], failed), max(summary["last"], failed)
+        summary["first"], summary["last"] = min(summary["first"], failure_time), max(summary["last"], failure_time)
         summary["text"] = as_text(properties.get(names.ERROR_TEXT, ""))
         group.letters.append(
-            ListedLetter(key, message.message_id, failed, self._contents.hint(message), message if cache_message else None)
+            ListedLetter(key, message.message_id, failure_time, self._contents.hint(message), message if cache_message else None)
         )
 
 
-def _group_summary(group_key: tuple[str, ...], failed: float) -> Json:
+def _group_summary(group_key: tuple[str, ...], failure_time: float) -> Json:
     queue, origin, trigger, reason, error, frames = map(as_text, group_key)
     return {
         "reason": _digest(group_key),
@@ -221,8 +221,8 @@ def _group_summary(group_key: tuple[str, ...], failed: float) -> Json:
         "destination": short_name(origin),
         "queue": short_name(queue),
         "traceback": frames.replace(" > ", "\n"),
-        "first": failed,
-        "last": failed,
+        "first": failure_time,
+        "last": failure_time,
     }
 
 

@@ -96,7 +96,7 @@ class WorkerDeployment(Deployment):
         self._worker = worker
         self._children = children
         self._history_lock = threading.Lock()  # held while a history is opened
-        self._opened: dict[str, DocumentHistory] = {}
+        self._opened_histories: dict[str, DocumentHistory] = {}
 
     @property
     def active(self) -> bool:
@@ -104,7 +104,7 @@ class WorkerDeployment(Deployment):
 
     def histories(self) -> dict[str, DocumentHistory]:
         histories: dict[str, DocumentHistory] = {}
-        for declared, trigger in self._declared.items():
+        for declared, trigger in self._declared_histories.items():
             label = without_secrets(declared) if isinstance(declared, str) else type(declared).__name__
             running = self._worker.triggers.get(trigger)
             history = None if running is None else running.declaration.history
@@ -125,11 +125,11 @@ class WorkerDeployment(Deployment):
     def close(self) -> None:
         super().close()
         with self._history_lock:
-            for history in self._opened.values():
+            for history in self._opened_histories.values():
                 history.close()
 
     @cached_property
-    def _declared(self) -> dict[str | DocumentHistory, str]:
+    def _declared_histories(self) -> dict[str | DocumentHistory, str]:
         """Maps each declared history, as a URL or an object, to the name of a trigger that uses it."""
         return {
             arguments["history"]: name
@@ -143,6 +143,6 @@ class WorkerDeployment(Deployment):
         with self._history_lock:
             if self._closed:
                 raise HistoryUnavailableError("the console is closed")
-            if declared not in self._opened:
-                self._opened[declared] = open_history(declared, namespace=self.name)
-            return self._opened[declared]
+            if declared not in self._opened_histories:
+                self._opened_histories[declared] = open_history(declared, namespace=self.name)
+            return self._opened_histories[declared]

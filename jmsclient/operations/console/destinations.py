@@ -166,9 +166,9 @@ class DestinationMetrics:
         """Return the addresses to query now: the triggers' destinations, destinations with an expired row, and the
         next few others.
         """
-        since = max(now - CACHE_TTL, self._changed_at)
+        expiry_cutoff = max(now - CACHE_TTL, self._changed_at)
         others = sorted((self._sampled_at.get(other, -math.inf), other) for other in displayed - self.consumed - self.errors)
-        return displayed - {address for sampled_at, address in others[OTHERS_PER_SAMPLE:] if sampled_at > since}
+        return displayed - {address for sampled_at, address in others[OTHERS_PER_SAMPLE:] if sampled_at > expiry_cutoff}
 
     def _row(self, address: str, statistics: DestinationStatistics | None) -> Json:
         row: Json = {

@@ -75,7 +75,7 @@ class MessageViews:
 
     def in_doubt(self, after: int) -> Json:
         """Return the messages that wait for a decision, oldest first."""
-        return _page(self._parked(), after, self._parked_row)
+        return _page(self._parked_messages(), after, self._parked_row)
 
     def reasons(self, *, rescan: bool) -> Json:
         """Return the groups of dead letters.
@@ -96,7 +96,7 @@ class MessageViews:
         """Find messages by their full id. Parked messages and dead letters also match a part of the id, or `NAME=VALUE`."""
         trace, rows = Trace([text], ()), []
         with trace.querying("The history"):
-            rows += [self._parked_row(item) for item in self._parked() if self._matches(text, item.id, _message_of(item))]
+            rows += [self._parked_row(item) for item in self._parked_messages() if self._matches(text, item.id, _message_of(item))]
         with trace.querying("The broker"):
             self.reasons(rescan=self._deployment.connection().capabilities.browse)
             letters = [item for group in self._letters.groups(wait_for_scan=True) for item in group.letters]
@@ -131,7 +131,7 @@ class MessageViews:
     def _stored_message(self, key: MessageKey) -> tuple[Json | None, Message | None]:
         """Return the row and the content of a message that is still parked or still a dead letter."""
         if key.kind == "parked":
-            for parked in self._parked(key.trigger, decided=True):
+            for parked in self._parked_messages(key.trigger, decided=True):
                 if _key_of(parked) == key:
                     return self._parked_row(parked), _message_of(parked)
         elif key.kind == "dead" and (match := self._letters.find(key)):
@@ -164,7 +164,7 @@ class MessageViews:
                 with trace.querying("The broker"):
                     trace.query_broker(self._deployment.connection(), [parse_destination(row["key"])])
 
-    def _parked(self, trigger: str | None = None, *, decided: bool = False) -> list[ParkedMessage]:
+    def _parked_messages(self, trigger: str | None = None, *, decided: bool = False) -> list[ParkedMessage]:
         by_key: dict[MessageKey, ParkedMessage] = {}
         for history in self._deployment.histories().values():
             undecided = [
@@ -195,8 +195,8 @@ class MessageViews:
         )
 
 
-def _page(items: Sequence[T], after: int, row: Callable[[T], Json]) -> Json:
-    return {"total": len(items), "items": [row(item) for item in items[after : after + PAGE_SIZE]]}
+def _page(items: Sequence[T], after: int, build_row: Callable[[T], Json]) -> Json:
+    return {"total": len(items), "items": [build_row(item) for item in items[after : after + PAGE_SIZE]]}
 
 
 def _row(key: MessageKey, state: str, since: float | None, hint: str, message_id: str | None) -> Json:

@@ -40,7 +40,7 @@ class Overview:
         self._processes = processes
         self._destinations = destinations
         self._letters = letters
-        self._direct = PolledQuery(processes.query_directly)
+        self._direct_snapshots = PolledQuery(processes.query_directly)
         self._heartbeats = PolledQuery(self._watch_heartbeats)
         self._history = PolledQuery(self._query_histories)
         self._outbox = PolledQuery(self._query_outboxes)
@@ -80,7 +80,7 @@ class Overview:
             "workers_error": processes_error,
             "history": history,
             "outbox": {"items": [], "error": outbox} if isinstance(outbox, str) else {"items": outbox, "error": None},
-            "log": _recent_events(processes, [*actions, *self._own_warnings()]),
+            "log": _recent_events(processes, [*actions, *self._local_warnings()]),
         }
         return self._add_problems(view, processes, list(rows.values()))
 
@@ -89,7 +89,7 @@ class Overview:
 
         This also records the processes' triggers and destinations.
         """
-        self._direct.refresh()
+        self._direct_snapshots.refresh()
         heartbeats, (direct, failures) = self._heartbeats.result_or_error(REFRESH_TIMEOUT), self._direct_processes()
         if isinstance(heartbeats, str):
             failures = [heartbeats, *failures]
@@ -107,11 +107,11 @@ class Overview:
     def expire(self) -> None:
         """Make the next overview query all sources again, because an action may have changed them."""
         self._destinations.expire()
-        for polled in (self._direct, self._heartbeats, self._history, self._outbox, self._broker):
+        for polled in (self._direct_snapshots, self._heartbeats, self._history, self._outbox, self._broker):
             polled.expire()
 
     def _direct_processes(self) -> tuple[dict[str, ProcessSnapshot], list[str]]:
-        result = self._direct.result_or_error(REFRESH_TIMEOUT)
+        result = self._direct_snapshots.result_or_error(REFRESH_TIMEOUT)
         return ({}, [result]) if isinstance(result, str) else result
 
     def _record_triggers(self, processes: Sequence[ProcessSnapshot]) -> None:
@@ -124,15 +124,15 @@ class Overview:
         with self._lock:
             view["triggers"] = self._trigger_metrics.rows(alive)
             problems = find_problems(view, destinations)
-            since = self._first_seen = self._start_times(problems, view["at"])
+            start_times = self._first_seen = self._start_times(problems, view["at"])
         view["headline"], view["summary"] = headline_of(view, problems)
-        return view | {"problems": [asdict(item) | {"since": since[item.key]} for item in problems]}
+        return view | {"problems": [asdict(item) | {"since": start_times[item.key]} for item in problems]}
 
     def _start_times(self, problems: Sequence[Problem], now: float) -> dict[str, float]:
         """Return the start time of each problem by its key."""
         return {problem.key: problem.since or self._first_seen.get(problem.key) or now for problem in problems}
 
-    def _own_warnings(self) -> list[tuple[float, str]]:
+    def _local_warnings(self) -> list[tuple[float, str]]:
         """Return the time and text of this process's recent warnings.
 
         A supervisor reports no worker status, so this is the only source of its warnings about child processes.

@@ -129,8 +129,8 @@ def _state_problems(trigger: Json) -> Iterator[Problem]:
         yield Problem(key, "look", title, "It receives no messages until it is resumed.", "Resume", act=resume, about=row_key)
 
 
-def _long_run_problems(trigger: Json, waiting: int, at: float) -> Iterator[Problem]:
-    runs = [run for run in trigger["long_runs"] if at - run["since"] > SLOW_RUN_FACTOR * (trigger["p99"] or 0.0)]
+def _long_run_problems(trigger: Json, waiting: int, now: float) -> Iterator[Problem]:
+    runs = [run for run in trigger["long_runs"] if now - run["since"] > SLOW_RUN_FACTOR * (trigger["p99"] or 0.0)]
     if runs:
         ((location, count),) = Counter(run["where"] for run in runs).most_common(1)
         blocked = len(runs) >= trigger["concurrency"] or (trigger["running"] >= trigger["concurrency"] and trigger["rate"] == 0)

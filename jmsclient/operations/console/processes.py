@@ -60,29 +60,31 @@ class WorkerProcesses:
         processes, failures = self._deployment.query_processes(request)
         reached = {process.status["run"] for process in processes if process.runs(trigger)}
         try:
-            others = {
+            remote_processes = {
                 run: process
                 for run, process in self.from_heartbeats().items()
                 if run not in reached and process.state != "dead" and process.runs(trigger)
             }
-            remote_failures = self._post(request, others) if others else []
+            remote_failures = self._post(request, remote_processes) if remote_processes else []
         except JmsClientError as error:
-            others, remote_failures = {}, [f"other workers may not have received the command ({error})"]
-        if not reached and len(remote_failures) >= len(others):
+            remote_processes, remote_failures = {}, [f"other workers may not have received the command ({error})"]
+        if not reached and len(remote_failures) >= len(remote_processes):
             raise IllegalStateError("; ".join(failures + remote_failures) or "no worker runs this trigger")
         return failures + remote_failures
 
-    def _post(self, request: OperatorRequest, others: dict[str, ProcessSnapshot]) -> list[str]:
+    def _post(self, request: OperatorRequest, remote_processes: dict[str, ProcessSnapshot]) -> list[str]:
         request_id, deadline = secrets.token_hex(8), time.monotonic() + REQUEST_TTL
         for board in self._boards():
-            board.post(REQUESTS, request_id, json.dumps(PostedRequest(request=request, runs=list(others))), REQUEST_TTL)
+            board.post(REQUESTS, request_id, json.dumps(PostedRequest(request=request, runs=list(remote_processes))), REQUEST_TTL)
         while time.monotonic() < deadline and any(
-            process.state == "alive" and request_id not in process.answers for process in others.values()
+            process.state == "alive" and request_id not in process.answers for process in remote_processes.values()
         ):
             time.sleep(POLL_INTERVAL)
-            others = {run: process for run, process in self.from_heartbeats().items() if run in others}
+            remote_processes = {run: process for run, process in self.from_heartbeats().items() if run in remote_processes}
         return [
-            f"{process.name}: {error}" for process in others.values() if (error := process.answers.get(request_id, "no response"))
+            f"{process.name}: {error}"
+            for process in remote_processes.values()
+            if (error := process.answers.get(request_id, "no response"))
         ]
 
     def _boards(self) -> list[NoticeBoard]:

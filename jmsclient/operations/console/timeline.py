@@ -85,11 +85,13 @@ def state_of(steps: Sequence[TraceStep]) -> str:
     return state
 
 
-def _never_ended(step: TraceStep, later: Sequence[TraceStep]) -> bool:
+def _never_ended(step: TraceStep, later_steps: Sequence[TraceStep]) -> bool:
     """Return whether this step started a handler run that has no recorded outcome, although the message was checked again later."""
-    after = [other for other in later if other.location == step.location] if step.event == "new" else []
-    ended = any(other.actor == step.actor and other.event in ("completed", "handler_failed", "released") for other in after)
-    return not ended and any(other.event in ("resolved", "in_doubt", "new") for other in after)
+    later_steps_of_trigger = [other for other in later_steps if other.location == step.location] if step.event == "new" else []
+    ended = any(
+        other.actor == step.actor and other.event in ("completed", "handler_failed", "released") for other in later_steps_of_trigger
+    )
+    return not ended and any(other.event in ("resolved", "in_doubt", "new") for other in later_steps_of_trigger)
 
 
 def _failed(step: TraceStep) -> bool:

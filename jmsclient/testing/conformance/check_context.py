@@ -81,10 +81,10 @@ class RecordingSink:
         self.closings: list[Exception | None] = []
         self.faults: list[str] = []
         self.on_batch = on_batch
-        self._entered = threading.Lock()
+        self._delivery_lock = threading.Lock()
 
     def delivered(self, batch: list[Arrival]) -> None:
-        if not self._entered.acquire(blocking=False):
+        if not self._delivery_lock.acquire(blocking=False):
             self.faults.append("delivered was called while a call to the same sink was running")
         try:
             if type(batch) is not list or not batch:
@@ -96,7 +96,7 @@ class RecordingSink:
                 self.on_batch(batch)
         finally:
             try:
-                self._entered.release()
+                self._delivery_lock.release()
             except RuntimeError:  # an overlapping call, recorded above, has already released the lock
                 pass
 

@@ -16,10 +16,10 @@ from jmsclient.transport.contract import Arrival, Receiver
 
 @check("IF-16")
 def nothing_arrives_before_it_is_requested(context: CheckContext) -> None:
-    _, idle = context.open_receiver()
+    _, idle_sink = context.open_receiver()
     context.send("a", "b")
     assert context.consume_remaining().bodies == ["a", "b"]
-    assert idle.arrivals == []
+    assert idle_sink.arrivals == []
 
 
 @check("IF-17")
@@ -115,7 +115,7 @@ def what_is_refused_comes_again_in_order(context: CheckContext) -> None:
         assert all(count in allowed_counts(context, 0) for count in sink.counts)
 
 
-def _typed(value: object) -> str:
+def _repr_with_types(value: object) -> str:
     """Return a representation that shows the types of numbers but ignores the order of a map, which JMS leaves undefined."""
     return repr(sorted(value.items()) if isinstance(value, dict) else value)
 
@@ -141,13 +141,13 @@ def a_message_arrives_as_it_was_sent(context: CheckContext) -> None:
     if not context.capabilities.order_of_mixed_persistence:
         arrivals.sort(key=lambda arrival: ids.index(arrival.content.message_id))
     bodies = [arrival.content.body() for arrival in arrivals]
-    assert list(map(_typed, bodies)) == [_typed(content.body()) for content in sent]
+    assert list(map(_repr_with_types, bodies)) == [_repr_with_types(content.body()) for content in sent]
     assert [arrival.content.kind for arrival in arrivals] == [content.kind for content in sent]
     assert [arrival.content.message_id for arrival in arrivals] == ids
     assert [arrival.persistent for arrival in arrivals] == [True, False, True, True, True, True]
     assert [bool(arrival.content.header("persistent")) for arrival in arrivals] == [True, False, True, True, True, True]
     assert [arrival.content.header("content_type") for arrival in arrivals] == [None, None, None, None, None, "application/json"]
-    assert _typed(dict(arrivals[4].content.properties())) == _typed(dict(sent[4].properties()))
+    assert _repr_with_types(dict(arrivals[4].content.properties())) == _repr_with_types(dict(sent[4].properties()))
     for name, value in (("correlation_id", "c-1"), ("reply_to", "queue:///answers"), ("type", "t")):
         assert arrivals[0].content.header(name) == value
         assert arrivals[4].content.header(name) is None

@@ -90,12 +90,12 @@ def a_commit_never_consumes_an_unseen_message(context: CheckContext) -> None:
     seen = context.wait_for_arrivals(sink, 2)[:1]
     context.hand_over(seen)
     receiver.settle(seen, ACCEPT)
-    refuses = context.capabilities.commit_takes_delivered
-    with pytest.raises(TransactionRolledBackError) if refuses else contextlib.nullcontext():
+    must_roll_back = context.capabilities.commit_takes_delivered
+    with pytest.raises(TransactionRolledBackError) if must_roll_back else contextlib.nullcontext():
         session.commit(context.deadline)
     receiver.close(context.deadline)
     session.close(context.deadline)
-    assert sorted(map(str, context.consume_remaining().bodies)) == (["seen", "unseen"] if refuses else ["unseen"])
+    assert sorted(map(str, context.consume_remaining().bodies)) == (["seen", "unseen"] if must_roll_back else ["unseen"])
 
 
 @check("T14")
