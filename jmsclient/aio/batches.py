@@ -77,7 +77,7 @@ class SharedCall(Batcher[asyncio.Future[None]]):
         self._call = call
 
     def run(self) -> asyncio.Future[None]:
-        """Request the call, and return a future that completes when the call returns or raises."""
+        """Request a run of the shared call, and return a future that completes when that run returns or raises."""
         future = self.calls.loop.create_future()
         self.add(future)
         return future

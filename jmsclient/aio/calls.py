@@ -40,7 +40,7 @@ def resolve(future: asyncio.Future[T], result: T, error: Exception | None) -> No
 
 
 class ProviderCalls:
-    """Runs calls concurrently for the tasks of the running loop. Steps that can only block run in `pool`."""
+    """Runs calls concurrently for the tasks of the running loop. Blocking steps that the loop cannot run itself go to `pool`."""
 
     def __init__(self, pool: ThreadPool) -> None:
         self.loop = asyncio.get_running_loop()
@@ -63,7 +63,7 @@ class ProviderCalls:
         return self.run_steps(as_steps(call))
 
     def run_steps(self, steps: WaitSteps[T]) -> asyncio.Future[T]:
-        """Start a call that is given as steps, and return a future of its result."""
+        """Start a call that is given as a generator of steps (`WaitSteps`), and return a future of its result."""
         self.check_loop()
         future: asyncio.Future[T] = self.loop.create_future()
         self.start(steps, partial(resolve, future))

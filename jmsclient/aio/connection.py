@@ -96,7 +96,8 @@ class Connection:
         self._replies_lock = asyncio.Lock()
         self._calls = ProviderCalls(ThreadPool("jmsclient-aio-call"))
         self._send_calls = ProviderCalls(ThreadPool("jmsclient-aio-send"))
-        self._start_stop_calls = self._calls.create_ordered()  # in order, so that the last start or stop wins
+        # These calls run in order, so that the last `start` or `stop` takes effect.
+        self._start_stop_calls = self._calls.create_ordered()
         self._sessions: weakref.WeakSet[SessionState] = weakref.WeakSet()
         self._exception_listener: Callable[[Exception], object] | None = None
 

@@ -43,7 +43,10 @@ class AsyncReceiver:
     async def next(
         self, task: asyncio.Task[Any], timeout: float | None, slot: LoopSlot | None = None, check: MessageCheck | None = None
     ) -> Message | None:
-        """Return the next message for `task`, or None after a timeout or a close. `slot` and `check` go to `PolledReader.poll`."""
+        """Return the next message for `task`, or None if the timeout expires or the consumer closes.
+
+        `slot` and `check` are passed on to `PolledReader.poll`.
+        """
         waiters = self.waiters
         may_poll = (waiters.poll_budget or waiters.renew_poll_budget()) and not self.session.pauses
         if may_poll and (message := self._poll(task, slot, check)) is not None:
@@ -211,7 +214,7 @@ class MessageConsumer:
         return MessageIterator(self._receiver, self._receiver.tasks.current())
 
     async def quiesce(self) -> int:
-        """Stop fetching. `receive` then returns the buffered messages, and after them None without waiting.
+        """Stop fetching. `receive` then returns the buffered messages, and returns None at once when the buffer is empty.
 
         Returns:
             The number of buffered messages.

@@ -40,7 +40,7 @@ class DefaultProducer:
             if self._opening is None:
                 self._opening = asyncio.create_task(open_session())
                 self._opening.add_done_callback(self._opened)
-            # All sends share one attempt to open the session, so none may cancel it.
+            # All sends share one attempt to open the session, so a cancelled send must not cancel that attempt.
             self._session = await asyncio.shield(self._opening)
         producer = self._producers.get(destination, self._open_producer)
         return await producer.send(body, destination=destination, **arguments)

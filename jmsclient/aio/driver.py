@@ -57,7 +57,8 @@ class LoopWakeup(Wakeup):
 class SteppedCall:
     """Runs the steps of one call on the event loop.
 
-    Steps that can only block run in `pool`. `on_done` receives the result or error in a later loop iteration.
+    The loop waits for `WaitForWakeup` steps itself, and passes all other steps to `pool`. `on_done` receives the result or error in
+    a later loop iteration.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop, pool: ThreadPool, steps: WaitSteps[Any], on_done: DoneCallback) -> None:

@@ -49,10 +49,12 @@ class PolledReader(ConsumerReader):
     # -- delivering -------------------------------------------------------------------------------------------------
 
     def poll(self, slot: LoopSlot | None = None, check: Callable[[Message], object] | None = None) -> Message | None:
-        """Return the first buffered message. Return None if there is none, it has expired, or its delivery must be announced first.
+        """Return the first buffered message, or None if the buffer is empty or that message has expired.
 
-        In AUTO and DUPS_OK modes, the message stays unacknowledged in `slot`, if one is given. If `check` raises, the message stays
-        in the buffer.
+        The result is also None if the broker must first be notified of the delivery (`DeliveryRecorder.announce`).
+
+        In AUTO and DUPS_OK modes, the message stays unacknowledged in `slot`, if a slot is given. `check` is called with the
+        message before the delivery. If it raises, the message stays in the buffer.
         """
         feed = self.feed
         if feed.pending is not None:
@@ -156,12 +158,12 @@ class PolledReader(ConsumerReader):
 
     @property
     def ready(self) -> bool:
-        """Whether there is a message to poll for."""
+        """Whether a message is buffered and may be delivered now."""
         return bool(self.feed.queue) and self._context.started and not self.feed.closing
 
     @property
     def awaiting_delivery(self) -> bool:
-        """Whether requested messages have yet to arrive and nothing else has changed. If so, there is no reason to wake a task."""
+        """Whether the consumer is only waiting for requested messages to arrive, so that there is no reason to wake a task."""
         feed = self.feed
         return feed.buffer.granted > 0 and not (feed.queue or feed.closing or feed.demand.quiesced or feed.intake.ended)
 
@@ -176,7 +178,7 @@ class PolledReader(ConsumerReader):
         self.feed.flush_acknowledgements()
 
     def drain(self) -> WaitSteps[bool]:
-        """Cancel the demand (IF-18), and return whether the broker had no message."""
+        """Drain the receiver, which cancels the demand (IF-18). Return whether the buffer is still empty afterwards."""
         yield from as_steps(self.feed.demand.drain)
         return not self.feed.queue
 

@@ -82,7 +82,7 @@ class MessageProducer:
 
     @property
     def persistent(self) -> bool:
-        """Whether messages are persistent, unless the send or the destination specifies it."""
+        """Whether messages are persistent by default. A send's argument or the destination's flag overrides this."""
         return self._core.persistent
 
     @property
@@ -156,7 +156,8 @@ class MessageProducer:
         has_headers = kind is not None or properties is not None
         has_headers |= not (correlation_id is reply_to is type is content_type is content_encoding is None)
         if core.closing or core.closed or has_headers or options is not core.defaults or isinstance(body, Message):
-            core.check_open()  # a plain send skips this check for speed, because its batch checks the session
+            # A send without headers or options skips this check for speed. The session is checked again when its batch is sent.
+            core.check_open()
         now = content.timestamp or 0.0
         if 0.0 <= now - self._timestamp < TIMESTAMP_RESOLUTION:
             content.timestamp = self._timestamp

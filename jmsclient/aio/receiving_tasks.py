@@ -1,8 +1,8 @@
 """Tracks the tasks that receive from one consumer, and settles their messages when a task ends or the consumer closes.
 
-A thread that stops receiving is noticed only after `idle_timeout`, but a task reports when and how it ends. The task and timer
-callbacks hold weak references, so they do not keep the consumer alive (RA-25). Use this module only on the loop's thread. Rules
-IF-39, IF-42.
+A thread that stops receiving can be detected only after `idle_timeout`, but asyncio reports when and how a task ends. The task and
+timer callbacks hold weak references, so they do not keep the consumer alive (RA-25). Use this module only on the loop's thread.
+Rules IF-39, IF-42.
 """
 
 from __future__ import annotations

@@ -54,7 +54,7 @@ class Sending(_SendFuture):
     Cancelling it, or the task that awaits it, prevents a send that has not started. A started send continues; see `fate`.
     """
 
-    # `MessageProducer.send` sets these directly, because an `__init__` would cost a call per send.
+    # `MessageProducer.send` sets these attributes directly, because an `__init__` would add a function call to every send.
     __slots__ = ("_batch_done", "_content", "_error", "fate")
 
     fate: SendFate

@@ -45,8 +45,8 @@ class ClosableConsumer(Protocol):
 class SessionState:
     """The asyncio state of one session.
 
-    `send_calls` has its own thread pool. A blocking send may wait for capacity that only other calls can free, so it must not use
-    up their threads.
+    `send_calls` has its own thread pool. A blocking send may wait for broker capacity that only other calls can free, so sends must
+    not use up the threads that those calls need.
     """
 
     def __init__(self, core: SessionCore, calls: ProviderCalls, send_calls: ProviderCalls) -> None:

@@ -123,7 +123,10 @@ class Waiters:
                 await asyncio.sleep(0)
 
     async def _request_and_wait(self, waiter: WaitingReceive) -> None:
-        """Request messages and wait for a change. After the deadline, drain to learn whether the broker has a message (IF-18)."""
+        """Request messages, and sleep until the waiter is woken or its deadline passes.
+
+        If the deadline has already passed, start a drain, which shows whether the broker still has a message (IF-18).
+        """
         reader, now, started = self._reader, monotonic(), self._session.core.context.started
         demand_unknown = started and self._consumer.intake.demand_unknown
         if demand_unknown and now >= self._last_call_end + DRAIN_TIMEOUT:

@@ -17,7 +17,7 @@ def call_on_daemon(
     def run() -> None:
         try:
             result = call()
-        except BaseException as error:  # noqa: BLE001  passed to the caller
+        except BaseException as error:  # noqa: BLE001  # the error is passed to `on_error`
             on_error(error)
         else:
             on_result(result)

@@ -1,6 +1,7 @@
-"""A future that survives exceptions from signal handlers.
+"""A future that keeps working if a signal handler raises an exception during a wait.
 
-Such an exception breaks the `Condition` in `concurrent.futures.Future` (IF-40), which also cannot use a test clock.
+`concurrent.futures.Future` is not used, because such an exception can break its `Condition` (IF-40) and because it cannot use a
+test clock.
 """
 
 from __future__ import annotations
@@ -15,9 +16,9 @@ T = TypeVar("T")
 
 
 class SignalSafeFuture(Generic[T]):
-    """A result for one waiting thread. Any thread may complete it, and the first result wins.
+    """A future for which one thread waits. Any thread may complete it, and only the first result counts.
 
-    `wakeup` may be shared with other events.
+    The caller may pass a `wakeup` that is also signalled for other reasons.
     """
 
     __slots__ = ("_clock", "_error", "_value", "done", "wakeup")

@@ -25,7 +25,8 @@ run.
 def start_query(query: Callable[[], T], thread_name: str | None = None) -> Future[T]:
     """Start a query and return at once."""
     future: Future[T] = Future()
-    future.set_running_or_notify_cancel()  # callers share the future, so one that stops waiting must not cancel it
+    # Callers share the future. Marking it as running prevents a caller that stops waiting from cancelling it.
+    future.set_running_or_notify_cancel()
     call_on_daemon(thread_name or "jmsclient-question", query, future.set_result, future.set_exception)
     return future
 

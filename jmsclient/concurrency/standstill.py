@@ -1,4 +1,4 @@
-"""Describes work that makes no progress, for readiness and metrics."""
+"""Records how long and why some work has been blocked, for readiness checks and metrics."""
 
 from __future__ import annotations
 
@@ -8,7 +8,10 @@ from jmsclient.clock import Clock
 
 
 class Standstill:
-    """A wait that began when this object was created. Its owner updates `cause`, and any thread may read it."""
+    """A period in which some work is blocked, for example by an unreachable broker. It starts when this object is created.
+
+    `cause` describes the reason. The object's owner updates it, and any thread may read it.
+    """
 
     __slots__ = ("_clock", "_since", "cause")
 

@@ -131,9 +131,10 @@ def _one_step(call: Callable[[], T]) -> WaitSteps[T]:
 
 
 def run_uninterrupted(executor: Callable[[Callable[[], T]], T], steps: WaitSteps[T]) -> WaitSteps[T]:
-    """Run steps that must not be interrupted.
+    """Run steps that a signal handler must not interrupt.
 
-    A thread passes them to `executor`. An event loop runs them itself, because it always runs steps to completion.
+    On a thread, the steps are passed to `executor`. On an event loop, they run directly, because the loop always runs a call's
+    steps to completion.
     """
     if (yield on_event_loop):
         return (yield from steps)

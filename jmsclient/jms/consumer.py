@@ -130,7 +130,7 @@ class MessageConsumer:
         return message
 
     def quiesce(self) -> int:
-        """Stop fetching. `receive` then returns the buffered messages, and after them None without waiting.
+        """Stop fetching. `receive` then returns the buffered messages, and returns None at once when the buffer is empty.
 
         Returns:
             The number of buffered messages.

@@ -33,7 +33,7 @@ class MessageProducer:
 
     @property
     def persistent(self) -> bool:
-        """Whether messages are persistent, unless the send or the destination specifies it."""
+        """Whether messages are persistent by default. A send's argument or the destination's flag overrides this."""
         return self._core.persistent
 
     @property

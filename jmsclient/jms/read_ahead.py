@@ -120,7 +120,7 @@ class ReadAhead:
 
     @property
     def status(self) -> ReadAheadStatus:
-        """Whether read ahead is in use. BACKLOG means that taken messages are waiting for an idle application."""
+        """The state of read ahead. BACKLOG means that taken messages are waiting for an idle application."""
         if self._intake.idle and self._decision.used and self._intake.counters.buffered_taken:
             return ReadAheadStatus.BACKLOG
         return self._decision.status
@@ -149,12 +149,12 @@ class ReadAhead:
 
     @property
     def buffered_taken(self) -> int:
-        """Buffered messages that are already acknowledged, which a crash would lose."""
+        """The number of buffered messages that are already acknowledged, and that a crash would therefore lose."""
         return self._intake.counters.buffered_taken
 
     @property
     def buffered_bytes(self) -> int:
-        """The size of the buffered messages."""
+        """The total size of the buffered messages in bytes."""
         return self._intake.counters.buffered_bytes
 
     @property
@@ -164,47 +164,47 @@ class ReadAhead:
 
     @property
     def held(self) -> int:
-        """Messages that have left the buffer but have not reached the handler."""
+        """The number of messages that have left the buffer but have not reached the handler."""
         return self._intake.counters.held
 
     @property
     def refused(self) -> int:
-        """Fetched messages that were refused without delivery."""
+        """The number of fetched messages that were refused without delivery."""
         return self._intake.counters.refused
 
     @property
     def fetched(self) -> int:
-        """Messages that arrived from the broker."""
+        """The number of messages that have arrived from the broker."""
         return self._intake.counters.fetched
 
     @property
     def delivered(self) -> int:
-        """Messages delivered to the application."""
+        """The number of messages delivered to the application."""
         return self._intake.counters.delivered
 
     @property
     def requests_sent(self) -> int:
-        """Requests to the broker for more messages."""
+        """The number of requests to the broker for more messages."""
         return self._intake.counters.requests_sent
 
     @property
     def released(self) -> int:
-        """Messages returned to the broker unread."""
+        """The number of messages returned to the broker unread."""
         return self._intake.counters.released
 
     @property
     def purged(self) -> int:
-        """Messages removed from the buffer by `ConsumerOptions.purge_after`."""
+        """The number of messages removed from the buffer by `ConsumerOptions.purge_after`."""
         return self._intake.counters.purged
 
     @property
     def expired(self) -> int:
-        """Messages that expired before the application received them."""
+        """The number of messages that expired before the application received them."""
         return self._intake.counters.expired
 
     @property
     def discarded_on_close(self) -> int:
-        """Taken messages that were discarded without delivery."""
+        """The number of taken messages that were discarded without delivery."""
         return self._intake.counters.discarded
 
     def __repr__(self) -> str:

@@ -374,7 +374,8 @@ class Session:
     def close(self, timeout: Timeout = PER_CALL) -> None:
         """Close the session and its consumers, requeue unacknowledged messages and roll back uncommitted work. Idempotent.
 
-        Unacknowledged messages count as delivered. Any thread may call this. In a signal handler, it only schedules the close.
+        Unacknowledged messages count as delivered. Any thread may call this. In a signal handler that interrupted a call on
+        this session, it only schedules the close.
 
         Args:
             timeout: Seconds for the whole call; None waits forever. By default, each running listener call gets 30 seconds.

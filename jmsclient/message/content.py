@@ -238,12 +238,12 @@ class Texts(Sequence[PlainContent]):
 
     @property
     def untouched(self) -> bool:
-        """Whether no message has been accessed or taken yet."""
+        """Whether no message has been accessed or removed by `take` yet."""
         return self._contents is None and not self._taken
 
     @property
     def remaining(self) -> int:
-        """The number of messages that have not been taken."""
+        """The number of messages that `take` has not removed yet."""
         return len(self.bodies) - self._taken
 
     @property
@@ -263,7 +263,7 @@ class Texts(Sequence[PlainContent]):
         return contents
 
     def peek(self, sequence: int) -> PlainContent:
-        """Return a copy of the message with this sequence number, without taking it. The message must not have been taken."""
+        """Return a copy of the message with this sequence number, without removing it. `take` must not have removed it yet."""
         return self._create(sequence - self.first, sequence - self.first + 1, 1)[0]
 
     def _create(self, start: int, end: int, step: int) -> list[PlainContent]:
@@ -318,7 +318,7 @@ def properties_size(properties: Mapping[str, PropertyValue] | None) -> int:
 def metadata_size(
     properties: Mapping[str, PropertyValue] | None, correlation_id: str | None, reply_to: str | None, type_: str | None
 ) -> int:
-    """Count the bytes that a sender adds to the body: the properties and the headers of arbitrary length."""
+    """Return the size in bytes of a message's properties and of its variable-length headers."""
     size = properties_size(properties) if properties else 0
     if correlation_id or reply_to or type_:
         size += body_size(correlation_id) + body_size(reply_to) + body_size(type_)

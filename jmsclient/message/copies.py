@@ -13,7 +13,7 @@ __all__ = ["ORIGINAL_ID", "faithful_copy", "keep_identity"]
 
 
 def keep_identity(copy: PlainContent) -> None:
-    """Record the copy's id in a property, unless an earlier copy has done so."""
+    """Store the message id in the `ORIGINAL_ID` property, unless that property was already set by an earlier copy."""
     copy._properties = {ORIGINAL_ID: copy.message_id, **copy.properties()}
 
 

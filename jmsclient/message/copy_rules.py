@@ -21,8 +21,9 @@ ROUNDS: Final = "JMS_jmsclient_rounds"
 LARGE_SIZE: Final = "_AMQ_LARGE_SIZE"
 LARGE_COMPRESSED: Final = "_AMQ_LARGE_COMPRESSED"
 FULL_SIZE: Final = "JMS_jmsclient_LARGE_SIZE"
-"""The property that replaces Artemis's `LARGE_SIZE` in the copy of an incomplete message, so that the copy does
-not look complete.
+"""The property that replaces Artemis's `LARGE_SIZE` when an incomplete large message is copied.
+
+With `LARGE_SIZE`, the copy would look like a complete large message.
 """
 
 _TRANSIT_METADATA: Final = {
@@ -51,7 +52,7 @@ _TRANSIT_METADATA: Final = {
     "IBM MQ": (  # Pass_Msg_ID and Pass_Correl_ID are kept, because they are the producer's data and request no report.
         *(f"JMS_IBM_Report_{option}" for option in ("COA", "COD", "Exception", "Expiration", "PAN", "NAN", "Discard_Msg")),
         "JMS_IBM_MQMD_Report", "JMS_IBM_MQMD_Expiry", "JMS_IBM_MQMD_BackoutCount", "JMS_IBM_Retain",
-        # These three would hide a copy's MQRFH2 header.
+        # The next three properties would hide a copy's MQRFH2 header.
         "JMS_IBM_MQMD_Format", "JMS_IBM_MQMD_CodedCharSetId", "JMS_IBM_MQMD_Encoding",
     ),
     "WebLogic": ("JMS_BEA_DeliveryTime", "JMS_BEA_RedeliveryLimit", "JMS_BEA_DeliveryFailureReason"),
@@ -70,7 +71,7 @@ _ID_PROPERTIES: Final = (ORIGINAL_ID, "NATIVE_MESSAGE_ID")
 _SEND_IDENTITY: Final = frozenset(
     (*_ID_PROPERTIES, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
 )
-"""The properties that identify one send. A forward is a new send, so it drops them."""
+"""The properties that describe one particular send, such as its user and time. A forward is a new send, so it drops them."""
 _LIBRARY_PREFIX: Final = "JMS_jmsclient_"
 _ORIGIN: Final = "JMS_jmsclient_original_destination"
 
@@ -93,7 +94,8 @@ def kept_by_forward(
 ) -> dict[str, PropertyValue]:
     """Return the properties that a forward keeps. `message_id` and `sent_to` are the received message's id and address.
 
-    A dead letter keeps the record of its failure until it is back at its origin, so forwarding can archive or requeue it (TR-70).
+    A dead letter keeps the properties that record its failure, unless it was received from its original destination again. So an
+    application can archive or requeue a dead letter by forwarding it (TR-70).
     """
     is_dead_letter = properties.get(_ORIGIN, sent_to) != sent_to
     kept = {

@@ -88,7 +88,9 @@ def _encode_any(content: Content) -> bytes:
 
 
 def _wire_to_json(wire: WireDetails, body: bytes) -> dict[str, Any]:
-    """Return the details as JSON values. The original message usually ends with the body, which is then not stored twice."""
+    """Return the wire details as JSON values. If the original message ends with the body, as is usual, the body is not stored
+    twice.
+    """
     fields: dict[str, Any] = {"content_type": wire.content_type, "content_encoding": wire.content_encoding}
     if wire.annotations:
         fields["annotations"] = encode_body(dict(wire.annotations)).decode("utf-8", "surrogatepass")
@@ -100,7 +102,8 @@ def _wire_to_json(wire: WireDetails, body: bytes) -> dict[str, Any]:
 
 
 def _wire_from_json(fields: dict[str, Any], body: memoryview) -> WireDetails:
-    # A forward uses its own key, so that earlier releases do not mistake it for a copy.
+    # A forwarded message stores its original bytes under a separate key, so that earlier releases do not mistake it for a
+    # dead-lettered or requeued copy.
     original = fields.get("forwarded", fields.get("original"))
     if original is not None:
         original = base64.b64decode(original, validate=True) + (body if fields["ends_with_body"] else b"")
@@ -135,9 +138,9 @@ def _is_common(content: PlainContent) -> bool:
 
 
 def _encode_common(content: PlainContent) -> bytes:
-    """Encode a common message to the same bytes as `_encode_any`, in a third of the time.
+    """Encode a message for which `_is_common` is true. The result equals that of `_encode_any`, but takes a third of the time.
 
-    Every stored message is encoded once, so the JSON of the headers that a sender repeats is cached.
+    This runs for every stored message, so the JSON of the headers that rarely change between messages is cached.
     """
     common_headers = _common_headers_json(
         content.kind, content.destination, content.persistent, content.priority, content.content_type

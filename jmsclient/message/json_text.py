@@ -107,7 +107,10 @@ def _outside_strings(text: str) -> Iterator[str]:
 
 
 def _simplify(value: object) -> Any:
-    """Convert a value that JSON does not support one step closer to a JSON type. Raises TypeError if that is impossible."""
+    """Convert a value that JSON does not support to a simpler value, whose elements may need converting in turn.
+
+    Raises TypeError if there is no conversion for the value's type.
+    """
     if isinstance(value, Enum):
         return value.value
     if isinstance(value, date | time):
@@ -130,8 +133,8 @@ def _simplify(value: object) -> Any:
 def _dump_model(model: Any) -> Any:
     """Convert a pydantic model with its own JSON serialization.
 
-    pydantic would write bytes as if they were text. So if any fields contain bytes, return only those fields, which makes the
-    encoder refuse them by name.
+    pydantic would write bytes as if they were text. So if any fields contain bytes, return only those fields. The encoder then
+    fails, and the error names such a field.
     """
     with_bytes = {name: value for name, value in model.model_dump(by_alias=True).items() if _has_bytes(value)}
     return with_bytes or model.model_dump(mode="json", by_alias=True)

@@ -57,7 +57,7 @@ _RECEIVED = _SHARED | _BODY | _PROPERTIES
 _JSON_START = frozenset("{[ \t\r\n\ufeff")
 """The characters that can begin a JSON object or array.
 
-The content type is read only for such text, because some providers have to decode it first.
+The content type is checked only if the text starts with one of them, because some providers have to decode that header first.
 """
 _EMPTY_BODY_FACTORIES: dict[MessageKind, Callable[[], Body]] = {
     MessageKind.BYTES: bytes,
@@ -118,7 +118,7 @@ class Message:
         self._acknowledge: Callable[[Message], None] | None = None
         self.arrival: Any = None
         self.delivery_count = 0
-        """1 for the first delivery, -1 if unknown, and 0 for a message that was not received."""
+        """The number of deliveries: 1 for the first delivery, -1 if unknown, and 0 for a message that was not received."""
 
     @classmethod
     def received(

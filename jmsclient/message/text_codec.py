@@ -43,7 +43,8 @@ _PADDING = re.compile(b"\0+")
 def decode_text(data: bytes, content_type: str | None, content_encoding: str | None, *, default: str = "") -> str:
     """Decompress and decode a body, and drop its byte order mark. Raises MessageFormatError.
 
-    `default` is the charset if the headers name none. Without it, the body's XML declaration decides, and then UTF-8.
+    `default` is the charset to use if the headers name none. Without a default, the charset comes from the body's XML declaration,
+    or else is UTF-8.
     """
     charset, compressions = _parse(content_type, content_encoding, default)
     if compressions:
@@ -105,7 +106,7 @@ def encode_text(text: str, content_type: str | None, content_encoding: str | Non
 
 
 def check_text(text: str, content_type: str | None, content_encoding: str | None) -> None:
-    """Raise MessageFormatError if `encode_text` would."""
+    """Raise MessageFormatError if `encode_text` would fail with these arguments."""
     _encode(text, _parse(content_type, content_encoding)[0])
 
 

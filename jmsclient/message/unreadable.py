@@ -74,7 +74,10 @@ def substitute_for(content: Content, error: MessageFormatError) -> PlainContent:
 
 
 def _sendable_properties(content: Content) -> dict[str, PropertyValue]:
-    """Return the properties, with unsigned numbers that exceed a JMS long as text."""
+    """Return the properties in a form that can be sent.
+
+    Unsigned numbers that exceed a JMS long become text, and `LARGE_SIZE` is renamed to `FULL_SIZE`.
+    """
     return {
         FULL_SIZE if name == LARGE_SIZE else name: str(value) if _exceeds_long(value) else value
         for name, value in content.properties().items()

@@ -12,15 +12,19 @@ from jmsclient.message.text_codec import without_charset
 
 ORIGINAL_EXCHANGE: Final = "JMS_jmsclient_exchange"
 ORIGINAL_ROUTING_KEY: Final = "JMS_jmsclient_routing_key"
-"""Properties that record how a message was first routed, because RabbitMQ reports the route of the copy."""
+"""The properties in which a copy, such as a dead letter, stores the exchange and routing key of the original message.
+
+They are needed because RabbitMQ reports only the exchange and routing key with which the copy was sent.
+"""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class WireDetails:
     """The sender's content type and content encoding, and the protocol-specific parts of a received message.
 
-    `original` is the whole AMQP message, from which copies are built. `body_replaced` is set if the body in `original` no longer
-    applies. A `forwarded` message has its own headers, and takes only the producer's encodings from `original`.
+    `original` is the whole encoded AMQP message, from which copies are built. `body_replaced` is set if the body in `original` no
+    longer applies. `forwarded` is set if an application sends the message on as a new message. That message has its own headers,
+    and uses `original` only to encode its values as the first producer did.
     """
 
     content_type: str | None = None

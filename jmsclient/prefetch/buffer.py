@@ -1,8 +1,9 @@
 """The buffer of kept and taken messages: their order, the window in messages and bytes, refills and counters.
 
-It has no lock or clock: `Intake` guards it and passes the time in. For speed, the receiving thread pops `queue` from the left
-without the lock. All other code must remove from the right (`remove`), so that a thread that has read `queue[0]` either pops
-that message or finds the queue empty. Iterate over `queue.copy()`: unlike `tuple(queue)`, it is atomic even without the GIL.
+The buffer has no lock or clock. `Intake` guards it and passes in the current time. For speed, the receiving thread pops `queue`
+from the left without the lock. All other code must remove from the right (`remove`), so that a thread that has read `queue[0]`
+either pops that message or finds the queue empty. Iterate over `queue.copy()`, which is atomic even without the GIL, unlike
+`tuple(queue)`.
 
 Rules RA-5, RA-6, RA-9 to RA-11, RA-16, RA-26, IF-16, IF-17.
 """
@@ -36,9 +37,9 @@ class BufferCounters:
     delivered: int
     buffered: int
     buffered_taken: int
-    """Buffered messages that are already acknowledged, which a crash would lose."""
+    """The number of buffered messages that are already acknowledged, and that a crash would therefore lose."""
     buffered_bytes: int
-    """The size of the buffered messages."""
+    """The total size of the buffered messages in bytes."""
     held: int
     released: int
     purged: int
@@ -46,11 +47,11 @@ class BufferCounters:
     discarded: int
     refused: int
     requests_sent: int
-    """Requests to the broker for more messages."""
+    """The number of requests to the broker for more messages."""
     taken: int
-    """Messages that were settled on arrival."""
+    """The number of messages that were settled on arrival."""
     granted: int
-    """Messages requested from the broker that have not arrived yet."""
+    """The number of messages requested from the broker that have not arrived yet."""
 
 
 GAUGE_NAMES = ("buffered", "buffered_taken", "buffered_bytes", "held", "granted")
@@ -104,7 +105,7 @@ class Buffer:
         self.may_overflow = False
         """Whether the buffered and requested messages could exceed the byte window, judging by the last batch's largest message."""
         self.refill_mark = -1
-        """The queue length above which `plan_request` would request nothing, so that callers can skip it."""
+        """The queue length above which `plan_request` would request nothing. Callers skip that method while the queue is longer."""
         self.fetched = self.delivered = self.released = self.discarded = self.expired = self.purged = self.refused = 0
         self.requests_sent = self.taken = 0
         # For each batch: the value of `fetched` after it, and its arrival time.
@@ -144,7 +145,8 @@ class Buffer:
                 count = 0
             else:
                 count = max(min(count, (self._window_bytes - used_bytes) // size), 0 if used else 1)
-            # Summing the sizes is slow, so lower `refill_mark` to skip this method until the excess bytes have been consumed.
+            # The byte window is full. Summing the sizes is slow, so lower `refill_mark`. Callers then skip this method until enough
+            # messages have been consumed.
             if not count:
                 excess = max(1, -(-(used_bytes - self._refill_threshold_bytes) // size))
                 byte_mark = max(len(buffered) - excess, -self.granted)
@@ -176,7 +178,7 @@ class Buffer:
         return self.granted * self._recent_size > 2 * self._window_bytes
 
     def remove_surplus(self, count: int) -> list[Arrival]:
-        """Remove and return those of the last `count` messages that exceed the byte window (RA-9).
+        """Remove and return the messages that exceed the byte window, considering only the last `count` messages (RA-9).
 
         The surplus starts at the first message that does not fit, and no longer counts as fetched. The head of the queue always
         fits.
@@ -244,7 +246,7 @@ class Buffer:
         return len(self.queue) <= count
 
     def take(self, limit: int, wall: float) -> tuple[list[Arrival], list[Arrival]]:
-        """Pop up to `limit` valid messages from the head. Return them, and the expired messages that were skipped (RA-11).
+        """Pop up to `limit` unexpired messages from the head. Return them, and the expired messages that were skipped (RA-11).
 
         `wall` is the current time in seconds since the epoch.
         """
@@ -264,7 +266,10 @@ class Buffer:
         return taken, expired
 
     def take_selected(self, chosen: Iterable[Arrival], wall: float) -> tuple[list[Arrival], list[Arrival]]:
-        """Remove the `chosen` messages from any position in the queue, and return the valid ones and the expired ones."""
+        """Remove the `chosen` messages from any position in the queue.
+
+        Return the unexpired and the expired messages in two lists.
+        """
         identities = set(map(id, chosen))
         taken: list[Arrival] = []
         expired: list[Arrival] = []
@@ -308,10 +313,11 @@ class Buffer:
         return released
 
     def discard_taken(self, *, sent_settled: bool) -> tuple[list[Arrival], list[Arrival]]:
-        """Remove all taken messages, and return the discarded ones and the interrupted ones (RA-16).
+        """Remove all taken messages from the buffer (RA-16). Return two lists: the discarded and the interrupted messages.
 
-        Unless the broker settles messages as it sends them, a persistent message is here only because an exception interrupted
-        its receive after the acknowledgement. It counts as delivered, because persistent messages are never discarded.
+        An interrupted message is a persistent message whose receive was interrupted by an exception after the acknowledgement. It
+        counts as delivered, because persistent messages are never discarded. With `sent_settled`, the broker settles every message
+        as it sends it, so all removed messages count as discarded.
         """
         taken = self.remove(lambda arrival: arrival.settled)
         interrupted = [] if sent_settled else list(filter(_persistent, taken))

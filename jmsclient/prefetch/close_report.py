@@ -10,8 +10,8 @@ class CloseReport:
     """The numbers of buffered messages that a consumer's close delivered, released and discarded."""
 
     delivered: int = 0
-    """Messages delivered to the listener during the close."""
+    """The number of messages delivered to the listener during the close."""
     released: int = 0
-    """Messages returned to the broker."""
+    """The number of messages returned to the broker."""
     discarded: int = 0
-    """Messages lost because they were already acknowledged."""
+    """The number of undelivered messages that were lost, because they were already acknowledged."""

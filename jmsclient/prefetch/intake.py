@@ -31,7 +31,7 @@ _settled = attrgetter("settled")
 
 
 def _ignore(*_: object) -> None:
-    """Do nothing; the default for optional callbacks."""
+    """Do nothing. This is the default for optional callbacks."""
 
 
 class Intake:
@@ -83,7 +83,7 @@ class Intake:
         self.idle = on_demand
         """Whether the application has stopped receiving. No messages are requested until it receives again (RA-13)."""
         self.demand_suspended = False
-        """Whether messages are being released. No messages are requested meanwhile, even if another thread calls `start`."""
+        """Whether a recover or rollback is releasing messages. This suspends requests, even if another thread calls `start`."""
         self.ended = False
         """Whether no more messages will arrive, because the client or the broker closed the receiver, or it was lost."""
         self.take_on_arrival = take_on_arrival
@@ -128,10 +128,10 @@ class Intake:
             self._reconnects = self._current_receiver is not receiver
 
     def renewed(self) -> None:
-        """Adapt to a lost or restored connection, as the receiver's sink.
+        """Handle the loss or the restoration of the receiver's connection. The reconnecting receiver calls this method.
 
-        The old connection's demand is void, and the broker has requeued its kept messages. Taken messages stay buffered, because
-        the broker no longer has them. If there is a new connection, this requests the window again.
+        The old connection's demand no longer exists, and the broker has requeued the kept messages. Taken messages stay buffered,
+        because the broker no longer has them. If there is a new connection, this requests the window again.
         """
         with self._lock:
             current = None if self._receiver is None else self._receiver.present
@@ -150,7 +150,7 @@ class Intake:
         self._on_arrival()
 
     def start(self) -> None:
-        """Allow demand and request the window (RA-12)."""
+        """Allow requests, and request enough messages to fill the window (RA-12)."""
         self._running = True
         self.top_up()
 
@@ -216,7 +216,7 @@ class Intake:
 
     @property
     def holds_messages(self) -> bool:
-        """Whether kept messages are buffered or messages are requested. Other consumers cannot receive those messages."""
+        """Whether the intake has kept messages or outstanding demand, either of which withholds messages from other consumers."""
         return not self.ended and (self.buffer.granted > 0 or not all(map(_settled, self.queue.copy())))
 
     def release_idle(self, deadline: float | None) -> int | None:
@@ -284,7 +284,7 @@ class Intake:
 
     @waits
     def drain(self, deadline: float | None) -> WaitSteps[bool]:
-        """Receive the messages in transit and cancel the remaining demand (IF-18). Only one thread at a time may call this.
+        """Receive the messages in transit and cancel the remaining demand (IF-18).
 
         Afterwards, even after an error, the window is requested again unless the intake is stopped or idle. Return False if the
         broker cannot drain, in which case the demand stays outstanding. Raises RequestTimeoutError at the deadline, and
@@ -380,7 +380,7 @@ class Intake:
         self.top_up()
 
     def _restore_surplus(self, receiver: Receiver, surplus: list[Arrival]) -> None:
-        """Put the surplus back into the buffer, because the broker would not take it back."""
+        """Put the messages that exceeded the byte window back into the buffer, because the broker would not take them back."""
         with self._lock:
             obsolete = self._is_obsolete(receiver)
             if not obsolete:
@@ -402,7 +402,7 @@ class Intake:
         self._on_arrival()
 
     def recall(self) -> None:
-        """Release the kept messages for a consumption pause, and request the window again so that delivery can resume later."""
+        """Release the kept messages because consumption was paused. Request the window again, so that delivery can resume."""
         self.release_buffered()
         self.top_up()
         self._on_arrival()
@@ -476,7 +476,8 @@ class Intake:
             for receiver, group in group_by_receiver(persistent):
                 try:
                     receiver.handing_over(group)
-                except ConnectionLostError:  # the broker will redeliver the messages, so the caller decides how to treat these
+                # After a reconnect the broker redelivers these messages. The caller decides whether to process them now.
+                except ConnectionLostError:
                     if not self._reconnects:
                         raise
         newly_delivered = 0

@@ -17,7 +17,7 @@ _EVENTS = {
     "failed": ("discarded", "discarded (acknowledged by read ahead, and the listener raised)", logging.WARNING),
     "expired": ("expired", "expired unread", logging.INFO),
 }
-"""The event's name, text and level for each reason."""
+"""The name, text and log level of the event to emit for each reason of a loss."""
 
 
 def loss_emitter(area: str, destination: str) -> LossCallback:
@@ -35,7 +35,7 @@ class LossReporter:
 
     def __init__(self, callback: LossCallback) -> None:
         self._callback = callback
-        self._pending: deque[tuple[str, str | None]] = deque()  # reason and message id
+        self._pending: deque[tuple[str, str | None]] = deque()  # pairs of a reason and a message id
 
     def report(self, reason: str, arrivals: Sequence[Arrival]) -> None:
         """Report these messages at once."""
@@ -43,7 +43,7 @@ class LossReporter:
             self._callback(reason, [arrival.content.message_id for arrival in arrivals])
 
     def add(self, reason: str, arrival: Arrival) -> None:
-        """Report one message with the next batch."""
+        """Add a lost message to the pending batch, which is reported when it is full or at the next `flush`."""
         self._pending.append((reason, arrival.content.message_id))
         if len(self._pending) >= MAX_IDS_PER_EVENT:
             self.flush()

@@ -1,6 +1,7 @@
 """Releases messages that were buffered too long, so that other consumers get them, and emits an event (RA-13, RA-15).
 
-The buffer's owner decides when it has stalled: a consumer when nothing is received, a trigger when its handlers fall behind.
+The buffer's owner decides whether it has stalled. A consumer stalls if the application stops receiving, and a trigger stalls if its
+handlers fall behind.
 """
 
 from __future__ import annotations

@@ -59,7 +59,7 @@ def compile_selector(text: str | None, *, max_length: int | None = MAX_LENGTH) -
         The compiled selector, or None if `text` is None or blank.
 
     Raises:
-        InvalidSelectorError: The selector is invalid. The message gives the column, and the text found and expected there.
+        InvalidSelectorError: The selector is invalid. The error gives the column, the text found and the text expected.
     """
     if text is None:
         return None

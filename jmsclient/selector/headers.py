@@ -38,7 +38,7 @@ HEADERS: dict[str, Callable[[Content], Any]] = {
 
 
 def is_reserved(name: str) -> bool:
-    """Return whether JMS reserves a name and does not allow it in a selector."""
+    """Return whether a name is reserved by JMS and cannot be used in a selector."""
     return name.startswith("JMS") and not name.startswith(("JMSX", "JMS_")) and name not in HEADERS
 
 

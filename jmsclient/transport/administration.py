@@ -26,7 +26,7 @@ QuotaPolicy = Literal["fifo", "preemptive"]
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class PendingByKind:
-    """The parts of `DestinationStatistics.messages_pending`. None means that the broker does not report the value."""
+    """A breakdown of `DestinationStatistics.messages_pending` by state. None means that the broker does not report the value."""
 
     unborn: int | None = 0
     """Messages whose delivery time has not come."""
@@ -115,7 +115,7 @@ class MessageHolder:
     outcomes: tuple[str, ...] = ()
     """The outcomes that `recover_stuck` supports for this client, starting with the usual outcome."""
     ends: Literal["nothing", "consumer", "connection"] = "nothing"
-    """The object that `recover_stuck` closes to recover the messages."""
+    """The kind of object that `recover_stuck` closes to recover this client's messages."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -365,10 +365,10 @@ class Administration(ABC):
             bytes_maximum: The quota in bytes, or -1 for no limit.
             messages_maximum: The quota in messages, or -1 for no limit.
             quota: The name of a shared quota to use instead; see `create_quota`.
-            bytes_threshold_high: The upper size at which an event is emitted, or -1 for none.
-            bytes_threshold_low: The corresponding lower size.
-            messages_threshold_high: The upper message count at which an event is emitted, or -1 for none.
-            messages_threshold_low: The corresponding lower count.
+            bytes_threshold_high: An event is emitted when the queue's size in bytes rises to this value. -1 disables it.
+            bytes_threshold_low: Another event is emitted when the size then falls to this value.
+            messages_threshold_high: An event is emitted when the number of messages rises to this value. -1 disables it.
+            messages_threshold_low: Another event is emitted when the number then falls to this value.
             redelivery_delay: Seconds before the first redelivery, or -1 for the session's delay.
             redelivery_multiplier: The multiplier for each further delay.
             redelivery_delay_maximum: The longest delay in seconds.

@@ -16,7 +16,11 @@ ReplyRule = Literal["jms", "ibm_mq", "webmethods"]
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Capabilities:
-    """A broker's features, derived from its product and version, then its offered capabilities, then user overrides."""
+    """A broker's features.
+
+    The values come from the broker's product and version. The capabilities that the broker offers override them, and the user's
+    settings override both.
+    """
 
     take_on_arrival: bool = False
     """Non-persistent messages may be settled on arrival, which read ahead requires."""
@@ -25,7 +29,7 @@ class Capabilities:
     release_without_count: bool = False
     """Releasing a message leaves its delivery count unchanged."""
     delayed_release: bool = False
-    """The broker applies `Outcome.delay`. Otherwise the client holds the message."""
+    """The broker can delay a redelivery by `Outcome.delay`. Otherwise the client holds the message during the delay."""
     hold_limit: float | None = None
     """Seconds that a message may stay unsettled, or None for no limit."""
     delivery_count: Literal["exact", "derived", "none"] = "none"
@@ -62,7 +66,7 @@ class Capabilities:
     """A commit consumes every message delivered to the session, accepted or not, as in JMS. Transacted sessions then fetch on
     demand only, and the backend refuses to commit while a delivered message is not accepted."""
     max_unsettled: int | None = None
-    """The maximum number of individually settled messages that one receiver can hold, or None for no limit."""
+    """The maximum number of unsettled messages that one receiver can hold if it settles them individually, or None for no limit."""
     prefetch_by_default: bool = True
     """If False, consumers and triggers fetch only the messages that they can process at once, unless `prefetch` is given."""
     assigns_message_ids: bool = False

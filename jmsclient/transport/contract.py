@@ -121,7 +121,7 @@ class TransportSession(ABC):
             receiver: The receiver.
 
         Returns:
-            False only after a reconnect, so always True in a backend.
+            False if the receiver's connection was lost. Only the reconnecting wrapper reports that, so a backend returns True.
         """
         return True
 
@@ -242,7 +242,7 @@ class Transport(ABC):
     backups: Sequence[Endpoint] = ()
     """The brokers that the peer announced as its backups."""
     in_process: bool = False
-    """The broker runs in this process, so state that is not stored, such as a pause, ends with it."""
+    """Whether the broker runs in this process. If so, state that is not stored, such as a pause, is lost when the process exits."""
     error_destination: Destination | None = Queue("DLQ")
     """The dead letter queue, unless a queue or trigger names another. None if clients cannot access it."""
 
@@ -333,10 +333,10 @@ class Transport(ABC):
         return []
 
     def unreceivable_messages(self) -> list[str]:
-        """Describe messages that can be neither delivered nor set aside.
+        """Describe messages that the backend can neither deliver nor move to another queue.
 
         Returns:
-            Per receiver, a description of the first such message and what to do about it.
+            For each receiver, a description of the first such message and of the remedy.
         """
         return []
 

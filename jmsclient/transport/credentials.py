@@ -27,7 +27,7 @@ class PasswordFile:
 
 
 def check_text(description: str, text: object) -> None:
-    """Raise ConfigurationError if a text cannot be encoded. The error does not show it, because it may be a secret."""
+    """Raise ConfigurationError if a text cannot be encoded. The error does not show the text, because it may be a secret."""
     if isinstance(text, str) and any(0xD800 <= ord(char) <= 0xDFFF for char in text):
         raise ConfigurationError(f"{description} is not valid Unicode: it has a lone surrogate; check the encoding of its source")
 

@@ -30,11 +30,11 @@ _RABBITMQ_RECORD: Final = "x-last-death-queue"
 _NAMELESS_RECORDS: Final = ("dlqDeliveryFailureCause", "originalExpiration", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
 """The properties with which ActiveMQ Classic, OpenMQ and WebLogic mark a moved message without naming its queue."""
 _DEAD_LETTER_SUFFIX: Final = "/$deadletterqueue"
-"""Service Bus keeps the dead letters of each queue under this suffix."""
+"""The suffix that Service Bus appends to a queue's name to form the name of its dead letter queue."""
 
 
 def original_id(content: Content) -> str | None:
-    """Return the id that a copy had when it was first sent, if the provider has given it another since."""
+    """Return the original id of a copied message if the provider has assigned it a new id, and otherwise None."""
     first_id = content.properties().get(ORIGINAL_ID)
     return first_id if isinstance(first_id, str) else None
 

@@ -24,7 +24,7 @@ class Verb(Enum):
     DEAD_LETTER = "dead_letter"
     """Reject the message. `Capabilities.reject` describes how the broker handles it."""
     EXPIRE = "expire"
-    """Treat an unseen message as expired. If it is still valid by the broker's clock, offer it only to other receivers."""
+    """Discard an undelivered message as expired. If it has not expired by the broker's clock, offer it only to other receivers."""
 
 
 _NO_PROPERTIES: Mapping[str, PropertyValue] = MappingProxyType({})
@@ -32,15 +32,18 @@ _NO_PROPERTIES: Mapping[str, PropertyValue] = MappingProxyType({})
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class Outcome:
-    """An explicit settlement. Only backends that declare `delayed_release` receive delays."""
+    """The way to settle a delivery: a verb and its parameters.
+
+    The core sets `delay` and `back_off` only if the backend declares `Capabilities.delayed_release`.
+    """
 
     verb: Verb
     delay: float = 0.0
     """The session's redelivery delay in seconds. The destination's own delay overrides it."""
     back_off: float = 0.0
-    """The minimum delay in seconds."""
+    """The minimum delay before the redelivery, in seconds."""
     reason: str | None = None
-    """A short explanation."""
+    """A short explanation of why the delivery is settled this way."""
     properties: Mapping[str, PropertyValue] = field(default_factory=lambda: _NO_PROPERTIES)
     """Properties to add to a dead-lettered copy."""
 

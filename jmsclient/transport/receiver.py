@@ -102,9 +102,9 @@ class Sink(Protocol):
         """
 
     def recall(self) -> None:
-        """Release the kept messages in the buffer, as for a consumption pause. Demand is unchanged.
+        """Release the kept messages in the buffer, for example because consumption was paused. Demand is unchanged.
 
-        Call it from any thread, without holding a lock. It never raises.
+        A backend may call this from any thread, but must not hold a lock. It never raises.
         """
 
 
@@ -134,7 +134,10 @@ class ReceiverSpec:
     resume: object = field(default=None, compare=False, repr=False)
     """After a reconnect, the previous receiver's `Receiver.resume_state`. It may come from another backend."""
     settled_together: bool = False
-    """The application acknowledges any number of messages at once (CLIENT, DUPS_OK), so `max_unsettled` must not apply."""
+    """Whether messages are acknowledged in groups of any size, as in CLIENT and DUPS_OK modes.
+
+    If so, the backend must not limit the receiver to `Capabilities.max_unsettled` messages.
+    """
     read_ahead: bool = False
     """The core takes non-persistent messages on arrival, so a backend may acknowledge them before it delivers them.
 
@@ -161,7 +164,7 @@ class Receiver(ABC):
     redelivery_delay = 0.0
     """The destination's minimum redelivery delay in seconds, if known."""
     may_drop_released = False
-    """Whether messages were waiting when the receiver opened, on a broker that may delete those that are released too often."""
+    """Whether the broker may delete messages that are released too often, and the queue had messages when the receiver opened."""
     release_counts = False
     """Whether this destination marks a released message as redelivered or counts it towards a delivery limit, even if the
     connection declares `release_without_count`.

@@ -59,7 +59,9 @@ class Sender(ABC):
     """Sends to one destination."""
 
     most_ahead = 0
-    """The current limit on the total bytes pending through `begin`. 0 means that only `send` is available."""
+    """The current limit on the total size in bytes of the unfinished batches from `begin`. 0 means that only
+    `send` is available.
+    """
 
     def begin(self, messages: Sequence[PlainContent]) -> Begun:
         """Queue messages behind all earlier ones, without waiting. The core calls this only if they fit within `most_ahead`.

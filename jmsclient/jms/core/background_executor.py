@@ -28,7 +28,7 @@ LIVENESS_CHECK_INTERVAL = 1.0
 
 
 def _run(call: Callable[[], Any], future: SignalSafeFuture[Any] | None) -> None:
-    """Run a call and pass its result or error to `future`. Without a future, emit an error as an event."""
+    """Run a call and pass its result or error to `future`. If there is no future, report an error by emitting an event."""
     try:
         result = call()
     except BaseException as error:  # noqa: BLE001  # passed to the future, or emitted as an event

@@ -26,7 +26,7 @@ class PerCall:
 
 
 PER_CALL = PerCall()
-"""The default `timeout` of a close, which keeps waiting for as long as the listener makes progress (RA-19)."""
+"""The default `timeout` of a close. With it, the close keeps waiting for as long as the listener makes progress (RA-19)."""
 Timeout = float | PerCall | None
 
 
@@ -71,7 +71,7 @@ class CloseLimit:
 
 
 def close_in_thread(call: Callable[[], object]) -> None:
-    """Run a close that a signal handler requested on a new thread.
+    """Run `call`, which is a close that a signal handler requested, on a new thread.
 
     A close may wait for application code, so it can run neither in the signal handler nor on the background executor.
     """

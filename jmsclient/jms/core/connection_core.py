@@ -223,7 +223,7 @@ class ConnectionCore(Context):
     # -- sending without a session ----------------------------------------------------------------------------------
 
     def send(self, destination: str | Destination, body: object, arguments: SendArguments, timeout: float) -> str:
-        """Send on a pooled session, and return the message id. `timeout` limits the waits for a session and for credit."""
+        """Send a message on a pooled session, and return its id. `timeout` limits the waits for a session and for credit."""
         self.check_open()
         target = parse_destination(destination)
         return self._send_pool.send(
@@ -234,7 +234,7 @@ class ConnectionCore(Context):
         return PooledProducers(self.open_session())
 
     def request(self, destination: str | Destination, body: object, timeout: float, arguments: RequestArguments) -> Message:
-        """Send on a pooled session, and block until the reply arrives."""
+        """Send a request on a pooled session, and block until its reply arrives."""
         check_seconds("timeout", timeout, minimum=0.001)
         target, deadline = parse_destination(destination), SYSTEM_CLOCK.monotonic() + timeout
         self.check_open()
@@ -322,7 +322,7 @@ class ConnectionCore(Context):
         _close_at_exit.discard(self)
 
     def __del__(self) -> None:
-        """Have the background executor close a forgotten connection (RA-25). A finalizer must not take a lock."""
+        """Schedule the close of a connection that the application has dropped (RA-25). A finalizer must not take a lock."""
         if self._owns_transport and not self.closed:
             self.background.post(self._close_forgotten)
 
@@ -336,7 +336,7 @@ class ConnectionCore(Context):
             session.retry_current()
 
     def discard_taken(self) -> None:
-        """Report the taken messages that no listener will get, because the process is exiting (RA-16)."""
+        """Discard and report the buffered taken messages, because the process is exiting before their delivery (RA-16)."""
         for session in self.sessions:
             for consumer in session.consumers:
                 consumer.intake.discard_taken()

@@ -1,6 +1,7 @@
 """The part of a connection that its sessions, consumers and producers use.
 
-`ConnectionCore` implements it. The interface exists because that class imports the sessions. Any attribute may change at any time.
+`ConnectionCore` implements this interface. Sessions cannot import that class, because it imports them. Any attribute may change at
+any time.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class Context(ABC):
     request_timeout: float
     """Seconds to wait for each response from the broker."""
     default_send_timeout: float
-    """Seconds that a send waits for quota or credit, unless its producer specifies it."""
+    """Seconds that a send waits for quota or credit, unless its producer has its own `send_timeout`."""
     started: bool
     """Whether message delivery is started."""
     failure: JmsClientError | None

@@ -59,9 +59,9 @@ class SessionAcknowledger:
     def accept(self, arrival: Arrival | None) -> bool:
         """Accept the messages that acknowledging `arrival` covers, or all of the session's messages if it is None.
 
-        Return whether the caller must then call `confirm`. This never waits, so it cannot include a message that is delivered
-        later. Neither `accept` nor `confirm` takes the session's try-lock, so a send that waits for credit does not delay an
-        acknowledgement.
+        Return whether the caller must then call `confirm`. This method never waits, so it cannot acknowledge a message that is
+        delivered after the call. Neither `accept` nor `confirm` takes the session's try-lock, so a send that waits for credit does
+        not delay an acknowledgement.
         """
         session = self._session
         if session.acknowledge_mode not in MANUAL_ACKNOWLEDGE_MODES:

@@ -96,7 +96,7 @@ class SessionCore(ConsumerOwner):
     # -- methods that producers call --------------------------------------------------------------------------------
 
     def add_producer(self, producer: SessionProducer) -> None:
-        """Have a producer closed with the session. Any thread may call this."""
+        """Register a producer, so that it is closed with the session. Any thread may call this."""
         self._background.post(lambda: self._add_producer(producer))
 
     def _add_producer(self, producer: SessionProducer) -> None:

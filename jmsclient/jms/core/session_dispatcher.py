@@ -29,7 +29,7 @@ class SessionDispatcher:
         self._consumers = consumers
 
     def start(self, core: object) -> None:
-        """Start the thread, unless it was started before. It keeps the session's `core` from being collected."""
+        """Start the dispatcher thread, unless it was started before. The thread keeps the session's `core` from being collected."""
         guard = self._guard
         if guard.dispatcher is None and not guard.closed:
             self._session.wakeup.listening = wakeup = self._session.clock.wakeup()

@@ -32,7 +32,10 @@ class SessionGuard:
         self.active_thread = 0
         """The id of the thread whose call is in progress, or 0."""
         self.owner = 0
-        """The id of the only thread that may call, or 0. The dispatcher owns a started session that has a listener."""
+        """The id of the only thread that may use the session, or 0 if any thread may.
+
+        The dispatcher thread is the owner while the connection is started and the session has a listener.
+        """
         self.dispatcher: threading.Thread | None = None
         """The thread that calls the listeners, once a listener has been set."""
         self.serving: Receiver | None = None

@@ -60,7 +60,9 @@ class SessionResources:
         self.held_back: HeldBack = {}
         """The messages that the client holds until their redelivery delay is over."""
         self.rollback_only = False
-        """Whether an exception interrupted a receive, so that the transaction may hold an unseen message."""
+        """Whether the transaction must roll back, because an interrupted receive may have added a message that the application
+        never saw.
+        """
         self.lingering: tuple[tuple[Intake, Receiver], ...] = ()
         """The receivers of closed consumers, which stay open for unsettled messages or an open transaction (IF-9)."""
         self.transport_session = context.transport.open_session(transacted=self.transacted, deadline=self.request_deadline())
@@ -85,7 +87,9 @@ class SessionResources:
         return self.clock.deadline(self.request_timeout)
 
     def wait_for_requeue(self) -> None:
-        """Wait until the broker has requeued the released messages, because messages requested earlier could overtake them."""
+        """Wait until the broker has requeued the released messages. If messages were requested before that, they could overtake the
+        released messages.
+        """
         with suppress(JmsClientError):  # a failed flush can only affect the order of redelivery
             self.transport_session.flush(self.request_deadline())
 

@@ -1,1 +1,1 @@
-"""The machinery behind `MessageConsumer`: delivery, acknowledgement, redelivery and read ahead."""
+"""The implementation of `MessageConsumer`: delivery, acknowledgement, redelivery and read ahead."""

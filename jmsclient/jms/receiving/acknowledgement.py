@@ -82,7 +82,10 @@ class UnacknowledgedMessages:
         return [arrival for arrival in self.arrivals if not arrival.settled]
 
     def forget(self, arrivals: Iterable[Arrival]) -> None:
-        """Remove the given messages and all settled ones. Usually the given messages are settled too, so one pass is enough."""
+        """Remove the given messages and all settled messages.
+
+        The given messages are usually settled too, in which case the first pass over the list removes them.
+        """
         remaining = [arrival for arrival in self.arrivals if not arrival.settled]
         if remaining:
             forgotten = {id(arrival) for arrival in arrivals}

@@ -1,7 +1,7 @@
-"""`BrowserCore`: the browser behind `QueueBrowser` and `aio.QueueBrowser`. It holds no messages and counts no deliveries.
+"""`BrowserCore`: the browser behind `QueueBrowser` and `aio.QueueBrowser`. Browsing locks no messages and counts no deliveries.
 
-A cursor requests a page, drains, and yields the messages that arrived; an empty page is the end. So there is no buffer to release.
-The broker decides whether a loop sees a snapshot or later changes.
+A cursor requests a page of messages, drains its receiver, and yields the messages that arrived. An empty page ends the iteration.
+So there is no buffer to release. The broker decides whether a loop sees a snapshot of the queue or also later changes.
 
 Jakarta Messaging 3.1 section 8.6; rules RA-7, RA-9, RA-11, RA-12.
 """

@@ -1,9 +1,9 @@
-"""Periodically purges a consumer's old messages, and releases messages if the consumer is idle or they near the broker's hold
-limit.
+"""Periodically checks a consumer's buffer, and purges or releases the messages that have waited too long.
 
-This module chooses the times, and `Intake` removes the messages. A consumer is idle if its count of delivered messages does not
-change between checks, so this module adds no cost to a receive. An idle consumer's messages are released up to one check early,
-never late. Rules RA-11, RA-13, RA-15, IF-21.
+Messages are released if the consumer is idle, or if they approach the broker's time limit for unsettled messages. This module
+chooses the times, and `Intake` removes the messages. A consumer is idle if its count of delivered messages does not change between
+checks, so this module adds no cost to a receive. An idle consumer's messages are released up to one check early, never late. Rules
+RA-11, RA-13, RA-15, IF-21.
 """
 
 from __future__ import annotations

@@ -218,7 +218,8 @@ class ConsumerCore:
         if self.closed:
             return CloseReport()
         thread_id = get_ident()
-        # A signal handler has interrupted a session call on this thread, so waiting for that call would deadlock.
+        # If this thread is already inside a session call, a signal handler has interrupted it. Waiting for that call would
+        # deadlock.
         in_signal_handler = guard.active_thread == thread_id
         on_dispatcher = guard.is_dispatcher(thread_id)
         if on_dispatcher and self._being_served and not immediate:

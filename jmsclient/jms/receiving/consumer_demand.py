@@ -34,8 +34,8 @@ class ConsumerDemand:
     def drain(self) -> WaitSteps[None]:
         """Receive the messages that the broker has ready, and cancel the rest of the demand.
 
-        With a window, a slow message, such as a large one, can still enter the buffer later. So this waits only `DRAIN_TIMEOUT`,
-        and the next receive that has to wait finishes the drain.
+        If the consumer has a prefetch window, a message that is still in transit, such as a large one, can be buffered when it
+        arrives. So this method then waits only for `DRAIN_TIMEOUT`, and the next receive that has to wait finishes the drain.
         """
         if not self._buffer.window:
             yield from as_steps(self.drain_fully)
@@ -44,11 +44,11 @@ class ConsumerDemand:
         try:
             yield from as_steps(self._intake.end_demand, session.clock.deadline(min(session.request_timeout, DRAIN_TIMEOUT)))
         except RequestTimeoutError:
-            pass  # the demand is unknown until the next drain
+            pass  # `Intake.demand_unknown` stays set, so the next wait repeats the drain
 
     @waits
     def drain_fully(self) -> WaitSteps[None]:
-        """Drain, and raise RequestTimeoutError if the broker does not respond."""
+        """Drain the receiver, and wait up to the connection's `request_timeout` for the broker. Raises RequestTimeoutError."""
         yield from as_steps(self._intake.end_demand, self._session.request_deadline())
 
     def wait_time(self, timeout: float | None) -> float | None:

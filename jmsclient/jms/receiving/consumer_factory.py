@@ -224,7 +224,10 @@ def delete_subscription(session: SessionCore, name: str) -> None:
 
 @contextmanager
 def _explain_lingering_receivers(session: SessionCore) -> Iterator[None]:
-    """Explain that a closed consumer keeps its subscription in use until its messages are settled."""
+    """Add a hint to an IllegalStateError if closed consumers still have open receivers.
+
+    Such a receiver keeps its subscription in use until its messages are settled.
+    """
     try:
         yield
     except IllegalStateError as error:

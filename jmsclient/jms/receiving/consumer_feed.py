@@ -29,7 +29,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, Arrival, Receiver
 
 SKIP_EXPIRED_TIMEOUT = 0.1
-"""Seconds past its timeout for which a receive keeps skipping expired messages to find a valid one."""
+"""Seconds past its timeout for which a receive keeps skipping expired messages to find an unexpired message."""
 
 
 class ConsumerFeed:
@@ -103,7 +103,8 @@ class ConsumerFeed:
     def _trace_receive(self, arrival: Arrival) -> None:
         """Create the receive span while the message is still pending.
 
-        If the span wrapped `receive` instead, a KeyboardInterrupt while it ends would lose a message that is already acknowledged.
+        If the span wrapped `receive` instead, a KeyboardInterrupt during the span's exit would lose a message that is already
+        acknowledged.
         """
         tracer = instruments.tracer
         if tracer is not None and self.session.guard.serving is not self.receiver:

@@ -117,9 +117,9 @@ class BlockingReader(ConsumerReader):
                 return None
 
     def _wait(self, deadline: float | None) -> bool:
-        """Wait for a message or a change of state, and return True.
+        """Wait for a message or a change of state, and return whether the caller should check the buffer again.
 
-        At the deadline, drain instead (IF-18, RA-13) and return whether a message arrived.
+        If the deadline has passed, drain the receiver instead (IF-18, RA-13), and return whether a message arrived.
         """
         feed, session = self._feed, self._session
         if not feed.can_expect_messages():
@@ -150,7 +150,10 @@ class BlockingReader(ConsumerReader):
         return bool(feed.queue)
 
     def _abandon_wait(self) -> None:
-        """Cancel the demand of an interrupted wait, so that other consumers get its message (IF-4). Runs in the background."""
+        """Cancel the demand of an interrupted receive, so that other consumers can get the requested message (IF-4).
+
+        Runs in the background.
+        """
         feed = self._feed
         try:
             feed.demand.drain()

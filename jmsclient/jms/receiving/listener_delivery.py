@@ -1,4 +1,4 @@
-"""Calls one consumer's listener on the session's dispatcher thread, and settles each message by the result.
+"""Calls one consumer's listener on the session's dispatcher thread, and settles each message according to the call's outcome.
 
 Rules IF-12, IF-17, IF-39, TR-74; Jakarta Messaging 3.1 sections 6.2.7 and 8.7.
 """
@@ -79,7 +79,7 @@ class ListenerDelivery:
             listener(message)
             if forks.number != forks_before:
                 exit_child()
-        except BaseException as error:  # noqa: BLE001  the dispatcher thread has no caller to handle it
+        except BaseException as error:  # noqa: BLE001  # the dispatcher thread has no caller that could handle the exception
             if forks.number != forks_before:
                 exit_child(error)
             self._failed(arrival, error)

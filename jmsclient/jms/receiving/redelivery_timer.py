@@ -63,5 +63,8 @@ class RedeliveryTimer:
 
 
 def retry_if_connected(session: TransportSession, arrivals: Sequence[Arrival]) -> None:
-    """Release messages as counted attempts. Skip those whose connection was lost, because the broker has requeued them."""
+    """Release messages and increment their delivery counts.
+
+    Messages whose connection was lost are skipped, because the broker has already requeued them.
+    """
     settle_by_receiver([arrival for arrival in arrivals if session.serves(arrival.receiver)], RETRY)

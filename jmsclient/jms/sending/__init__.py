@@ -1,1 +1,1 @@
-"""The machinery behind `MessageProducer`, `Connection.send` and `Connection.request`."""
+"""The implementation of `MessageProducer`, `Connection.send` and `Connection.request`."""

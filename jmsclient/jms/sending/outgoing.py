@@ -198,10 +198,10 @@ def with_content_headers(body: object, content_type: str | None, content_encodin
 
 
 def mark_as_sent(message: Message, sent: Content) -> None:
-    """Copy the headers that a send sets to the caller's message (Jakarta Messaging 3.4).
+    """Update the caller's `message` with the headers that sending has set, such as the id and timestamp (Jakarta Messaging 3.4).
 
-    A received message that is forwarded unchanged keeps its headers, because the embedded broker delivers the same content object
-    again, and to other subscribers.
+    A received message that is forwarded unchanged is not updated, because its content is shared. The embedded broker uses the same
+    content object for redeliveries and for other subscribers.
     """
     if message.shares_content:
         return

@@ -116,7 +116,7 @@ class BatchOutcome:
 
     @classmethod
     def from_error(cls, error: JmsClientError, batch: Begun) -> BatchOutcome:
-        """Return a failed batch's outcome. Any error but a SendError means that none of it was sent."""
+        """Return a failed batch's outcome. Any error other than SendError means that no message of the batch was sent."""
         if isinstance(error, SendError):
             return cls(confirmed=error.confirmed, in_doubt=error.in_doubt, unsent=error.unsent)
         return cls(unsent=batch.ids)

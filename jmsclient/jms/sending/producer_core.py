@@ -69,7 +69,7 @@ class ProducerCore:
             time_to_live=time_to_live,
             delivery_delay=delivery_delay,
         )
-        """The options of a send that overrides none of them."""
+        """The options for a send that has no options of its own."""
         self.closing = False
         """Whether an asyncio close is waiting for pending sends. New sends are refused."""
         self.closed = False
@@ -126,7 +126,7 @@ class ProducerCore:
         return self.defaults
 
     def batches(self, bodies: Iterable[object], size: int, *, traced: bool) -> Iterator[Sequence[PlainContent]]:
-        """Build the batches of a `send_many` on demand."""
+        """Yield the batches of a `send_many`, building each batch only when it is needed."""
         remaining = iter(bodies)
         while messages := self._build_batch(islice(remaining, size), traced=traced):
             yield messages

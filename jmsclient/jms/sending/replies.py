@@ -79,7 +79,10 @@ def _correlation_id(request: Message, reply_to: Destination, rule: ReplyRule) ->
 
 
 def _sent_id(request: Message) -> str | None:
-    """Return the message id that the requester's send returned. A requeued dead letter may have been given a new id since."""
+    """Return the message id that the requester's send returned.
+
+    This differs from the request's current id if the provider assigned a new id when it was dead-lettered or requeued.
+    """
     return original_id(request.content) or request.message_id
 
 
@@ -133,7 +136,7 @@ class ReplyQueue:
 
     @property
     def lost(self) -> bool:
-        """Whether the temporary queue no longer exists, because it does not survive a reconnect."""
+        """Whether the temporary queue was lost with its connection. A reconnect does not restore it."""
         return self._receiver is None or self._consumer.receiver.present is not self._receiver
 
     def check(self) -> None:
@@ -152,7 +155,11 @@ class ReplyQueue:
     def expect(
         self, body: object, overrides: RequestArguments, timeout: float, on_reply: Callable[[Message], object]
     ) -> Iterator[PendingRequest]:
-        """Register a request. Inside the block, send it with its `arguments` and call `sent`. `on_reply` must not block."""
+        """Register a request for the duration of a `with` block.
+
+        Inside the block, the caller sends the request with `PendingRequest.arguments` and then calls `sent`. `on_reply` must not
+        block.
+        """
         if "reply_to" in overrides:
             raise ConfigurationError("request() sets reply_to itself; use send() to name your own reply queue")
         key = overrides.get("correlation_id") or uuid4().hex

@@ -104,9 +104,10 @@ class DestinationSettings:
         return replace(base, **changes)
 
     def _check_name(self, name: TableValue) -> None:
-        """Reject a physical name that belongs to a pattern or is itself renamed.
+        """Raise ConfigurationError if a physical name is set for a pattern, or is itself mapped to another physical name.
 
-        A chain of names is unsafe because a physical name is resolved again when it comes back, for example as a `reply_to`.
+        A chain of names is unsafe, because a physical name is resolved again if the application uses it as a destination, for
+        example after reading it from a `reply_to` header.
         """
         if "*" in name.pattern:
             raise ConfigurationError(f"{name.origin}: a pattern cannot have a physical name; use one table per destination")

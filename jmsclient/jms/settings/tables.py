@@ -1,6 +1,7 @@
 """Reads the `[destinations.NAME]` and `[triggers.NAME]` tables and their environment variables (OP-4).
 
-A variable wins over the file. Within each, an exact name wins over a pattern, and a longer pattern over a shorter one.
+An environment variable takes precedence over the settings file. Within each source, an exact name takes precedence over a pattern,
+and a longer pattern over a shorter pattern.
 """
 
 from __future__ import annotations

@@ -110,9 +110,9 @@ class ReconnectingReceiver(Receiver):
         self._end(error)
 
     def _end(self, error: Exception | None) -> None:
-        """Close the sink and log the error.
+        """Log the error and close the sink.
 
-        The log is needed because a consumer with a listener has no call that could raise it.
+        The error is logged because a consumer with a listener makes no call that could raise it.
         """
         if self.is_renewable:
             text = f"the consumer of {self.spec.destination.address} has ended: {error or 'the broker closed it'}"
@@ -120,7 +120,10 @@ class ReconnectingReceiver(Receiver):
         self.sink.closed(error)
 
     def check_early_close(self) -> None:
-        """Handle a close by the broker that arrived before `install`, when `closed_by_peer` had to ignore it."""
+        """Handle the case that the broker closed the new backend receiver before `install` made it current.
+
+        `closed_by_peer` ignores such a close, so call this method after every `install`.
+        """
         inner_sink = self.inner_sink
         if inner_sink is not None and inner_sink.is_closed:
             self.closed_by_peer(inner_sink)

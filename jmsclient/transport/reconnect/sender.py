@@ -91,7 +91,8 @@ class ReconnectingSender(Sender):
             except ConnectionLostError as error:  # nothing was written
                 if not (yield from self._is_lost(opened, room_deadline)):
                     if self._opened is opened:
-                        self._opened = None  # the connection seems alive, so make the next send open a new sender
+                        # No connection loss was reported, so assume that only the sender failed, and let the next send reopen it.
+                        self._opened = None
                     raise self._unsent_error(messages, error) from error
                 if was_empty:
                     session.reset_transaction()

@@ -63,7 +63,7 @@ class ReopenedSession:
             except (ConnectionLostError, RequestTimeoutError):
                 raise
             except JmsClientError as error:
-                if caused_disconnect(error):  # the next attempt must leave out this receiver
+                if caused_disconnect(error):  # remove this receiver, or it would make the broker close the next connection too
                     receiver.fail(error)
                     raise ConnectionLostError(str(error.__cause__)) from error
                 if isinstance(error, PERMANENT_ERRORS):

@@ -1,7 +1,7 @@
 """A transport that replaces a lost backend connection and reopens its sessions and receivers (IF-27, IF-28).
 
-One thread runs for the length of an outage. The loss and the recovery are each logged once. `lock` guards the current transport,
-sessions and receivers; nothing is called while it is held.
+Each outage has one thread, which makes the reconnect attempts. The loss and the recovery are each logged once. `lock` guards the
+current transport, sessions and receivers. No backend method or callback is called while it is held.
 """
 
 from __future__ import annotations
@@ -69,7 +69,10 @@ def open_transport(urls: FailoverUrls, listener: TransportListener, *, deadline:
 
 
 class _LossListener:
-    """The listener of one backend transport. It passes itself along with a loss, so that stale reports can be ignored."""
+    """The listener of one backend transport.
+
+    It identifies itself when it reports a loss, so that a late report from an earlier transport can be ignored.
+    """
 
     def __init__(self, transport: ReconnectingTransport) -> None:
         self._transport = transport
