@@ -1,7 +1,7 @@
 """The production, insertion and consumption pauses: their flags, their effects and their values at startup.
 
-The flags are independent, so resuming one never clears another. Sends are refused if production or insertion is paused. A pause
-applies if it is set on the destination or on the broker. Starting or stopping a connection changes no flag. See "Pauses" in
+The flags are independent, so resuming one operation never resumes another. Sends are refused if production or insertion is paused.
+A pause applies if it is set on the destination or on the broker. Starting or stopping a connection changes no flag. See "Pauses" in
 docs/reference/in-flight.md.
 """
 

@@ -77,7 +77,7 @@ def _get_or_create(
         _brokers[key] = broker
         _parameters[broker] = requested
         _user_counts[broker] = 0
-        # A snapshot is a temporary copy, which would lose the sends of an attached process.
+        # A snapshot store is a temporary copy that would lose the sends of an attached process, so it gets no attach server.
         if store is not None and not store.is_snapshot:
             from jmsclient_embedded.attach.server import create_attach_server  # imported late because only a store needs it
 

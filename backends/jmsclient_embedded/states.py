@@ -1,7 +1,7 @@
 """The states of a message on a queue, the transitions between them and the settlement rules, as data.
 
-A message is in one state on one queue. A state counts as current or as pending, never both. Only a `VISIBLE` message can be
-dispatched, and only a `RECEIVE` message has an owner. A send that waits for quota is not yet a message.
+A message is in one state on one queue. The statistics count a state as current or as pending, never as both. Only a `VISIBLE`
+message can be dispatched, and only a `RECEIVE` message has an owner. The messages of a send that waits for quota have no state yet.
 
 See docs/reference/in-flight.md for transitions T1 to T17, and "Outcomes" in docs/rules/settlement.md.
 """
@@ -27,7 +27,7 @@ class MessageState(Enum):
     """The message would be visible, but insertion is paused."""
     VISIBLE = "visible"
     ORDERED = "ordered"
-    """The message would be visible, but waits behind the head of its unit of order."""
+    """The message would be visible, but waits for an earlier message in its unit of order."""
     RECEIVE = "receive"
     """The message has an owner: it is prefetched, delivered or awaiting acknowledgement."""
     EXPIRED = "expired"
@@ -100,7 +100,7 @@ _ALLOWED: Final = frozenset((transition.source, transition.target) for transitio
 
 
 def allowed(source: MessageState | None, target: MessageState) -> bool:
-    """Return whether the table has a transition from `source` to `target`."""
+    """Return whether `TRANSITIONS` lets a message change from the state `source` to the state `target`."""
     return (source, target) in _ALLOWED
 
 

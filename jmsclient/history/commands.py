@@ -51,7 +51,7 @@ class Status(Enum):
     DUPLICATE = "duplicate"
     """The message has been processed, so it is acknowledged without running the handler."""
     IN_DOUBT = "in_doubt"
-    """The message may have been processed, wholly or in part, so it is kept for a decision and the handler does not run."""
+    """The message may have been processed, wholly or in part, so it waits for a decision and the handler does not run."""
 
 
 @dataclass(kw_only=True, slots=True)  # not frozen, because that makes handling a duplicate a third slower
@@ -155,7 +155,10 @@ class Claim(Command):
     brief: bool = False
     """Whether the store may reply `KNOWN` for a completed message, instead of returning the full entry."""
     failed_run: str | None = None
-    """The run token of a requeued dead letter. An entry that this run wrote last is claimed as attempt 1, with any body."""
+    """The run token that a requeued dead letter carries, or None.
+
+    If that run wrote the entry last, the entry is claimed as attempt 1, regardless of its body hash.
+    """
 
     @property
     def undeterred(self) -> bool:
@@ -198,7 +201,7 @@ class Release(Command):
     None restores the state before the claim. Use it only if the handler never ran.
     """
     lease: float = 0.0
-    """The number of seconds to keep the lease. 0 ends it at once."""
+    """The seconds until the lease expires. 0 ends the lease at once."""
     reason: str | None = None
 
     def __post_init__(self) -> None:
@@ -252,7 +255,7 @@ class Decide(Command):
 
 @dataclass(kw_only=True, slots=True)
 class Forget(Command):
-    """Makes a completed message New at its next delivery, as attempt 1 and with any body.
+    """Makes a completed message New at its next delivery, which counts as attempt 1 and may have a different body.
 
     The entry records `by` and the time. Entries in other states do not change. `token` is ignored.
     """
@@ -291,7 +294,7 @@ class Join(Command):
 
     @property
     def frame(self) -> bytes:
-        """The envelope with a length prefix."""
+        """The member's envelope, prefixed with its length."""
         return struct.pack(">I", len(self.envelope)) + self.envelope
 
 

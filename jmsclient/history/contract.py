@@ -65,7 +65,7 @@ class DocumentHistory(ABC):
     """The record of processed messages, and the base class of history stores."""
 
     durable: bool = False
-    """Whether entries survive the process, which parking requires."""
+    """Whether entries outlive the process. Only a durable history can park messages."""
     transactional: bool = False
     """Whether an entry can be completed in a handler's transaction."""
     namespace: str = "default"
@@ -79,7 +79,10 @@ class DocumentHistory(ABC):
     outbox: OutboxStore | None = None
     """The store for the `outgoing` messages of completions, or None if the history does not support `outbox=True`."""
     transaction_standstill: Standstill | None = None
-    """The current stall, while handlers wait for a transaction and none can begin. Readiness and metrics report it."""
+    """The start and cause of the current stall if handlers are waiting and no transaction can begin, or None.
+
+    The readiness check and the metrics report it.
+    """
 
     def check(self, *, strict: bool = False) -> None:  # noqa: B027  # most stores have nothing to check
         """Warn about store settings that could lose entries. An unreachable store is not an error here.

@@ -68,8 +68,8 @@ class StoredEntry:
     Attributes:
         lease_until: The end of the lease. None locks the entry until `expires_at` (TR-41).
         before: The entry that the current claim replaced. A repeated claim returns it, and undoing the claim restores it.
-        by: The token of the last release or park that left the entry under another token. It makes repeating that command harmless
-            (TR-39).
+        by: The token of the last `Release` or `Park` command, which may differ from the entry's own token. It identifies a repeat
+            of that command, so that the repeat has no effect (TR-39).
     """
 
     state: State
@@ -154,7 +154,7 @@ class _LeaseFields(TypedDict):
 
 
 def apply(stored: StoredEntry | None, command: Command, now: float, *, cautious: bool = False) -> tuple[StoredEntry | None, Reply]:
-    """Return the entry after `command`, and the reply. Pass None as `stored` if the entry has expired (TR-44)."""
+    """Apply `command` to an entry, and return the new entry and the reply. Pass None for a missing or expired entry (TR-44)."""
     match command:
         case Claim():
             return _claim(stored, command, now, cautious)
@@ -382,9 +382,9 @@ def _forget(stored: StoredEntry | None, command: Forget, now: float) -> tuple[St
 
 
 IN_PROGRESS = "in_progress"
-"""The `Park.reason` that parks a message even though its owner's lease is still valid (TR-35).
+"""The `Park.reason` that parks a message even though the lease of the entry's owner is still valid (TR-35).
 
-If that owner completes the entry later, the parked message is settled.
+If that owner completes the entry later, the parked copy is dropped.
 """
 UNFINISHED_STATES = (State.PROCESSING, State.RETRYING, State.FAILED)
 """The states in which the owner has not finished with the message."""

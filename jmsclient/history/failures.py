@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 from jmsclient.errors import HistoryDataError, HistorySetupError, HistoryUnavailableError
 
-# Prefixes of PostgreSQL's SQLSTATE, SQLite's error name, or the text or class name of a Redis error.
+# The prefixes are matched against PostgreSQL's SQLSTATE, SQLite's error name, and the text and class name of a Redis error.
 _DATA_ERROR_PREFIXES = (
     "22",  # an invalid value, or a character that the database's encoding lacks
     "23",  # a violated constraint; a deferred constraint is reported at COMMIT

@@ -40,7 +40,7 @@ class MemoryHistory(DocumentHistory):
     def __init__(self, *, namespace: str = "default", clock: Clock = SYSTEM_CLOCK) -> None:
         self.namespace = namespace
         self._clock = precise(clock)
-        self._lock = threading.Lock()  # guards _records; held without I/O
+        self._lock = threading.Lock()  # guards `_records`, and is never held during I/O
         self._records: dict[Key, Record] = {}
         self._closed = False
         self.outbox: MemoryOutbox = MemoryOutbox(clock)

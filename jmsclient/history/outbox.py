@@ -16,7 +16,7 @@ APPLICATION = ""
 """The trigger name under which application code stores its messages. No real trigger can have this name."""
 BATCH_MESSAGES = 1000
 BATCH_BYTES = 2 << 20
-"""The size limit of a batch. The message that reaches the limit is the last in its batch."""
+"""The size limit of a batch in bytes. The message that reaches the limit is the last in its batch."""
 
 Row = tuple[int, str, bytes]
 """A message's position in its queue, its key (empty if it has none) and its envelope. Positions are never reused."""
@@ -85,7 +85,8 @@ class OutboxStore(ABC):
     def take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:
         """Lease a queue for `lease` seconds and return its first batch, or None if another owner has the lease.
 
-        Messages with the key of a refused message become held and are left out. Call `settle` even after an empty batch.
+        A message with the same key as a refused message is held back and left out of the batch. Call `settle` even after an empty
+        batch.
         """
 
     @abstractmethod

@@ -1,7 +1,7 @@
 """Names the process that owns a claim, and detects whether that process is dead (TR-69).
 
-A process id is meaningful only within one boot and one PID namespace, so only owners in this process's scope can be checked. Any
-other owner counts as alive, which is safe because its lease expires anyway.
+A process id is meaningful only within one boot and one PID namespace, which together form its scope. Only owners in this process's
+scope can be checked. Any other owner counts as alive, which is safe because its lease expires anyway.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from jmsclient.system.processes import has_exited, pid_scope, start_time
 
 
 def this_process() -> str:
-    """Return this process's owner name, `HOST:PID/SCOPE.START`, or `HOST:PID` if the system does not report the rest."""
+    """Return this process's owner name: `HOST:PID/SCOPE.START`, or `HOST:PID` if its scope or start time is unknown."""
     return _process_name(os.getpid())
 
 
 def is_dead(owner: str | None) -> bool:
-    """Return whether the owner is a process in this PID scope that has exited.
+    """Return whether the owner is a process that has exited. An owner from another boot or PID namespace counts as alive.
 
     A suspended process is alive. A zombie is dead, unless some of its threads are still running.
     """

@@ -11,6 +11,6 @@ SOURCE = "probe"
 def probe_writes(history: DocumentHistory, trigger: str) -> None:
     """Store an entry and remove it. Raises HistoryUnavailableError."""
     token = new_token()
-    # Use two calls, because a store may write only the net result of one call, which would be no change.
+    # Use two calls. A store may write only the net result of a call, and a claim followed by its release would write nothing.
     history.exchange([Claim(trigger=trigger, id=token, source=SOURCE, token=token, despite_loss=True)])
     history.exchange([Release(trigger=trigger, id=token, source=SOURCE, token=token)])

@@ -40,7 +40,7 @@ class ParkedMessage:
     envelope: bytes
     """The encoded message. Read it with `jmsclient.message.envelope.decode`."""
     decision: str | None = None
-    """The decision, "new" or "duplicate", or None if the message is undecided."""
+    """The decision, such as "new" or "duplicate", or None if the message is undecided."""
     decided_by: str | None = None
     decided: float = 0.0
     """The seconds since the decision."""
@@ -69,9 +69,9 @@ class Sent:
     """A pending call to the store. Call either `replies` or `abandon`, once."""
 
     replies: Callable[[], list[list[Reply]]]
-    """A function that waits for the call and returns a list of replies per `CommandBatch`. It raises like `exchange`.
+    """A function that waits for the call and returns a list of replies per `CommandBatch`.
 
-    Equal replies may be the same object, with an empty token.
+    It raises the same errors as `DocumentHistory.exchange`. Equal replies may be the same object, with an empty token.
     """
     abandon: Callable[[], None] = _do_nothing
     """A function that stops waiting for the call and returns at once. The outcome of the commands stays unknown."""

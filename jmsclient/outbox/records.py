@@ -25,17 +25,18 @@ from jmsclient.transport.contract import Peer
 
 _PEER = Peer(product="outbox", version="")
 _EXCHANGE = re.compile(f"queue:///(?:{'|'.join(EXCHANGE_PREFIXES)})[^/]+")
-"""The address of a RabbitMQ exchange.
+"""The pattern for the address of a RabbitMQ exchange, without its routing key.
 
-Its routing keys may lead to the same queue, so messages with a key share one outbox queue.
+Several routing keys may lead to the same queue. All messages to an exchange that have an ordering key therefore share one outbox
+queue.
 """
 _QUEUE_PREFIX = re.compile("^queue:////(?:queues|queue|amq/queue)/(?=.)")
-"""RabbitMQ's ways to write the name of a queue as an address."""
+"""The pattern for the prefixes with which a RabbitMQ address can name a queue."""
 _ROUTE_PREFIX = b"to "
 """The prefix of an optional line before the envelope. The line holds the message's route if it differs from the queue's name.
 
-The route is not a header, because older relays would ignore a new header and send the message to the wrong queue manager. They
-cannot decode this line, so they set the message aside.
+The route is not a header, because older relays would ignore a new header and send the message to the wrong queue manager. Older
+relays cannot decode this line, so they mark the message as refused instead.
 """
 _SEND_OPTIONS = ("persistent", "priority", "time_to_live", "delivery_delay")
 _HEADERS = ("properties", "correlation_id", "reply_to", "type", "content_type", "content_encoding")
@@ -88,7 +89,7 @@ def to_record(destination: Destination, content: PlainContent, key: object) -> O
 
 @lru_cache(maxsize=1024)
 def plain_address(uri: str) -> str:
-    """Return the canonical address of a destination, however its URI is spelled. Messages with a key are queued under it."""
+    """Return the canonical address of a destination URI, which names the outbox queue for its messages that have a key."""
     with suppress(InvalidDestinationError):  # the relay reports an invalid destination
         uri = parse_destination(uri).address
     return _QUEUE_PREFIX.sub("queue:///", uri).replace("queue:////exchange/", "queue:////exchanges/", 1)

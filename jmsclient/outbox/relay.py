@@ -72,8 +72,9 @@ class Relay:
         self._retry_at: dict[OutboxQueue, float] = {}
         self._standstills: dict[OutboxQueue, Standstill] = {}
         self._delayed: set[OutboxQueue] = set()
-        """The queues for which a delay has been logged. A queue stays in the set while its destination accepts only partial
-        batches.
+        """The queues for which a delay has been logged.
+
+        A queue stays in the set while its destination accepts only partial batches.
         """
         self._discover_at = -math.inf
         self._stop_at = math.inf
@@ -156,7 +157,7 @@ class Relay:
         self._ended.wake()
 
     def _loop(self) -> None:
-        if self.trigger is not None:  # otherwise the first round finds the triggers
+        if self.trigger is not None:  # a relay for all triggers does not wait, because its first round must discover the triggers
             self._wakeup.wait()
         while (started := self._clock.monotonic()) < self._stop_at:
             stopping, sent_before = self._stop_at < math.inf, self.sent
@@ -175,12 +176,13 @@ class Relay:
 
     def _idle_time(self) -> float | None:
         """Return the seconds that an idle relay waits for a wakeup from the monitor, or None to wait indefinitely."""
-        if self._delayed:  # poll, because another relay may send the delayed messages, and the delay must then be cleared
+        # Keep polling, because another relay may send the delayed messages, and this relay must then clear its delay state.
+        if self._delayed:
             return RETRY_INTERVAL
         return DISCOVERY_INTERVAL if self.trigger is None else None
 
     def _round(self) -> bool:
-        """Send one batch of each queue. Return whether any queue got shorter."""
+        """Send one batch from each queue. Return whether any queue got shorter."""
         progressed = False
         try:
             self._settle()

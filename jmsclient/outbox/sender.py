@@ -56,7 +56,7 @@ class BatchSender:
                 if self._clock.monotonic() > deadline:
                     return result
             if result.refused or result.error:
-                break  # stop, so that the store can leave messages with the key of a refused message out of the next batch
+                break  # Stop here, so that the store can hold back the later messages that have the same key as a refused message.
         return result
 
     def close(self) -> None:
@@ -84,7 +84,7 @@ class BatchSender:
                 if not confirmed:
                     self.close()  # the broker may have ended the session
                 raise
-            # If the login was refused, raise that error instead of refusing these messages.
+            # If the broker refused the login, raise that error instead of marking these messages as refused.
             self._transport.ready(self._clock.deadline(REQUEST_TIMEOUT))
             if sender is None or len(unconfirmed) <= 1:
                 result.refused.update((row[0], describe_error(error)) for row in unconfirmed)

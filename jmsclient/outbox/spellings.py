@@ -14,7 +14,10 @@ from jmsclient.outbox.records import plain_address
 
 
 class SpellingOrder:
-    """Delays the queue of a canonical address until older messages under other spellings of it are sent. Not thread-safe."""
+    """Delays a destination's canonical queue until the older messages under other spellings of its URI are sent.
+
+    Not thread-safe.
+    """
 
     def __init__(self, store: OutboxStore) -> None:
         self._store = store
@@ -25,7 +28,7 @@ class SpellingOrder:
         """
 
     def ready(self, queues: list[OutboxQueue]) -> list[OutboxQueue]:
-        """Return `queues` without the queues whose destination has older waiting messages under another spelling."""
+        """Return `queues`, except the queues whose destination has older waiting messages under another spelling of its URI."""
         plain = {queue: _plain(queue) for queue in queues}
         pairs = [(variant, queue) for variant, queue in plain.items() if variant != queue and queue in plain]
         ages = {queue: age for trigger in sorted({queue.trigger for _, queue in pairs}) for queue, age in self._ages(trigger)}
@@ -33,10 +36,10 @@ class SpellingOrder:
         return [queue for queue in queues if queue not in delayed]
 
     def split(self, queue: OutboxQueue, rows: Sequence[Row]) -> tuple[list[Row], dict[int, str]]:
-        """Return the rows to send, and the positions to set aside with their reasons.
+        """Return the rows to send, and the positions to mark as refused with their reasons.
 
-        If a key has a refused message under another spelling, its first row is set aside, so that the store holds back its other
-        rows.
+        If a key has a refused message under another spelling of the destination's URI, the first row with that key is marked as
+        refused. The store then holds back the other rows with that key.
         """
         blocked = self._refused_keys(queue) if any(key for _, key, _ in rows) else {}
         first_positions = {key: position for position, key, _ in reversed(rows) if key in blocked}
@@ -46,7 +49,7 @@ class SpellingOrder:
         }
 
     def _refused_keys(self, queue: OutboxQueue) -> dict[str, str]:
-        """Return the keys that are refused under other spellings, each with that spelling."""
+        """Map each key that has a refused message under another spelling of this queue's destination URI to that spelling."""
         if queue.trigger not in self._legacy_queues:
             self._legacy_queues[queue.trigger] = {other for other, _ in self._ages(queue.trigger) if other != _plain(other)}
         legacy_queues = self._legacy_queues[queue.trigger]

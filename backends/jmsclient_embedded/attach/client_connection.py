@@ -1,8 +1,8 @@
 """An attached client's connection to the server, which is the process that holds the store.
 
-The connection matches responses to requests and keeps deliveries in order. Separate threads write, read and call the sinks, so a
-sink may make a blocking request. The push thread, which calls the sinks, also completes the responses that must follow all earlier
-deliveries, such as the response to a drain or a close.
+The connection matches responses to requests and keeps deliveries in order. Separate threads write to the socket, read from it and
+call the sinks, so a sink may make a blocking request. The push thread, which calls the sinks, also completes the responses that
+must follow all earlier deliveries, such as the response to a drain or a close.
 """
 
 from __future__ import annotations
@@ -40,7 +40,7 @@ class ClientConnection:
         self.closed = False
         self.wire: Wire
         self.push_handlers: dict[int, PushHandler] = {}
-        """The handlers of pushed frames, by receiver number. They run on the push thread."""
+        """The handler of each receiver's pushed frames (frames that the server sends unrequested). The push thread calls them."""
         self._peer_name = peer_name
         self._on_lost = on_lost
         self._pid = os.getpid()

@@ -2,7 +2,7 @@
 
 A frame consists of the length of the rest (4 bytes, big endian), the length of the header (4 bytes), the header (a JSON object in
 UTF-8) and the pieces. Each piece is a message envelope, and the header's `pieces` key lists their lengths. Any other input raises
-ProtocolError. Memory is allocated only for bytes that have arrived, never for a declared length.
+ProtocolError. The decoder allocates memory only for bytes that have arrived, never for the length that a frame declares.
 """
 
 from __future__ import annotations

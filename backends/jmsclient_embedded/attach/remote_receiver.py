@@ -54,7 +54,7 @@ class RemoteReceiver(Receiver):
         self._sink = sink
         self._stopped = False
         self._may_refuse = True
-        self._last_tag = 0  # only the push thread uses this field and `_last_refused_tag`
+        self._last_tag = 0  # Only the push thread uses this field and `_last_refused_tag`.
         self._last_refused_tag = 0  # deliveries up to this tag were refused and are ignored
 
     def open(self, session: int, spec: ReceiverSpec, deadline: float | None) -> None:
@@ -83,8 +83,8 @@ class RemoteReceiver(Receiver):
             text = f"{len(unsettled)} settlements had no effect because the connection to the process that holds the store was lost"
             emit("embedded", "stale_settlement", text, level=logging.INFO, count=len(unsettled))
         else:
-            # Send the settlement before marking the arrivals. An exception in between only causes a second settlement, which is
-            # harmless.
+            # Send the settlement before marking the arrivals as settled. If an exception occurs between the two steps, the arrivals
+            # are only settled a second time, which is harmless.
             self._connection.post(
                 "settle", receiver=self.number, tags=[arrival.tag for arrival in unsettled], outcome=to_json(outcome)
             )

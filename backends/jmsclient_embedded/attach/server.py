@@ -48,7 +48,7 @@ def create_attach_server(broker: Broker, parameters: BrokerParameters) -> Attach
     def on_greeting(header: dict[str, Any]) -> tuple[Transport, LoseTransport, dict[str, Any]]:
         check_greeting(header, parameters)
         process = header.get("process")
-        process = process if type(process) is int else None  # the id is informational, so an invalid value is ignored
+        process = process if type(process) is int else None  # the process id is only displayed, so ignore an invalid id
         transport = EmbeddedTransport(
             broker, _AttachedListener(), _keep_broker_open, client_id=header.get("client_id"), process=process
         )
@@ -66,7 +66,7 @@ class AttachServer:
         self._name = f"jmsclient-embedded-{name}"
         self._clock = clock
         self._on_greeting = on_greeting
-        self._lock = threading.Lock()  # guards `_clients`, `_closing` and the file
+        self._lock = threading.Lock()  # guards `_clients`, `_closing` and the socket file
         self._clients: dict[ServerConnection, float] = {}
         self._closing = False
         self._client_count = 0

@@ -148,10 +148,10 @@ class ServerConnection:
     def _on_settle(self, *, receiver: int, tags: list[int], outcome: Any) -> None:
         server_receiver = self._receivers.get(receiver)
         if server_receiver is None:
-            return  # its session has ended and requeued the messages
+            return  # the receiver's session has ended, which requeued the messages
         server_receiver.receiver.settle(server_receiver.take(tags), from_json(outcome))
         if server_receiver.closed_by_client and not server_receiver.unsettled:
-            self._receivers.pop(receiver, None)  # `close_receiver` may have just removed it
+            self._receivers.pop(receiver, None)  # `close_receiver` may have just removed the receiver
 
     def _on_seen(self, *, receiver: int, tags: list[int], seen: bool) -> None:
         server_receiver = self._receivers.get(receiver)
@@ -181,6 +181,7 @@ class ServerConnection:
 _INLINE_REQUESTS = ("handing_over", "refuse")
 """The requests that run on the reader thread instead of in a pool.
 
-`handing_over` delays a delivery to the application, and `refuse` must not be interleaved with a command for more messages.
+`handing_over` must be fast, because the client waits for the response before it delivers a message to the application. `refuse`
+must not be interleaved with a command for more messages.
 """
 _COMMANDS = {"request": "_on_request", "settle": "_on_settle", "seen": "_on_seen"}

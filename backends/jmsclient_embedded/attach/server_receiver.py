@@ -1,8 +1,8 @@
 """The server side of an attached client's receiver: forwards deliveries and tracks the unsettled deliveries.
 
 The writer thread encodes the frames, so the broker waits for neither encoding nor the socket. A message that cannot be sent closes
-the receiver instead of being redelivered forever. If the client's buffer is too full for a message, that message and all later
-messages are released on the reader thread, so no request can come in between.
+the receiver instead of being redelivered forever. If the client refuses a message because its buffer is full, the server releases
+that message and all later messages. It does so on the reader thread, so that no command for more messages can run in between.
 """
 
 from __future__ import annotations

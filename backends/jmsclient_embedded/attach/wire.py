@@ -57,7 +57,7 @@ class Wire:
         self._wakeup = SystemWakeup()
         self._finishing = False
         self._running_threads = _THREAD_COUNT
-        self._lock = threading.Lock()  # guards `_running_threads` only
+        self._lock = threading.Lock()  # guards only `_running_threads`
         self._write_thread = threading.Thread(target=self._write_all, name=f"{name}-write", daemon=True)
         self._read_thread = threading.Thread(target=self._read_all, name=f"{name}-read", daemon=True)
         disown_after_fork(self)
@@ -99,7 +99,7 @@ class Wire:
         self.finish()
         try:
             self._socket.shutdown(socket.SHUT_RDWR)
-        except OSError:  # already disconnected
+        except OSError:  # the socket is already disconnected
             pass
 
     def disown(self) -> None:
@@ -120,7 +120,7 @@ class Wire:
                     self._wakeup.wait()
         except OSError:  # the peer has stopped reading, but the reader still processes its remaining frames
             self._finishing = True
-        except Exception:  # a bug in this library; the peer sees the end of the stream and disconnects
+        except Exception:  # An error here is a bug in this library. The peer sees the end of the stream and disconnects.
             self._finishing = True
             _logger.exception("outgoing data could not be encoded as a frame")
         finally:

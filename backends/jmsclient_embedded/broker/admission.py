@@ -1,6 +1,7 @@
 """Admits sent messages to a destination, subject to its pauses, overrides and quota.
 
-Runs under the broker's lock. A send that waits for quota is not yet a message: only `blocked_senders` counts it.
+Runs under the broker's lock. The messages of a send that waits for quota are not yet on the destination. The statistics count such
+a send only in `blocked_senders`.
 """
 
 from __future__ import annotations
@@ -71,7 +72,7 @@ class OngoingSend:
         self.error: JmsClientError | None = None
         """The error that ended the send before all of its messages were enqueued and stored."""
         self.stored = len(contents)
-        """The number of leading messages that no store failure has affected."""
+        """The number of messages, counted from the start of the send, that no failed store write has affected."""
         self.broker_session = broker_session
         self.route = route
         self.future = future
@@ -126,7 +127,7 @@ class OngoingSend:
         self._pending_writes -= 1
         if error is not None:
             self.stored = min(self.stored, first)
-            self.fail(error)  # drop the waiting messages too, or they would be enqueued without their predecessors
+            self.fail(error)  # drop the send's remaining messages too, so that they are not enqueued without their predecessors
         self._finish()
 
     def _stop_waiting(self) -> None:

@@ -102,7 +102,7 @@ class Catalogue:
         return [route] if isinstance(route, DispatchQueue) else route.queues
 
     def quotas_of(self, destination: Destination | None) -> list[Quota]:
-        """Return a list of topic quotas: the quota of the topic `destination`, or of every topic if `destination` is None."""
+        """Return the quota of the topic `destination` as a list, or the quotas of all topics if `destination` is None."""
         route = None if destination is None else self.existing(destination)
         return [topic.quota for topic in self._topics.topics.values() if topic.quota is not None and route in (None, topic)]
 
@@ -293,7 +293,7 @@ class Catalogue:
             self._define(topic_key(destination.name), None)
         else:
             discard(route)
-            route.is_plain = False  # force a concurrent send off the fast path, so that it resolves the queue again
+            route.is_plain = False  # force a concurrent send off the fast path, so that it looks up the queue again
             route.deleted = True
             del self._dispatcher.queues[destination.name]
             self._dispatcher.timed_queues.discard(route)

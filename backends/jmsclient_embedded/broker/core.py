@@ -47,7 +47,7 @@ SCAN_INTERVAL = 30.0
 """The default seconds between scans for expired messages (IF-33) and blocked units of order (IF-34)."""
 _FLUSH_DESCRIPTION = "a confirmation that settlements are stored"
 MAX_PENDING_PUTS = 1_000
-"""The number of fast-path sends that may be queued for the broker before a sender has to wait."""
+"""The number of fast-path sends (see `Broker.put`) that may be queued for the broker before a sender has to wait."""
 WALL_CLOCK_POLL_INTERVAL = 0.5
 """The seconds between checks of the wall clock while scheduled messages wait, in case the clock is set forward (IF-3)."""
 
@@ -113,7 +113,7 @@ class Broker:
         """The client identifiers of the connections that are open."""
         self._reported_heads: set[int] = set()
         self._pending_puts: deque[tuple[DispatchQueue, Sequence[Content]]] = deque()
-        """The fast-path sends that found the lock taken. The thread that holds the lock enqueues their messages."""
+        """The fast-path sends that could not acquire the lock. The thread that holds the lock enqueues their messages."""
         self._scan_interval = scan_interval or math.inf
         self._next_scan = clock.monotonic() + self._scan_interval
         self.executor = BrokerExecutor(
@@ -141,14 +141,13 @@ class Broker:
             )
 
     def put(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> bool:
-        """Enqueue non-stored messages on the fast path. Returns False if the queue's `is_plain` flag no longer allows the fast
-        path.
+        """Enqueue messages that need no store write, on the fast path. Returns False if the queue does not allow that path.
 
-        Enqueueing cannot fail, so the caller does not wait. The main thread queues the send for the broker's thread, which runs it
-        before the main thread's later calls. Another thread that finds the lock taken leaves the send to the lock holder (see
-        `executor.py`).
+        The queue allows the fast path while its `is_plain` flag is set. Enqueueing cannot fail, so the caller does not wait. The
+        main thread queues the send for the broker's thread, which runs it before the main thread's later calls. Another thread that
+        cannot acquire the lock leaves the send to the lock holder (see `executor.py`).
 
-        This is a hot path. It creates no closure, and collects deferred work only if there may be some.
+        This is a hot path. It creates no closure, and calls `_after_step` only if the send may have produced deferred work.
         """
         executor = self.executor
         if not executor.runs_inline():
@@ -180,8 +179,8 @@ class Broker:
         append, item = self._pending_puts.append, (dispatch_queue, contents)
         if not dispatch_queue.is_plain:
             return False
-        # No call happens between the check above and this append, so no thread switch can occur. A message therefore cannot be
-        # accepted after another thread's call to pause the queue has returned.
+        # No function is called between the check above and this append, so the interpreter cannot switch threads. The broker
+        # therefore cannot accept a message after another thread's call to pause the queue has returned.
         append(item)
         self.executor.drain_pending()
         return True
@@ -230,7 +229,8 @@ class Broker:
             if not future.done:
                 yield from future.wait_in_steps(self.clock.deadline(confirm_timeout), "a confirmation")
         except BaseException:
-            self.executor.post(cancel)  # for example, a signal handler raised; drop the messages that are not yet enqueued
+            # Drop the messages that are not yet enqueued, for example after an exception from a signal handler.
+            self.executor.post(cancel)
             raise
         return send
 
@@ -263,7 +263,7 @@ class Broker:
         self.submit(self.store_writer.join).wait(deadline, _FLUSH_DESCRIPTION)
 
     def flush_in_steps(self, deadline: float | None) -> WaitSteps[None]:
-        """Return the wait steps of `flush`, for a function decorated with `@waits`."""
+        """Wait like `flush`, but as a generator for a function that is decorated with `@waits`."""
         return self.submit(self.store_writer.join).wait_in_steps(deadline, _FLUSH_DESCRIPTION)
 
     def submit(self, step: Callable[[StepFuture[None]], None]) -> StepFuture[None]:
@@ -303,7 +303,7 @@ class Broker:
     # -- under the lock --------------------------------------------------------------------------------------------------
 
     def _put(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> bool:
-        """Enqueue non-stored messages. Returns whether there may now be deferred work to run outside the lock."""
+        """Enqueue messages that need no store write. Returns whether there may now be deferred work to run outside the lock."""
         dispatcher, queue = self.dispatcher, dispatch_queue.queue
         if type(contents) is Texts and queue.put_texts(contents, dispatcher.reserve):
             entered = len(contents)
@@ -319,7 +319,7 @@ class Broker:
         return True
 
     def _put_confirmed(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> None:
-        """Enqueue messages whose send has already returned.
+        """Enqueue the messages of a fast-path send that has already returned to its caller.
 
         If their queue was deleted in the meantime, they go to a new queue of the same name. Messages for a deleted temporary queue
         are dropped.
@@ -508,7 +508,7 @@ class Broker:
         """Close a consumer because of `error`, and notify its sink after the last delivery has returned."""
 
         def close() -> None:
-            if not consumer.closing:  # a second request may have failed too and closed the consumer already
+            if not consumer.closing:  # an earlier failure may have closed the consumer already
                 self.lifecycle.close_consumer(consumer, lambda: self._notify_closed(consumer, error))
 
         self.executor.perform(close)

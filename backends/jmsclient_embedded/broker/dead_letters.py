@@ -27,7 +27,7 @@ FAILED_AT = "JMS_jmsclient_failed_at"
 EXPIRED_REASON = "expired"
 _DROPPED_HEADER = "delivery_time"
 _WORKER_PROPERTIES = ("JMS_jmsclient_trigger", "JMS_jmsclient_key")
-"""The properties that select a history entry when a dead letter is retried. A sender must not be able to set them."""
+"""The properties that identify a dead letter's history entry when it is retried. A sender must not be able to set them."""
 
 
 class DeadLetterContent(Content):
@@ -180,7 +180,7 @@ class DeadLetterRouter:
         self.transfer(target_queue, [(entry, copy(entry)) for entry in entries])
 
     def move(self, dispatch_queue: DispatchQueue, target: DispatchQueue, entries: Sequence[QueueEntry]) -> None:
-        """Put removed messages on `target` unchanged, including their ids, even if they have expired (transition T17)."""
+        """Put messages that were removed from `dispatch_queue` on `target`, unchanged and even if expired (transition T17)."""
         dispatch_queue.queue.stats.moved += len(entries)
         self.transfer(target, [(entry, entry.content) for entry in entries])
 

@@ -22,7 +22,7 @@ class DeferredActions:
     """The actions to run once the broker's lock is released."""
 
     pushes: list[tuple[BrokerConsumer, list[Arrival]]] = field(default_factory=list)
-    """The batches to deliver. A consumer appears at most once, because later messages for it collect in its outbox."""
+    """The batches to deliver. A consumer appears at most once, because its later messages wait in `BrokerConsumer.outbox`."""
     recalls: list[BrokerConsumer] = field(default_factory=list)
     """The consumers whose sinks must release the messages that the application has not seen (IF-20)."""
     closures: list[tuple[BrokerConsumer, Exception]] = field(default_factory=list)
@@ -46,13 +46,13 @@ class DeferredActions:
         self.events.append((name, text, level, fields, entries))
 
     def add_wakeup(self, wakeup: Wakeup) -> None:
-        """Queue a wakeup for after the lock's release, so that the woken thread finds the lock free."""
+        """Defer a thread's wakeup until the lock is released, so that the woken thread finds the lock free."""
         self.wakeups.append(wakeup)
 
     def take(self) -> tuple[DeferredActions | None, list[tuple[BrokerConsumer, list[Arrival]]]]:
         """Remove and return all pending work, as a pair: the actions other than deliveries (or None), and the deliveries.
 
-        Deliveries are returned separately because most steps produce nothing else.
+        Deliveries are returned separately, because most broker steps produce no other action.
         """
         pushes, self.pushes = self.pushes, []
         if not (self.wake_writer or self.wakeups or self.wake_broker or self.events or self.recalls or self.closures):

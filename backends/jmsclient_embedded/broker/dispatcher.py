@@ -53,7 +53,7 @@ class Dispatcher:
         self.on_expired: Callable[[DispatchQueue, list[QueueEntry]], None] = _ignore_expired
         """The callback for messages that are found to be expired during dispatch (transition T16)."""
         self.on_pre_settled: Callable[[BrokerConsumer, list[QueueEntry]], None] = _ignore_settled
-        """The callback that applies the default outcome to messages that are delivered settled (DO-1)."""
+        """The callback that applies a consumer's default outcome to its pre-settled messages (DO-1)."""
         self._clock = clock
         self._deferred = deferred
 

@@ -4,8 +4,9 @@ Every change is a *step*: a call that runs under the broker's lock and never blo
 bytecodes of the main thread and leave a step half done. The main thread therefore only appends its steps to `_inbox`, which is
 atomic, and the broker's thread runs them. While the inbox is not empty, all threads use it, to preserve order.
 
-Work whose result is not needed is left to the current lock holder (`pending`). Waiting for the lock releases the GIL, so two
-threads that both waited for it would switch at every step, at about 10 us per switch.
+If a thread does not need the result of its work and the lock is taken, the thread adds the work to `pending`, and the lock holder
+runs it. This avoids waiting for the lock, which releases the GIL: two threads that both waited would switch at every step, at about
+10 us per switch.
 """
 
 from __future__ import annotations
@@ -31,8 +32,8 @@ _MAX_STEPS_PER_LOCK = 256  # the maximum number of steps that the broker's threa
 class StepFuture(SignalSafeFuture[T]):
     """The future for the result of a broker step. The thread that creates it is the thread that waits for it.
 
-    The optional callback is called under the broker's lock and defers the waiter's wakeup until the lock is released. Without the
-    callback, the waiter is woken immediately.
+    `defer_wake` is called under the broker's lock, and defers the waiting thread's wakeup until the lock is released. Without
+    `defer_wake`, the waiting thread is woken immediately.
     """
 
     __slots__ = ("_defer_wake", "_own_wakeup", "_waiter_id")
@@ -142,7 +143,7 @@ class BrokerExecutor:
         def run_step() -> None:
             try:
                 future.set_result(step())
-            except Exception as error:  # noqa: BLE001  # the waiting thread raises it
+            except Exception as error:  # noqa: BLE001  # the waiting thread raises the error
                 future.fail(error)
 
         self._enqueue(run_step)
@@ -173,8 +174,9 @@ class BrokerExecutor:
     def drain_pending(self) -> None:
         """Run the pending work if the lock is free.
 
-        A thread calls this after it adds pending work, and every thread calls it after it releases the lock. If the first thread
-        finds the lock taken, the lock holder therefore finds the work, so the work is never stranded.
+        A thread calls this after it adds pending work, and every thread calls it after it releases the lock. If the thread that
+        added the work cannot acquire the lock, the lock holder therefore runs the work after its release, and no work is left
+        behind.
         """
         while self.pending and self.lock.acquire(blocking=False):
             try:
@@ -240,8 +242,8 @@ class BrokerExecutor:
         inbox = self._inbox
         while inbox:
             with self.lock:
-                # Count the steps before running the pending work, so that work that was added before a counted step also runs
-                # before that step.
+                # Count the steps before running the pending work. Any pending work that was added before one of these steps then
+                # also runs before that step.
                 count = min(len(inbox), _MAX_STEPS_PER_LOCK)
                 if self._batched or self.pending:
                     self._run_pending()

@@ -135,7 +135,7 @@ class GroupCommit:
             future.set_result()
 
     def succeeded(self) -> None:
-        """Record that the running batch was written."""
+        """Record that the `running` batch was written successfully."""
         self.running = None
         self._not_before = 0.0
 

@@ -50,7 +50,7 @@ class ConsumerLifecycle:
         selector: Selector | None = None,
         is_browser: bool = False,
     ) -> BrokerConsumer:
-        """Attach a consumer without demand to a queue. The session must be open."""
+        """Create a consumer on a queue, with no demand yet. The session must be open."""
         number = next(self._dispatcher.id_counter)
         kind = "browser" if is_browser else "consumer"
         owner = MessageOwner(
@@ -108,7 +108,7 @@ class ConsumerLifecycle:
         self._end_session(broker_session)
 
     def on_idle(self, consumer: BrokerConsumer) -> None:
-        """Finish a pending close once no thread delivers to the consumer, and run the waiting callbacks."""
+        """Finish a consumer's pending close and run its `idle_callbacks`. Called once no thread is delivering to the consumer."""
         if consumer.closing:
             self._transfer_to_session(consumer)
         callbacks, consumer.idle_callbacks = consumer.idle_callbacks, []

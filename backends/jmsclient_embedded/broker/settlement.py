@@ -40,12 +40,15 @@ class Settler:
         self._clock = clock
         self._deferred = deferred
         self.batched_accepts: deque[Arrival] = deque()
-        """Accepts of non-stored messages that wait for the next step. Any thread may append without taking the lock."""
+        """The accepted deliveries that need no store write and wait for the next broker step. Any thread may append without the
+        lock.
+        """
 
     def accept_batched(self) -> None:
-        """Apply the batched accepts (transition T12). This runs at the start of every step, so the delay is never observable.
+        """Apply the accepts that wait in `batched_accepts` (transition T12).
 
-        This is a hot path. Automatic acknowledgement costs one append per message instead of one step.
+        This runs at the start of every broker step, so no caller can observe the delay. It is a hot path: with batching, automatic
+        acknowledgement costs one append per message instead of one step.
         """
         batched = self.batched_accepts
         unwrapped: list[UnwrappedDelivery] = []
@@ -84,7 +87,8 @@ class Settler:
         if len(entries) < len(arrivals):
             self._report_stale(consumer, len(arrivals) - len(entries))
         transaction = consumer.broker_session.transaction
-        if transaction is not None:  # skip messages already acknowledged in the transaction; commit or rollback decides them
+        # Skip the messages that the transaction has already acknowledged, because its commit or rollback settles them.
+        if transaction is not None:
             entries = [entry for entry in entries if not transaction.holds(consumer.dispatch_queue, entry)]
         if entries:
             self.settle_entries(consumer.dispatch_queue, entries, outcome, transaction)
@@ -113,7 +117,7 @@ class Settler:
             self.release(dispatch_queue, entries, outcome)
 
     def pre_settle(self, consumer: BrokerConsumer, entries: list[QueueEntry]) -> None:
-        """Apply a consumer's default outcome to messages that were delivered settled (DO-1)."""
+        """Apply a consumer's default outcome to its pre-settled messages (DO-1)."""
         settled = consumer.pre_settled
         assert settled is not None
         assert settled.outcome is not None
@@ -124,7 +128,7 @@ class Settler:
             self._requeue(consumer.dispatch_queue, entries, settled.outcome, exclude_owner=True)
 
     def release(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry], outcome: Outcome) -> None:
-        """Requeue messages according to `outcome`, and dead-letter those that reached the limit (transitions T13 to T15).
+        """Requeue messages according to `outcome`, or dead-letter them at the redelivery limit (transitions T13 to T15).
 
         A retried message waits for the redelivery delay of its queue or its session (IF-14).
         """
@@ -147,7 +151,9 @@ class Settler:
         return demand + len(unsent)
 
     def recall(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry]) -> None:
-        """Requeue unseen messages without dispatching them again, because consumption is being paused (transition T13)."""
+        """Requeue messages that the application has not seen, without dispatching them, for a consumption pause
+        (transition T13).
+        """
         self._requeue(dispatch_queue, entries, RELEASE)
 
     def release_together(
@@ -220,9 +226,9 @@ class Settler:
         self._dispatcher.on_visible(dispatch_queue)
 
     def _expire(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry], outcome: Outcome) -> None:
-        """Expire messages that a consumer reported as expired, if the broker's clock agrees.
+        """Expire the messages that a consumer reported as expired, if they have also expired by the broker's clock.
 
-        If the clocks differ, the message is requeued but excluded for that consumer, which would otherwise refuse it forever.
+        Any other message is requeued, but is not delivered to that consumer again, because the consumer would refuse it forever.
         """
         wall = self._clock.wall()
         expired = [entry for entry in entries if entry.expires_at is not None and entry.expires_at <= wall]

@@ -155,7 +155,7 @@ class StoreWriter:
             self._deferred.wake_writer = True
 
     def unmark(self, entries: Sequence[QueueEntry]) -> None:
-        """Restore the journal's previous count for messages that were marked as delivered but then released unseen."""
+        """Reset the delivery journal's count for messages that it recorded as delivered, but that the application never saw."""
         marked = [(entry.sequence, entry.count) for entry in entries if entry.marked]
         if marked and self.store is not None:
             self.store.journal.mark(marked)

@@ -89,7 +89,7 @@ class Topics:
         self.subscriptions: dict[str, Subscription] = {}
         """All subscriptions by queue name, including those that are being deleted."""
         self.on_topic_created: Callable[[TopicRoute], None] = _ignore_topic
-        """The callback for each new topic."""
+        """The callback that is called when a topic is created."""
         self.on_durable_created: Callable[[Subscription], None] = _ignore
         self.on_durable_deleted: Callable[[Subscription], None] = _ignore
         self.discard: Callable[[DispatchQueue], None] = _ignore_queue
@@ -159,9 +159,9 @@ class Topics:
         return None
 
     def _may_join(self, subscription: Subscription, requested: SubscriptionDefinition) -> bool:
-        """Return whether a new consumer can use the subscription as it is, or False if it must be recreated.
+        """Return True if a new consumer can use the subscription as it is, or False if the subscription must be recreated.
 
-        Raises IllegalStateError if neither is allowed (Jakarta Messaging 3.1 section 8.3.3).
+        Raises IllegalStateError if the subscription may be neither used nor recreated (Jakarta Messaging 3.1 section 8.3.3).
         """
         name = f"subscription {requested.name!r} of topic {subscription.definition.topic!r}"
         active = bool(subscription.dispatch_queue.consumers)
@@ -193,7 +193,8 @@ class Topics:
             topic,
             definition,
             durable,
-            compile_selector(definition.selector, max_length=None),  # a stored subscription may predate the limit
+            # A stored subscription may be older than the length limit for selectors.
+            compile_selector(definition.selector, max_length=None),
             (definition.client_id or origin) if definition.no_local else None,
         )
         self._dispatcher.queues[queue_name] = dispatch_queue

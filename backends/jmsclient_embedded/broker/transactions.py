@@ -26,7 +26,7 @@ class Transactions:
 
     def __init__(self, dispatcher: Dispatcher, settler: Settler, store_writer: StoreWriter, clock: Clock) -> None:
         self.on_queue_released: Callable[[DispatchQueue], None] = _ignore
-        """The callback for each queue whose acknowledged messages a commit held, called when that commit has finished."""
+        """The callback that is called after a commit, for each queue from which the transaction acknowledged messages."""
         self._dispatcher = dispatcher
         self._settler = settler
         self._store_writer = store_writer

@@ -145,7 +145,7 @@ class EmbeddedAdministration(Administration):
             return was_changed
 
         changed = self._call(change)
-        self._call(_noop)  # wait for one more step, after which the recalled messages are back on their queue
+        self._call(_noop)  # run an empty step, after which the messages that a pause has recalled are back on their queue
         return changed
 
     # -- changing messages ------------------------------------------------------------------------------------------

@@ -91,7 +91,8 @@ class EmbeddedReceiver(Receiver):
         ):
             self.settle((arrival,), ACCEPT)
             return
-        self._batched_accepts.append(arrival)  # submit before marking, for the reason given in `settle`
+        # Submit the accept before marking the arrival as settled, for the reason given in `settle`.
+        self._batched_accepts.append(arrival)
         arrival.settled = True
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
@@ -103,8 +104,8 @@ class EmbeddedReceiver(Receiver):
             for arrival in unsettled:
                 arrival.settled = True
             return
-        # Submit the settlement before marking the arrivals. An exception in between only causes a second settlement, which is
-        # harmless.
+        # Submit the settlement before marking the arrivals as settled. If an exception occurs between the two steps, the arrivals
+        # are only settled a second time, which is harmless.
         self._broker.settle(self.consumer, unsettled, outcome)
         for arrival in unsettled:
             arrival.settled = True

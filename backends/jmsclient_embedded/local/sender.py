@@ -35,7 +35,7 @@ class EmbeddedSender(Sender):
     ) -> list[Receipt]:
         self._session.check_open()
         broker = self._broker
-        if type(messages) is Texts:  # a batch of texts already has ids, and iterating would create each message
+        if type(messages) is Texts:  # a `Texts` batch already has ids, and iterating over it would create an object per message
             persistent = messages.persistent
         else:
             persistent = broker.store is not None and any(message.persistent for message in messages)
@@ -57,7 +57,7 @@ class EmbeddedSender(Sender):
     def _send_in_steps(
         self, messages: Sequence[PlainContent], *, room_deadline: float | None, confirm_timeout: float | None
     ) -> WaitSteps[Sequence[PlainContent]]:
-        """Send like `send`, but without the fast path, which can block if the broker has a backlog."""
+        """Send like `send`, but skip the fast path, because that path can block if the broker has a backlog."""
         self._session.check_open()
         if type(messages) is Texts:
             ids, persistent = messages.ids, messages.persistent

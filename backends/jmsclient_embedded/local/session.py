@@ -65,8 +65,8 @@ class EmbeddedSession(TransportSession):
             raise IllegalStateError("commit: this session is not transacted")
 
         def commit(future: StepFuture[None]) -> None:
-            # The session closed after the check above and dropped its work. Committing the empty transaction would report false
-            # success.
+            # The session may have closed after the check above and dropped its transaction's work. Committing the empty transaction
+            # would then falsely report success.
             if self.broker_session.closing:
                 future.fail(TransactionRolledBackError("the session was closed before the commit"))
             else:

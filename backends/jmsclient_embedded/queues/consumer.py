@@ -18,8 +18,8 @@ from jmsclient_embedded.queues.transaction import SessionTransaction
 class BrokerConsumer:
     """The broker's state for one receiver.
 
-    `pre_settled` is the outcome of messages delivered settled, or None if deliveries are unsettled. `browse_cursor` holds the
-    messages to show if the receiver is a browser.
+    `pre_settled` is the default outcome of a consumer whose messages are delivered pre-settled, and None for any other consumer.
+    `browse_cursor` holds the messages to show if the receiver is a browser.
     """
 
     __slots__ = (
@@ -64,7 +64,7 @@ class BrokerConsumer:
         self.is_pushing = False
         """Whether a thread is delivering to the sink or is about to. That thread also delivers any newly assigned messages."""
         self.push_thread_id: int | None = None
-        """The identity of the thread inside `sink.delivered`."""
+        """The id of the thread that is running `sink.delivered`, or None."""
         self.closing = False
         self.idle_callbacks: list[Callable[[], None]] = []
         """The callbacks to run once, under the lock, when the current delivery has finished."""

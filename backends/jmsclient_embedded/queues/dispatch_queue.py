@@ -66,7 +66,7 @@ class DispatchQueue:
         self.is_plain = True
         """Whether sends may take the fast path, because no pause, quota or override applies."""
         self.defers_accepts = True
-        """Whether accepts may wait for the next step, because no quota or unit of order depends on them."""
+        """Whether accepts may wait for the broker's next step, because no quota or unit of order depends on them."""
         self.refresh()
 
     # -- Route interface -------------------------------------------------------------------------------------------------

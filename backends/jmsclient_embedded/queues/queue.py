@@ -43,11 +43,11 @@ class MessageQueue:
         """Whether insertion is paused, so that no message becomes visible. Change it with `pause_insertion`."""
         self.quota: Quota | None = None
         self.on_crossing: Callable[[MessageQueue, str, bool], None] | None = None
-        """The callback for a crossed threshold. It gets the queue, "bytes" or "messages", and True for the high threshold."""
+        """The callback for a crossed threshold. Its arguments are the queue, "bytes" or "messages", and whether the value rose."""
         self.selections: tuple[Selection, ...] = ()
-        """The selections of the consumers that have a selector."""
+        """One `Selection` for each consumer that has a selector."""
         self.owners: dict[int, MessageOwner] = {}
-        """The owners that hold or may hold messages of this queue, by number."""
+        """The consumers, sessions and commits that hold or may hold messages of this queue, by `MessageOwner.number`."""
         self.units = UnitsOfOrder()
         self._ready = ReadyMessages()
         self._schedule = DelaySchedule()
@@ -96,10 +96,11 @@ class MessageQueue:
         self._check_thresholds()
 
     def put(self, contents: Sequence[Content], next_sequence: Callable[[], int]) -> int:
-        """Add non-stored messages as visible, and return how many were added (transition T7).
+        """Add messages that need no store write as visible, and return how many were added (transition T7).
 
         This is the fast path of `add`. It stops at the first message that needs special handling, such as a delay or an expiry. The
-        contents are queued without entries (see `ReadyMessages`), which halves the memory use and the garbage collector's work.
+        messages are queued without a `QueueEntry` (see `ReadyMessages`), which halves the memory use and the garbage collector's
+        work.
         """
         if self.insertion_paused or self.selections or self._thresholds is not None or self._settings.unit_of_order is not None:
             return 0
@@ -158,7 +159,7 @@ class MessageQueue:
         return self._uncommitted.release_texts(texts)
 
     def put_texts(self, texts: Texts, reserve: Callable[[int], int]) -> bool:
-        """Add a batch of non-stored text messages as one object. Returns False if they must be added individually."""
+        """Add a batch of text messages that need no store write, as one object. Returns False if they must be added one by one."""
         if not texts or not texts.untouched or texts.priority not in _PRIORITIES or not self._is_unrestricted:
             return False
         texts.first = reserve(len(texts))
@@ -171,7 +172,10 @@ class MessageQueue:
         return not needs_checks and self._settings.unit_of_order is None
 
     def _enqueue_texts(self, texts: Texts) -> bool:
-        """Make a batch of texts visible as one object. Returns False if it needs checks or a later message is already queued."""
+        """Make a batch of text messages visible as one object.
+
+        Returns False if the messages must be handled individually, or if a later message is already queued.
+        """
         if not self._is_unrestricted or not texts.untouched or not self._ready.put_texts(texts):
             return False
         count = len(texts)
@@ -268,7 +272,8 @@ class MessageQueue:
         has_stored_rows = self._ready.has_stored_rows
         size = 0
         for message in taken:
-            # `put` queued this message without an entry. Build the entry directly, because the constructor is three times slower.
+            # `put` queued this message without a `QueueEntry`. Set the entry's attributes directly, because the constructor is
+            # three times slower.
             if type(message) is PlainContent:
                 entry = new(QueueEntry)
                 entry.sequence = message.sequence
@@ -302,7 +307,7 @@ class MessageQueue:
         return assigned, expired
 
     def take_unwrapped(self, owner: MessageOwner, max_count: int) -> list[PlainContent]:
-        """Take up to `max_count` messages without creating entries. The caller must record them as held by `owner`.
+        """Take up to `max_count` messages without creating a `QueueEntry` for each. The caller must record them as held by `owner`.
 
         Returns an empty list if the next message has an entry, or if selectors or thresholds need to track it.
         """
@@ -345,7 +350,7 @@ class MessageQueue:
             self.stats.bytes_removed += size
 
     def accept_unwrapped(self, owner: MessageOwner, deliveries: Sequence[UnwrappedDelivery]) -> None:
-        """Remove acknowledged messages that `owner` held without entries."""
+        """Remove acknowledged messages that `owner` held without a `QueueEntry`."""
         held = owner.held
         size = 0
         for delivery in deliveries:
@@ -422,7 +427,9 @@ class MessageQueue:
         self.stats.expired += len(entries)
 
     def remove(self, entries: Sequence[QueueEntry]) -> None:
-        """Remove unheld messages for an administrator (transition T17). The caller counts them as moved or deleted."""
+        """Remove messages that no consumer holds, for an administrator (transition T17). The caller counts them as moved or
+        deleted.
+        """
         self._remove_waiting(entries)
         self._finish(entries, MessageState.GONE)
         self._check_thresholds()
@@ -437,7 +444,7 @@ class MessageQueue:
         self.stats.bytes_pending -= entry.size
 
     def _remove_waiting(self, entries: Sequence[QueueEntry]) -> None:
-        """Remove visible, ordered, delayed or paused messages from the structures that hold them."""
+        """Remove messages in the states `visible`, `ordered`, `delayed` or `paused` from the container for their state."""
         by_state: dict[MessageState | None, list[QueueEntry]] = {}
         for entry in entries:
             by_state.setdefault(entry.state, []).append(entry)
@@ -484,7 +491,9 @@ class MessageQueue:
             self.quota.notify_capacity()
 
     def reject_loaded(self, entries: Sequence[QueueEntry]) -> None:
-        """Count loaded messages that exceeded the redelivery limit as received and removed (transition T15 at startup)."""
+        """Count messages that were over the redelivery limit when loaded from the store as received and removed
+        (transition T15).
+        """
         for entry in entries:
             self.stats.received += 1
             self.stats.bytes_received += entry.size
@@ -528,7 +537,7 @@ class MessageQueue:
         return len(due)
 
     def expire(self, wall: float) -> list[QueueEntry]:
-        """Remove and return the unheld messages that have expired at `wall` (transition T16). This scans the whole queue."""
+        """Remove and return the messages that have expired at `wall` and have no owner (transition T16). Scans the whole queue."""
         if not self.expiring:
             return []
         containers = (self._ready.in_any_order(), self.units, self._schedule, self._paused.values())

@@ -1,6 +1,6 @@
 """Limits how much a group of destinations may hold, and chooses the blocked sender to admit next.
 
-Every message on a destination counts, including pending ones. A blocked send does not count and reserves nothing.
+Every message on a destination counts against the quota, even a pending message. A blocked send does not count and reserves nothing.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 """Orders the visible messages of a queue by priority, then by sequence number.
 
-Each of the ten priorities has a deque of new messages and a heap of requeued messages. The head with the lower sequence number goes
-next, so a requeued message regains its position without a search.
+Each of the ten priorities has a deque of new messages and a heap of requeued messages. Of their two heads, the message with the
+lower sequence number is delivered next, so a requeued message regains its position without a search.
 
-A plain new message is queued *unwrapped*, as its content without a `QueueEntry`, and a batch of texts is queued as one object.
-Entries are created when the messages are taken or when a caller needs all entries.
+A new message that needs no special handling is queued *unwrapped*: as its content, without a `QueueEntry`. A batch of text messages
+(`Texts`) is queued as one object. Entries are created when the messages are taken or when a caller needs all entries.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from jmsclient_embedded.settings import PRIORITIES
 from jmsclient_embedded.states import MessageState
 
 MIN_TEXT_BATCH = 16
-"""The minimum number of messages to create from a batch of texts at once. Creating them one by one costs twice as much."""
+"""The minimum number of message objects to create from a `Texts` batch at once. Creating them one by one costs twice as much."""
 ReadyItem = QueueEntry | PlainContent | Texts
 
 
@@ -34,12 +34,12 @@ class ReadyMessages:
 
     def __init__(self) -> None:
         self._mask = 0  # one bit for each priority that has messages
-        self._unrestricted = True  # no message expires or excludes an owner
-        self._has_unwrapped = False  # `_new` may hold contents or batches of texts instead of entries
+        self._unrestricted = True  # whether no message expires or excludes an owner
+        self._has_unwrapped = False  # whether `_new` may hold `PlainContent` or `Texts` objects instead of entries
         self._new: tuple[deque[ReadyItem], ...] = tuple(deque() for _ in range(PRIORITIES))
         self._requeued: tuple[list[tuple[int, QueueEntry]], ...] = tuple([] for _ in range(PRIORITIES))
         self.has_stored_rows = False
-        """Whether the persistent messages that are queued without an entry have rows in the store."""
+        """Whether the persistent messages that are queued without a `QueueEntry` have rows in the store."""
 
     def __bool__(self) -> bool:
         return bool(self._mask)
@@ -70,9 +70,9 @@ class ReadyMessages:
         self._mask = mask
 
     def put_last(self, contents: Iterable[PlainContent]) -> None:
-        """Append contents without creating entries.
+        """Append messages without creating a `QueueEntry` for each.
 
-        They must not expire, and must be in order and newer than all queued messages.
+        The messages must not expire, and must be in order and newer than all queued messages.
         """
         new, mask = self._new, self._mask
         for content in contents:
@@ -83,7 +83,7 @@ class ReadyMessages:
         self._has_unwrapped = True
 
     def put_texts(self, texts: Texts) -> bool:
-        """Append a batch of texts as one object. Returns False, and adds nothing, if a newer message is already queued."""
+        """Append a batch of text messages as one object. Returns False, and adds nothing, if a newer message is already queued."""
         new = self._new[texts.priority]
         if new and new[-1].sequence > texts.first:
             return False
@@ -93,7 +93,7 @@ class ReadyMessages:
         return True
 
     def _entries(self) -> tuple[deque[QueueEntry], ...]:
-        """Create entries for all unwrapped messages, and return the deques of new messages."""
+        """Create a `QueueEntry` for every message that lacks one, and return the deques of new messages."""
         if self._has_unwrapped:
             self._has_unwrapped = False
             for new in self._new:
@@ -158,7 +158,9 @@ class ReadyMessages:
                 if entry.expires_at is not None and entry.expires_at <= wall:
                     expired.append(entry)
                     if entry.unit is not None:
-                        max_count = 0  # end the batch, because the unit's next message becomes visible and may be first
+                        # End the batch, because the next message in this unit of order becomes visible and may have to be delivered
+                        # first.
+                        max_count = 0
                 elif entry.excluded_owners is not None and owner_number in entry.excluded_owners:
                     excluded.append(entry)
                 else:
@@ -172,7 +174,10 @@ class ReadyMessages:
         return assigned, expired
 
     def take_unwrapped(self, max_count: int) -> list[PlainContent]:
-        """Remove and return up to `max_count` leading unwrapped messages. Returns an empty list if the fast path does not apply."""
+        """Remove and return up to `max_count` messages without a `QueueEntry` from the head of the queue.
+
+        Returns an empty list if this fast path does not apply.
+        """
         mask = self._mask
         level = mask.bit_length() - 1
         if not mask or not self._unrestricted or self.has_stored_rows or mask != 1 << level or self._requeued[level]:
@@ -207,7 +212,7 @@ class ReadyMessages:
             new, requeued = new_by_priority[level], self._requeued[level]
             if len(sequences) * 8 < len(new):
                 remove_sequences(new, requeued, sequences)
-            else:  # one pass is cheaper than many searches
+            else:  # for many messages, one pass over the deque is cheaper than a search for each
                 keep = [entry for entry in new if entry.sequence not in sequences]
                 new.clear()
                 new.extend(keep)
@@ -229,8 +234,8 @@ class ReadyMessages:
     def snapshot(self) -> Iterator[QueueEntry]:
         """Return an iterator over the current messages in order, which stays valid when the queue changes.
 
-        A message that has left the queue in the meantime is skipped or is no longer `VISIBLE`. Unwrapped messages stay unwrapped
-        and are yielded as temporary entries, so opening a browser on a long queue is fast.
+        A message that has left the queue in the meantime is skipped or is no longer `VISIBLE`. A message without a `QueueEntry` is
+        yielded as a temporary entry and stays unchanged on the queue, so opening a browser on a long queue is fast.
         """
         if not self._has_unwrapped:
             return iter(list(self))
@@ -243,8 +248,9 @@ class ReadyMessages:
         index, first = next(((index, message) for index, message in enumerate(new) if type(message) is not QueueEntry), (0, None))
 
         def is_unchanged() -> bool:
-            """Return whether all unwrapped messages are still in place. Checking the first is enough, because it always changes
-            first.
+            """Return whether all messages without a `QueueEntry` are still in place.
+
+            Checking the first such message is enough, because the others cannot change before it does.
             """
             return (
                 index < len(new) and new[index] is first and (type(first) is not Texts or first.remaining == remaining[first.first])

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from jmsclient_embedded.queues.entry import QueueEntry
 
 _MAX_STALE_KEYS = 64
-"""The number of stale heap keys that are always tolerated before the heap is rebuilt."""
+"""The number of heap keys of removed messages that is always tolerated before the heap is rebuilt."""
 
 
 class Selection:
@@ -61,7 +61,9 @@ class Selection:
                 is_expired = entry.expires_at is not None and entry.expires_at <= wall
                 (expired if is_expired else assigned).append(entry)
                 if is_expired and entry.unit is not None:
-                    break  # end the batch, because the unit's next message becomes visible and may be first
+                    # End the batch, because the next message in this unit of order becomes visible and may have to be delivered
+                    # first.
+                    break
         return assigned, expired
 
 

@@ -9,7 +9,8 @@ from jmsclient_embedded.settings import QueueSettings
 class Thresholds:
     """Tracks which of a queue's thresholds are exceeded.
 
-    A high threshold stays exceeded until the value falls to the low threshold or, if there is none, below the high one.
+    A high threshold stays exceeded until the value falls to the low threshold. If there is no low threshold, it stays exceeded
+    until the value falls below the high threshold.
     """
 
     __slots__ = ("_above", "_limits")

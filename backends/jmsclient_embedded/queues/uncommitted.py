@@ -1,6 +1,6 @@
-"""Holds a queue's messages in the state `send`: those that are uncommitted or still being stored.
+"""Holds a queue's messages in the state `send`, which are uncommitted or still being stored.
 
-Runs under the broker's lock. A batch of texts stays one object until a caller needs its entries.
+Runs under the broker's lock. A batch of text messages (`Texts`) stays one object until a caller needs its entries.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ class UncommittedMessages:
 
     def __init__(self) -> None:
         self._entries: dict[int, QueueEntry] = {}
-        self._texts: dict[int, Texts] = {}  # by the sequence number of the first message
+        self._texts: dict[int, Texts] = {}  # keyed by the sequence number of the batch's first message
 
     def __len__(self) -> int:
         return len(self._entries) + sum(map(len, self._texts.values()))
@@ -59,7 +59,7 @@ class UncommittedMessages:
         self._texts[texts.first] = texts
 
     def release_texts(self, texts: Texts) -> list[QueueEntry] | None:
-        """Remove a batch of texts. Returns its entries if any were created in the meantime, and otherwise None."""
+        """Remove a batch of text messages. Returns its entries if any were created in the meantime, and otherwise None."""
         if self._texts.pop(texts.first, None) is not None:
             return None
         entries = [self._entries[sequence] for sequence in range(texts.first, texts.first + len(texts))]
@@ -67,7 +67,7 @@ class UncommittedMessages:
         return entries
 
     def entries(self) -> Iterator[QueueEntry]:
-        """Iterate over the entries of all messages. This permanently converts batches of texts to entries."""
+        """Iterate over the entries of all messages. This permanently converts each `Texts` batch to entries."""
         for texts in self._texts.values():
             self.hold(create_text_entries(texts), transacted=False)
         self._texts.clear()
@@ -75,5 +75,5 @@ class UncommittedMessages:
 
 
 def create_text_entries(texts: Texts) -> list[QueueEntry]:
-    """Create an entry for each message in a batch of stored texts."""
+    """Create an entry for each message in a batch of stored text messages."""
     return [QueueEntry(number, content, stored=True) for number, content in enumerate(texts, texts.first)]

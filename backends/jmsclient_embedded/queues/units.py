@@ -1,7 +1,7 @@
-"""Tracks a queue's units of order: the head message of each unit and the messages behind it.
+"""Tracks a queue's units of order: the first message of each unit, called its head, and the messages behind it.
 
-The next message becomes visible only when the head is acknowledged, committed, expired or moved. A head that is requeued or
-waits for redelivery remains the head.
+The next message becomes visible only when the head is acknowledged, committed, expired or moved. A head that is requeued or waits
+for redelivery remains the head.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class UnitsOfOrder:
         return next_head
 
     def remove(self, entries: Collection[QueueEntry]) -> None:
-        """Remove messages that are waiting behind a head."""
+        """Remove messages that are waiting behind the first message of their unit."""
         for unit in {entry.unit for entry in entries if entry.unit is not None}:
             removed = {entry.sequence for entry in entries if entry.unit == unit}
             waiting = self._waiting.get(unit)
@@ -71,6 +71,6 @@ class UnitsOfOrder:
             yield unit, head, len(self._waiting.get(unit, ()))
 
     def __iter__(self) -> Iterator[QueueEntry]:
-        """Iterate over the messages that wait behind a head, unit by unit and in order."""
+        """Iterate over the messages that wait behind the first message of their unit, unit by unit and in order."""
         for waiting in self._waiting.values():
             yield from (entry for _, entry in sorted(waiting, key=lambda item: item[0]))

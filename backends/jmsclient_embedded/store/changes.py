@@ -36,7 +36,8 @@ _INSERT = {
 }
 """The INSERT statements, by the number of rows that they insert.
 
-Shared values are repeated for each row, because numbered placeholders such as `?1` cause a slow warning in Python 3.12.0 to 3.12.3.
+Shared values are repeated for each row. Numbered placeholders such as `?1` would avoid that, but in Python 3.12.0 to 3.12.3 they
+cause a warning, which slows the statement down.
 """
 
 

@@ -1,12 +1,12 @@
 """Records in FILE.handed-over which stored messages the application has seen, and how often.
 
-After kill -9, exactly those messages return with a raised delivery count. The file is memory-mapped, so a record needs no
-system call and survives a crash, though not a power loss. Blocks are written before they are mapped, so a full disk raises an
-error instead of a signal.
+After kill -9, exactly those messages are redelivered with a raised delivery count. The file is memory-mapped, so a record needs no
+system call and survives a crash, though not a power loss. Blocks are written before they are mapped, so a full disk raises an error
+instead of a signal.
 
-Format: a header (`JMHO`, format number, 16-byte store id), then records of two 8-byte little-endian numbers: the sequence
-number, and the count + 1 (0 means not yet written). Each number is written whole, the sequence number first. The last record
-for a sequence number wins. A record is obsolete once its count is in the message's row; see `forget`.
+Format: a header (`JMHO`, format number, 16-byte store id), then records of two 8-byte little-endian numbers: the sequence number,
+and the count + 1 (0 means not yet written). Each number is written whole, the sequence number first. The last record for a sequence
+number wins. A record is obsolete once its count is in the message's row; see `forget`.
 """
 
 from __future__ import annotations
@@ -105,7 +105,8 @@ class DeliveryJournal:
                     del marks[sequence]
             for sequence in deleted:
                 marks.pop(sequence, None)
-            if not marks and self._offset > _FIRST_RECORD:  # restart at the front, so that the same few pages are reused
+            # Write from the start of the file again, so that the same few pages are reused.
+            if not marks and self._offset > _FIRST_RECORD:
                 self._map[_FIRST_RECORD : self._offset] = bytes(self._offset - _FIRST_RECORD)
                 self._offset = _FIRST_RECORD
 
@@ -120,7 +121,7 @@ class DeliveryJournal:
                 self._rotate_at = max(self._rotate_at, 2 * self._offset)
 
     def close(self) -> None:
-        """Close the journal, and delete its file if all counts are in the store's rows. Later marks raise StoreError."""
+        """Close the journal, and delete its file if all counts are in the store's rows. Later calls of `mark` raise StoreError."""
         with self._lock:
             if self._file >= 0:
                 os.close(self._file)

@@ -98,7 +98,7 @@ class StoreLock:
             self.disown()
         else:
             self.disown()
-            with suppress(PermissionError):  # another process has already opened it
+            with suppress(PermissionError):  # another process has already opened the lock file
                 self._path.unlink(missing_ok=True)
 
     def disown(self) -> None:

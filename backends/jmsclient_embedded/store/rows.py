@@ -18,7 +18,7 @@ from jmsclient_embedded.settings import PRIORITIES
 Head: TypeAlias = tuple[str | None, int | None]
 """The (destination, priority) of a message. A producer's messages usually share one such tuple."""
 Columns: TypeAlias = tuple[str | bytes, str | None, float | None, Head]
-"""The (content, id, timestamp, head) of a row.
+"""The (content, id, timestamp, `Head`) of a row.
 
 For a plain message, `content` is its text or bytes body. For any other message it is an envelope, and the other values are empty.
 """
@@ -31,8 +31,8 @@ _NO_HEAD: Head = (None, None)
 def columns(contents: Iterable[PlainContent]) -> list[Columns | None]:
     """Return the row of each message, or None for a non-persistent message. This is a hot path.
 
-    Non-ASCII text goes into an envelope. Passing such a string to SQLite would cache its UTF-8 form for as long as the message is
-    queued, and lone surrogates have no UTF-8 form.
+    A message with non-ASCII text is stored as an envelope, for two reasons. Passing such a string to SQLite makes Python cache its
+    UTF-8 form for as long as the message is queued, and lone surrogates have no UTF-8 form.
 
     Raises MessageFormatError if a body cannot be encoded.
     """

@@ -57,7 +57,7 @@ class CallConnections:
             connection.get_new_connection = partial(self._connect, connection, connection.get_new_connection)
 
     def end(self) -> None:
-        """Make a query that waits for a connection fail, because the handler has returned or was cancelled. Thread-safe."""
+        """Fail any query that is waiting for a connection, because the handler has returned or was cancelled. Thread-safe."""
         self._ended.set()
 
     def close(self) -> None:

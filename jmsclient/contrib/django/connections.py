@@ -110,7 +110,8 @@ async def _async_call(limit: ConnectionLimit) -> AsyncIterator[None]:
             yield
         finally:
             connections.end()
-            await asyncio.shield(sync_to_async(connections.close)())  # a cancellation must not leak the slot
+            # A cancellation must not leak the call's slot in the connection limit.
+            await asyncio.shield(sync_to_async(connections.close)())
 
 
 def _close_stale(watchdog: Watchdog, *, ping: bool) -> None:

@@ -114,7 +114,7 @@ class DjangoDatabase:
                 with block:
                     raw = connection.connection
                     connection.on_commit(lambda: committed.append(True))
-                    connection.on_commit(end_time_limit.close)  # the handler's callbacks have no time limit
+                    connection.on_commit(end_time_limit.close)  # the handler's `on_commit` callbacks run without a time limit
                     try:
                         yield raw
                     finally:
@@ -123,7 +123,7 @@ class DjangoDatabase:
             if committed:
                 logger.exception("an on_commit callback failed; its message stays completed")
                 return
-            if any(map(is_write_outage, causes(error))):  # a new connection may reach the new primary
+            if any(map(is_write_outage, causes(error))):  # close the connection, because a new connection may reach the new primary
                 with suppress(db.Error):
                     connection.close()
             if (error_type := _kind_of_failure(error, raw)) is None:

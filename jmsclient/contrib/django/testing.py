@@ -15,9 +15,10 @@ from jmsclient.contrib.django.database import VENDORS, create_tables, supported_
 
 def is_test_database(connection: Any) -> bool:
     """Return whether a test runner has replaced the connection's database."""
-    if not hasattr(mail, "outbox"):  # set by Django's setup_test_environment
+    if not hasattr(mail, "outbox"):  # Django's `setup_test_environment` sets this attribute
         return False
-    prefix = os.path.splitext(connection.settings_dict["TEST"]["NAME"] or "test_")[0]  # parallel runs add a suffix
+    # Parallel test runs add a suffix to this name.
+    prefix = os.path.splitext(connection.settings_dict["TEST"]["NAME"] or "test_")[0]
     name = os.path.splitext(connection.settings_dict["NAME"] or "")[0]
     in_memory = connection.vendor == "sqlite" and connection.is_in_memory_db()
     return bool(in_memory or name == prefix or name.startswith(f"{prefix.removesuffix('_')}_"))

@@ -26,9 +26,9 @@ CONFIRM_TIMEOUT_FRACTION = 0.75
 MIN_FSYNC_VERSION = (7, 2)
 MARK_MISSING, MARK_CHANGED = 1, 2
 TRUSTED = b"0"
-"""The value that `history trust` writes as the time of the last loss, meaning that nothing was lost."""
+"""The value that `jmsclient history trust` stores as the time of the last data loss. It means that nothing was lost."""
 REDIRECTIONS = (redis.exceptions.AskError, redis.exceptions.TryAgainError)
-"""A cluster's replies for a slot that is moving or has moved."""
+"""The errors that a cluster returns for a slot that is moving or has moved."""
 
 
 class WriteConfirmation:
@@ -89,7 +89,10 @@ class EvictionCheck:
         return time.monotonic() >= self._check_at
 
     def check(self) -> str | None:
-        """Return the first policy that allows eviction, or None, and log each new finding once. Raises one of REDIS_ERRORS."""
+        """Return the first `maxmemory-policy` that allows eviction, or None. Logs each new problem once.
+
+        Raises one of REDIS_ERRORS.
+        """
         self._check_at = time.monotonic() + CHECK_INTERVAL
         policies = {self._policy(pool) for pool in self._connections.servers.pools()}
         evicting = next((policy for policy in sorted(policies - {None, "noeviction"}, key=str)), None)
@@ -179,7 +182,10 @@ class DataLossReporter:
         self._display_name = display_name
         self._lock = threading.Lock()  # guards _seen
         self._seen: dict[str, set[object]] = {}
-        """All loss times seen so far, by loss mark. The latest time is not enough, because replies may arrive out of order."""
+        """All times of data loss seen so far, by the key of the loss mark.
+
+        Keeping only the latest time is not enough, because replies may arrive out of order.
+        """
 
     def observe(self, key: str, change: int, lost_at: object) -> None:
         """Report a data loss once. `change` and `lost_at` are the script's result for the loss mark under `key`.

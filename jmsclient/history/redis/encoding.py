@@ -34,7 +34,7 @@ from jmsclient.history.entries import (
 PREFIX = "jmsclient"
 MAX_DURATION = 1e9
 """The limit for leases and times to live, in seconds (about 31 years), so that Lua's numbers represent all times exactly."""
-# The header of redis.lua explains these names of hash fields.
+# The header comment of redis.lua explains these one-letter field names.
 ENTRY_FIELDS = ("s", "t", "f", "l", "a", "c", "u", "o", "r", "w", "h", "n", "v", "k", "q", "z")
 PARKED_FIELDS = ("p", "r", "d", "n", "w", "a", "e", "k", "q", "z", "s", "l")
 
@@ -196,7 +196,7 @@ def decode_replies(responses: Sequence[Any], now: int) -> list[Reply]:
 
 
 def _decode_reply(response: Any, now: int) -> Reply:
-    if isinstance(response, int):  # the compact response, which almost every message gets
+    if isinstance(response, int):  # almost every message gets this compact response, which is a single number
         return KNOWN if response == 0 else Reply(True, None, "", abs(response), cautious=response < 0)
     done, lease_lost, fencing_token, attempt, token, fields, *cautious = response
     entry = None if fields is None else _decode_entry(fields, now)
@@ -277,7 +277,7 @@ EncodedTemplate = tuple[str | bytes | int, ...]
 
 
 class TemplateCache:
-    """Caches the key prefix and the encoded arguments of reusable template commands (`CommandBatch.lasting`).
+    """Caches the key prefix and the encoded arguments of template commands that will be reused (see `CommandBatch.lasting`).
 
     Thread-safe without a lock, because each update is a single dictionary operation.
     """

@@ -67,7 +67,7 @@ class PendingCalls:
         self._runner = runner
         self._calls = calls
         self.connections_by_pool: dict[Any, Any] = {}
-        """The borrowed connections on which responses are expected."""
+        """The borrowed connections that are waiting for responses, by connection pool."""
         self.connections_by_call: list[Any] = []
         """The connection on which each call was sent, in the order of the calls."""
 

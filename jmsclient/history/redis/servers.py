@@ -259,12 +259,13 @@ class ConnectionManager:
 
 
 def is_read_only(response: object) -> bool:
-    """Return whether a server refused a write because it is a replica. Some servers wrap the error of a script."""
+    """Return whether a server refused a write because it is a replica. Some servers wrap this error in a script error."""
     return isinstance(response, Exception) and (isinstance(response, redis.exceptions.ReadOnlyError) or "READONLY" in str(response))
 
 
 def send(connection: Any, requests: Sequence[Request]) -> None:
-    if pack_command is not None:  # redis-py also calls this function, but checks every argument first
+    # Redis-py also uses hiredis's `pack_command`, but is slower because it checks every argument first.
+    if pack_command is not None:
         connection.send_packed_command([b"".join(map(pack_command, requests))])
     else:
         connection.send_packed_command(connection.pack_commands(requests))

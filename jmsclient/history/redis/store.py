@@ -63,7 +63,7 @@ from jmsclient.history.redis.url import ConfirmPolicy, parse_address
 READ_BATCH_SIZE = 100
 MARK_REFRESH_INTERVAL = 4.0
 MIN_VALUE_LIMIT, DEFAULT_VALUE_LIMIT = 1 << 20, 512 << 20
-"""The smallest possible and the default value of the server's `proto-max-bulk-len`, in bytes."""
+"""The minimum and the default of the server's `proto-max-bulk-len` setting, in bytes."""
 
 T = TypeVar("T")
 
@@ -186,7 +186,7 @@ class RedisHistory(DocumentHistory):
         return sorted(parked, key=lambda message: -message.age)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        if trigger is not None:  # a trigger polls this even while it is idle
+        if trigger is not None:  # a trigger calls `decided` periodically, even while it is idle
             self._check_durability(self._keys.mark(trigger))
         parked: list[ParkedMessage] = []
         for index in self._indexes(trigger):
@@ -236,8 +236,8 @@ class RedisHistory(DocumentHistory):
         if mark not in self._marked_at or time.monotonic() - self._marked_at[mark] < MARK_REFRESH_INTERVAL:
             return
         self._marked_at[mark] = time.monotonic()
-        # Unless replicas confirm writes, run the script only if the loss mark has changed. The script would record an unconfirmed
-        # write, which makes workers that do use confirmation distrust the next failover.
+        # Unless replicas confirm this client's writes, run the script only if the loss mark has changed. Running it records an
+        # unconfirmed write, after which workers that do use confirmation treat the next failover as a data loss.
         if self._confirmation.replicas or self._query(mark, [("HGET", mark, "l")]) != [self._lost_at[mark]]:
             self._call(partial(self._refresh_mark, mark))
 
@@ -308,7 +308,7 @@ class RedisHistory(DocumentHistory):
     def _call_scripts(self, calls: Sequence[ScriptCall], operation: Callable[[], T]) -> T:
         """Run `operation` like `_call`, but raise HistoryDataError if a value is too large.
 
-        The server closes the connection on such a value, which must not be mistaken for an outage.
+        The server closes the connection when it receives such a value. That disconnect must not be mistaken for an outage.
         """
         try:
             return self._call(operation)

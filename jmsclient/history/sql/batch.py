@@ -37,7 +37,7 @@ class EntryBatch:
         self._in_snapshot = in_snapshot
         self._sqlite = driver_of(connection) == "sqlite3"
         self._writer = _SQLITE_WRITER if self._sqlite else _POSTGRESQL_WRITER
-        # SQLite has no round trips to save. For PostgreSQL, rows are read in advance and writes are buffered.
+        # For PostgreSQL, rows are read in advance and writes are buffered, to save round trips. SQLite does not use these buffers.
         self._rows: dict[Key, StoredEntry | None] = {}
         self._statements: list[str] = []
         self._values: list[Any] = []

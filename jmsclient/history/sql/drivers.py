@@ -167,7 +167,8 @@ def set_savepoint(connection: Any, label: str, preamble: Sequence[str]) -> bool:
         return False
     name = (raw_connection(connection).info.parameter_status("application_name") or "").encode("ascii", "replace").decode()
     script = [*preamble, "SET LOCAL application_name = ?", f"SAVEPOINT {SAVEPOINT_NAME}", "SHOW transaction_isolation"]
-    [(level,)] = run_script(connection, script, (f"{name[: 62 - len(label)]} {label}".lstrip(),))  # a name has at most 63 bytes
+    # `application_name` has at most 63 bytes.
+    [(level,)] = run_script(connection, script, (f"{name[: 62 - len(label)]} {label}".lstrip(),))
     return level in ("repeatable read", "serializable")
 
 

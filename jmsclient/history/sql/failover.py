@@ -60,11 +60,11 @@ class FailoverDetector:
         self.enabled = False
         """Whether the database is known to be PostgreSQL."""
         self.lost_at: float | None = None
-        """The time of the latest loss, or None if a check is pending."""
+        """The time of the latest data loss, or None if a check is pending."""
         self._namespace = namespace
         self._transaction = transaction
         self._display_name = display_name
-        # Held for a whole check. Only checks change the fields below, except `_latest` and `_check_at`.
+        # This lock is held for a whole check. Only checks change the fields below, except `_latest` and `_check_at`.
         self._checking = threading.Lock()
         self._supported = True
         self._last_observation: _Observation | None = None
@@ -82,12 +82,12 @@ class FailoverDetector:
                 self._checking.release()
 
     def trust(self) -> bool:
-        """Treat the entries as complete again, and return whether a data loss was recorded. Raises HistoryUnavailableError."""
+        """Declare that no entries are missing, and return whether a data loss had been recorded. Raises HistoryUnavailableError."""
         with self._checking:
             return self.enabled and self._check(trust=True)
 
     def since_loss(self, connection: Any, commands: Sequence[Command], preamble: Sequence[str]) -> float:
-        """Return the seconds since the latest loss that was not dismissed, or infinity.
+        """Return the seconds since the latest data loss, or infinity if there was none or `trust` has dismissed it.
 
         If a claim depends on the result, query the server in the claim's own transaction, after the `preamble` statements. No
         failover can then happen between the check and the claim.
@@ -114,7 +114,7 @@ class FailoverDetector:
             self._latest = (_Witness(completion, time.monotonic() + 0.9 * completion.history_ttl),)
 
     def _check(self, *, trust: bool) -> bool:
-        """Bring the mark up to date and report a new loss. Return whether the history was cautious."""
+        """Update the stored mark and report any new data loss. Return whether the history was cautious."""
         # Keep the witnesses for the next check, in case this check fails and completions on a new server replace `_latest`.
         latest = self._latest
         self._witnesses += tuple(witness for witness in latest if witness not in self._witnesses)
@@ -137,7 +137,8 @@ class FailoverDetector:
         observation = self._inspect(connection)
         if observation is not None and (trust or not observation.is_stored):
             run(connection, LOCK)
-            observation = self._inspect(connection)  # another process may have written the mark before we got the lock
+            # Another process may have written the mark while this process waited for the lock.
+            observation = self._inspect(connection)
         if observation is None:
             if trust:
                 raise HistoryUnavailableError(f"history {self._display_name()} is a read-only standby; connect to the primary")
@@ -187,7 +188,7 @@ class FailoverDetector:
     def _adopt(self, observation: _Observation) -> None:
         last, mark, age = self._last_observation, observation.mark, observation.now - observation.mark.lost_at
         is_new = age < LOSS_REPORT_PERIOD if last is None else mark.lost_at != last.mark.lost_at
-        if is_new:  # the loss explains any missing witness
+        if is_new:  # the new loss explains any missing completion, so do not report it a second time
             self._witnesses = self._latest = ()
         self._cautious_since = -math.inf if mark.trusted else time.monotonic() - age
         self._last_observation, self.lost_at = observation, mark.lost_at

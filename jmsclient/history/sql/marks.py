@@ -19,7 +19,7 @@ NOT_DURABLE, ON_DISK, ON_STANDBYS = range(3)
 """The durability levels: where a transaction is stored by the time its commit returns."""
 NO_LOSS = 0.0
 LOCK = "SELECT pg_advisory_xact_lock(5065)"
-# Every role may call these functions.
+# Every PostgreSQL role may call the functions in this query.
 _READ = """SELECT date_part('epoch', clock_timestamp()), clock_offset, boot_id,
         concat_ws('/', system_identifier, (SELECT oid FROM pg_database WHERE datname = current_database()), entries::oid),
         CASE WHEN NOT pg_is_in_recovery() THEN left(pg_walfile_name(pg_current_wal_lsn()), 8) END,
@@ -48,12 +48,15 @@ class ServerState:
     """The file node of the table of entries, which changes when the table is truncated or rewritten."""
     durability: int
     standbys: list[int]
-    """The ids of the server processes that feed synchronous standbys. If a standby reconnects, they change and cause a new mark."""
+    """The ids of the server processes that feed synchronous standbys.
+
+    They change when a standby reconnects, so that a new mark is written.
+    """
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ServerMark:
-    """The state of the server at `written_at`, and the history's latest loss."""
+    """A record of the server's state at `written_at`, and of the history's latest data loss."""
 
     number: float
     server: ServerState
@@ -63,10 +66,12 @@ class ServerMark:
     lost_at: float = NO_LOSS
     cause: str = ""
     trusted: bool = True
-    """Whether the entries are considered complete. False from a loss until `history trust` is run."""
+    """Whether no entries are assumed to be missing. False from a data loss until `jmsclient history trust` is run."""
 
     def loss_cause(self, server: ServerState, backup_at: float | None) -> str | None:
-        """Return how a server that holds this mark may have lost entries, or None if nothing suggests that it has."""
+        """Describe the event through which `server` may have lost entries since this mark, or return None if there is no sign of
+        one.
+        """
         before = self.server
         if server.database != before.database:
             return "was restored from a dump, copied or recreated"

@@ -57,7 +57,7 @@ def terminate(connection: Any, labels: list[str]) -> None:
 
 
 def blockers(connection: Any) -> set[str]:
-    """Return the labels of the transactions that block other transactions while they wait for their client."""
+    """Return the labels of the transactions that are waiting for their client and that block other transactions."""
     return {label for (label,) in run(connection, _BLOCKERS).rows}
 
 
@@ -101,13 +101,13 @@ class TransactionMonitor:
         """The statement with which the transaction must begin."""
         self._waiting_since: float | None = None
         """The time of the last socket activity while the handler waits for the server, or None if it is not waiting."""
-        # Held while the monitor uses the connection, so that the monitor never uses it after the handler has returned.
+        # This lock is held while the monitor uses the connection, so that the monitor never uses it after the handler has returned.
         self._lock = threading.Lock()
         self._watching = True
 
     @contextmanager
     def watching(self) -> Iterator[None]:
-        """Watch the transaction while the block runs the handler."""
+        """Monitor the transaction for the duration of the `with` block, in which the caller runs the handler."""
         timer = self._watchdog.after(TICK, self._start)
         # Wrap `wait`, through which all of psycopg's I/O goes. The connection's status is the same whether the handler is waiting
         # for the server or is slow to read its rows.
@@ -121,7 +121,7 @@ class TransactionMonitor:
                 self._watching = False
 
     def _tracked(self, steps: Steps) -> Steps:
-        """Run one of psycopg's I/O generators, and record in `_waiting_since` how long it has been waiting for the server.
+        """Run one of psycopg's I/O generators, and record in `_waiting_since` when it began to wait for the server.
 
         psycopg resumes the generator with a true value whenever the socket is ready.
         """

@@ -297,7 +297,7 @@ def _lock(connection: Any, key: Iterable[str]) -> None:
 
 
 def _id_condition(positions: Sequence[int]) -> str:
-    """Return a condition for these positions. The range keeps the index scan short in any plan."""
+    """Return an SQL condition that selects these positions. It includes their range, which keeps the index scan short."""
     low, high = min(positions), max(positions)
     gapless = high - low + 1 == len(positions)
     return f"id BETWEEN {low} AND {high}" + ("" if gapless else f" AND id + 0 IN ({','.join(map(str, positions))})")

@@ -48,7 +48,7 @@ FIELDS = tuple(field.name for field in fields(StoredEntry))  # in the order of C
 
 def from_row(row: Sequence[Any]) -> StoredEntry:
     """Return the entry for a row. An unrecognised state becomes `State.UNKNOWN`."""
-    # The previous entry in the column `made_over` lacks the decision fields in format 1.
+    # In format 1, the previous entry that the column `made_over` holds has no decision fields, so a row may be shorter.
     values = dict(zip(FIELDS, row, strict=False))
     try:
         values["state"] = State(values["state"])
@@ -112,7 +112,7 @@ class RowWriter:
     write: str
     park: str
     copy: str | None
-    """The statement that reads the envelope which `add` replaces, or None if `add` appends to the envelope."""
+    """The statement that reads the current envelope before `add` overwrites it, or None if `add` appends to the envelope."""
     add: str
     unpark: str
 

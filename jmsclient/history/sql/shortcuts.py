@@ -1,5 +1,5 @@
 # ruff: noqa: S608  statements are built from constants
-"""Fast paths that claim one new id, or complete one claim with its own token. Both write the same row as `entries.apply`.
+"""Fast paths that claim one new id, or complete one claim whose token matches. Both write the same row as `entries.apply`.
 
 Handlers that use a `HistoryTransaction` need these statements for every message. On SQLite they save a read, and PostgreSQL plans
 them in half the time of the upsert in `postgresql.py`.
@@ -64,5 +64,5 @@ def complete_own(connection: Any, key: Key, completion: Complete, store_clock: S
 
 
 def _untyped(*seconds: float | None) -> list[str | None]:
-    """Return numbers as text. PostgreSQL reads that as float8 directly, while a numeric literal costs an operator search."""
+    """Convert numbers to text. PostgreSQL reads text as float8 directly, whereas a numeric literal needs an operator lookup."""
     return [None if value is None else str(value) for value in seconds]

@@ -117,8 +117,8 @@ class SqlSource(ABC):
     def _connect(self, *, for_handler: bool) -> Any:
         """Return a connection. If the server has no free connection, wait within the time limit.
 
-        Handlers leave one idle connection for the history, which could otherwise not renew their leases when the server has no free
-        connection.
+        A call for a handler leaves one idle connection in the pool. Without that connection, the history could not renew the
+        handlers' leases while the server has no free connection.
         """
         if self._process != os.getpid():
             self._reset_after_fork()
@@ -171,7 +171,8 @@ class SqlSource(ABC):
         try:
             if not streaming:
                 with self._watchdog.limit(raw, self._limit):
-                    for target in dict.fromkeys((connection, raw)):  # an AUTOCOMMIT engine may skip its own rollback
+                    # Also roll back the driver's connection, because an AUTOCOMMIT engine may skip the rollback.
+                    for target in dict.fromkeys((connection, raw)):
                         with contextlib.suppress(*errors_of(connection)):
                             target.rollback()
         finally:
@@ -301,7 +302,8 @@ class DriverSource(SqlSource):
     def _expire(self, connection: Any) -> None:
         if self._idle.pop(connection, None) is None:
             return
-        # Keep the last idle connection for lease renewals. On a full server, a waiting handler would take the freed slot.
+        # Keep the last idle connection for lease renewals. If the server is at its connection limit and this connection closed, a
+        # waiting handler would take its place.
         if self._handler_connections and not self._idle:
             self._keep(connection)
         else:
@@ -352,7 +354,7 @@ class EngineSource(SqlSource):
         return self._open() if ready or self._engine.dialect.name == "sqlite" else None
 
     def _free_slots(self) -> float:
-        """Return how many more connections the pool can lend without waiting. A pool without a queue has no slots."""
+        """Return how many more connections the pool can lend without waiting, or 0 if the pool does not count its connections."""
         pool = self._engine.pool
         if not hasattr(pool, "checkedout"):
             return 0
@@ -386,7 +388,8 @@ class EngineSource(SqlSource):
 
     def _begin(self, connection: Any) -> None:
         raw = raw_connection(connection)
-        if getattr(raw, "autocommit", None) is True:  # SQLAlchemy would begin no transaction, and locks would end at once
+        # With autocommit, SQLAlchemy would begin no transaction, and locks would be released at once.
+        if getattr(raw, "autocommit", None) is True:
             connection.info[_WAS_AUTOCOMMIT] = True
             raw.autocommit = False
         connection.begin()

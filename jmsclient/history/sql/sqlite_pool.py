@@ -29,7 +29,7 @@ class _PooledConnection:
         [(self._synchronous,)] = run(connection, "PRAGMA synchronous").rows
         [(journal,)] = run(connection, "PRAGMA journal_mode").rows
         self._wal = journal == "wal"
-        if self._wal:  # only in this mode does an idle connection hold locks
+        if self._wal:  # an idle connection holds file locks only in WAL mode
             fork_locks.add(path)
         self.close = weakref.finalize(self, _close, connection, self._process, path if self._wal else None)
         self.close.atexit = False
@@ -42,7 +42,7 @@ class _PooledConnection:
 
     def configure(self, wait: float | None, flush: bool) -> None:
         self._set_timeout(wait)
-        if self._wal and self._synchronous > _SYNCHRONOUS_NORMAL:  # other journals need every flush to prevent corruption
+        if self._wal and self._synchronous > _SYNCHRONOUS_NORMAL:  # other journal modes need every flush to prevent corruption
             self.connection.execute(f"PRAGMA synchronous = {self._synchronous if flush else _SYNCHRONOUS_NORMAL}")
 
 

@@ -56,7 +56,8 @@ MAX_OWN_CONNECTIONS = 8
 DEFAULT_LEASE = 30.0
 SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a shortage of connections before the next shortage is logged."""
-# The time limit of a call is extended once per this many outgoing messages, and once per this many bytes of them.
+# A call gets one additional time limit for every MESSAGES_PER_LIMIT outgoing messages, and for every BYTES_PER_LIMIT bytes of
+# outgoing messages.
 MESSAGES_PER_LIMIT = 2000
 BYTES_PER_LIMIT = 4 << 20
 SEPARATE_DATABASES = (
@@ -119,7 +120,7 @@ class SqlHistory(DocumentHistory):
         """The key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE."""
         self._transactional_triggers: set[str] = set()
         self._leases: dict[str, float | None] = {}
-        """The lease of each trigger's latest claim."""
+        """The lease duration of each trigger's latest claim, in seconds."""
         self._is_postgresql = False
         writing, reading = partial(self._notice_transaction, writes=True), partial(self._notice_transaction, writes=False)
         self.notices = notices.SqlNoticeBoard(namespace, writing=writing, reading=reading, now=self._store_clock.now)
@@ -161,7 +162,7 @@ class SqlHistory(DocumentHistory):
         return self._read_parked(tables.UNDECIDED, trigger, NO_ROW_LIMIT)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        if trigger is not None:  # a trigger polls this even while it is idle
+        if trigger is not None:  # a trigger calls `decided` periodically, even while it is idle
             self.prepare()
             self._failover.watch()
         return self._read_parked(tables.DECIDED, trigger, limit)
@@ -216,7 +217,7 @@ class SqlHistory(DocumentHistory):
 
     @contextmanager
     def lent_transaction(self, lend: Lender, completion: Complete | None) -> Iterator[HistoryTransaction]:
-        """Work like `transaction`, but on a connection that a framework lends (not for applications)."""
+        """Open a transaction like `transaction`, but on a connection that a framework lends (not for applications)."""
         self.prepare()
         block, connection, handling = self._begin(lend, completion)
         try:
@@ -299,11 +300,12 @@ class SqlHistory(DocumentHistory):
     def _handling(
         self, connection: Any, completion: Complete | None, snapshot: bool, monitor: TransactionMonitor | None, commit_within: float
     ) -> Iterator[None]:
-        """Run the handler in the block, and then write its completion, which locks the entry until the commit."""
+        """Run the handler in the `with` block, and then write its completion, which locks the entry until the commit."""
         raw = raw_connection(connection)
         preamble = [RELEASE_SAVEPOINT] if driver_of(raw) == "sqlite3" else [RELEASE_SAVEPOINT, tables.idle_timeout(commit_within)]
-        # If the handler works on a snapshot, renewals go to a separate row. If they changed the entry's row, a handler that
-        # outlasts one renewal could never commit. A takeover does change that row, so it still rolls the handler back.
+        # If the handler works on a snapshot, lease renewals go to a separate row. If they changed the entry's row, a handler that
+        # outlasts one renewal could never commit. A takeover by another worker does change the entry's row, so it still makes the
+        # handler's transaction roll back.
         claims = {(self._key(completion), completion.token)} if completion and snapshot else set()
         self._in_snapshot.update(claims)
         try:
@@ -385,7 +387,7 @@ class SqlHistory(DocumentHistory):
     def _end_dead_blockers(self) -> None:
         """End the blocking transactions whose leases have expired.
 
-        A takeover would end them too, but no takeover happens while all handlers are waiting for their locks.
+        Taking over their messages would end them too, but no message is taken over while all handlers are waiting for their locks.
         """
         with suppress(HistoryUnavailableError), self._reading() as connection:
             if not (labels := blockers(connection)):  # avoid the table scan below
@@ -393,7 +395,8 @@ class SqlHistory(DocumentHistory):
             rows = run(connection, tables.EXPIRED_LEASES, (self._store_clock.now(connection),)).rows
             expired_keys: list[Any] = [tuple(tables.decode_key_part(connection, text) for text in row) for row in rows]
             keys = [key for key in expired_keys if label_of(key) in labels]
-            entries = self._batch(connection).lookup(keys)  # this includes the renewals that are stored in separate rows
+            # `lookup` also reads the lease renewals that are stored in separate rows.
+            entries = self._batch(connection).lookup(keys)
             terminate(
                 connection, [label_of(key) for key, entry in zip(keys, entries, strict=True) if entry and not entry.lease_left]
             )
@@ -533,7 +536,7 @@ class SqlHistory(DocumentHistory):
 
 
 def _share_equal_replies(replies: list[Reply]) -> list[Reply]:
-    """Replace equal replies about new ids with one object, so that the trigger handles their messages together."""
+    """Replace equal replies to successful first claims with one object, so that the trigger handles their messages together."""
     fencing_token = replies[0].fencing_token
     if len(replies) > 1 and all(
         reply.done and not reply.entry and reply.fencing_token == fencing_token and reply.attempt == 1 for reply in replies

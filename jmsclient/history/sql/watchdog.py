@@ -49,13 +49,16 @@ class Watchdog:
             return self._timers.pop(number, None) is not None
 
     def limit(self, raw: Any, seconds: float) -> AbstractContextManager[None]:
-        """Limit the time of the block's calls on a driver connection. Does nothing for SQLite, which has no server to wait for."""
+        """Return a context manager that disconnects the driver connection `raw` if its block takes longer than `seconds`.
+
+        It does nothing for SQLite, which has no server to wait for.
+        """
         return nullcontext() if driver_of(raw) == "sqlite3" else _TimeLimit(self, lambda: raw, seconds)
 
     def limit_current(self, raw: Callable[[], Any], seconds: float) -> AbstractContextManager[None]:
-        """Disconnect the driver connection that `raw()` returns, if the block is still running after `seconds`.
+        """Return a context manager that disconnects the driver connection `raw()` if its block takes longer than `seconds`.
 
-        Raises DatabaseDisconnectedError if that makes the block fail.
+        It raises DatabaseDisconnectedError if the disconnect makes the block fail.
         """
         return _TimeLimit(self, raw, seconds)
 

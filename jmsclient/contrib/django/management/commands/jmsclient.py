@@ -35,7 +35,7 @@ class Command(BaseCommand):
         ):
             code = main([command, *arguments])
         if code and self._called_from_command_line:
-            sys.exit(code)  # the reason is already on stderr
+            sys.exit(code)  # the command has already written its error to stderr
         if code:
             raise CommandError(f"jmsclient {command} exited with code {code}", returncode=code)
 
