@@ -82,7 +82,7 @@ class MessageIterator(AsyncIterator[Message]):
 
     def _begin(self, task: asyncio.Task[Any]) -> None:
         self._task = task
-        self._cancelling = task.cancelling()
+        self._initial_cancel_count = task.cancelling()
         self._slot = self._receiver.reader.slots[task]
         self._slot.looping = True
 
@@ -116,7 +116,7 @@ class MessageIterator(AsyncIterator[Message]):
         """
         slot = self._slot
         slot.looping = False
-        if slot.arrival is not None and self._task.cancelling() > self._cancelling:
+        if slot.arrival is not None and self._task.cancelling() > self._initial_cancel_count:
             slot.interrupted = True
             call_on_loop(self._task.get_loop(), self._receiver.tasks.loop_interrupted, slot)
 

@@ -155,15 +155,15 @@ def _error_for_message(error: JmsClientError, message_id: str, *, in_doubt: bool
     return message_error
 
 
-def complete_batch(batch: list[Sending], unexpected: Exception | None) -> None:
+def complete_batch(batch: list[Sending], batch_error: Exception | None) -> None:
     """Complete each future with the outcome that `send_batch` recorded.
 
-    If `send_batch` itself raised `unexpected`, the unconfirmed sends stay in doubt.
+    If `send_batch` itself raised `batch_error`, the unconfirmed sends stay in doubt.
     """
     confirmed = SendFate.CONFIRMED
     for sending in batch:
-        error = None if sending.fate is confirmed else unexpected or sending._error
-        if error is not None and unexpected is None and not (isinstance(error, SendError) and error.in_doubt):
+        error = None if sending.fate is confirmed else batch_error or sending._error
+        if error is not None and batch_error is None and not (isinstance(error, SendError) and error.in_doubt):
             sending.fate = SendFate.UNSENT
         if sending.done():
             continue

@@ -68,12 +68,12 @@ _ANNOTATION_PREFIX: Final = "JMS_AMQP_MA_"
 
 _ID_PROPERTIES: Final = (ORIGINAL_ID, "NATIVE_MESSAGE_ID")
 """The properties that hold the sender's message id if a provider has replaced it. Artemis sets `NATIVE_MESSAGE_ID`."""
-_SEND_IDENTITY: Final = frozenset(
+_PER_SEND_PROPERTIES: Final = frozenset(
     (*_ID_PROPERTIES, "JMSXUserID", "JMSXAppID", "JMS_IBM_PutApplType", "JMS_IBM_PutDate", "JMS_IBM_PutTime", "JMS_TIBCO_SENDER")
 )
 """The properties that describe one particular send, such as its user and time. A forward is a new send, so it drops them."""
 _LIBRARY_PREFIX: Final = "JMS_jmsclient_"
-_ORIGIN: Final = "JMS_jmsclient_original_destination"
+_ORIGINAL_DESTINATION: Final = "JMS_jmsclient_original_destination"
 
 Value = TypeVar("Value")
 
@@ -97,15 +97,13 @@ def kept_by_forward(
     A dead letter keeps the properties that record its failure, unless it was received from its original destination again. So an
     application can archive or requeue a dead letter by forwarding it (TR-70).
     """
-    is_dead_letter = properties.get(_ORIGIN, sent_to) != sent_to
+    is_dead_letter = properties.get(_ORIGINAL_DESTINATION, sent_to) != sent_to
     kept = {
         name: value
         for name, value in kept_by_copy(properties).items()
-        if name not in _SEND_IDENTITY and (is_dead_letter or not name.startswith(_LIBRARY_PREFIX))
+        if name not in _PER_SEND_PROPERTIES and (is_dead_letter or not name.startswith(_LIBRARY_PREFIX))
     }
-    if "uuid" in kept and f"ID:{kept['uuid']}" in (
-        message_id,
-        *map(properties.get, _ID_PROPERTIES),
-    ):  # an outbox derives the `uuid` property from the message id
+    # An outbox derives the `uuid` property from the message id. A forward gets a new id, so it must drop such a `uuid`.
+    if "uuid" in kept and f"ID:{kept['uuid']}" in (message_id, *map(properties.get, _ID_PROPERTIES)):
         del kept["uuid"]
     return kept

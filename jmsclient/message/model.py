@@ -376,9 +376,8 @@ class Message:
         """Return the properties that the application set. For a received message, return the properties that a forward keeps."""
         if not self._read_only_flags & _PROPERTIES:
             return dict(self._content.properties())
-        source = (
-            self._content if self._read_only_flags & _SHARED else self._received
-        )  # use the content as received, because a send changes the id of the writable copy
+        # Use the content as it was received, because a send changes the id of the writable copy.
+        source = self._content if self._read_only_flags & _SHARED else self._received
         properties = source.properties()
         return kept_by_forward(properties, source.message_id, source.header("destination")) if properties else {}
 

@@ -137,7 +137,7 @@ class Buffer:
         used = prefetched + (len(self.checked_out) if self._counts_unsettled else 0)
         count = max(0, min(self.window - used, self.max_prefetched - prefetched)) if used <= self._refill_threshold else 0
         size = self._recent_size or ASSUMED_MESSAGE_SIZE
-        byte_mark = None
+        refill_mark_for_bytes = None
         if count > 0 and size * self.window > self._window_bytes:
             buffered = self.queue.copy()
             used_bytes = sum(map(_size, buffered)) + self.granted * size
@@ -149,13 +149,13 @@ class Buffer:
             # messages have been consumed.
             if not count:
                 excess = max(1, -(-(used_bytes - self._refill_threshold_bytes) // size))
-                byte_mark = max(len(buffered) - excess, -self.granted)
+                refill_mark_for_bytes = max(len(buffered) - excess, -self.granted)
         if count > 0:
             self.granted += count
             self.requests_sent += 1
         self._update_refill_mark()
-        if byte_mark is not None:
-            self.refill_mark = min(self.refill_mark, byte_mark)
+        if refill_mark_for_bytes is not None:
+            self.refill_mark = min(self.refill_mark, refill_mark_for_bytes)
         return count
 
     def plan_single_request(self) -> bool:

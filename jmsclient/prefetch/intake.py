@@ -141,10 +141,10 @@ class Intake:
             self.buffer.record_drain()
             lost = self.buffer.release(lambda arrival: not arrival.settled and arrival.receiver is not current)
             self.demand_unknown = False
-            counts_on_send = not self.records_hand_over
+            broker_counts_on_send = not self.records_hand_over
             if current is not None and self._get_records_hand_over is not None:
                 self.records_hand_over = self._get_records_hand_over()
-        if lost and counts_on_send:
+        if lost and broker_counts_on_send:
             self._on_lost(lost)
         self.top_up()
         self._on_arrival()

@@ -113,8 +113,8 @@ class NodeBuilder:
             raise SelectorSyntaxError(
                 f"{error}: write it before _, % or itself only", pattern_token.start_pos + 2 + error.offset + quotes
             ) from None
-        negative = negated is not None
-        return Like(identifier=identifier, pattern=pattern, escape=escape, negated=negative, column=operand.column, depth=2)
+        is_negated = negated is not None
+        return Like(identifier=identifier, pattern=pattern, escape=escape, negated=is_negated, column=operand.column, depth=2)
 
     def is_null(self, children: list[Any]) -> Node:
         operand, negated = children

@@ -35,7 +35,7 @@ Reader: TypeAlias = Callable[[str], Any]
 Test: TypeAlias = Callable[[Reader], bool | None]
 Value: TypeAlias = Callable[[Reader], Any]
 
-_MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_MIRRORED_OPERATORS = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
 @functools.singledispatch
@@ -146,7 +146,7 @@ def _(node: Or) -> Test:
 def _(node: Comparison) -> Test:
     symbol, left, right = node.operator, node.left, node.right
     if isinstance(left, Constant) and isinstance(right, Identifier):
-        symbol, left, right = _MIRRORED[symbol], right, left
+        symbol, left, right = _MIRRORED_OPERATORS[symbol], right, left
     if isinstance(left, Identifier) and isinstance(right, Constant):
         return _compare_with(left.name, symbol, right.value)
     read_left, read_right = value(left), value(right)

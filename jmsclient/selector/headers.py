@@ -13,12 +13,12 @@ from jmsclient.message import DEFAULT_PRIORITY, Content
 from jmsclient.message.conversion import DELIVERY_COUNT
 
 
-def _milliseconds(content: Content) -> int | None:
+def _timestamp_millis(content: Content) -> int | None:
     seconds = content.header("timestamp")
     return None if seconds is None else round(seconds * 1000)
 
 
-def _mode(content: Content) -> str:
+def _delivery_mode(content: Content) -> str:
     return "PERSISTENT" if content.header("persistent") else "NON_PERSISTENT"
 
 
@@ -29,10 +29,10 @@ def _priority(content: Content) -> int:
 
 HEADERS: dict[str, Callable[[Content], Any]] = {
     "JMSCorrelationID": lambda content: content.header("correlation_id"),
-    "JMSDeliveryMode": _mode,
+    "JMSDeliveryMode": _delivery_mode,
     "JMSMessageID": lambda content: content.message_id,
     "JMSPriority": _priority,
-    "JMSTimestamp": _milliseconds,
+    "JMSTimestamp": _timestamp_millis,
     "JMSType": lambda content: content.header("type"),
 }
 

@@ -48,7 +48,7 @@ _TOKEN_PHRASES = {  # the phrase for each expected token, in the order in which 
     "_CLOSE": ")",
     "$END": "the end of the selector",
 }
-_PART_OF_A_VALUE = {"TEXT", "_OPEN", "PLUS"}
+_VALUE_START_TOKENS = {"TEXT", "_OPEN", "PLUS"}
 _HINTS = {
     '"': "strings need single quotes",
     "!": "use <> for inequality",
@@ -124,7 +124,7 @@ def _describe_token(token: Token) -> str:
 def _describe_expected(expected: Iterable[str]) -> str:
     names = set(expected)
     if "IDENTIFIER" in names:
-        names -= _PART_OF_A_VALUE
+        names -= _VALUE_START_TOKENS
     phrases = [phrase for name, phrase in _TOKEN_PHRASES.items() if name in names]
     return phrases[0] if len(phrases) == 1 else f"{', '.join(phrases[:-1])} or {phrases[-1]}"
 

@@ -16,7 +16,7 @@ _MAX_NAME_LENGTH: Final = 1024
 """The maximum length of a name in characters. A broker closes the connection if a name does not fit in a frame."""
 _REPLY_PROPERTIES: Final = ("targetClient", "CCSID", "encoding")
 """The properties with which an IBM MQ requester specifies the encoding of its reply."""
-_MANAGEMENT: Final = re.compile(
+_MANAGEMENT_ADDRESS: Final = re.compile(
     r"""
     (activemq|hornetq)\.(management|notifications)                              # Artemis, WildFly
     | activemq\.(scheduler\.management|statistics\.|agent\b)                    # ActiveMQ Classic
@@ -46,7 +46,7 @@ def plain_destination(uri: str, *, for_reply: bool = False) -> Destination:
         InvalidDestinationError: The name is malformed, or is not a single ordinary queue, topic or exchange.
     """
     destination = parse_destination(uri)
-    if problem := _problem(destination, for_reply=for_reply):
+    if problem := _refusal_reason(destination, for_reply=for_reply):
         raise InvalidDestinationError(f"{uri!r:.200} comes from a message and is refused, because it {problem}")
     return destination
 
@@ -61,7 +61,7 @@ def usable_reply_address(uri: str | None) -> str | None:
     return uri
 
 
-def _problem(destination: Destination, *, for_reply: bool) -> str | None:
+def _refusal_reason(destination: Destination, *, for_reply: bool) -> str | None:
     name = destination.name
     if len(name) > _MAX_NAME_LENGTH:
         return f"is longer than {_MAX_NAME_LENGTH} characters"
@@ -76,6 +76,6 @@ def _problem(destination: Destination, *, for_reply: bool) -> str | None:
         return "has options or lists several destinations"
     if _URL.search(name) or (destination.jndi and _FOREIGN_JNDI_NAME.search(destination.name.removeprefix("java:"))):
         return "names another server or naming provider"
-    if _MANAGEMENT.search(name):
+    if _MANAGEMENT_ADDRESS.search(name):
         return "is a broker's management address"
     return None

@@ -390,7 +390,7 @@ class Administration(ABC):
             ConfigurationError: An argument is invalid.
             UnsupportedFeatureError: The broker does not support the request.
         """
-        self._define(Queue(name), _settings_among(locals()))
+        self._define(Queue(name), _destination_settings(locals()))
 
     def create_topic(
         self,
@@ -435,7 +435,7 @@ class Administration(ABC):
             ConfigurationError: An argument is invalid.
             UnsupportedFeatureError: The broker does not support the request.
         """
-        self._define(Topic(name), _settings_among(locals()))
+        self._define(Topic(name), _destination_settings(locals()))
 
     def _define(self, destination: Queue | Topic, settings: dict[str, Any]) -> None:
         """Create or reconfigure a destination. Backends override this method to implement `create_queue` and `create_topic`.
@@ -494,7 +494,7 @@ def checked_target(source: Destination, target: str | Destination) -> Queue:
     return queue
 
 
-def _settings_among(arguments: dict[str, Any]) -> dict[str, Any]:
+def _destination_settings(arguments: dict[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in arguments.items() if name not in ("self", "name")}
 
 

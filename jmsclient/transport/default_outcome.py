@@ -38,7 +38,7 @@ def default_outcome(symbol: str | None) -> DefaultOutcome:
     """Parse a default outcome symbol. None means `accepted`."""
     if symbol is None:
         return ACCEPTED
-    name, flags = _parts(symbol)
+    name, flags = _split_symbol(symbol)
     if name == "accepted":
         return ACCEPTED
     if name in ("rejected", "released"):
@@ -61,7 +61,7 @@ def default_outcome(symbol: str | None) -> DefaultOutcome:
     )
 
 
-def _parts(symbol: str) -> tuple[str, frozenset[str] | None]:
+def _split_symbol(symbol: str) -> tuple[str, frozenset[str] | None]:
     """Split a symbol into its short name and its flags. The flags are None if they are invalid."""
     name = symbol.strip()
     if name.startswith("amqp:") and name.endswith(":list"):
@@ -70,5 +70,5 @@ def _parts(symbol: str) -> tuple[str, frozenset[str] | None]:
     if not bracket:
         return name, frozenset()
     flags = frozenset(flag.strip() for flag in rest.removesuffix(")").split(","))
-    known = rest.endswith(")") and flags <= _FLAGS and name == _MODIFIED
-    return (name, flags) if known else (symbol, None)
+    flags_are_valid = rest.endswith(")") and flags <= _FLAGS and name == _MODIFIED
+    return (name, flags) if flags_are_valid else (symbol, None)

@@ -142,13 +142,15 @@ def parse_reconnect_policy(parameters: Mapping[str, str], *, enabled_by_default:
 
     `enabled_by_default` applies if the URL has no reconnect parameters. Raises ConfigurationError.
     """
-    typed, default = UrlParameters(parameters), ReconnectPolicy()
-    reconnects = typed.boolean(
+    url_parameters, default = UrlParameters(parameters), ReconnectPolicy()
+    reconnects = url_parameters.boolean(
         RECONNECT_PARAMETER, default=enabled_by_default or any(name in parameters for name in RECONNECT_PARAMETERS)
     )
-    attempts = typed.integer(ATTEMPTS_PARAMETER, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _MAX_VALUE)
+    attempts = url_parameters.integer(
+        ATTEMPTS_PARAMETER, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _MAX_VALUE
+    )
     initial_delay, max_delay = (
-        typed.number(name, seconds, "seconds, 0 or more", lambda value: 0 <= value < _MAX_VALUE)
+        url_parameters.number(name, seconds, "seconds, 0 or more", lambda value: 0 <= value < _MAX_VALUE)
         for name, seconds in ((INITIAL_DELAY_PARAMETER, default.initial_delay), (MAX_DELAY_PARAMETER, default.max_delay))
     )
     return (

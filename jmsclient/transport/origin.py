@@ -27,7 +27,7 @@ _ARTEMIS_RECORDS: Final = (
 )
 _MULTICAST, _ANYCAST = 0, 1
 _RABBITMQ_RECORD: Final = "x-last-death-queue"
-_NAMELESS_RECORDS: Final = ("dlqDeliveryFailureCause", "originalExpiration", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
+_RECORDS_WITHOUT_QUEUE: Final = ("dlqDeliveryFailureCause", "originalExpiration", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
 """The properties with which ActiveMQ Classic, OpenMQ and WebLogic mark a moved message without naming its queue."""
 _DEAD_LETTER_SUFFIX: Final = "/$deadletterqueue"
 """The suffix that Service Bus appends to a queue's name to form the name of its dead letter queue."""
@@ -117,7 +117,7 @@ def _moves(content: Content) -> Iterator[_Move]:
                 yield _artemis_move(address, queue, routing_type)
         if (queue := fields.get(_RABBITMQ_RECORD)) is not None:
             yield _Move(str(queue), (str(queue),))
-        if any(name.startswith(_NAMELESS_RECORDS) for name in fields):
+        if any(name.startswith(_RECORDS_WITHOUT_QUEUE) for name in fields):
             yield _Move()
 
 

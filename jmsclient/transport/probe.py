@@ -10,7 +10,7 @@ from jmsclient.deprecated import forward_deprecated_members
 from jmsclient.transport.contract import Peer
 
 Value = bool | str | None
-_CONSERVATIVE: Mapping[str, Value] = {
+_CONSERVATIVE_VALUES: Mapping[str, Value] = {
     "drain": "may_miss",
     "count_after_loss": "unspecified",
     "order_of_mixed_persistence": False,
@@ -54,7 +54,7 @@ class Finding:
     @property
     def is_conservative(self) -> bool:
         """Whether the library deliberately assumes less than was measured, because a few trials cannot prove a guarantee."""
-        return self.measured != self.assumed and _CONSERVATIVE.get(self.name) == self.assumed
+        return self.measured != self.assumed and _CONSERVATIVE_VALUES.get(self.name) == self.assumed
 
     @property
     def differs(self) -> bool:

@@ -54,7 +54,7 @@ def _redact_url(url: str, details: bool) -> str:
     if scheme is None:
         return HIDDEN
     visible, rest = scheme[0], url[scheme.end() :]
-    if not local and "@" in rest and not _is_at_in_parameter(rest):
+    if not local and "@" in rest and not _at_sign_is_in_query(rest):
         credentials, _, rest = rest.rpartition("@")
         visible += _redact_credentials(visible, credentials) if details else HIDDEN
         if "=" in credentials:  # the @ may belong to a password parameter, whose end would look like a host
@@ -66,7 +66,7 @@ def _redact_url(url: str, details: bool) -> str:
     return visible + location + (_redact_query(query) if details else "")
 
 
-def _is_at_in_parameter(rest: str) -> bool:
+def _at_sign_is_in_query(rest: str) -> bool:
     location, _, query = rest.partition("?")
     return "@" not in location and query.partition("=")[0] in _HARMLESS_PARAMETERS | _SECRET_PARAMETERS
 

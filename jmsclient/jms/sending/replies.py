@@ -57,7 +57,7 @@ def prepare_reply(request: Message, body: object, overrides: SendArguments, rule
     destination = plain_destination(address, for_reply=True)
     arguments: SendArguments = {"persistent": request.persistent, **overrides}
     arguments["correlation_id"] = (
-        overrides.get("correlation_id") or _correlation_id(request, destination, rule) or _sent_id(request)
+        overrides.get("correlation_id") or _correlation_id(request, destination, rule) or _original_message_id(request)
     )
     if rule == "ibm_mq":
         body_properties = body.properties if isinstance(body, Message) else {}
@@ -71,14 +71,14 @@ def prepare_reply(request: Message, body: object, overrides: SendArguments, rule
 def _correlation_id(request: Message, reply_to: Destination, rule: ReplyRule) -> str | None:
     """Return the correlation id that the requester expects, or None if it expects the request's message id."""
     if rule == "webmethods":
-        return request.correlation_id or next(iter(_tags(request.properties)), None)
+        return request.correlation_id or next(iter(_webmethods_tags(request.properties)), None)
     is_native_mq = rule == "ibm_mq" and ("targetClient", "1") in reply_to.properties  # a native MQ request has no MQRFH2 header
     if is_native_mq and not request.properties.get("JMS_IBM_Report_Pass_Correl_ID"):
         return None
     return request.correlation_id
 
 
-def _sent_id(request: Message) -> str | None:
+def _original_message_id(request: Message) -> str | None:
     """Return the message id that the requester's send returned.
 
     This differs from the request's current id if the provider assigned a new id when it was dead-lettered or requeued.
@@ -86,7 +86,7 @@ def _sent_id(request: Message) -> str | None:
     return original_id(request.content) or request.message_id
 
 
-def _tags(properties: Mapping[str, PropertyValue]) -> list[str]:
+def _webmethods_tags(properties: Mapping[str, PropertyValue]) -> list[str]:
     return [str(value) for name in _WEBMETHODS_TAGS if (value := properties.get(name)) not in (None, "")]
 
 
@@ -172,7 +172,7 @@ class ReplyQueue:
                 raise IllegalStateError(f"another request is waiting with correlation_id={key!r}; use a unique id or omit it")
             self._request_count += 1
             request = PendingRequest(arguments, on_reply, self._request_count)
-            self._register(request, *keys, *_tags(properties)[:1])
+            self._register(request, *keys, *_webmethods_tags(properties)[:1])
             self._sending[request.number] = None
         try:
             yield request

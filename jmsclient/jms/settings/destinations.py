@@ -27,7 +27,7 @@ def _parse_flag(attribute: str, text: str) -> object:
     return getattr(Queue("any", **arguments), attribute)
 
 
-def _parse_buffer(key: str, text: str) -> object:
+def _parse_buffer_setting(key: str, text: str) -> object:
     return getattr(ConsumerOptions(**{key: _BUFFER_PARSERS[key](text)}), key)
 
 
@@ -35,7 +35,7 @@ _PARSERS: dict[str, ValueParser] = {
     "name": _parse_name,
     **{key: partial(_parse_flag, attribute) for key, attribute in FLAGS.items()},
     **plain_parsers({"prefetch": int}),
-    **{key: partial(_parse_buffer, key) for key in ("read_ahead_messages", "read_ahead_refill", "buffer_bytes")},
+    **{key: partial(_parse_buffer_setting, key) for key in ("read_ahead_messages", "read_ahead_refill", "buffer_bytes")},
 }
 
 

@@ -40,7 +40,7 @@ class TableValue:
     def matches(self, *names: str) -> bool:
         pattern = self.pattern
         if self.from_environment:
-            pattern, names = _as_variable(pattern), tuple(map(_as_variable, names))
+            pattern, names = _as_variable_name(pattern), tuple(map(_as_variable_name, names))
         return any(name == pattern or ("*" in pattern and fnmatchcase(name, pattern)) for name in names)
 
 
@@ -135,7 +135,7 @@ def _variables(section: str) -> Iterator[tuple[str, str, str, str]]:
             yield pattern, key, text, variable
 
 
-def _as_variable(name: str) -> str:
+def _as_variable_name(name: str) -> str:
     return re.sub(r"[^\w*]", "_", name).upper()
 
 
