@@ -53,17 +53,17 @@ def parse_parameters(parameters: Mapping[str, str]) -> BrokerParameters:
     for name in parameters:
         if name not in ALLOWED:
             raise ConfigurationError(f"unknown parameter {name!r} of an embedded: URL; allowed: {', '.join(ALLOWED)}")
-    store, typed = parameters.get("store"), UrlParameters(parameters)
-    attach = typed.boolean("attach", default=False)
+    store, url_parameters = parameters.get("store"), UrlParameters(parameters)
+    attach = url_parameters.boolean("attach", default=False)
     if attach and store is None:
         raise ConfigurationError("attach=yes without a store: only a store is shared between processes; add store=FILE")
     return BrokerParameters(
         store=None if store is None else _resolve_store_path(store),
-        private=typed.boolean("private", default=False),
+        private=url_parameters.boolean("private", default=False),
         attach=attach,
         defaults=_parse_template(parameters),
-        startup={pause: typed.choice(name, None, _TRUE_FALSE) for name, pause in _PAUSES.items()},
-        scan_interval=typed.number(_SCAN_PARAMETER, 30.0, "seconds as a number >= 0", lambda value: value >= 0),
+        startup={pause: url_parameters.choice(name, None, _TRUE_FALSE) for name, pause in _PAUSES.items()},
+        scan_interval=url_parameters.number(_SCAN_PARAMETER, 30.0, "seconds as a number >= 0", lambda value: value >= 0),
     )
 
 
@@ -74,16 +74,16 @@ def _parse_template(parameters: Mapping[str, str]) -> QueueSettings:
 
 def _parse_setting(parameters: Mapping[str, str], name: str) -> object:
     """Convert a URL parameter to the type of its `QueueSettings` field."""
-    typed = UrlParameters(parameters)
+    url_parameters = UrlParameters(parameters)
     match str(_TEMPLATE_FIELDS[name].type).removesuffix(" | None"):
         case "int":
-            return typed.integer(name, None, "a whole number, or -1 for none")
+            return url_parameters.integer(name, None, "a whole number, or -1 for none")
         case "float":
-            return typed.number(name, None)
+            return url_parameters.number(name, None)
         case "bool":
-            return typed.choice(name, None, _TRUE_FALSE)
+            return url_parameters.choice(name, None, _TRUE_FALSE)
         case "DefaultReadAhead":
-            return typed.choice(name, None, _READ_AHEAD, f"one of {', '.join(_READ_AHEAD)}")
+            return url_parameters.choice(name, None, _READ_AHEAD, f"one of {', '.join(_READ_AHEAD)}")
     text = parameters[name]
     if not text.strip():
         raise ConfigurationError(f"{name} is empty: expected a value, or none")

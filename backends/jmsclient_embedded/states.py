@@ -69,30 +69,30 @@ def _rows(
     return tuple(Transition(rule, source, target, trigger) for source in sources for target in targets)
 
 
-_QUEUED: Final = (MessageState.VISIBLE, MessageState.DELAYED, MessageState.PAUSED, MessageState.ORDERED)
+_QUEUED_STATES: Final = (MessageState.VISIBLE, MessageState.DELAYED, MessageState.PAUSED, MessageState.ORDERED)
 """The states that a message can enter when it is enqueued or requeued."""
-_READY: Final = (MessageState.VISIBLE, MessageState.PAUSED, MessageState.ORDERED)
+_STATES_AFTER_DELAY: Final = (MessageState.VISIBLE, MessageState.PAUSED, MessageState.ORDERED)
 
 TRANSITIONS: Final = (
     *_rows("T4", (None,), (MessageState.SEND,), "send in a transaction, or one that must be stored first"),
-    *_rows("T5", (MessageState.SEND,), _QUEUED, "commit, or stored"),
+    *_rows("T5", (MessageState.SEND,), _QUEUED_STATES, "commit, or stored"),
     *_rows("T6", (MessageState.SEND,), (MessageState.GONE,), "rollback, or could not be stored"),
-    *_rows("T7", (None,), _QUEUED, "plain send, or a blocked send gets quota (T2)"),
-    *_rows("T8", (MessageState.DELAYED,), _READY, "due time"),
+    *_rows("T7", (None,), _QUEUED_STATES, "plain send, or a blocked send gets quota (T2)"),
+    *_rows("T8", (MessageState.DELAYED,), _STATES_AFTER_DELAY, "due time"),
     *_rows("T9", (MessageState.PAUSED,), (MessageState.VISIBLE, MessageState.ORDERED), "insertion resumed"),
     *_rows("T10", (MessageState.VISIBLE,), (MessageState.RECEIVE,), "dispatched to a consumer with demand"),
     *_rows("T11", (MessageState.RECEIVE,), (MessageState.RECEIVE,), "handed to application code: its count rises by one"),
     *_rows("T12", (MessageState.RECEIVE,), (MessageState.GONE,), "acknowledged, or committed"),
-    *_rows("T13", (MessageState.RECEIVE,), _QUEUED, "released before the application saw it"),
-    *_rows("T14", (MessageState.RECEIVE,), _QUEUED, "rolled back, recovered, or its owner closed or died"),
+    *_rows("T13", (MessageState.RECEIVE,), _QUEUED_STATES, "released before the application saw it"),
+    *_rows("T14", (MessageState.RECEIVE,), _QUEUED_STATES, "rolled back, recovered, or its owner closed or died"),
     *_rows("T15", (MessageState.RECEIVE,), (MessageState.REDELIVERY_COUNT_EXCEEDED,), "redelivery limit reached, or dead-lettered"),
     *_rows("T15", (MessageState.REDELIVERY_COUNT_EXCEEDED,), (MessageState.GONE,), "to the error destination, or discarded"),
-    *_rows("T16", _QUEUED, (MessageState.EXPIRED,), "expiry time"),
+    *_rows("T16", _QUEUED_STATES, (MessageState.EXPIRED,), "expiry time"),
     *_rows(
         "T16", (MessageState.RECEIVE,), (MessageState.EXPIRED,), "expiry time, found by its consumer before the application saw it"
     ),
     *_rows("T16", (MessageState.EXPIRED,), (MessageState.GONE,), "discarded, logged or redirected"),
-    *_rows("T17", _QUEUED, (MessageState.GONE,), "moved or deleted by management"),
+    *_rows("T17", _QUEUED_STATES, (MessageState.GONE,), "moved or deleted by management"),
     *_rows("IF-34", (MessageState.ORDERED,), (MessageState.VISIBLE,), "the head of its unit of order has finished"),
 )
 

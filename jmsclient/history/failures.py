@@ -48,12 +48,12 @@ _WRITE_OUTAGE_PREFIXES = (
 )
 # These errors are matched by text, because psycopg has no SQLSTATE for a failed connection attempt. The last two patterns are the
 # timeouts of psycopg's and SQLAlchemy's pools.
-_EXHAUSTED = re.compile(
+_CONNECTIONS_EXHAUSTED_PATTERN = re.compile(
     "too many (clients|connections)|connection slots are reserved|no more connections allowed"
     "|couldn't get a connection|QueuePool limit",
     re.IGNORECASE,
 )
-_WRAPAROUND = "database is not accepting commands"
+_WRAPAROUND_TEXT = "database is not accepting commands"
 """The error text of PostgreSQL's protection against transaction id wraparound.
 
 This error is an outage, although it has the same SQLSTATE as an oversized row.
@@ -71,7 +71,7 @@ class ConnectionsExhaustedError(HistoryUnavailableError):
 def history_error(text: str, cause: BaseException) -> HistoryUnavailableError:
     """Return the history error that corresponds to a driver's error, with `text` as its message."""
     error = driver_error(cause)
-    if isinstance(error, UnicodeEncodeError) or (_matches(error, _DATA_ERROR_PREFIXES) and _WRAPAROUND not in str(error)):
+    if isinstance(error, UnicodeEncodeError) or (_matches(error, _DATA_ERROR_PREFIXES) and _WRAPAROUND_TEXT not in str(error)):
         return HistoryDataError(text)
     return HistorySetupError(text) if _matches(error, _SETUP_ERROR_PREFIXES) else HistoryUnavailableError(text)
 
@@ -83,7 +83,7 @@ def is_write_outage(error: BaseException) -> bool:
 
 def is_exhausted(error: BaseException) -> bool:
     """Return whether a connection attempt has failed because all connections are in use."""
-    return _EXHAUSTED.search(str(error)) is not None
+    return _CONNECTIONS_EXHAUSTED_PATTERN.search(str(error)) is not None
 
 
 def causes(error: BaseException) -> Iterator[BaseException]:

@@ -13,7 +13,7 @@ from jmsclient.options import check_key_part
 from jmsclient.transport.credentials import check_text
 from jmsclient.transport.redaction import HOST_NAME, has_misplaced_parameter, redact
 
-_GROUP = "jmsclient.histories"
+_ENTRY_POINT_GROUP = "jmsclient.histories"
 _ESCAPED_BYTE = re.compile("[\udc80-\udcff]")
 """The surrogates with which Python represents the bytes of a file name that is not UTF-8."""
 URL_FORMS = (
@@ -55,14 +55,14 @@ def open_history(url: str, *, namespace: str = "default", operation_timeout: flo
             return _open_redis(url, namespace, operation_timeout)
         case "postgresql" | "postgres":
             return _open_postgresql("postgresql:" + rest, namespace, operation_timeout)
-    points = {point.name.lower(): point for point in entry_points(group=_GROUP)}
-    if colon and scheme.lower() in points:
-        return _open_third_party(points[scheme.lower()], url, namespace, operation_timeout)
+    plugins = {point.name.lower(): point for point in entry_points(group=_ENTRY_POINT_GROUP)}
+    if colon and scheme.lower() in plugins:
+        return _open_third_party(plugins[scheme.lower()], url, namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)valkeys?(\+sentinel|\+cluster)?", scheme):
         return _open_redis(f"{scheme.lower().replace('valkey', 'redis')}:{rest}", namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)postgres(ql)?\+\w+", scheme):  # SQLAlchemy's URLs name a driver
         return _open_postgresql("postgresql:" + rest, namespace, operation_timeout)
-    kinds = ", ".join([URL_FORMS, *(f"{name}:" for name in sorted(points))])
+    kinds = ", ".join([URL_FORMS, *(f"{name}:" for name in sorted(plugins))])
     redacted = without_secrets(url)
     kind = f" {scheme!r}" if redacted.startswith(f"{scheme}:") else ""
     raise ConfigurationError(f"history {redacted!r}: unsupported scheme{kind}; expected {kinds}")

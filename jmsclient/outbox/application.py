@@ -38,8 +38,8 @@ class Outbox:
     """
 
     def __init__(self, database: Any = None, *, namespace: str | None = None) -> None:
-        self._borrowed = isinstance(database, DocumentHistory)
-        self.namespace: str = database.namespace if self._borrowed else namespace or read_settings()["namespace"]
+        self._is_history_borrowed = isinstance(database, DocumentHistory)
+        self.namespace: str = database.namespace if self._is_history_borrowed else namespace or read_settings()["namespace"]
         check_key_part("namespace", self.namespace)
         if namespace not in (None, self.namespace):
             raise ConfigurationError(f"namespace={namespace!r}: expected a non-empty name, and with a history, that history's")
@@ -47,7 +47,7 @@ class Outbox:
             database = open_database(database, self.namespace)
         elif hasattr(database, "sync_engine"):
             raise ConfigurationError("the outbox's relay cannot use an AsyncEngine: pass the database's URL or a blocking Engine")
-        elif database is not None and not self._borrowed:
+        elif database is not None and not self._is_history_borrowed:
             database = SqlHistory(database, namespace=self.namespace)
         self._history: DocumentHistory | None = database
         if database is not None and not isinstance(database.outbox, SqlOutbox):
@@ -160,7 +160,7 @@ class Outbox:
 
     def close(self) -> None:
         """Close the database connections that the outbox opened."""
-        if self._history is not None and not self._borrowed:
+        if self._history is not None and not self._is_history_borrowed:
             self._history.close()
 
     def __enter__(self) -> Self:

@@ -51,7 +51,7 @@ class OutboxMonitor:
         self._lock = threading.Lock()  # guards changes to outages and _relays
         self._relays: tuple[WatchedRelay, ...] = ()
         self._prepared = False
-        self._count_at = -math.inf
+        self._next_count_at = -math.inf
         self._stopped, self._ended = clock.wakeup(), clock.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-monitor-of-relay", daemon=True)
 
@@ -132,8 +132,8 @@ class OutboxMonitor:
     def _count(self, relays: tuple[WatchedRelay, ...]) -> None:
         """Refresh the backlogs. Counting is slow with many destinations, so it is limited to 5 % of the elapsed time."""
         started = self._clock.monotonic()
-        if started >= self._count_at or relays != self.counted:
+        if started >= self._next_count_at or relays != self.counted:
             for relay in relays:
                 relay.backlog = [backlog for trigger in relay.triggers for backlog in self._store.backlog(trigger)]
             self.counted = relays
-            self._count_at = started + max(COUNT_INTERVAL, 20 * (self._clock.monotonic() - started))
+            self._next_count_at = started + max(COUNT_INTERVAL, 20 * (self._clock.monotonic() - started))

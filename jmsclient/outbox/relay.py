@@ -76,7 +76,7 @@ class Relay:
 
         A queue stays in the set while its destination accepts only partial batches.
         """
-        self._discover_at = -math.inf
+        self._next_discovery_at = -math.inf
         self._stop_at = math.inf
         self._in_round = False
         self._wakeup, self._pause_wakeup, self._ended = clock.wakeup(), clock.wakeup(), clock.wakeup()
@@ -162,7 +162,7 @@ class Relay:
         while (started := self._clock.monotonic()) < self._stop_at:
             stopping, sent_before = self._stop_at < math.inf, self.sent
             self._in_round = True
-            progressed = self._round()
+            progressed = self._run_round()
             self._in_round = False
             if stopping:
                 if not progressed:
@@ -181,7 +181,7 @@ class Relay:
             return RETRY_INTERVAL
         return DISCOVERY_INTERVAL if self.trigger is None else None
 
-    def _round(self) -> bool:
+    def _run_round(self) -> bool:
         """Send one batch from each queue. Return whether any queue got shorter."""
         progressed = False
         try:
@@ -198,9 +198,9 @@ class Relay:
 
     def _queues(self) -> list[OutboxQueue]:
         """List the queues to serve, and clear the delay state of the queues that have become empty."""
-        if self.trigger is None and self._clock.monotonic() >= self._discover_at:
+        if self.trigger is None and self._clock.monotonic() >= self._next_discovery_at:
             self.triggers = sorted({*self.triggers, *self.store.triggers()})
-            self._discover_at = self._clock.monotonic() + DISCOVERY_INTERVAL
+            self._next_discovery_at = self._clock.monotonic() + DISCOVERY_INTERVAL
         queues = self._waiting()
         for emptied in self._delayed.difference(queues):
             self._delayed.remove(emptied)

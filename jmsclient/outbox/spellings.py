@@ -29,7 +29,7 @@ class SpellingOrder:
 
     def ready(self, queues: list[OutboxQueue]) -> list[OutboxQueue]:
         """Return `queues`, except the queues whose destination has older waiting messages under another spelling of its URI."""
-        plain = {queue: _plain(queue) for queue in queues}
+        plain = {queue: _canonical_queue(queue) for queue in queues}
         pairs = [(variant, queue) for variant, queue in plain.items() if variant != queue and queue in plain]
         ages = {queue: age for trigger in sorted({queue.trigger for _, queue in pairs}) for queue, age in self._ages(trigger)}
         delayed = {queue for variant, queue in pairs if ages.get(variant, 0.0) > ages.get(queue, 0.0)}
@@ -51,10 +51,12 @@ class SpellingOrder:
     def _refused_keys(self, queue: OutboxQueue) -> dict[str, str]:
         """Map each key that has a refused message under another spelling of this queue's destination URI to that spelling."""
         if queue.trigger not in self._legacy_queues:
-            self._legacy_queues[queue.trigger] = {other for other, _ in self._ages(queue.trigger) if other != _plain(other)}
+            self._legacy_queues[queue.trigger] = {
+                other for other, _ in self._ages(queue.trigger) if other != _canonical_queue(other)
+            }
         legacy_queues = self._legacy_queues[queue.trigger]
         spelling_by_key: dict[str, str] = {}
-        for variant in sorted(other for other in legacy_queues if _plain(other) == queue):
+        for variant in sorted(other for other in legacy_queues if _canonical_queue(other) == queue):
             keys = {message.key: variant.destination for message in self._store.refused(variant, NO_LIMIT) if message.key}
             if not keys and variant.destination not in self._store.destinations(queue.trigger):
                 legacy_queues.remove(variant)
@@ -65,5 +67,5 @@ class SpellingOrder:
         return [(OutboxQueue(trigger, backlog.destination), backlog.age) for backlog in self._store.backlog(trigger)]
 
 
-def _plain(queue: OutboxQueue) -> OutboxQueue:
+def _canonical_queue(queue: OutboxQueue) -> OutboxQueue:
     return OutboxQueue(queue.trigger, plain_address(queue.destination))

@@ -12,7 +12,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.history.sql.drivers import NO_TABLE, driver_of, run
 from jmsclient.history.sql.outbox import COLUMNS, INSERT, MISSING, ROW
 
-_NAMED = f"{INSERT}({', '.join(f':{name}' for name in COLUMNS)})"
+_SQLALCHEMY_INSERT = f"{INSERT}({', '.join(f':{name}' for name in COLUMNS)})"
 
 
 def insert(connection: Any, values: Sequence[Any]) -> None:
@@ -50,7 +50,7 @@ async def insert_async(connection: Any, values: Sequence[Any]) -> None:
 
 
 def _execute_named(connection: Any, values: Sequence[Any]) -> Any:
-    return connection.execute(sys.modules["sqlalchemy"].text(_NAMED), dict(zip(COLUMNS, values, strict=True)))
+    return connection.execute(sys.modules["sqlalchemy"].text(_SQLALCHEMY_INSERT), dict(zip(COLUMNS, values, strict=True)))
 
 
 def _is_async(connection: object) -> bool:

@@ -25,7 +25,7 @@ from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.attach.frames import ProtocolError
 
-_RECORDS = {
+_DATACLASSES = {
     cls.__name__: cls
     for cls in (
         Capabilities,
@@ -85,7 +85,7 @@ def to_json(value: Any) -> Any:
         return {"tuple": [to_json(item) for item in value]}
     if isinstance(value, Mapping):
         return {"map": [[to_json(key), to_json(item)] for key, item in value.items()]}
-    if is_dataclass(value) and type(value).__name__ in _RECORDS:
+    if is_dataclass(value) and type(value).__name__ in _DATACLASSES:
         return {"record": [type(value).__name__, {field.name: to_json(getattr(value, field.name)) for field in fields(value)}]}
     raise ConfigurationError(f"a value of type {type(value).__name__} cannot be sent to the process that holds the store")
 
@@ -108,7 +108,7 @@ def from_json(data: Any) -> Any:
 def _decode_record(payload: Any) -> Any:
     """Decode a dataclass. Unknown fields from a newer peer are ignored, and fields that an older peer omits get their defaults."""
     name, values = payload
-    kind = _RECORDS[name]
+    kind = _DATACLASSES[name]
     field_names = {field.name for field in fields(kind)}
     return kind(**{key: from_json(value) for key, value in values.items() if key in field_names})
 

@@ -90,9 +90,8 @@ class ConsumerLifecycle:
             self.close_consumer(consumer, _noop)
         if not broker_session.consumers:
             self._end_session(broker_session)
-        elif any(
-            consumer.push_thread_id == get_ident() for consumer in broker_session.consumers
-        ):  # A sink is closing its own session. Waiting would deadlock, so report success now and finish after the sink returns.
+        elif any(consumer.push_thread_id == get_ident() for consumer in broker_session.consumers):
+            # A sink is closing its own session. Waiting would deadlock, so report success now and finish after the sink returns.
             on_closed()
 
     def lose_session(self, broker_session: BrokerSession) -> None:

@@ -40,8 +40,9 @@ class Settler:
         self._clock = clock
         self._deferred = deferred
         self.batched_accepts: deque[Arrival] = deque()
-        """The accepted deliveries that need no store write and wait for the next broker step. Any thread may append without the
-        lock.
+        """The accepted deliveries that need no store write and wait for the next broker step.
+
+        Any thread may append without taking the lock.
         """
 
     def accept_batched(self) -> None:
@@ -151,8 +152,9 @@ class Settler:
         return demand + len(unsent)
 
     def recall(self, dispatch_queue: DispatchQueue, entries: list[QueueEntry]) -> None:
-        """Requeue messages that the application has not seen, without dispatching them, for a consumption pause
-        (transition T13).
+        """Requeue messages that the application has not seen (transition T13).
+
+        They are not dispatched again, because consumption is being paused.
         """
         self._requeue(dispatch_queue, entries, RELEASE)
 

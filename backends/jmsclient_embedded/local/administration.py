@@ -382,17 +382,20 @@ def _queue_statistics(dispatch_queue: DispatchQueue) -> DestinationStatistics:
 
 def _topic_statistics(topic: TopicRoute) -> DestinationStatistics:
     """Return the statistics of a topic: the sums over its subscriptions, with the topic's own pause flags."""
-    parts = [_queue_statistics(dispatch_queue) for dispatch_queue in topic.queues]
+    subscription_statistics = [_queue_statistics(dispatch_queue) for dispatch_queue in topic.queues]
     flags = (topic.flags, *topic.parent_flags)
     sums: dict[str, int] = {
-        field.name: sum(getattr(part, field.name) for part in parts)
+        field.name: sum(getattr(statistics, field.name) for statistics in subscription_statistics)
         for field in fields(DestinationStatistics)
         if field.name not in ("pending_by_kind", "production_paused", "insertion_paused", "consumption_paused")
     }
-    kinds = {field.name: sum(getattr(part.pending_by_kind, field.name) for part in parts) for field in fields(PendingByKind)}
+    pending_sums = {
+        field.name: sum(getattr(statistics.pending_by_kind, field.name) for statistics in subscription_statistics)
+        for field in fields(PendingByKind)
+    }
     return DestinationStatistics(
         **sums,
-        pending_by_kind=PendingByKind(**kinds),
+        pending_by_kind=PendingByKind(**pending_sums),
         production_paused=any(pauses.production for pauses in flags),
         insertion_paused=any(pauses.insertion for pauses in flags),
         consumption_paused=any(pauses.consumption for pauses in flags),

@@ -427,8 +427,9 @@ class MessageQueue:
         self.stats.expired += len(entries)
 
     def remove(self, entries: Sequence[QueueEntry]) -> None:
-        """Remove messages that no consumer holds, for an administrator (transition T17). The caller counts them as moved or
-        deleted.
+        """Remove messages that no consumer holds, for an administrator (transition T17).
+
+        The caller counts them as moved or deleted.
         """
         self._remove_waiting(entries)
         self._finish(entries, MessageState.GONE)
@@ -491,8 +492,9 @@ class MessageQueue:
             self.quota.notify_capacity()
 
     def reject_loaded(self, entries: Sequence[QueueEntry]) -> None:
-        """Count messages that were over the redelivery limit when loaded from the store as received and removed
-        (transition T15).
+        """Count messages as received and removed (transition T15 at startup).
+
+        The messages had already exceeded the redelivery limit when they were loaded from the store.
         """
         for entry in entries:
             self.stats.received += 1

@@ -30,10 +30,10 @@ ReadyItem = QueueEntry | PlainContent | Texts
 class ReadyMessages:
     """The visible messages of a queue, in delivery order."""
 
-    __slots__ = ("_has_unwrapped", "_mask", "_new", "_requeued", "_unrestricted", "has_stored_rows")
+    __slots__ = ("_has_unwrapped", "_new", "_priority_mask", "_requeued", "_unrestricted", "has_stored_rows")
 
     def __init__(self) -> None:
-        self._mask = 0  # one bit for each priority that has messages
+        self._priority_mask = 0  # one bit for each priority that has messages
         self._unrestricted = True  # whether no message expires or excludes an owner
         self._has_unwrapped = False  # whether `_new` may hold `PlainContent` or `Texts` objects instead of entries
         self._new: tuple[deque[ReadyItem], ...] = tuple(deque() for _ in range(PRIORITIES))
@@ -42,7 +42,7 @@ class ReadyMessages:
         """Whether the persistent messages that are queued without a `QueueEntry` have rows in the store."""
 
     def __bool__(self) -> bool:
-        return bool(self._mask)
+        return bool(self._priority_mask)
 
     def put(self, entry: QueueEntry) -> None:
         """Insert a message at the position given by its priority and sequence number."""
@@ -52,13 +52,13 @@ class ReadyMessages:
             new.append(entry)
         else:
             heappush(self._requeued[level], (entry.sequence, entry))
-        self._mask |= 1 << level
+        self._priority_mask |= 1 << level
         if entry.expires_at is not None or entry.excluded_owners is not None:
             self._unrestricted = False
 
     def put_new(self, entries: Iterable[QueueEntry]) -> None:
         """Insert messages in order. They must not expire and must never have been delivered."""
-        new, mask = self._new, self._mask
+        new, mask = self._new, self._priority_mask
         for entry in entries:
             level = entry.priority
             level_queue = new[level]
@@ -67,19 +67,19 @@ class ReadyMessages:
             else:
                 heappush(self._requeued[level], (entry.sequence, entry))
             mask |= 1 << level
-        self._mask = mask
+        self._priority_mask = mask
 
     def put_last(self, contents: Iterable[PlainContent]) -> None:
         """Append messages without creating a `QueueEntry` for each.
 
         The messages must not expire, and must be in order and newer than all queued messages.
         """
-        new, mask = self._new, self._mask
+        new, mask = self._new, self._priority_mask
         for content in contents:
             level = content.priority
             new[level].append(content)
             mask |= 1 << level
-        self._mask = mask
+        self._priority_mask = mask
         self._has_unwrapped = True
 
     def put_texts(self, texts: Texts) -> bool:
@@ -88,7 +88,7 @@ class ReadyMessages:
         if new and new[-1].sequence > texts.first:
             return False
         new.append(texts)
-        self._mask |= 1 << texts.priority
+        self._priority_mask |= 1 << texts.priority
         self._has_unwrapped = True
         return True
 
@@ -117,10 +117,10 @@ class ReadyMessages:
 
         This is a hot path. It has a shortcut for when all messages are new, have one priority, never expire and exclude no owner.
         """
-        if self._unrestricted and self._mask:
-            level = self._mask.bit_length() - 1
+        if self._unrestricted and self._priority_mask:
+            level = self._priority_mask.bit_length() - 1
             new = self._new[level]
-            if self._mask == 1 << level and not self._requeued[level]:
+            if self._priority_mask == 1 << level and not self._requeued[level]:
                 assigned: list[QueueEntry | PlainContent] = []
                 while new and len(assigned) < max_count:
                     first = new.popleft()
@@ -131,13 +131,13 @@ class ReadyMessages:
                     else:
                         assigned.append(first)  # type: ignore[arg-type]  # not a Texts in this branch
                 if not new:
-                    self._mask = 0
+                    self._priority_mask = 0
                 return assigned, []
         assigned = []
         expired: list[QueueEntry] = []
         excluded: list[QueueEntry] = []
-        while self._mask and len(assigned) < max_count:
-            level = self._mask.bit_length() - 1
+        while self._priority_mask and len(assigned) < max_count:
+            level = self._priority_mask.bit_length() - 1
             new, requeued = self._new[level], self._requeued[level]
             while len(assigned) < max_count:
                 head = new[0] if new else None
@@ -166,8 +166,8 @@ class ReadyMessages:
                 else:
                     assigned.append(entry)
             if not new and not requeued:
-                self._mask &= ~(1 << level)
-        if not self._mask:
+                self._priority_mask &= ~(1 << level)
+        if not self._priority_mask:
             self._unrestricted = True
         for entry in excluded:
             self.put(entry)
@@ -178,7 +178,7 @@ class ReadyMessages:
 
         Returns an empty list if this fast path does not apply.
         """
-        mask = self._mask
+        mask = self._priority_mask
         level = mask.bit_length() - 1
         if not mask or not self._unrestricted or self.has_stored_rows or mask != 1 << level or self._requeued[level]:
             return []
@@ -199,7 +199,7 @@ class ReadyMessages:
                 break
             new.popleft()
         if not new:
-            self._mask = 0
+            self._priority_mask = 0
         return assigned
 
     def remove(self, entries: Collection[QueueEntry]) -> None:
@@ -219,7 +219,7 @@ class ReadyMessages:
                 requeued[:] = [item for item in requeued if item[0] not in sequences]
                 heapify(requeued)
             if not new and not requeued:
-                self._mask &= ~(1 << level)
+                self._priority_mask &= ~(1 << level)
 
     def __iter__(self) -> Iterator[QueueEntry]:
         """Iterate over the messages in delivery order. This sorts each priority that has requeued messages."""

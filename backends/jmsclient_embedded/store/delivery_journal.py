@@ -84,11 +84,9 @@ class DeliveryJournal:
             offset = self._offset
             if offset == self._end:
                 self._grow()
-            self._offset = (
-                offset + _RECORD_SIZE
-                # Advance first. If a signal handler raises in between, this leaves an empty record, not a record that the next call
-                # overwrites.
-            )
+            # Advance the offset before writing the record. If a signal handler raises between the two steps, the file then has
+            # an empty record, instead of a valid record that the next call would overwrite.
+            self._offset = offset + _RECORD_SIZE
             _RECORD.pack_into(self._map, offset, sequence, count + 1)
             self._unstored_counts[sequence] = count
 

@@ -126,7 +126,7 @@ class DjangoDatabase:
             if any(map(is_write_outage, causes(error))):  # close the connection, because a new connection may reach the new primary
                 with suppress(db.Error):
                     connection.close()
-            if (error_type := _kind_of_failure(error, raw)) is None:
+            if (error_type := _history_error_class(error, raw)) is None:
                 raise
             raise error_type(f"database {self._alias!r}: {type(error).__name__}: {error}") from error
         finally:
@@ -169,7 +169,7 @@ def _begin(connection: Any) -> ExitStack:
     return block
 
 
-def _kind_of_failure(error: Exception, raw: Any) -> type[HistoryUnavailableError] | None:
+def _history_error_class(error: Exception, raw: Any) -> type[HistoryUnavailableError] | None:
     """Return the history error class for an outage or a conflict that Django has reported, or None for any other error.
 
     `raw` is the driver's connection, or None if the transaction has not begun.

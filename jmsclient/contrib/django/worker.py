@@ -35,7 +35,7 @@ class DjangoWorker(Worker):
     """
 
     def __init__(self, *, discover: bool = True) -> None:
-        self._project = settings = project_settings()
+        self._project_settings = settings = project_settings()
         self._has_outbox = connection_for(settings.database).vendor in VENDORS
         self._connections = ConnectionMiddleware()
         super().__init__(
@@ -57,8 +57,8 @@ class DjangoWorker(Worker):
                 logger_of("django").warning("%s: %s. %s", problem.id, problem.msg, problem.hint or "")
         with self._connections.around_run(), ExitStack() as stack:
             config = config_of(self)
-            if self._has_outbox and (self._project.relay or config.isolated):  # a test has no separate relay process
-                config.outbox = Outbox(stack.enter_context(DjangoHistory(self._project.database, namespace=self.name)))
+            if self._has_outbox and (self._project_settings.relay or config.isolated):  # a test has no separate relay process
+                config.outbox = Outbox(stack.enter_context(DjangoHistory(self._project_settings.database, namespace=self.name)))
                 stack.callback(setattr, config, "outbox", None)
             yield
 
@@ -74,8 +74,8 @@ class DjangoWorker(Worker):
             return history_for(history, namespace, DjangoDatabase(alias))
 
         if self._has_outbox:
-            require_test_database(self._project.database)
-            release_relay_leases(self._project.database)
+            require_test_database(self._project_settings.database)
+            release_relay_leases(self._project_settings.database)
         environment["history_for"] = test_history
         with super()._isolated(**environment) as triggers:
             yield triggers

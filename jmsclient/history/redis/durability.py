@@ -180,8 +180,8 @@ class DataLossReporter:
 
     def __init__(self, display_name: str) -> None:
         self._display_name = display_name
-        self._lock = threading.Lock()  # guards _seen
-        self._seen: dict[str, set[object]] = {}
+        self._lock = threading.Lock()  # guards _known_loss_times
+        self._known_loss_times: dict[str, set[object]] = {}
         """All times of data loss seen so far, by the key of the loss mark.
 
         Keeping only the latest time is not enough, because replies may arrive out of order.
@@ -192,10 +192,10 @@ class DataLossReporter:
 
         Only the first script call after a loss returns a nonzero `change`. Other processes detect the loss by a new `lost_at`.
         """
-        if lost_at in self._seen.get(key, ()):
+        if lost_at in self._known_loss_times.get(key, ()):
             return
         with self._lock:
-            seen = self._seen.setdefault(key, set())
+            seen = self._known_loss_times.setdefault(key, set())
             is_new, is_change = lost_at not in seen and lost_at != TRUSTED, bool(seen) or change == MARK_CHANGED
             seen.add(lost_at)
         if is_new and (is_change or change == MARK_MISSING):

@@ -137,7 +137,7 @@ def _microseconds(seconds: float | None) -> int | str:
     return "" if seconds is None else int(max(-MAX_DURATION, min(seconds, MAX_DURATION)) * 1_000_000)
 
 
-def _optional(value: str | bytes | None) -> str | bytes:
+def _encode_optional(value: str | bytes | None) -> str | bytes:
     if value is None:
         return ""
     return "=" + value if isinstance(value, str) else b"=" + value
@@ -148,7 +148,7 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
     match command:
         case Claim():
             lease = _microseconds(command.lease)
-            owner, body_hash = _optional(command.owner), _optional(command.body_hash)
+            owner, body_hash = _encode_optional(command.owner), _encode_optional(command.body_hash)
             return (
                 lease,
                 int(command.take_over),
@@ -157,24 +157,24 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
                 int(command.decided),
                 int(command.undeterred),
                 int(command.brief),
-                _optional(command.failed_run),
+                _encode_optional(command.failed_run),
             )
         case Complete():
             return (command.outcome,)
         case Release():
             to = "" if command.to is None else command.to.value
-            return to, _microseconds(command.lease), _optional(command.reason)
+            return to, _microseconds(command.lease), _encode_optional(command.reason)
         case Renew() | Abandon():
             return (_microseconds(command.lease),)
         case Park():
-            return command.reason, command.delivery_count, _optional(command.owner), command.envelope
+            return command.reason, command.delivery_count, _encode_optional(command.owner), command.envelope
         case Decide():
             return command.decision, command.by
         case Forget():
             return (command.by,)
         case Join():
             expires = _microseconds(command.expires)
-            return command.prefix, command.line, command.needed, expires, command.frame, _optional(command.failed_run)
+            return command.prefix, command.line, command.needed, expires, command.frame, _encode_optional(command.failed_run)
     raise TypeError(f"not a history command: {command!r}")
 
 
@@ -221,7 +221,7 @@ def _decode_entry(fields: Sequence[Any], now: int) -> Entry:
     state, token, fencing_token, lease, attempt, started, updated, outcome, reason, owner, body_hash, copies, version, *decision = (
         fields
     )
-    decided, by, decided_at = decision
+    decided, decided_by, decided_at = decision
     return Entry(
         state=_STATES.get(state, State.UNKNOWN),
         token=_text(token) or "",
@@ -237,7 +237,7 @@ def _decode_entry(fields: Sequence[Any], now: int) -> Entry:
         updated=_age(updated, now),
         version=int(version or 0),
         decision=_text(decided),
-        decided_by=_text(by),
+        decided_by=_text(decided_by),
         decided=_age(decided_at, now) if decided else 0.0,
     )
 
@@ -253,7 +253,7 @@ def _text(value: bytes | None) -> str | None:
 
 
 def decode_parked(key: bytes, values: Sequence[Any], now: int) -> ParkedMessage:
-    parked_at, reason, delivery_count, copies, owner, attempt, envelope, decision, by, decided_at = values
+    parked_at, reason, delivery_count, copies, owner, attempt, envelope, decision, decided_by, decided_at = values
     tag, _, source_and_id = key.decode("utf-8", "surrogatepass").partition("}:")
     source, _, id_ = source_and_id.partition(":")
     return ParkedMessage(
@@ -268,7 +268,7 @@ def decode_parked(key: bytes, values: Sequence[Any], now: int) -> ParkedMessage:
         attempt=int(attempt or 1),
         envelope=envelope or b"",
         decision=_text(decision),
-        decided_by=_text(by),
+        decided_by=_text(decided_by),
         decided=max(0, now - int(decided_at or now)) / 1_000_000,
     )
 

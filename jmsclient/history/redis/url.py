@@ -92,7 +92,7 @@ def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Addres
     if "@" in parts.path + parts.fragment or has_misplaced_parameter(parts.path):  # part of a password could be mistaken for a name
         raise ValueError
     credentials, at, host_list = parts.netloc.rpartition("@")
-    hosts = tuple(_host(host_text, PORTS[kind]) for host_text in host_list.split(","))
+    hosts = tuple(_parse_host(host_text, PORTS[kind]) for host_text in host_list.split(","))
     path = parts.path.strip("/").split("/") if parts.path.strip("/") else []
     service = path.pop(0) if kind == "sentinel" else ""
     database = path.pop(0) if path else ""
@@ -122,11 +122,11 @@ def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Addres
     )
 
 
-def _host(text: str, port: int) -> Host:
+def _parse_host(text: str, default_port: int) -> Host:
     parts = urlsplit(f"//{text}")
     if not HOST_NAME.fullmatch(parts.hostname or ""):
         raise ValueError
-    return parts.hostname or "localhost", parts.port or port
+    return parts.hostname or "localhost", parts.port or default_port
 
 
 def _split_query(query: str) -> tuple[str, dict[str, Any], ConfirmPolicy]:

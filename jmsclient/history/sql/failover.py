@@ -28,7 +28,7 @@ CHECK_INTERVAL = 1.0
 UNSUPPORTED_CHECK_INTERVAL = 60.0
 LOSS_REPORT_PERIOD = 86400.0
 """The seconds after a loss during which a starting process still reports it. This equals the default `history_ttl`."""
-_UNSUPPORTED = ("0A", "42", "55000", "XX")
+_UNSUPPORTED_SQLSTATES = ("0A", "42", "55000", "XX")
 """SQLSTATE prefixes with which a server refuses a feature, a function or a privilege."""
 
 
@@ -64,26 +64,26 @@ class FailoverDetector:
         self._namespace = namespace
         self._transaction = transaction
         self._display_name = display_name
-        # This lock is held for a whole check. Only checks change the fields below, except `_latest` and `_check_at`.
-        self._checking = threading.Lock()
+        # This lock is held for a whole check. Only checks change the fields below, except `_latest_witnesses` and `_check_at`.
+        self._check_lock = threading.Lock()
         self._supported = True
         self._last_observation: _Observation | None = None
         self._cautious_since = -math.inf  # a monotonic time
         self._witnesses: tuple[_Witness, ...] = ()
-        self._latest: tuple[_Witness, ...] = ()
+        self._latest_witnesses: tuple[_Witness, ...] = ()
         self._check_at = -math.inf
 
     def watch(self) -> None:
         """Check the server if that is due and no other thread is doing it. Raises HistoryUnavailableError."""
-        if self.enabled and time.monotonic() >= self._check_at and self._checking.acquire(blocking=False):
+        if self.enabled and time.monotonic() >= self._check_at and self._check_lock.acquire(blocking=False):
             try:
                 self._check(trust=False)
             finally:
-                self._checking.release()
+                self._check_lock.release()
 
     def trust(self) -> bool:
         """Declare that no entries are missing, and return whether a data loss had been recorded. Raises HistoryUnavailableError."""
-        with self._checking:
+        with self._check_lock:
             return self.enabled and self._check(trust=True)
 
     def since_loss(self, connection: Any, commands: Sequence[Command], preamble: Sequence[str]) -> float:
@@ -111,12 +111,12 @@ class FailoverDetector:
     def record_completion(self, completion: Complete | None) -> None:
         """Remember a committed completion as a witness, whose absence would prove a loss."""
         if completion is not None:
-            self._latest = (_Witness(completion, time.monotonic() + 0.9 * completion.history_ttl),)
+            self._latest_witnesses = (_Witness(completion, time.monotonic() + 0.9 * completion.history_ttl),)
 
     def _check(self, *, trust: bool) -> bool:
         """Update the stored mark and report any new data loss. Return whether the history was cautious."""
-        # Keep the witnesses for the next check, in case this check fails and completions on a new server replace `_latest`.
-        latest = self._latest
+        # Keep the witnesses for the next check, in case this check fails and completions on a new server replace them.
+        latest = self._latest_witnesses
         self._witnesses += tuple(witness for witness in latest if witness not in self._witnesses)
         try:
             with self._transaction() as connection:
@@ -177,7 +177,7 @@ class FailoverDetector:
 
     def _has_lost_witness(self, connection: Any) -> bool:
         now = time.monotonic()
-        completions = [witness.completion for witness in (*self._witnesses, *self._latest) if now < witness.valid_until]
+        completions = [witness.completion for witness in (*self._witnesses, *self._latest_witnesses) if now < witness.valid_until]
         tokens = {(self._namespace, command.trigger, command.source, command.id): command.token for command in completions}
         stored = postgresql.read(connection, list(tokens))
         return any(
@@ -189,7 +189,7 @@ class FailoverDetector:
         last, mark, age = self._last_observation, observation.mark, observation.now - observation.mark.lost_at
         is_new = age < LOSS_REPORT_PERIOD if last is None else mark.lost_at != last.mark.lost_at
         if is_new:  # the new loss explains any missing completion, so do not report it a second time
-            self._witnesses = self._latest = ()
+            self._witnesses = self._latest_witnesses = ()
         self._cautious_since = -math.inf if mark.trusted else time.monotonic() - age
         self._last_observation, self.lost_at = observation, mark.lost_at
         if is_new and not mark.trusted:
@@ -215,7 +215,7 @@ class FailoverDetector:
 def _is_unsupported(error: HistoryUnavailableError) -> bool:
     """Return whether the server refused only the failover check, so that the history can continue without that check."""
     code = sqlstate(driver_error(error.__cause__ or error)) or ""
-    return code.startswith(_UNSUPPORTED) and "jmsclient_entries" not in _first_line(error)
+    return code.startswith(_UNSUPPORTED_SQLSTATES) and "jmsclient_entries" not in _first_line(error)
 
 
 def _first_line(error: HistoryUnavailableError) -> str:

@@ -69,9 +69,7 @@ class ServerMark:
     """Whether no entries are assumed to be missing. False from a data loss until `jmsclient history trust` is run."""
 
     def loss_cause(self, server: ServerState, backup_at: float | None) -> str | None:
-        """Describe the event through which `server` may have lost entries since this mark, or return None if there is no sign of
-        one.
-        """
+        """Describe the event through which `server` may have lost entries since this mark, or return None if none is evident."""
         before = self.server
         if server.database != before.database:
             return "was restored from a dump, copied or recreated"

@@ -31,7 +31,7 @@ UNREACHABLE_TIMEOUT = 60.0
 _FROM_LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
 _SELECT_WAIT_TYPES = f"SELECT wait_event_type {_FROM_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
 _TERMINATE = f"SELECT pg_terminate_backend(pid) {_FROM_LABELLED} AND usename = session_user"
-_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
+_SELECT_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
     WHERE wait_event_type = 'Client' AND strpos(application_name, 'jmsclient:') > 0
     AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE wait_event_type = 'Lock')"""
 _AWAITS_STANDBY = """SELECT 1 FROM pg_stat_activity
@@ -58,7 +58,7 @@ def terminate(connection: Any, labels: list[str]) -> None:
 
 def blockers(connection: Any) -> set[str]:
     """Return the labels of the transactions that are waiting for their client and that block other transactions."""
-    return {label for (label,) in run(connection, _BLOCKERS).rows}
+    return {label for (label,) in run(connection, _SELECT_BLOCKERS).rows}
 
 
 def check_standby(connection: Any, age: float) -> None:

@@ -31,7 +31,7 @@ _KEY_INDEX = "jmsclient_outbox_keys"
 # The index covers one expression instead of several columns. PostgreSQL then cannot choose the primary key instead, and the
 # expression's hash always fits in an index row.
 _KEY_EXPRESSION = "namespace || ' ' || trigger_id || ' ' || destination || ' ' || state || ' ' || order_key"
-_INDEXED = {"sqlite": "({})", "postgresql": "hashtextextended({}, 0)"}
+_INDEX_FORMATS = {"sqlite": "({})", "postgresql": "hashtextextended({}, 0)"}
 
 _QUEUE = "namespace = ? AND trigger_id = ? AND destination = ?"
 _WAITING = f"{_QUEUE} AND state = 'waiting'"
@@ -40,14 +40,14 @@ _LEASE = """INSERT INTO jmsclient_outbox_leases AS lease VALUES (?, ?, ?, ?, ?) 
     DO UPDATE SET owner = excluded.owner, lease_until = excluded.lease_until
     WHERE lease.owner = excluded.owner OR lease.lease_until <= ?"""
 # This query does one index seek per distinct value, whereas DISTINCT would read every row.
-_DISTINCT = """WITH RECURSIVE found (name) AS (
+_SELECT_DISTINCT = """WITH RECURSIVE found (name) AS (
     SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} ORDER BY {0} LIMIT 1) UNION ALL
     SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} AND {0} > name ORDER BY {0} LIMIT 1) FROM found WHERE name IS NOT NULL)
     SELECT name FROM found WHERE name IS NOT NULL"""
-_TRIGGERS = _DISTINCT.format("trigger_id", "namespace = ?")
+_TRIGGERS = _SELECT_DISTINCT.format("trigger_id", "namespace = ?")
 _HAS_WAITING = """(SELECT id FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = name AND state = 'waiting'
     ORDER BY destination, id LIMIT 1) IS NOT NULL"""
-_HEAD_AND_TAIL = f"""SELECT count(*), min(stored_at), min(id), max(id),
+_SELECT_SIZE_AND_AGE = f"""SELECT count(*), min(stored_at), min(id), max(id),
     (SELECT id FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id DESC LIMIT 1)
     FROM (SELECT id, stored_at FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id LIMIT ?) AS head"""
 # PostgreSQL's statistics for this table are always out of date, and any plan other than an index scan reads the whole backlog.
@@ -158,7 +158,7 @@ class SqlOutbox(OutboxStore):
             # Select by id, because a second scan of the head would reread its deleted rows.
             batch = _id_condition([position for position, _ in head[:limit]])
             rows = _run_indexed(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
-            blocked = self._blocked(connection, key, list({row[1] for row in rows if row[1]}))
+            blocked = self._blocked_keys(connection, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
                 _run_indexed(
                     connection, f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING} AND {_id_condition(held)}", key
@@ -204,7 +204,7 @@ class SqlOutbox(OutboxStore):
             if message.key:
                 self._by_key(connection, requeue, key, "held", [message.key])
 
-    def _blocked(self, connection: Any, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
+    def _blocked_keys(self, connection: Any, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
         """Return the members of `keys` that are blocked by a refused message."""
         any_refused = f"SELECT id FROM jmsclient_outbox WHERE {_REFUSED} ORDER BY id LIMIT 1"
         if not keys or not _run_indexed(connection, any_refused, queue).rows:
@@ -218,7 +218,7 @@ class SqlOutbox(OutboxStore):
         if not self._has_key_index(connection):
             condition = f"{_QUEUE} AND state = ? AND order_key IN ({', '.join('?' * len(keys))})"
             return _run_indexed(connection, f"{statement} WHERE {condition}", (*queue, state, *keys))
-        indexed = _INDEXED[_dialect(connection)].format
+        indexed = _INDEX_FORMATS[_dialect(connection)].format
         condition = f"state <> 'waiting' AND {indexed(_KEY_EXPRESSION)} IN ({', '.join([indexed('?')] * len(keys))})"
         return _run_indexed(
             connection, f"{statement} WHERE {condition}", [" ".join((*queue, state, key)) for key in keys], _KEY_INDEX
@@ -252,13 +252,13 @@ class SqlOutbox(OutboxStore):
 
         Above EXACT_COUNT, the number is extrapolated from the last position, so that a long backlog takes no longer to count.
         """
-        [(count, oldest, first, last_counted, last)] = self._query(_HEAD_AND_TAIL, (*key, state, *key, state, EXACT_COUNT))
+        [(count, oldest, first, last_counted, last)] = self._query(_SELECT_SIZE_AND_AGE, (*key, state, *key, state, EXACT_COUNT))
         if not count:
             return 0, 0.0
         return count * (last - first + 1) // (last_counted - first + 1), max(0.0, time.time() - oldest)
 
     def _distinct(self, column: str, condition: str, values: tuple[str, ...]) -> list[str]:
-        return [_unescape(name) for (name,) in self._query(_DISTINCT.format(column, condition), values * 2)]
+        return [_unescape(name) for (name,) in self._query(_SELECT_DISTINCT.format(column, condition), values * 2)]
 
     def _query(self, statement: str, values: Sequence[Any]) -> Sequence[Any]:
         if not self._exists():
@@ -286,7 +286,7 @@ def _dialect(connection: Any) -> str:
 
 
 def _key_index(dialect: str) -> str:
-    expression = _INDEXED[dialect].format(_KEY_EXPRESSION)
+    expression = _INDEX_FORMATS[dialect].format(_KEY_EXPRESSION)
     return f"CREATE INDEX IF NOT EXISTS {_KEY_INDEX} ON jmsclient_outbox ({expression}) WHERE state <> 'waiting'"
 
 

@@ -20,9 +20,9 @@ _LOCK = "SELECT pg_advisory_xact_lock(hashtextextended(?, 5064))"
 _NOW = "date_part('epoch', clock_timestamp())"
 _INSERT = """INSERT INTO jmsclient_entries (state, attempt, copies, version, namespace, trigger_id, source, id, token, owner,
     body_hash, fencing_token, lease_until, started_at, updated_at, expires_at)"""
-_NEW = f"'processing', 1, 0, {VERSION}, ?, ?, ?, ?, ?, ?, ?"
-_SQLITE_CLAIM = f"{_INSERT} VALUES ({_NEW}, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING"
-_POSTGRESQL_CLAIM = f"""{_INSERT} SELECT {_NEW}, trunc(now * 1000000), now + ?, now, now, now + ?
+_NEW_CLAIM_VALUES = f"'processing', 1, 0, {VERSION}, ?, ?, ?, ?, ?, ?, ?"
+_SQLITE_CLAIM = f"{_INSERT} VALUES ({_NEW_CLAIM_VALUES}, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING"
+_POSTGRESQL_CLAIM = f"""{_INSERT} SELECT {_NEW_CLAIM_VALUES}, trunc(now * 1000000), now + ?, now, now, now + ?
     FROM CAST({_NOW} + ? AS float8) AS now ON CONFLICT DO NOTHING RETURNING fencing_token"""
 _COMPLETE = """UPDATE jmsclient_entries SET state = 'completed', made_over = NULL, outcome = ?,
     lease_until = {time}, updated_at = {time}, expires_at = {time}
@@ -43,7 +43,7 @@ def claim_new(connection: Any, key: Key, claim: Claim, store_clock: StoreClock, 
         ).count
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if inserted else None
     parts = list(map(escape, key))
-    values = ("\x1f".join(parts), *parts, *owner_values, *_untyped(claim.lease, claim.history_ttl, store_clock.extra_seconds()))
+    values = ("\x1f".join(parts), *parts, *owner_values, *_as_text(claim.lease, claim.history_ttl, store_clock.extra_seconds()))
     rows = run_script(connection, [*preamble, _LOCK, _POSTGRESQL_CLAIM], values)
     return Reply(done=True, token=claim.token, fencing_token=rows[0][0]) if rows else None
 
@@ -58,11 +58,11 @@ def complete_own(connection: Any, key: Key, completion: Complete, store_clock: S
         now = store_clock.now(connection)
         return run(connection, _SQLITE_COMPLETE, (outcome, now, now, now + ttl, *key, token, now, math.inf)).count == 1
     parts = list(map(escape, key))
-    offset, expiry = _untyped(store_clock.extra_seconds(), store_clock.extra_seconds() + ttl)
+    offset, expiry = _as_text(store_clock.extra_seconds(), store_clock.extra_seconds() + ttl)
     values = ("\x1f".join(parts), outcome, offset, offset, expiry, *parts, token, offset, "Infinity")
     return bool(run_script(connection, [*preamble, _LOCK, _POSTGRESQL_COMPLETE], values))
 
 
-def _untyped(*seconds: float | None) -> list[str | None]:
+def _as_text(*seconds: float | None) -> list[str | None]:
     """Convert numbers to text. PostgreSQL reads text as float8 directly, whereas a numeric literal needs an operator lookup."""
     return [None if value is None else str(value) for value in seconds]

@@ -28,19 +28,21 @@ _SELECT = f"SELECT {COLUMNS} FROM entries WHERE {_KEY}"  # noqa: S608  constants
 _WRITE = f"INSERT OR REPLACE INTO entries (namespace, trigger_id, source, id, {COLUMNS}) VALUES ({', '.join('?' * 23)})"  # noqa: S608
 _DELETE = f"DELETE FROM entries WHERE {_KEY}"  # noqa: S608
 _PARK = "INSERT OR REPLACE INTO parked VALUES (?, ?, ?, ?, ?, ?, ?)"
-_COPY = f"SELECT envelope FROM parked WHERE {_KEY}"  # noqa: S608
-_ADD = f"UPDATE parked SET envelope = ? WHERE {_KEY}"  # noqa: S608
+_SELECT_ENVELOPE = f"SELECT envelope FROM parked WHERE {_KEY}"  # noqa: S608
+_UPDATE_ENVELOPE = f"UPDATE parked SET envelope = ? WHERE {_KEY}"  # noqa: S608
 _UNPARK = f"DELETE FROM parked WHERE {_KEY}"  # noqa: S608
 # CROSS JOIN fixes the join order. SQLite would otherwise start from `entries` and read the whole namespace on every poll.
-_COPIES = """SELECT p.trigger_id, p.id, p.source, e.reason, p.delivery_count, p.parked_at, e.copies, e.owner, e.attempt, p.envelope,
+_PARKED = """SELECT p.trigger_id, p.id, p.source, e.reason, p.delivery_count, p.parked_at, e.copies, e.owner, e.attempt, p.envelope,
         e.decision, e.decided_by, e.decided_at
     FROM parked p CROSS JOIN entries e USING (namespace, trigger_id, source, id)
     WHERE p.namespace = :namespace AND (p.trigger_id = :trigger OR :trigger IS NULL) AND {}
     ORDER BY p.parked_at, p.rowid LIMIT :limit"""
-_UNDECIDED = _COPIES.format("(e.state = 'in_doubt' AND e.decision IS NULL OR e.state = 'processing' AND e.lease_until <= :now)")
-_DECIDED = _COPIES.format("e.decision IS NOT NULL AND e.lease_until <= :now")
-_EXPIRED = "SELECT namespace, trigger_id, source, id FROM entries WHERE expires_at <= ?"
-_WRITER = RowWriter(delete=_DELETE, write=_WRITE, park=_PARK, copy=_COPY, add=_ADD, unpark=_UNPARK)
+_SELECT_UNDECIDED = _PARKED.format(
+    "(e.state = 'in_doubt' AND e.decision IS NULL OR e.state = 'processing' AND e.lease_until <= :now)"
+)
+_SELECT_DECIDED = _PARKED.format("e.decision IS NOT NULL AND e.lease_until <= :now")
+_SELECT_EXPIRED = "SELECT namespace, trigger_id, source, id FROM entries WHERE expires_at <= ?"
+_WRITER = RowWriter(delete=_DELETE, write=_WRITE, park=_PARK, copy=_SELECT_ENVELOPE, add=_UPDATE_ENVELOPE, unpark=_UNPARK)
 
 
 class SqliteHistory(DocumentHistory):
@@ -86,15 +88,15 @@ class SqliteHistory(DocumentHistory):
         return [None if stored is None else stored.to_entry(now) for stored in entries]
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        return self._read_parked(_UNDECIDED, trigger, -1)
+        return self._read_parked(_SELECT_UNDECIDED, trigger, -1)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        return self._read_parked(_DECIDED, trigger, limit)
+        return self._read_parked(_SELECT_DECIDED, trigger, limit)
 
     def purge_expired(self) -> int:
         with self._file.reading() as connection:
             now = self._file.now()
-            keys: list[Key] = connection.execute(_EXPIRED, (now,)).fetchall()
+            keys: list[Key] = connection.execute(_SELECT_EXPIRED, (now,)).fetchall()
         removed = 0
         for start in range(0, len(keys), SWEEP_BATCH_SIZE):
             with self._file.transaction() as connection:

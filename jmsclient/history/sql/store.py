@@ -219,9 +219,9 @@ class SqlHistory(DocumentHistory):
     def lent_transaction(self, lend: Lender, completion: Complete | None) -> Iterator[HistoryTransaction]:
         """Open a transaction like `transaction`, but on a connection that a framework lends (not for applications)."""
         self.prepare()
-        block, connection, handling = self._begin(lend, completion)
+        block, connection, handler_context = self._begin(lend, completion)
         try:
-            with block, handling:
+            with block, handler_context:
                 yield HistoryTransaction(connection)
         except DatabaseDisconnectedError:
             self._disconnected_at = time.monotonic()
@@ -264,9 +264,9 @@ class SqlHistory(DocumentHistory):
             try:
                 with ExitStack() as block:
                     connection = block.enter_context(lend(self._watchdog, self._limit))
-                    handling = self._prepare_for_handler(connection, completion, commit_within=self._limit)
+                    handler_context = self._prepare_for_handler(connection, completion, commit_within=self._limit)
                     self.transaction_standstill = None
-                    return block.pop_all(), connection, handling
+                    return block.pop_all(), connection, handler_context
             except ConnectionsExhaustedError as error:
                 self._report_shortage(error)
             except DatabaseDisconnectedError:
@@ -294,10 +294,10 @@ class SqlHistory(DocumentHistory):
             )
         with self._watchdog.limit(raw, self._limit), history_errors(connection):
             snapshot = set_savepoint(connection, label, [monitor.idle_timeout] if monitor else [])
-        return self._handling(connection, completion, snapshot, monitor, commit_within)
+        return self._handler_context(connection, completion, snapshot, monitor, commit_within)
 
     @contextmanager
-    def _handling(
+    def _handler_context(
         self, connection: Any, completion: Complete | None, snapshot: bool, monitor: TransactionMonitor | None, commit_within: float
     ) -> Iterator[None]:
         """Run the handler in the `with` block, and then write its completion, which locks the entry until the commit."""
@@ -512,12 +512,12 @@ class SqlHistory(DocumentHistory):
     def _connection(self, limit: float, *, writes: bool = True, flush: bool = True) -> Iterator[Any]:
         """Lend a connection for one of the history's own transactions, which may take `limit` seconds."""
         self._check_open()
-        counted = self._is_postgresql
-        if counted and not self._connection_slots.acquire(timeout=self._limit):
+        needs_slot = self._is_postgresql
+        if needs_slot and not self._connection_slots.acquire(timeout=self._limit):
             raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._limit:g} s")
         try:
             with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
-                if writes and counted and (disconnected_at := self._disconnected_at) is not None:
+                if writes and needs_slot and (disconnected_at := self._disconnected_at) is not None:
                     tables.set_timeouts(connection, self._timeout)
                     check_standby(connection, time.monotonic() - disconnected_at)
                     if self._disconnected_at == disconnected_at:
@@ -527,7 +527,7 @@ class SqlHistory(DocumentHistory):
             self._disconnected_at = time.monotonic()
             raise
         finally:
-            if counted:
+            if needs_slot:
                 self._connection_slots.release()
 
     def _check_open(self) -> None:

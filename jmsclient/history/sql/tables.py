@@ -37,13 +37,13 @@ ADD = f"UPDATE jmsclient_parked SET envelope = ? WHERE {_KEY}"  # noqa: S608
 APPEND = f"UPDATE jmsclient_parked SET envelope = envelope || ? WHERE {_KEY}"  # noqa: S608
 UNPARK = f"DELETE FROM jmsclient_parked WHERE {_KEY}"  # noqa: S608
 # CROSS JOIN makes SQLite start from the few parked messages, not from all entries. PostgreSQL plans it as any inner join.
-_COPIES = """SELECT p.trigger_id, p.id, p.source, e.reason, p.delivery_count, p.parked_at, e.copies, e.owner, e.attempt, p.envelope,
+_PARKED = """SELECT p.trigger_id, p.id, p.source, e.reason, p.delivery_count, p.parked_at, e.copies, e.owner, e.attempt, p.envelope,
         e.decision, e.decided_by, e.decided_at
     FROM jmsclient_parked p CROSS JOIN jmsclient_entries e
     WHERE e.namespace = p.namespace AND e.trigger_id = p.trigger_id AND e.source = p.source AND e.id = p.id
     AND p.namespace = ? AND (? = '' OR p.trigger_id = ?) AND {} ORDER BY p.parked_at, p.trigger_id, p.id LIMIT ?"""
-UNDECIDED = _COPIES.format("(e.state = 'in_doubt' AND e.decision IS NULL OR e.state = 'processing' AND e.lease_until <= ?)")
-DECIDED = _COPIES.format("e.decision IS NOT NULL AND e.lease_until <= ?")
+UNDECIDED = _PARKED.format("(e.state = 'in_doubt' AND e.decision IS NULL OR e.state = 'processing' AND e.lease_until <= ?)")
+DECIDED = _PARKED.format("e.decision IS NOT NULL AND e.lease_until <= ?")
 PURGE = """DELETE FROM jmsclient_entries WHERE (namespace, trigger_id, source, id) IN
     (SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE expires_at <= ? LIMIT ?) AND expires_at <= ?"""
 EXPIRED_LEASES = "SELECT namespace, trigger_id, source, id FROM jmsclient_entries WHERE state = 'processing' AND lease_until <= ?"
@@ -52,7 +52,7 @@ STATES = (
 )
 _LOCK = """SELECT pg_advisory_xact_lock(name) FROM
     (SELECT DISTINCT hashtextextended(key, 5064) AS name FROM unnest(?::text[]) AS key ORDER BY 1) AS names"""
-_SETUP = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {0}; SET LOCAL statement_timeout = {0}"
+_SET_TIMEOUTS = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {0}; SET LOCAL statement_timeout = {0}"
 
 
 def schema(dialect: str) -> list[str]:
@@ -161,7 +161,7 @@ def set_timeouts(connection: Any, seconds: float) -> None:
 
 def timeout_statements(seconds: float) -> str:
     """Return the PostgreSQL statements that `set_timeouts` runs."""
-    return f"{_SETUP.format(max(1, int(seconds * 1000)))}; {idle_timeout(seconds + TIMEOUT_MARGIN)}"
+    return f"{_SET_TIMEOUTS.format(max(1, int(seconds * 1000)))}; {idle_timeout(seconds + TIMEOUT_MARGIN)}"
 
 
 def idle_timeout(seconds: float) -> str:
