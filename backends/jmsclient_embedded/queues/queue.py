@@ -172,10 +172,7 @@ class MessageQueue:
         return not needs_checks and self._settings.unit_of_order is None
 
     def _enqueue_texts(self, texts: Texts) -> bool:
-        """Make a batch of text messages visible as one object.
-
-        Returns False if the messages must be handled individually, or if a later message is already queued.
-        """
+        """Make a text batch visible as one object. Returns False if it needs per-message checks or a later message is queued."""
         if not self._is_unrestricted or not texts.untouched or not self._ready.put_texts(texts):
             return False
         count = len(texts)
@@ -272,8 +269,7 @@ class MessageQueue:
         has_stored_rows = self._ready.has_stored_rows
         size = 0
         for message in taken:
-            # `put` queued this message without a `QueueEntry`. Set the entry's attributes directly, because the constructor is
-            # three times slower.
+            # `put` queued this message without a `QueueEntry`. Build one directly, because the constructor is three times slower.
             if type(message) is PlainContent:
                 entry = new(QueueEntry)
                 entry.sequence = message.sequence
@@ -427,10 +423,7 @@ class MessageQueue:
         self.stats.expired += len(entries)
 
     def remove(self, entries: Sequence[QueueEntry]) -> None:
-        """Remove messages that no consumer holds, for an administrator (transition T17).
-
-        The caller counts them as moved or deleted.
-        """
+        """Remove ownerless messages for an administrator (transition T17). The caller counts them as moved or deleted."""
         self._remove_waiting(entries)
         self._finish(entries, MessageState.GONE)
         self._check_thresholds()
@@ -492,10 +485,7 @@ class MessageQueue:
             self.quota.notify_capacity()
 
     def reject_loaded(self, entries: Sequence[QueueEntry]) -> None:
-        """Count messages as received and removed (transition T15 at startup).
-
-        The messages had already exceeded the redelivery limit when they were loaded from the store.
-        """
+        """Update the counters for stored messages that already exceed the redelivery limit at startup (transition T15)."""
         for entry in entries:
             self.stats.received += 1
             self.stats.bytes_received += entry.size
