@@ -118,7 +118,7 @@ class AmqpTransport(Transport):
         self._established = False  # set once the handshake has succeeded; from then on, a loss is reported to the listener
         self._open_future: SignalSafeFuture[None] | None = None
         self._close_future: SignalSafeFuture[None] | None = None
-        self._sessions: dict[AmqpSession, None] = {}  # only the I/O thread uses these three attributes
+        self._sessions: dict[AmqpSession, None] = {}  # only the I/O thread uses this attribute and the next two
         self._own_session: AmqpSession | None = None
         self._temporary_nodes: list[TemporaryNode] = []
         self._queue_check = QueueCheck(self.context, self.open_session)
@@ -147,8 +147,8 @@ class AmqpTransport(Transport):
         try:
             self._loop.call(self._open, deadline, f"opening the connection to {self._settings.peer}")
             self._describe_peer()
-            # A broker refuses a connection by sending open and then close. Its response to a begin proves that it has accepted the
-            # connection.
+            # A broker refuses a connection by sending an open frame and then a close frame. Wait for a round trip, because only the
+            # response to a begin frame proves that the broker has accepted the connection.
             self._loop.call(self.context.barrier, deadline, f"opening the connection to {self._settings.peer}")
             self._check_vhost(deadline)
             self._established = True

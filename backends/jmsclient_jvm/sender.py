@@ -1,4 +1,8 @@
-"""Sends messages. Outside a transaction, each call is committed separately, because providers reliably confirm only commits."""
+"""Sends messages through a JMS producer.
+
+Outside the application's transactions, each send call has its own commit, because a commit is the only confirmation that all
+providers give reliably.
+"""
 
 from __future__ import annotations
 

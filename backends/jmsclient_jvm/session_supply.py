@@ -106,7 +106,8 @@ class SessionSupply:
                 except jpype.JException as error:
                     if not self.is_limit(error):
                         raise
-                    # A session may have closed since the refusal, so make one more attempt even if no other session can close.
+                    # Another session may have closed since the broker's refusal, so retry once even if `_free_capacity` finds
+                    # nothing to close.
                     expected_capacity, expects_capacity = expects_capacity, self._free_capacity(keeps_reserve)
                     if not (expected_capacity or expects_capacity) or time.monotonic() > deadline:
                         raise self._context.translate(error, ResourceAllocationError) from None

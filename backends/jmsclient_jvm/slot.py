@@ -24,7 +24,7 @@ class UnitOfWork:
     has_releases: bool = False
     has_sends: bool = False
     last_message: Any = None
-    """The Java message to acknowledge, in CLIENT mode."""
+    """The last Java message that was received. In CLIENT mode, acknowledging it acknowledges all messages of the session."""
 
     @property
     def is_empty(self) -> bool:

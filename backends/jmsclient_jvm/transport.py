@@ -29,7 +29,10 @@ T = TypeVar("T")
 
 
 class JvmTransport(Transport):
-    """A transport over a Java client. The constructor connects, and raises as `Backend.connect` does."""
+    """A connection to a JMS provider through its Java client.
+
+    The constructor connects, and raises the errors of `Backend.connect`.
+    """
 
     def __init__(self, endpoint: Endpoint, listener: TransportListener, deadline: float | None) -> None:
         self._listener = listener
@@ -94,7 +97,7 @@ class JvmTransport(Transport):
         context = self.context
         try:
             start_jvm(context.settings.classpath)
-        except Exception as error:  # noqa: BLE001  # the constructor raises the error
+        except Exception as error:  # noqa: BLE001  # the error is passed to the constructor, which raises it
             connected.fail(error)
             return
         try:
@@ -102,7 +105,7 @@ class JvmTransport(Transport):
             attach_thread()
             context.connect()
             self._describe_provider()
-        except Exception as error:  # noqa: BLE001  # the constructor raises the error
+        except Exception as error:  # noqa: BLE001  # the error is passed to the constructor, which raises it
             failure = context.translate(error)  # a broker at its limit counts as unavailable, so connecting is retried
             connected.fail(ConnectionLostError(str(failure)) if isinstance(failure, ResourceAllocationError) else failure)
         else:

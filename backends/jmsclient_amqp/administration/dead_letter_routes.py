@@ -44,7 +44,7 @@ class DeadLetterRoutes:
 
     def _artemis_queue_for(self, spec: ReceiverSpec) -> str | None:
         address, qualified, _ = spec.destination.name.partition("::")
-        if not qualified and not isinstance(spec.destination, Topic):  # a queue's address may have another name
+        if not qualified and not isinstance(spec.destination, Topic):  # a queue's name may differ from its address
             address = next((queue["address"] for queue in self._artemis.list_all("listQueues", "name", address)), address)
         settings = self._artemis.call_json(BROKER, "getAddressSettingsAsJSON", address)
         target = settings.get("deadLetterAddress")

@@ -105,7 +105,7 @@ def _attach_browser(session: AmqpSession, destination: Destination, deadline: fl
         if any(text in str(error) for text in _NO_ANYCAST_QUEUE):
             raise NotAQueueError.of(destination) from error
     except ConfigurationError:
-        pass  # The user may not browse, so the check is skipped and only the broker's confirmation of the send remains.
+        pass  # The user lacks the permission to browse, so skip the check and rely on the broker's confirmation of the send.
 
 
 class _IdleSink:

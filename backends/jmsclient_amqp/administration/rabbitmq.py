@@ -38,7 +38,7 @@ class RabbitMQAdministration(PartialAdministration):
     """The administration of a RabbitMQ 4 broker."""
 
     product = "RabbitMQ"
-    unsupported_reasons = {  # noqa: RUF012  # never modified
+    unsupported_reasons = {  # noqa: RUF012  # this class attribute is never modified
         "destinations": "does not list its queues over AMQP 1.0: specify a queue, or run `rabbitmqctl list_queues`",
         "reset_statistics": "keeps no high-water marks",
         **dict.fromkeys(("messages", "holders", "recover_stuck"), _CANNOT_LIST),
@@ -127,7 +127,7 @@ class RabbitMQAdministration(PartialAdministration):
             )
 
     def _create_topic(self, topic: Topic, settings: dict[str, Any]) -> None:
-        """Only check the settings. A topic is a routing key on an exchange that every virtual host already has."""
+        """Check the settings, but create nothing. A topic is a routing key on an exchange that every virtual host already has."""
         self._check_settings(topic, settings.keys() - {"error_destination"}, ())
 
     def delete_destination(self, destination: DestinationLike) -> None:

@@ -34,7 +34,7 @@ REPLY_TO: Final = "x-opt-jms-reply-to"
 DELIVERY_TIME: Final = "x-opt-delivery-time"
 DELIVERY_DELAY: Final = "x-opt-delivery-delay"
 BASIC_TYPE: Final = "x-basic-type"
-"""RabbitMQ's annotation for the `type` of AMQP 0-9-1."""
+"""The annotation in which RabbitMQ carries the `type` property of an AMQP 0-9-1 message."""
 ENCODED_TEXT: Final = "x-opt-jmsclient-text"
 """The annotation for text that is compressed or not UTF-8.
 

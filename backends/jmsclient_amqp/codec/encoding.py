@@ -412,7 +412,7 @@ def _body(kind: MessageKind, body: Body, rabbitmq: bool) -> bytes:
             try:
                 return _DATA + binary(body.encode())
             except UnicodeEncodeError:
-                pass  # `text` below raises the error
+                pass  # the call of `text` below raises the error
         return b"\x00\x53\x77" + text(body)
     if body is None:
         if kind in (MessageKind.BYTES, MessageKind.OBJECT) or (rabbitmq and kind is MessageKind.MESSAGE):

@@ -15,7 +15,7 @@ from jmsclient_amqp.primitives import read
 _MAX_CACHED_HEADERS = 1024
 # This limit leaves room to add 1 for the current delivery, so that the count still fits a JMS int and every history store.
 _MAX_DELIVERY_COUNT = (1 << 31) - 2
-_PROPERTIES = b"\x00\x53\x73"  # the usual descriptor of the properties section
+_PROPERTIES = b"\x00\x53\x73"  # the usual encoding of the properties section's descriptor
 
 
 class Header(NamedTuple):
@@ -37,8 +37,8 @@ class HeaderCache:
     def __init__(self) -> None:
         self._headers: dict[bytes, Header] = {}
         self._last_prefix = b""  # the encoded header and annotations of the last message
-        self._last_scan_state = INITIAL_SCAN_STATE  # the state of a scan after that prefix
-        self._last_header = DEFAULT_HEADER  # the decoded header in that prefix
+        self._last_scan_state = INITIAL_SCAN_STATE  # the state of the section scan after `_last_prefix`
+        self._last_header = DEFAULT_HEADER  # the decoded header in `_last_prefix`
 
     def find(self, raw: bytes) -> tuple[Sections, Header]:
         """Return the section offsets and the header of a message. Raises MessageFormatError.

@@ -31,7 +31,7 @@ from jmsclient_amqp.products.profiles import ProductProfile
 
 
 class AmqpContext:
-    """The state of one connection that its sessions and links use."""
+    """The connection state that AMQP sessions and links share."""
 
     loop: IoLoop
     sessions: EngineSessions

@@ -29,12 +29,12 @@ _ILLEGAL_STATE = ("amqp:resource-locked", "amqp:illegal-state", "amqp:internal-e
 _CONNECTION_LEVEL_PREFIXES = ("amqp:connection:", "amqp:session:")
 """The prefixes of conditions, such as a shutdown or a framing error, that are never about one particular link."""
 _TOO_LARGE = re.compile(r"AMQ149005|AMQ149007|Record is too large")
-"""Artemis's error texts for a message whose headers do not fit in a journal record. It has no condition for this case."""
+"""Artemis's error texts for a message whose headers do not fit in a journal record. No error condition identifies this case."""
 _NODE_DOWN = re.compile(
     r"is down or inaccessible|is stopped by supervisor|crashed and failed to restart|due to timeout"
     r"|[ {,](noproc|nodedown|noconnection)\b"
 )
-"""RabbitMQ's error texts for a queue whose node is down. It has no condition for this case."""
+"""RabbitMQ's error texts for a queue whose cluster node is down. No error condition identifies this case."""
 
 
 def queue_unavailable(subject: str, reason: object) -> QueueUnavailableError | None:

@@ -70,7 +70,7 @@ class IoLoop:
         self._timer_number = 0
         self._after_writing: deque[Callable[[], None]] = deque()
         self._asleep = False  # only the I/O thread writes this flag and `_sleep_number`
-        self._sleep_number = 0  # incremented before each poll
+        self._sleep_number = 0  # counts the polls of the sockets; incremented before each poll
         self._woken_sleep_number = 0  # the last poll for which `post` sent a wakeup byte
         self._stop_reason: Exception | None = None
         self._write_blocked = False
@@ -108,7 +108,7 @@ class IoLoop:
     # -- commands ---------------------------------------------------------------------------------------------------
 
     def post(self, command: Callable[[Any, Any], None], first: Any = None, second: Any = None) -> None:
-        """Queue `command(first, second)` for the I/O thread, which runs commands in order. Thread-safe, and does not block."""
+        """Queue a call of `command` for the I/O thread, which runs commands in order. Thread-safe, and does not block."""
         self._commands.append((command, first, second))
         sleep_number = self._sleep_number
         if self._asleep and self._woken_sleep_number != sleep_number:

@@ -17,7 +17,7 @@ from abc import ABC, abstractmethod
 from jmsclient.errors import ConfigurationError
 from jmsclient_amqp.connection.settings import Settings
 
-_MAX_SCRAM_ROUNDS = 1_000_000  # about half a second of CPU time, and above any recommended iteration count
+_MAX_SCRAM_ROUNDS = 1_000_000  # This limit costs about half a second of CPU time, and exceeds every recommended iteration count.
 
 
 class Mechanism(ABC):

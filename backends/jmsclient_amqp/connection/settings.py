@@ -19,7 +19,7 @@ PORTS: Final = {"amqp": 5672, "amqps": 5671}
 MECHANISMS: Final = ("EXTERNAL", "SCRAM-SHA-512", "SCRAM-SHA-256", "SCRAM-SHA-1", "PLAIN", "ANONYMOUS")
 """The supported SASL mechanisms, in order of preference."""
 RABBITMQ_VHOST: Final = "vhost:"
-"""RabbitMQ uses its default virtual host unless the name has this prefix."""
+"""The prefix of a virtual host's name in the open frame. Without this prefix, RabbitMQ uses its default virtual host."""
 _MIN_IDLE_TIMEOUT: Final = 2.0
 _MIN_DRAIN_TIMEOUT: Final = 1.0
 _MIN_FRAME_SIZE: Final = 512

@@ -195,7 +195,7 @@ class Engine(AmqpEndpoint):
         return self._epoch << 40
 
     def add_event(self, event_type: EventType, endpoint: AmqpEndpoint) -> None:
-        """Queue an event for `events`, unless the same event is already queued."""
+        """Queue an event for the next call of `events`, unless the same event is already queued."""
         self._events[EngineEvent(event_type, endpoint)] = None
 
     # -- input ------------------------------------------------------------------------------------------------------

@@ -52,7 +52,7 @@ class Dispositions:
     def __init__(self, write: Callable[[bytes], None], fast_paths: dict[bytes, FastPath], first_id: int) -> None:
         self._write_bytes = write
         self._fast_paths = fast_paths
-        self._fast_path_key = b""  # the key of `_read_run` in `_fast_paths`
+        self._fast_path_key = b""  # the key under which `_read_run` is registered in `_fast_paths`
         self._frame_prefix = b""
         self._frame_suffix = b""
         self._frame_layout = Struct("")

@@ -68,8 +68,8 @@ class ReceivingLink(Link):
     def __init__(self, session: SessionContext, name: str) -> None:
         super().__init__(session, name)
         self._limit = 0  # the delivery-count up to which the peer may send
-        # The highest value that `_limit` has had. The peer may send up to this delivery-count until a withdrawal of credit reaches
-        # it.
+        # The highest value that `_limit` has had. After credit is withdrawn, the peer may still send up to this delivery-count
+        # until it receives the withdrawal.
         self._highest_limit = 0
         self._excess_frames = 0
         self._draining = False
@@ -141,8 +141,8 @@ class ReceivingLink(Link):
         if flow.delivery_count is not None:
             self.count = unwrap_serial(flow.delivery_count, self.count)
         if self._draining and self._parts and credit and not self.credit:
-            # Artemis can complete a drain in the middle of a message, and then needs credit to send the rest. Restore the credit.
-            # The caller drains again later.
+            # Artemis can complete a drain in the middle of a message, and then needs credit to send the rest. Restore the credit,
+            # and leave it to the link's user to drain again later.
             self.grant(credit)
         if flow.echo and self.local_state is OPEN:
             self.flow(link_credit=self.credit, drain=self._draining)

@@ -51,7 +51,10 @@ VERDICTS: Final[dict[tuple[EndpointState, EndpointState], tuple[Verdict, Verdict
     (CLOSED, OPEN): (ILLEGAL, DISCARD, PROCESS),
     (CLOSED, CLOSED): (ILLEGAL, DISCARD, DISCARD),
 }
-"""The verdicts by state. A close is processed even if the peer never opened, because it carries the reason for the refusal."""
+"""The action to take for each kind of received frame, by local and remote state.
+
+A closing frame is processed even if the peer never opened its side, because the frame carries the reason for the refusal.
+"""
 NEXT_STATE: Final = {FrameRole.OPENS: OPEN, FrameRole.CLOSES: CLOSED}
 
 

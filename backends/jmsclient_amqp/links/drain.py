@@ -45,7 +45,10 @@ class DrainTimeout:
         return 0 < self.limit <= now - self._restarted_at
 
     def error(self, description: str) -> ConnectionLostError:
-        """Return the error for an expired drain. Waiting callers get it, and it is reported when the link is reopened."""
+        """Return the error for a drain that timed out.
+
+        It is raised in the waiting callers, and reported when the link is reopened.
+        """
         return ConnectionLostError(
             f"the broker did not answer a drain of {description} within {self.limit:g} s (drain_timeout), so its link was closed. "
             "The link is reopened automatically; with reconnect=no, create the consumer again"
@@ -107,7 +110,10 @@ class LinkDrain:
             self._context.loop.call_later(REPEAT_INTERVAL, self._on_timer)
 
     def on_drained(self) -> None:
-        """Handle the broker's response: complete the waiters, or try again if a browser got no message."""
+        """Handle the broker's response to the drain.
+
+        Complete the waiting futures, or drain again if a browser received no message.
+        """
         if self._retries_left and not self.received:
             self._retries_left -= 1
             self._link.endpoint.grant(self._credit)
@@ -124,12 +130,12 @@ class LinkDrain:
             future.set_result(None)
 
     def take_waiters(self) -> list[SignalSafeFuture[None]]:
-        """Remove and return the waiters, so that a late response does not complete them."""
+        """Remove and return the futures of the waiting callers, so that a late response from the broker does not complete them."""
         waiters, self.waiters = self.waiters, []
         return waiters
 
     def fail(self, waiters: list[SignalSafeFuture[None]], error: JmsClientError) -> None:
-        """Fail the waiters that `take_waiters` returned."""
+        """Fail the futures that `take_waiters` returned."""
         for future in waiters:
             self._context.untrack(future)
             future.fail(error)

@@ -85,7 +85,7 @@ class AmqpReceiver(Receiver):
         self._closed = False
         """Whether delivery to the sink has stopped. Any thread may set this."""
         self._accepted: deque[Arrival] = deque()
-        self._accept_generation = 1  # one more than the number of times that the I/O thread has collected `_accepted`
+        self._accept_generation = 1  # incremented each time the I/O thread empties `_accepted`
         self._posted_generation = 0  # the last generation for which `_flush_accepts` was posted
         self._stale_count = 0
         self._has_warned_of_persistent = False
@@ -575,7 +575,7 @@ class AmqpReceiver(Receiver):
 
     @property
     def needs_detach(self) -> bool:
-        """Whether closing the session must detach the link, because the link's AMQP session is its own or the connection's."""
+        """Whether the link needs an explicit detach when the session closes, because it uses a separate or shared AMQP session."""
         return self.link.own_session is not None or self._context.sessions.shared
 
     def release_all(self) -> None:

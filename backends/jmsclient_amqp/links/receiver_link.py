@@ -78,7 +78,7 @@ class ReceiverLink:
         self._on_released = on_released
         self._durable = spec.kind in ("durable", "shared_durable") and not context.product.needs_queue_declaration
         self._name: str | None = None
-        self._unreceivable: UnreceivableDeliveries | None = None  # belongs to the current endpoint, and is created on first use
+        self._unreceivable: UnreceivableDeliveries | None = None  # tracks the current link; created on first use
 
     # -- attaching --------------------------------------------------------------------------------------------------
 

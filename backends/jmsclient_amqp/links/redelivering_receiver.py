@@ -27,7 +27,7 @@ class RedeliveringReceiver(AmqpReceiver):
 
     def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, session, spec, sink)
-        self._keeps_returned = False  # this link is never recycled for other consumers
+        self._keeps_returned = False  # never detach and reattach this link to free released messages
         # Released messages by delivery number. Only the I/O thread uses this attribute and the next.
         self._released_locally: dict[int, Arrival] = {}
         self._to_commit: list[Arrival] = []  # the messages accepted since the last commit or rollback

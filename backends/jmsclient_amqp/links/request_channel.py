@@ -49,7 +49,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
         self._max_open = max_open
         self._links: ChannelLinks | None = None
         self._queued: deque[tuple[SignalSafeFuture[ResponseT], RequestT]] = deque()
-        self._open: dict[str, SignalSafeFuture[ResponseT]] = {}  # by request id
+        self._open: dict[str, SignalSafeFuture[ResponseT]] = {}  # the unanswered requests, by request id
         self._unsettled: dict[int, str] = {}  # request ids by delivery number
 
     @abstractmethod

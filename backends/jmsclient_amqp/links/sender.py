@@ -415,7 +415,7 @@ class AmqpSender(Sender):
         """Stop tracking the batch's deliveries, because the caller no longer waits for their confirmation."""
         runs = [run for run in self._sent if run.batch is batch]
         self._sent = deque(run for run in self._sent if run.batch is not batch)
-        notify = "rabbitmq" not in self._context.product.name_prefixes  # RabbitMQ ends the session on a sender's disposition
+        notify = "rabbitmq" not in self._context.product.name_prefixes  # RabbitMQ ends the session if a sender sends a disposition.
         for run in runs:
             self.link.abandon(run.number, run.count, notify=notify)
         if runs and self._transaction is not None:

@@ -34,7 +34,7 @@ class StreamReceiver(RedeliveringReceiver):
         self.link.offset = position.encoded(resumed=previous is not None)
         self._expected = position.first_needed
         self._must_verify_resume = position.last is not None
-        self._offsets: dict[int, int] = {}  # by delivery number
+        self._offsets: dict[int, int] = {}  # the stream offset of each delivery, by delivery number
         if self._expected is None and position.start in ("next", "last"):
             self._warn(
                 "resumes from the time of its first start, which skips messages if this machine's clock is ahead of the broker's"

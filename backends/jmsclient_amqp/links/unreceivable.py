@@ -43,7 +43,8 @@ class UnreceivableDeliveries:
         self._spec = spec
         self._address = address
         self._schedule = schedule
-        self._pending: dict[int, _Delivery] = {}  # by delivery number, while the dead letter queue is looked up
+        # The deliveries that wait for the lookup of the dead letter queue, by delivery number.
+        self._pending: dict[int, _Delivery] = {}
         self._left_on_queue: list[int] = []
 
     def add_oversized(self, delivery: OversizedDelivery) -> None:

@@ -196,7 +196,7 @@ class ProbeHarness:
         self.transport = self.connect()
 
     def assumed(self, name: str) -> Value:
-        """Return the value that the library assumes for the finding with this name."""
+        """Return the value that the library assumes, without measuring, for the capability or broker quirk with this name."""
         source = self.capabilities if hasattr(self.capabilities, name) else self.product
         value: Value = getattr(source, name, True)
         return value

@@ -19,7 +19,7 @@ from jmsclient_amqp.probing.topics import TOPIC_QUESTIONS, probe_topics
 
 
 class Scenario(NamedTuple):
-    """A measurement function and the questions that it answers, keyed by the name of the finding."""
+    """A measurement function and the questions that it answers. `questions` maps the name of each result to its question."""
 
     run: Callable[[ProbeHarness, EarlierResults], Observations]
     questions: Mapping[str, str]

@@ -103,7 +103,7 @@ def _check(path: str, section: Any, known: Mapping[str, Any]) -> None:
 def _matches_type(value: Any, kind: Any) -> bool:
     if get_origin(kind) is Literal:
         return value in get_args(kind)
-    if isinstance(kind, types.UnionType):  # an optional number of seconds
+    if isinstance(kind, types.UnionType):  # the only union type is an optional number of seconds
         return value is None or (isinstance(value, int | float) and not isinstance(value, bool) and value > 0)
     return isinstance(value, bool)
 

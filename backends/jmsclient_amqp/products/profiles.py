@@ -229,7 +229,7 @@ RABBITMQ_4: Final = ProductProfile(
 GENERIC: Final = ProductProfile(
     provider="generic",
     capabilities=replace(_COMMON_CAPABILITIES, reject="discard", order_of_mixed_persistence=False),
-    counts_down=True,  # as the AMQP specification recommends
+    counts_down=True,  # assume that the time to live counts down, as the AMQP specification recommends
 )
 SERVICE_BUS: Final = replace(
     GENERIC,

@@ -120,10 +120,10 @@ def _set_vendor_property(profile: Profile, message: Any, name: str, value: Any, 
 
 
 def _string(text: str) -> Any:
-    """Prepare a text for Java. JPype cannot convert unpaired surrogates."""
+    """Return a string in a form that can be passed to Java. JPype itself cannot convert unpaired surrogates."""
     if text.isascii() or not _SURROGATE.search(text):
         return text
-    units = array("H", text.encode("utf-16", "surrogatepass"))[1:]  # without the byte order mark
+    units = array("H", text.encode("utf-16", "surrogatepass"))[1:]  # skip the byte order mark
     return jpype.JString(jpype.JInt[:](list(units)), 0, len(units))
 
 

@@ -36,7 +36,7 @@ class Profile:
     max_properties: ClassVar[int | None] = None
     """The maximum number of properties per message. Any excess is packed into one JSON property."""
     null_text: ClassVar[str | None] = None
-    """The body of a TextMessage whose text is null."""
+    """The body to report for a TextMessage whose text is null."""
     drains_to_listener: ClassVar[bool] = False
     """Whether the client reads ahead outside transactions, and on close delivers its buffer only to a MessageListener."""
     overfetches_after_timeout: ClassVar[bool] = False
@@ -60,7 +60,7 @@ class Profile:
         """Turn the client's prefetch on again after `configure`, for a connection that only reads ahead."""
 
     def acknowledgement_transaction(self, session: Any) -> Any:
-        """Return the Java object whose `commit` confirms the acknowledgements of a session in the `individual_acknowledge` mode."""
+        """Return the Java object on which to call `commit`, so that the broker confirms a session's individual acknowledgements."""
         return session
 
     def connected(self, connection: Any) -> None:
@@ -70,7 +70,9 @@ class Profile:
         """Release the profile's Java resources. Idempotent."""
 
     def read_ahead_note(self, destination: Destination, *, takes: bool) -> str:
-        """Return a sentence about the vendor's own read ahead for `ReadAhead.explain`."""
+        """Return a sentence for `ReadAhead.explain` that describes whether the Java client itself reads ahead from
+        `destination`.
+        """
         return ""
 
     def prefetches(self, factory: Any) -> bool:

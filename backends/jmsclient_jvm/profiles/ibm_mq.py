@@ -22,7 +22,7 @@ from jmsclient_jvm.profiles.ibm_mq_inquiry import DEFAULT_PORT, backout_threshol
 from jmsclient_jvm.profiles.ibm_mq_reasons import reason_error
 from jmsclient_jvm.profiles.urls import CONTEXT_FACTORY, PROVIDER_URL, servers
 
-_CLIENT_TRANSPORT = "1"  # the default transport needs IBM's native library
+_CLIENT_TRANSPORT = "1"  # Selects the client transport (TCP), because the default transport needs IBM's native library.
 _RECONNECT_DISABLED = 0x2000000
 _SETTERS = {"channel": "channel", "cipher_suite": "SSLCipherSuite", "peer_name": "SSLPeerName", "application_name": "appName"}
 _DESTINATION_SETTERS = {
@@ -31,7 +31,7 @@ _DESTINATION_SETTERS = {
     "mdMessageContext": "MQMDMessageContext",
     "messageBody": "messageBodyStyle",
 }
-"""The URI properties whose setter has another name."""
+"""Maps a destination URI property to its Java setter, if the two names differ."""
 _BYTE_FIELDS = {
     "JMS_IBM_MQMD_MsgId": 24,
     "JMS_IBM_MQMD_CorrelId": 24,
@@ -169,7 +169,7 @@ def java_cipher_suite(name: str) -> str:
 def connection_factory() -> Any:
     """Create the factory of the IBM client on the classpath. Raises ConfigurationError if there is none."""
     for package in ("com.ibm.mq.jakarta.jms", "com.ibm.mq.jms"):
-        with suppress(TypeError):  # JPype's error for an unknown class
+        with suppress(TypeError):  # JPype raises TypeError for an unknown class
             return jpype.JClass(f"{package}.MQConnectionFactory")()
     raise ConfigurationError(
         "IBM's client is not on the classpath; add com.ibm.mq.jakarta.client or com.ibm.mq.allclient and its dependencies"

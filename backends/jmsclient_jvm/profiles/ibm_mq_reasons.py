@@ -1,4 +1,4 @@
-"""Translates IBM MQ reason codes into errors that say whether to retry and what to fix."""
+"""Translates IBM MQ reason codes into errors. The error's class determines whether to retry, and its text names the fix."""
 
 from __future__ import annotations
 

@@ -17,7 +17,10 @@ from jmsclient_jvm.slot import ConsumerSlot, PrefetchingSlot
 
 
 class SettledReceiver(PollingReceiver):
-    """Delivers acknowledged messages: for `at_most_once`, and for read ahead from a non-persistent destination."""
+    """A receiver whose messages are already acknowledged when it delivers them.
+
+    It serves `at_most_once` consumers, and read ahead from a non-persistent destination.
+    """
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         self._slot = ConsumerSlot(context, AUTO)

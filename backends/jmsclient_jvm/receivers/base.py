@@ -122,7 +122,8 @@ class PollingReceiver(Receiver):
                 self._is_polling = True
 
     def withdraw(self) -> int:
-        if not self.executor.is_current:  # On any other thread, a running poll may be using the demand.
+        # Withdraw nothing on another thread, because a running poll may already be fetching the requested messages.
+        if not self.executor.is_current:
             return 0
         with self._lock:
             count, self._served = self._requested - self._served, self._requested

@@ -32,7 +32,7 @@ IDLE_TIMEOUT = 15.0
 
 
 class PooledReceiver(PollingReceiver):
-    """Receives from a queue or subscription for a session that is not transacted."""
+    """Receives from a queue or subscription for a non-transacted session, with one JMS session per unsettled message."""
 
     def __init__(self, context: JvmContext, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(context, SerialExecutor(context, "receiver"), spec, sink)

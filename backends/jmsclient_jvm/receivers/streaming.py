@@ -219,8 +219,8 @@ class StreamingReceiver(PooledReceiver):
     def _stop_prefetching(self) -> None:
         if (slot := self._prefetching_slot) is not None:
             slot.close()
-            # Clear the attribute only after the close. An earlier poll would overtake the messages that the Java client had
-            # prefetched.
+            # Clear the attribute only after the close. Otherwise a poll on the main connection could overtake the messages that the
+            # Java client had prefetched.
             self._prefetching_slot = None
 
 

@@ -29,7 +29,10 @@ class Transaction:
         self.receivers: list[TransactedReceiver] = []
         self.lock = threading.Lock()  # guards `slot.work`
         self.active: TransactedReceiver | None = None
-        """The receiver whose message is being processed. Other receivers pause, because their messages would prevent the commit."""
+        """The receiver whose message is being processed.
+
+        The session's other receivers pause, because an unsettled message of theirs would prevent the commit.
+        """
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
         """Record the outcome of received messages in the transaction. Any thread may call this method."""
@@ -96,7 +99,7 @@ class Transaction:
 
 
 class TransactedReceiver(PollingReceiver):
-    """Receives into its session's transaction."""
+    """A receiver that receives messages within the transaction of its session."""
 
     def __init__(self, transaction: Transaction, spec: ReceiverSpec, sink: Sink) -> None:
         super().__init__(transaction.slot.context, transaction.slot.executor, spec, sink)

@@ -80,7 +80,7 @@ class BrokerJAdministration(PartialAdministration):
     """The administration of a Qpid Broker-J."""
 
     product = "Qpid Broker-J"
-    unsupported_reasons = {  # noqa: RUF012  # never modified
+    unsupported_reasons = {  # noqa: RUF012  # this class attribute is never modified
         **dict.fromkeys(
             ("pause_production", "pause_insertion", "pause_consumption"),
             "does not support pausing; move and delete work with active consumers and skip the messages that they hold",
@@ -273,6 +273,7 @@ class BrokerJAdministration(PartialAdministration):
             return
         if self._control.statistic(parsed.name, "consumerCount"):
             raise IllegalStateError(f"delete_destination: {parsed.address} has consumers; close them first")
-        # Clear the queue first, or its messages would be dead-lettered. Delayed messages are dead-lettered anyway.
+        # Clear the queue before deleting it, because Broker-J dead-letters the messages of a deleted queue. Clearing does not
+        # prevent that for delayed messages.
         self._control.call_queue(parsed.name, "clearQueue")
         self._control.call_queue(parsed.name, "DELETE")

@@ -21,7 +21,7 @@ class Binding(NamedTuple):
 
 
 class Bindings:
-    """Sends the binding requests of one connection through `request`, which is the method `DeclaredQueues.request`."""
+    """Manages bindings over one connection. The `request` argument is the method `DeclaredQueues.request`."""
 
     def __init__(self, request: Callable[..., RabbitMqReply]) -> None:
         self._request = request

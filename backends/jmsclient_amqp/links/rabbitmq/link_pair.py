@@ -53,7 +53,10 @@ class RefusedError(Exception):
 
 
 class LinkPair(RequestChannel[RabbitMqRequest, RabbitMqReply]):
-    """Sends one request at a time, so that the end of the session identifies the request that the broker refused."""
+    """The pair of links that carries management requests to RabbitMQ.
+
+    The broker refuses a request by ending the session. Only one request is sent at a time, so that the refused request is known.
+    """
 
     def __init__(self, context: AmqpContext) -> None:
         super().__init__(context, "a queue management request", max_open=1)

@@ -39,7 +39,8 @@ class SubscriptionNames:
     def unique(self, name: str, *, durable: bool) -> str:
         """Return the unambiguous queue name for a subscription.
 
-        An escaped name has fewer dots than any legacy name, so the two forms cannot collide.
+        Dots in the client id and the subscription name are escaped. The result therefore has fewer dots than any name that earlier
+        releases used, and cannot collide with such a name.
         """
         prefix = f"jmsclient.{'durable' if durable else 'shared'}."
         if self._client_id and "." in self._client_id + name:
