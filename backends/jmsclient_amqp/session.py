@@ -77,7 +77,7 @@ class AmqpSession(TransportSession):
         self.is_ended = False
         """Whether the session has been ended, by either side."""
 
-    # -- the contract -----------------------------------------------------------------------------------------------
+    # -- implementation of `TransportSession` -----------------------------------------------------------------------
 
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> AmqpReceiver:
         self.check_open()
@@ -236,7 +236,7 @@ class AmqpSession(TransportSession):
             pass  # the connection ended during the call, so the broker requeues all unsettled messages
         self._closed = True
 
-    # -- on the I/O thread ------------------------------------------------------------------------------------------
+    # -- methods that run on the I/O thread -------------------------------------------------------------------------
 
     def begin(self, future: SignalSafeFuture[None]) -> None:
         """Begin the session. The future completes when the broker has responded."""

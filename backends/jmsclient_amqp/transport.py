@@ -207,7 +207,7 @@ class AmqpTransport(Transport):
         if product.needs_queue_declaration:
             context.queues = DeclaredQueues(context)
 
-    # -- on the I/O thread ------------------------------------------------------------------------------------------
+    # -- methods that run on the I/O thread -------------------------------------------------------------------------
 
     def on_event(self) -> None:
         """Dispatch the engine's events, first to the owners of the affected links and then to the sessions."""
@@ -265,7 +265,7 @@ class AmqpTransport(Transport):
         lost.__cause__ = error
         return lost
 
-    # -- the contract -----------------------------------------------------------------------------------------------
+    # -- implementation of `Transport` ------------------------------------------------------------------------------
 
     def open_session(self, *, transacted: bool, deadline: float | None) -> AmqpSession:
         self.context.check_open()

@@ -70,7 +70,7 @@ class AmqpContext:
         self.loop = loop
         self.sessions = EngineSessions(self.engine, loop)
 
-    # -- any thread -------------------------------------------------------------------------------------------------
+    # -- methods that any thread may call ---------------------------------------------------------------------------
 
     def next_message_id(self) -> str:
         """Return a new id for a message that is sent without one."""
@@ -95,7 +95,7 @@ class AmqpContext:
             return ConnectionLostError(str(error))
         return ConnectionLostError(f"the connection to {self.settings.peer} was lost: {error}")
 
-    # -- on the I/O thread ------------------------------------------------------------------------------------------
+    # -- methods that run on the I/O thread -------------------------------------------------------------------------
 
     def track(self, future: SignalSafeFuture[Any]) -> SignalSafeFuture[Any]:
         """Register a future, so that it fails if the connection ends before it completes. Return the future."""

@@ -170,7 +170,7 @@ class IoLoop:
         if not self.in_io_thread:
             self._thread.join(JOIN_TIMEOUT)
 
-    # -- the thread -------------------------------------------------------------------------------------------------
+    # -- main loop of the I/O thread --------------------------------------------------------------------------------
 
     def _run(self) -> None:
         try:

@@ -120,7 +120,7 @@ class Engine(AmqpEndpoint):
         self._epoch = 0
         self._heartbeats = Heartbeats(idle_timeout)
 
-    # -- local operations -------------------------------------------------------------------------------------------
+    # -- operations that this side starts ---------------------------------------------------------------------------
 
     def open(self) -> None:
         """Send the protocol header and the open frame, unless they were already sent."""
@@ -173,7 +173,7 @@ class Engine(AmqpEndpoint):
         """The size in bytes of the largest frame that the peer accepts."""
         return MIN_MAX_FRAME_SIZE if self.remote is None else max(MIN_MAX_FRAME_SIZE, self.remote.max_frame_size)
 
-    # -- for sessions -----------------------------------------------------------------------------------------------
+    # -- methods that sessions call ---------------------------------------------------------------------------------
 
     def allocate_channel(self, session: Session) -> int:
         """Assign a free channel to `session`. Channels rotate, because some peers mishandle a channel that is reused at once."""

@@ -110,7 +110,7 @@ class Dispositions:
             if not settled:  # the peer is waiting for this side to settle first
                 self._write(False, run.first, run.stop - 1, b"\x40")
 
-    # -- fast path for one disposition per delivery -----------------------------------------------------------------
+    # -- fast path for brokers that send one disposition per delivery -----------------------------------------------
 
     def _install_fast_path(self, body: memoryview, channel: int) -> None:
         """Use a frame that accepts a single delivery as the template for `_read_run`, if it has the usual encoding."""

@@ -39,7 +39,7 @@ class Link(AmqpEndpoint):
         self.count = session.engine.first_id if not self.is_receiver else 0
         """The link's delivery-count, as defined by the sender."""
 
-    # -- local operations -------------------------------------------------------------------------------------------
+    # -- operations that this side starts ---------------------------------------------------------------------------
 
     def attach(
         self,

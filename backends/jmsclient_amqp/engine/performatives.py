@@ -237,7 +237,7 @@ Performative = (
     | SaslMechanisms | SaslInit | SaslChallenge | SaslResponse | SaslOutcome
 )  # fmt: skip
 
-# -- the table ----------------------------------------------------------------------------------------------------------
+# -- descriptor codes and field types -----------------------------------------------------------------------------------
 
 _TERMINUS_FIELDS: Final = (STRING, UINT, SYMBOL, UINT, BOOLEAN, MAP)
 COMPOSITE_TYPES: Final[dict[type[Any], tuple[int, str, tuple[FieldType, ...]]]] = {

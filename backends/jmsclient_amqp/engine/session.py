@@ -77,7 +77,7 @@ class Session(AmqpEndpoint):
         self._pending_attaches: dict[tuple[str, bool], list[Link]] = {}
         self._last_handle = -1
 
-    # -- local operations -------------------------------------------------------------------------------------------
+    # -- operations that this side starts ---------------------------------------------------------------------------
 
     def begin(self) -> None:
         """Send the begin frame, to start the session or to respond to the peer's begin."""
@@ -122,7 +122,7 @@ class Session(AmqpEndpoint):
         next_incoming_id = self.next_incoming & MASK if self.remote_state is not FRESH else None
         self.write(Flow(next_incoming_id, self._window, self.next_outgoing & MASK, UNLIMITED_WINDOW, echo=echo, **link))
 
-    # -- for links --------------------------------------------------------------------------------------------------
+    # -- methods that links call ------------------------------------------------------------------------------------
 
     def allocate_handle(self, link: Link) -> int:
         """Assign a free handle to `link` and return it. Raises EngineError if all handles are in use."""

@@ -440,7 +440,7 @@ class AmqpReceiver(Receiver):
                 self._settle(arrivals, state_of(outcome, self._product))
         return held
 
-    # -- recycling, for brokers that keep released messages for the same link ---------------------------------------
+    # -- reattaching the link, for brokers that keep released messages for the same link ----------------------------
 
     def _recycle(self) -> None:
         """Detach and reattach the link, so that all consumers can get the released messages.
@@ -554,7 +554,7 @@ class AmqpReceiver(Receiver):
             self._context.untrack(future)
             future.set_result(None)
 
-    # -- called by the session --------------------------------------------------------------------------------------
+    # -- methods that the session calls -----------------------------------------------------------------------------
 
     def is_open_on(self, address: str) -> bool:
         """Return whether the link receives from the destination with this URI."""

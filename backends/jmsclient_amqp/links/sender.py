@@ -280,7 +280,7 @@ class AmqpSender(Sender):
         except JmsClientError as error:
             batch.error = batch.error or error
 
-    # -- on the I/O thread ------------------------------------------------------------------------------------------
+    # -- methods that run on the I/O thread -------------------------------------------------------------------------
 
     def _enqueue(self, batch: SendBatch, _: Any) -> None:
         if not self._attached:

@@ -62,7 +62,7 @@ def _fields(endpoint: Endpoint) -> dict[str, Any]:
     return {name: getattr(endpoint, name) for name in endpoint.__dataclass_fields__}
 
 
-# -- the probe's queue ----------------------------------------------------------------------------------------------
+# -- preparing and removing the probe's queue -----------------------------------------------------------------------
 
 
 def _prepare_queue(harness: ProbeHarness, request: ProbeRequest) -> None:

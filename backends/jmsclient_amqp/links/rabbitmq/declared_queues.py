@@ -57,7 +57,7 @@ class DeclaredQueues:
         self._names = SubscriptionNames(context.container if context.has_client_id else "", self.get_queue, self._bindings)
         self._postponed_declarations: set[tuple[str, Destination]] = set()
 
-    # -- for links --------------------------------------------------------------------------------------------------
+    # -- declaring the queues of senders and receivers --------------------------------------------------------------
 
     def declare_for_sender(self, destination: Destination, deadline: float | None) -> None:
         """Declare the queue of a sender if it is missing. Topics and exchanges need no declaration."""
@@ -93,7 +93,7 @@ class DeclaredQueues:
                 raise InvalidDestinationError(f"there is no binding of {binding}, and ?declare=no creates none; create it first")
             self._bindings.add(binding, deadline)
 
-    # -- during a resource alarm ------------------------------------------------------------------------------------
+    # -- attaching receivers during a resource alarm ----------------------------------------------------------------
 
     def _assume_source(self, spec: ReceiverSpec) -> SourceQueue:
         destination = spec.destination
