@@ -76,7 +76,7 @@ class SystemWakeup(Wakeup):
         self._lock.acquire()
 
     def wake(self) -> None:
-        # An unlocked lock means that a wakeup is already pending. This check costs a tenth as much as catching the error.
+        # If the lock is unlocked, a wakeup is already pending. Checking is ten times faster than catching the error from `release`.
         if self._lock.locked():
             try:
                 self._lock.release()
@@ -115,7 +115,7 @@ class SystemClock(Clock):
         return time.time()
 
     def deadline(self, timeout: float | None) -> float | None:
-        # Every send calls this method, so it avoids the extra call to `self.monotonic`.
+        # This override calls `time.monotonic` directly for speed, because every send computes a deadline.
         return None if timeout is None or timeout > MAX_WAIT else time.monotonic() + timeout
 
     def wakeup(self) -> Wakeup:

@@ -16,7 +16,7 @@ from typing import Any, TypeVar
 T = TypeVar("T")
 
 FORWARDERS: dict[str, dict[str, str]] = {
-    # clock and waits
+    # Deprecated names of jmsclient.clock and jmsclient.waits
     "jmsclient.clock": {
         "Bell": "jmsclient.clock:Wakeup",
         "LONGEST_WAIT": "jmsclient.clock:MAX_WAIT",
@@ -30,14 +30,14 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "on_a_loop": "jmsclient.concurrency.waits:on_event_loop",
         "wait_here": "jmsclient.concurrency.waits:run_blocking",
     },
-    # embedded broker
+    # Deprecated names of the embedded broker
     "jmsclient_embedded.pauses": {
         "at_start": "jmsclient_embedded.pauses:paused_at_startup",
         "refusal": "jmsclient_embedded.pauses:describe_send_pauses",
     },
     "jmsclient_embedded.states": {"SHOWN_AS": "jmsclient_embedded.states:STATE_NAMES"},
     "jmsclient_embedded.states.SettlementRule": {"barred": "excluded", "__init__(barred)": "excluded"},
-    # root modules and message
+    # Deprecated names of the other root modules and of jmsclient.message
     "jmsclient.destination": {"is_nameable": "jmsclient.destination:is_valid_name"},
     "jmsclient.destination._Temporary": {"made_by": "is_owned_by"},
     "jmsclient.errors": {
@@ -67,7 +67,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "check_count(least)": "minimum",
         "check_count(none)": "allow_none",
     },
-    # jmsclient.jms: Connection
+    # Deprecated members of Connection
     "jmsclient.jms.connection.Connection": {
         "after_fork": "_core.after_fork",
         "background": "_core.background",
@@ -88,7 +88,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "session_closed": "_core.session_closed",
         "transport": "_core.transport",
     },
-    # jmsclient.jms: Session, MessageConsumer and QueueBrowser
+    # Deprecated members of Session, MessageConsumer and QueueBrowser
     "jmsclient.jms.session.Session": {
         "acknowledge_message": "_core.acknowledge_message",
         "adapt": "_core.update_delivery",

@@ -44,7 +44,7 @@ class ReadAheadClosePolicy(IntEnum):
 
 
 class Persistence(IntEnum):
-    """A destination's persistence, as in IBM MQ. It overrides the producer's."""
+    """A destination's persistence setting, as in IBM MQ. It overrides the producer's setting."""
 
     APP = -2
     """The application chooses the persistence of each message."""
@@ -106,7 +106,7 @@ def _parse_enum(value: object, name: str, words: dict[str, E_]) -> E_:
     """Parse a property value given as a keyword or a number. Raises InvalidDestinationError, which lists the valid values."""
     for member in words.values():
         if isinstance(value, bool) or (isinstance(value, IntEnum) and type(value) is not type(member)):
-            break  # a bool or another enum's member would compare equal to a number
+            break  # Reject a bool or another enum's member, although it may compare equal to a valid number.
         if value == member or _as_text(value).strip() == str(int(member)):
             return member
     keyword = parse_keyword(str(value), words) if isinstance(value, str) else None

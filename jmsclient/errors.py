@@ -220,7 +220,8 @@ def describe_error(error: BaseException, max_length: int = MAX_TEXT_LENGTH) -> s
     """
     try:
         text = str(error)
-    except BaseException as failure:  # noqa: BLE001  # `__str__` is application code, and the original error must still be reported
+    # Catch any error from the application's `__str__`, so that the original error is still reported.
+    except BaseException as failure:  # noqa: BLE001
         text = f"(no text: its __str__ raised {type(failure).__name__})"
     if isinstance(error, BaseExceptionGroup):
         text += ": " + "; ".join(

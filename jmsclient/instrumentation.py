@@ -59,7 +59,8 @@ class MessageTracer(Protocol):
 class Instruments:
     """The instrumentation that is enabled in this process.
 
-    It is read once per send or acknowledgement, once per group of messages in a trigger, and once when a consumer is created.
+    The library reads these attributes once per send or acknowledgement, once per group of messages in a trigger, and once when it
+    creates a consumer.
     """
 
     __slots__ = ("log_context", "meters", "span_tracer", "tracer")

@@ -185,7 +185,7 @@ class TriggerOptions:
     """The less common settings of a trigger."""
 
     abandoned: AbandonedPolicy = "ask"
-    """With "retry", a message whose worker died runs again as New, without a call to the resolver."""
+    """The policy for a message whose worker died. With "retry", it runs again as New, without a call to the resolver."""
     body_check: bool | Callable[[Message], bytes | str] = False
     """Whether to store a hash of each body in the history. A function selects the content to hash. A message with a known id and a
     different hash is parked as `id_reused`.

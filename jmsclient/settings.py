@@ -130,9 +130,9 @@ class LayeredSettings:
         return source.origin(key) if key == name else f"{source.origin(key)} ({source.values[key]})"
 
     def overridden(self, name: str) -> list[tuple[object, str]]:
-        """Return the values of a setting that a source of higher precedence overrides, unparsed and with their origins.
+        """Return the unparsed values and the origins of a setting in the sources that are overridden by a higher source.
 
-        The value is None if its source names a secret file instead.
+        A value is None if its source names a secret file instead.
         """
         keys = (name, f"{name}_file")
         return [(source.values.get(name), source.origin(key)) for source in self._sources for key in keys if key in source.values][

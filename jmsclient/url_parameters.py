@@ -32,7 +32,7 @@ def parse_number(text: str) -> float | None:
 def parse_integer(text: str) -> int | None:
     """Return the whole number that `text` spells, such as `1000` or `1e3`, or None."""
     with suppress(ValueError):
-        return int(text)  # a float would round large numbers
+        return int(text)  # Try `int` first, because parsing as a float would round large numbers.
     number = parse_number(text)
     return int(number) if number is not None and number.is_integer() else None
 

@@ -50,12 +50,12 @@ def checked_url(url: str | None, command: str, *, create: bool = False) -> str:
 
 
 def open_connection(url: str | None, command: str, **options: Any) -> Connection:
-    """Connect for a command that must not create a store."""
+    """Open a command's connection to the broker. An embedded store must already exist."""
     from jmsclient import connect
 
     return connect(checked_url(url, command), **options)
 
 
 def is_store_owner(connection: Connection) -> bool:
-    """Return whether this process holds the embedded store. If so, the broker's in-memory state ends with the command."""
+    """Return whether this process holds the embedded store, in which case the broker's pauses end when the command exits."""
     return core_of(connection).transport.in_process

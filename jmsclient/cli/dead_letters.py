@@ -128,7 +128,7 @@ def list_dead_letters(url: str | None, queue: str | None, limit: int, form: str,
 @click.option("--queue", metavar="NAME", help="Dead letter queue.  [default: DLQ, or the broker's name for it]")
 @url_option
 @table_option
-def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> None:  # noqa: A002  # click sets this name
+def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> None:  # noqa: A002  # click passes ID as `id`
     """Show a dead letter's failure, headers, properties and body."""
     with open_connection(url, "dead-letters show") as connection:
         destination = _dead_letter_queue(connection, queue)
@@ -258,7 +258,8 @@ class _TriggerHistory(ExitStack):
             return f"namespace {self._namespace!r} has no entries; is --namespace the worker's name?"
         trigger = str(message.content.properties().get(TRIGGER))
         other_namespaces = sorted(name for name, triggers in scope.other_namespaces.items() if trigger in triggers)
-        if other_namespaces and trigger not in scope.triggers:  # No worker would run a copy that is parked in this namespace.
+        # The trigger's workers use another namespace, so they would never run a copy that is parked here.
+        if other_namespaces and trigger not in scope.triggers:
             return f"its trigger {trigger!r} has entries only in {', '.join(other_namespaces)}; give --namespace"
         return park_for_trigger(store, message, current_user())
 
@@ -299,9 +300,10 @@ def _check_selection(letter_filter: DeadLetterFilter, everything: bool) -> DeadL
 def _select_messages(
     connection: Connection, queue: str | None, letter_filter: DeadLetterFilter, limit: int | None
 ) -> Iterator[tuple[DeadLetterQueue, list[Message]]]:
-    """Yield the open queue and the selected messages, which are hidden from other consumers unless the queue is browsed.
+    """Yield the open queue and the selected messages.
 
-    Raises ClickException if the queue or a requested id does not exist.
+    The messages are hidden from other consumers, unless the queue is browsed. Raises ClickException if the queue or a requested id
+    does not exist.
     """
     destination = _dead_letter_queue(connection, queue)
     if is_missing_queue(connection, destination):
@@ -338,7 +340,7 @@ def _edit_body(message: Message) -> bool:
     if edited is None:
         echo(f"{message.message_id} was not requeued: nothing was saved", err=True)
         return False
-    if not text.endswith("\n"):  # editors append a final newline
+    if not text.endswith("\n"):  # Remove the final newline that editors append, because the original body had none.
         edited = edited.removesuffix("\n")
     try:
         if is_json:

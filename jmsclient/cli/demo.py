@@ -124,7 +124,7 @@ def departure_id(row: dict[str, str]) -> str:
 
 
 def messages_to_send(rows: list[dict[str, str]], rng: random.Random) -> list[Message]:
-    """Return one message per flight departure, plus a duplicate for a random third of them, up to 100 positions later."""
+    """Return one message per flight departure. A random third of them is repeated, each up to 100 positions after its original."""
     order = [(float(index), row) for index, row in enumerate(rows)]
     repeats = rng.sample(order, len(rows) // REPEAT_EVERY)
     order += [(position + rng.uniform(0.5, 100.0), row) for position, row in repeats]
@@ -287,8 +287,8 @@ def run_demo(*, seed: int | None, broker: str | None, history_url: str | None, k
         keep: An empty or new folder in which to keep the demo's files.
         console: Whether to serve the web console.
     """
-    seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311  # not used for security
-    rng = random.Random(seed)  # noqa: S311  # not used for security
+    seed = random.randrange(1_000_000) if seed is None else seed  # noqa: S311  # the seed is not used for security
+    rng = random.Random(seed)  # noqa: S311  # the generator is not used for security
     started = time.monotonic()
     rows = read_departures(example_folder() / "departures.csv")
     with tempfile.TemporaryDirectory(prefix="departures-") as scratch:

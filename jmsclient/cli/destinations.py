@@ -68,7 +68,7 @@ def show_statistics(destination: str | None, url: str | None, form: str) -> None
         administration = connection.administration
         if parsed is not None and is_store_owner(connection) and is_missing_queue(connection, parsed):
             echo(f"the store has no data for {parsed.address}: it was emptied, or never used", err=True)
-            # Browsing creates the queue, which exists until this command ends.
+            # Create the queue by browsing it, so that it has statistics. It exists until this command ends.
             list(connection.create_session().create_browser(parsed.address))
         results = _all_statistics(administration) if parsed is None else [(parsed, administration.statistics(parsed))]
     if form == "json":
@@ -127,7 +127,7 @@ def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...]
     with open_connection(url, "destinations move") as connection:
         administration = connection.administration
         if is_store_owner(connection):
-            administration.pause_consumption(origin)  # the pause ends with this command
+            administration.pause_consumption(origin)  # A move requires paused consumption. This pause ends when the command exits.
         try:
             result = administration.move(origin, destination, selector, message_ids=list(ids) or None)
         except IllegalStateError as error:

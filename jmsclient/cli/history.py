@@ -55,7 +55,7 @@ def history_options(command: Any) -> Any:
 @click.option("--trigger", metavar="NAME", required=True, help="The trigger's name; by default its destination.")
 @table_option
 @history_options
-def show(url: str | None, namespace: str, form: str, trigger: str, id: str) -> None:  # noqa: A002  # named after the argument ID
+def show(url: str | None, namespace: str, form: str, trigger: str, id: str) -> None:  # noqa: A002  # click passes ID as `id`
     """Show a trigger's history entries for one message id."""
     from jmsclient.history.contract import SOURCES, stored_id, stored_id_from_listing
 
@@ -144,8 +144,8 @@ def trust(url: str, namespace: str, triggers: tuple[str, ...]) -> None:
     A new or restarted history may have lost entries, so it treats redelivered messages with no record as In Doubt.
     """
     with _open_history(url, namespace) as store:
-        # Pass each name both as typed and in the form of a default trigger name. A new trigger has no entries, so the history
-        # cannot reveal which form the worker uses.
+        # Pass each name both as typed and converted to a default trigger name, which is a destination URI. A new trigger has no
+        # entries yet, so the history cannot show which of the two names the worker uses.
         was_untrusted = store.trust({*triggers, *map(default_trigger_name, triggers)})
         scope = HistoryScope(store)
         if not scope.triggers and scope.other_namespaces:

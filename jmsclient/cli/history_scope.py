@@ -11,7 +11,7 @@ from jmsclient.worker.trigger_names import default_trigger_name, match_trigger
 
 
 class HistoryScope:
-    """The namespaces and triggers of an open history. They are listed on first use only, because listing them scans Redis."""
+    """The namespaces and triggers of an open history. They are listed lazily, because listing them requires a scan on Redis."""
 
     def __init__(self, history: DocumentHistory) -> None:
         self._history = history

@@ -34,7 +34,8 @@ class DeferredInterrupts:
             self._install(number, self._on_alarm)
         self._cleanup.callback(self._cancel_alarm)
         for number in STOP_SIGNALS:
-            if signal.getsignal(number) != signal.SIG_IGN:  # a shell's background job ignores Ctrl-C
+            # Keep an ignored signal ignored, such as SIGINT in a shell's background job.
+            if signal.getsignal(number) != signal.SIG_IGN:
                 self._install(number, self._on_signal)
         return self
 

@@ -70,8 +70,8 @@ class LazyGroup(click.Group):
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
         if args[0] in READ_ONLY or " ".join(args[:2]) in READ_ONLY:
             ctx.with_resource(without_migration("store", "history"))
-        # `config` imports the application, which opens its history. The store may still be migrated, because the application may
-        # send messages during the import.
+        # `config` imports the application, which opens its history, so disable the history's migration. Allow the store's
+        # migration, because the application may send messages during the import.
         elif args[0] == "config":
             ctx.with_resource(without_migration("history"))
         return super().resolve_command(ctx, args)

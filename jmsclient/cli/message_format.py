@@ -62,7 +62,7 @@ def local_time(value: object) -> str | None:
 def write_line(text: str) -> None:
     """Write a line to stdout and flush it. Raises BrokenPipeError if the reader has closed the pipe."""
     rest = text.encode(sys.stdout.encoding, "backslashreplace") + b"\n"
-    while rest:  # with PYTHONUNBUFFERED, a signal or a closed pipe ends a write early without an error
+    while rest:  # Loop, because with PYTHONUNBUFFERED a signal or a closed pipe can end a write early without an error.
         rest = rest[sys.stdout.buffer.write(rest) :]
     sys.stdout.buffer.flush()
 

@@ -1,4 +1,4 @@
-"""Terminal output: tables that stay searchable when piped, and whose text cannot control the terminal."""
+"""Terminal output. Tables are not truncated when piped, and control characters are escaped."""
 
 from __future__ import annotations
 

@@ -98,8 +98,7 @@ def _is_paused(connection: Connection, destination: Destination) -> bool:
         return False
     try:
         return bool(connection.administration.statistics(destination).consumption_paused)
-    # An unused topic or a missing permission can cause this error. Ignore it, because the result only adds a hint to an error
-    # message.
+    # Ignore the error, which an unused topic or a missing permission can cause. The result is only used for a hint.
     except JmsClientError:
         return False
 
@@ -142,7 +141,7 @@ class _MessagePrinter:
         try:
             self._interrupts.write(write_line, format_message(message, self._form))
         except KeyboardInterrupt:
-            discard_stdout()  # otherwise the flush at exit blocks on the same line
+            discard_stdout()  # Otherwise the flush at exit would block while it writes the interrupted line.
             raise
         self._unacknowledged.append(message)
 

@@ -47,7 +47,8 @@ def _copy(path: str, target: IO[str]) -> None:
 def _messages(file: IO[str], parse: Callable[[str], Message]) -> Iterator[tuple[int, Message]]:
     file.seek(0)
     for number, line in enumerate(file, 1):
-        text = line.removeprefix(BOM).removesuffix("\n")  # concatenated files have several byte order marks
+        # Any line may start with a byte order mark if several files were concatenated.
+        text = line.removeprefix(BOM).removesuffix("\n")
         if text.strip():
             try:
                 yield number, parse(text)

@@ -115,7 +115,7 @@ def _direct_fetcher(url: str | None, history: str | None, namespace: str) -> Ite
             "top could lock a restarting worker out of its store: run the worker with --http, and give that ADDRESS"
         )
     with open_store(history, namespace) as store:
-        with suppress(HistoryUnavailableError):  # the overview itself shows a history outage
+        with suppress(HistoryUnavailableError):  # Ignore a history outage here, because the overview reports it.
             scope = HistoryScope(store)
             if scope.other_namespaces:
                 scope.print_hints()

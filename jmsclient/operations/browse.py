@@ -26,7 +26,7 @@ def is_missing_queue(connection: Connection, destination: Destination) -> bool:
         connection.administration.statistics(destination)
     except InvalidDestinationError:
         return True
-    except JmsClientError:  # for example, the user may not read statistics
+    except JmsClientError:  # for example, the user lacks permission to read statistics
         return False
     return False
 

@@ -207,7 +207,8 @@ class DeadLetterQueue:
         try:
             self._core.background.call_shielded(send_and_accept)
         except JmsClientError as error:
-            if self._receives_by_id and self._transacted:  # unreleased messages would block the next commit
+            # Release the received messages, because the next commit would fail while they are unsettled.
+            if self._receives_by_id and self._transacted:
                 self._intake.stop_and_drain(self._deadline())
                 self._intake.settle([*self._intake.buffer.checked_out.values(), *self._intake.queue], RELEASE)
             # Without a rollback, the next commit would include the sends of this failed attempt.

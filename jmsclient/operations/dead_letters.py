@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 SEARCH_LIMIT = 1000
 """The maximum number of messages to receive and requeue for a listing, if the broker cannot browse."""
 LEASE = 5.0
-"""The lease in seconds of the claim that is needed to park a dead letter. It is short because one history call claims and parks."""
+"""The lease in seconds for claiming a dead letter before it is parked. It is short because a single history call does both."""
 PUT_BACK = "put_back"
 """The reason stored with a parked copy of a requeued dead letter."""
 
@@ -69,13 +69,13 @@ class DeadLetterFilter:
         return (self.since is None or failure_time >= self.since) and (self.before is None or failure_time < self.before)
 
     def ids_of(self, message: Message) -> list[str]:
-        """Return those `ids` that equal the message's current id, original id, `uuid` property or business key."""
+        """Return the filter's `ids` that equal the message's current id, original id, `uuid` property or business key."""
         properties = properties_of(message)
         names = (message.message_id, properties.get(ORIGINAL_ID), str(properties.get("uuid")), properties.get(KEY))
         return [id_ for id_ in self.ids if id_ in names]
 
     def missing(self, messages: Sequence[Message]) -> list[str]:
-        """Return those `ids` that match none of the messages."""
+        """Return the filter's `ids` that match none of the messages."""
         present = {id_ for message in messages for id_ in self.ids_of(message)}
         return [id_ for id_ in self.ids if id_ not in present]
 
@@ -233,5 +233,5 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
 
 
 def _is_claimable(entry: Entry, run: str) -> bool:
-    """Return whether a dead letter from the failed handler run `run` would be allowed to claim this history entry."""
+    """Return whether a dead letter may claim this history entry. `run` identifies the handler run in which the message failed."""
     return entry.is_left_by(run) or (entry.state is State.RETRYING and not entry.lease_alive)

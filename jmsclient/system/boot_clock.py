@@ -26,5 +26,8 @@ class BootClock:
         return wall_time()
 
     def wall(self) -> float:
-        """Return the Unix time in seconds. The history reads it once per boot, as the base for its timestamps."""
+        """Return the Unix time in seconds.
+
+        A history file reads this once per boot, to convert times since the boot to Unix times.
+        """
         return time.time()

@@ -13,7 +13,7 @@ ZOMBIE_STATES = ("Z", "X", "x")
 def has_exited(pid: int, started: str) -> bool:
     """Return whether the process with this ID and start time is known to have exited."""
     try:
-        os.kill(pid, 0)  # checked first, because /proc may hide another user's processes
+        os.kill(pid, 0)  # Probe with signal 0 first, because /proc may hide another user's processes.
     except ProcessLookupError:
         return True
     except (OSError, OverflowError):
@@ -42,9 +42,10 @@ def process_stat(pid: int) -> tuple[str, int, str] | None:
 
 @lru_cache(maxsize=1)
 def pid_scope(pid: int) -> str:
-    """Return a hash of the boot id and this process's PID and time namespaces, within which IDs and start times are comparable.
+    """Return a hash of the boot id and of this process's PID and time namespaces.
 
-    Return an empty string if they cannot be read, or if /proc belongs to another PID namespace.
+    Process IDs and start times are comparable only between processes with the same hash. Return an empty string if these values
+    cannot be read, or if /proc belongs to another PID namespace.
     """
     try:
         if os.readlink("/proc/self") != str(pid):

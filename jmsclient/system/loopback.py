@@ -146,7 +146,8 @@ def _write_address(path: Path, address: LoopbackAddress) -> None:
             file.write(_FORMAT.pack(_MAGIC, *address))
             file.flush()
             os.fsync(file.fileno())  # a file left empty by a power loss would not be recognized as an address file
-        path.unlink(missing_ok=True)  # Windows can delete a file that a client is reading, but not replace it
+        # Delete the old file first. While a client is reading a file, Windows can delete it but cannot replace it.
+        path.unlink(missing_ok=True)
         temporary.replace(path)
     finally:
         temporary.unlink(missing_ok=True)

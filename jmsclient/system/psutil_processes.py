@@ -16,7 +16,8 @@ def has_exited(pid: int, started: str) -> bool:
         process = psutil.Process(pid)
         if sys.platform == "win32":
             exited = not psutil.pid_exists(pid) or abs(process.create_time() - int(started)) > 2
-        else:  # On macOS a start time can shift when the clock is set, so it cannot prove that the ID was reused.
+        # On macOS a start time can shift when the clock is set, so a different start time does not prove that the ID was reused.
+        else:
             exited = process.status() == psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return True

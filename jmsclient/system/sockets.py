@@ -118,7 +118,7 @@ def is_listening(path: Path, timeout: float) -> bool:
 
 def reserve_port(listener: socket.socket) -> None:
     """Let a restarted server bind its port again at once, but never share it with a running server. Call this before `bind`."""
-    if sys.platform == "win32":  # SO_REUSEADDR would take the port from a running server
+    if sys.platform == "win32":  # On Windows, SO_REUSEADDR would let this socket take the port from a running server.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_EXCLUSIVEADDRUSE, 1)
     else:
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

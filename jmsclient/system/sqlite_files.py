@@ -119,7 +119,7 @@ def record_name(connection: sqlite3.Connection, path: Path) -> None:
     connection.execute("DELETE FROM last_name")
     connection.execute("INSERT INTO last_name VALUES (?, ?)", name)
     connection.execute("COMMIT")
-    # Checkpoint the name into the main file, because a process that opens the file under another name cannot see this log.
+    # Write the recorded name to the main file now. A process that opens the file under another name cannot see the write-ahead log.
     connection.execute("PRAGMA wal_checkpoint(TRUNCATE)")
 
 

@@ -35,7 +35,10 @@ def current_user() -> str:
 
 
 def has_trusted_owner(file: int, path: Path) -> bool:
-    """Return whether an open file belongs to this user or an administrator. FAT files have no owner. Raises OSError."""
+    """Return whether an open file belongs to this user or an administrator. Raises OSError.
+
+    The result is False on a FAT file system, where files have no owner.
+    """
     with _as_os_error(path):
         security = win32security.GetKernelObjectSecurity(msvcrt.get_osfhandle(file), win32security.OWNER_SECURITY_INFORMATION)
         owner = security.GetSecurityDescriptorOwner()

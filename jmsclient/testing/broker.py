@@ -103,7 +103,7 @@ class TestBroker:
             transport.close(self._deadline)
 
     def lost(self, error: Exception) -> None:
-        """Record the loss of the connection. The backend calls this, and all later calls raise ConnectionLostError."""
+        """Record the loss of the connection, as reported by the backend. Later operations raise ConnectionLostError."""
         self._connection_error = error
 
     @property

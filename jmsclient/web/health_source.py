@@ -25,7 +25,7 @@ class HealthSource(Protocol):
     """Provides the health and metrics of a worker that runs in one or more processes."""
 
     async def liveness(self) -> str:
-        """Return "alive", or "stands" if the worker is stuck."""
+        """Return the liveness status: "alive", or the literal "stands", which means that the worker is stuck."""
 
     async def readiness(self) -> str:
         """Return "ready", or a word that describes why the worker is not ready, optionally followed by a colon and details."""
@@ -68,7 +68,7 @@ class WorkerHealthSource:
     async def metrics(self) -> str:
         try:
             depths = await self._depths.result(BROKER_TIMEOUT)
-        except (JmsClientError, TimeoutError):  # omit the depths instead of reporting stale values
+        except (JmsClientError, TimeoutError):  # Omit the queue depths instead of reporting stale values.
             depths = {}
         connected = self._health.connected
         text = await await_result(
@@ -92,6 +92,6 @@ def query_depths(health: Health) -> dict[str, DestinationStatistics]:
             if str(destination) not in statistics:
                 try:
                     statistics[str(destination)] = administration.statistics(destination)
-                except JmsClientError:  # for example, the user may not read this destination's statistics
+                except JmsClientError:  # for example, the user lacks permission to read this destination's statistics
                     continue
     return statistics

@@ -50,7 +50,7 @@ class HttpServer:
             lifespan="off",
             interface="asgi3",
             log_config=None,
-            log_level="error",  # otherwise any client could fill the log with malformed requests
+            log_level="error",  # At a lower level, any client could fill the log with warnings about malformed requests.
             access_log=False,
             proxy_headers=False,
             server_header=False,
@@ -108,7 +108,7 @@ class _EventDrivenServer(Server):
 
 
 class _IdleTimeoutProtocol(H11Protocol):
-    """An HTTP connection that is closed when it is idle, or when it is the oldest of too many."""
+    """An HTTP connection that is closed when it is idle, or when there are too many connections and it is the oldest."""
 
     def connection_made(self, transport: Any) -> None:
         super().connection_made(transport)
@@ -118,7 +118,7 @@ class _IdleTimeoutProtocol(H11Protocol):
             min(self.connections, key=lambda connection: connection.connected_at).transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        # Uvicorn's loop, which normally updates the Date header, does not run.
+        # Update the Date header here, because Uvicorn's periodic loop, which normally does that, does not run.
         self.server_state.default_headers = [(b"date", formatdate(usegmt=True).encode())]
         super().data_received(data)
 

@@ -132,8 +132,8 @@ class ConsoleActions:
         self._processes = processes
         self._letters = letters
         self._steps: deque[tuple[str, TraceStep]] = deque(maxlen=MAX_LISTED_KEYS)
-        # This lock is held for a whole retry or drop, because the messages that one action has received are invisible to a
-        # concurrent action.
+        # Serializes retries and drops. One action would not find the messages that a concurrent action has received and not yet
+        # settled.
         self._settle_lock = threading.Lock()
 
     def perform(self, request: ActionRequest, by: str) -> Json:

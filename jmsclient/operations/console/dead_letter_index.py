@@ -87,7 +87,7 @@ class DeadLetterIndex:
         self._deployment = deployment
         self._destinations = destinations
         self._contents = contents
-        self._lock = threading.Lock()  # guards the next three attributes while a scan is started
+        self._lock = threading.Lock()  # guards `_groups`, `_scan` and `_scan_started` while a scan is started
         self._groups: dict[object, FailureGroup] = {}
         self._scan: Future[None] | None = None
         self._scan_started = -math.inf
@@ -126,7 +126,7 @@ class DeadLetterIndex:
     def groups_with(self, keys: Collection[MessageKey], reason: str) -> list[FailureGroup]:
         """Return all groups. Scan again first if the index lacks the group `reason` or one of `keys`.
 
-        The index may lack them because the browser may have loaded its list from a console in another process.
+        The index can lack them if the web page loaded its list from a console in another process.
 
         Raises:
             JmsClientError: The broker cannot be read, so it is unknown whether the messages still exist.

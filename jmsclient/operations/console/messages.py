@@ -169,7 +169,7 @@ class MessageViews:
         for history in self._deployment.histories().values():
             undecided = [
                 replace(parked, decision=None) for parked in history.in_doubt(trigger)
-            ]  # The entry of an abandoned run may still carry an earlier decision.
+            ]  # Clear the decision, because the entry of an abandoned handler run may still carry an earlier decision.
             by_key |= {
                 _key_of(parked): parked for parked in (*(history.decided(trigger, limit=NO_LIMIT) if decided else ()), *undecided)
             }
@@ -221,6 +221,6 @@ def _key_of(parked: ParkedMessage) -> MessageKey:
 
 
 def _message_of(parked: ParkedMessage) -> Message | None:
-    with suppress(JmsClientError):  # an unreadable copy can still be listed and decided
+    with suppress(JmsClientError):  # A parked message can be listed and decided even if its stored copy is unreadable.
         return parked_message(parked)
     return None

@@ -45,7 +45,7 @@ class Overview:
         self._history = PolledQuery(self._query_histories)
         self._outbox = PolledQuery(self._query_outboxes)
         self._broker = PolledQuery(destinations.sample)
-        self._lock = threading.Lock()  # guards the next two attributes; never held while waiting
+        self._lock = threading.Lock()  # guards `_trigger_metrics` and `_first_seen`; never held while waiting
         self._trigger_metrics = TriggerMetrics()
         self._first_seen: dict[str, float] = {}
 
@@ -157,7 +157,8 @@ class Overview:
     def _query_outboxes(self) -> list[Json]:
         triggers = (APPLICATION, *self.triggers)
         backlogs = [backlog for store in self._deployment.outboxes() for trigger in triggers for backlog in store.backlog(trigger)]
-        unique = {(backlog.trigger, backlog.destination): backlog for backlog in backlogs}  # two stores may use the same tables
+        # Remove duplicates, because two outbox stores may use the same tables.
+        unique = {(backlog.trigger, backlog.destination): backlog for backlog in backlogs}
         return [asdict(unique[key]) for key in sorted(unique)]
 
     def _query_histories(self) -> Json:

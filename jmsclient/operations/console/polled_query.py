@@ -30,7 +30,7 @@ class PolledQuery(Generic[T]):
     def __init__(self, query: Callable[[], T]) -> None:
         self._query = query
         self._cache = CachedQuery(self._run_and_adjust_ttl, max_age=MIN_TTL)
-        self._lock = threading.Lock()  # keeps the next two attributes consistent with the cache; never held while waiting
+        self._lock = threading.Lock()  # keeps `_latest` and `_previous` consistent with the cache; never held while waiting
         self._latest: QueryRun[T] | None = None
         self._previous: Future[T] | None = None
 

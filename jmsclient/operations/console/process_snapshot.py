@@ -11,7 +11,9 @@ from jmsclient.worker.status import ProcessStatus
 
 MAX_MISSED_HEARTBEATS = 3
 MIN_HEARTBEAT_TIMEOUT = 15.0
-"""The minimum number of seconds without a heartbeat before a process counts as unresponsive, whatever its interval."""
+"""The minimum number of seconds without a heartbeat before a process counts as unresponsive, even if its heartbeat interval is
+short.
+"""
 ProcessState = Literal["alive", "silent", "dead"]
 
 

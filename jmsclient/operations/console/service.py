@@ -28,8 +28,9 @@ POLL_INTERVAL = 1.0
 
 
 class ConsoleService:
-    """The console's views and actions for one deployment, which `close` also closes. If `bodies` is false, message bodies are
-    hidden.
+    """The console's views and actions for one deployment.
+
+    `close` also closes the deployment. If `bodies` is false, message bodies are hidden.
     """
 
     def __init__(self, deployment: Deployment, *, bodies: bool = True) -> None:
@@ -52,7 +53,8 @@ class ConsoleService:
 
     def now(self, text: str = "") -> Json:
         """Return the overview, with the destinations whose name contains `text`."""
-        if not self._thread.is_alive() and not self.closed:  # the sampler thread is lost when a web server forks
+        # Restart the sampler thread, which does not survive a fork by the web server.
+        if not self._thread.is_alive() and not self.closed:
             self._thread = self._start_sampler()
         return self._overview.now(text, self._actions.log.copy())
 
@@ -81,7 +83,8 @@ class ConsoleService:
         return thread
 
     def _sample_periodically(self) -> None:
-        sampled_point = time.monotonic() // CHART_STEP + 1  # skip the first interval, so that short-lived workers are never sampled
+        # Skip the first chart interval, so that short-lived workers are never sampled.
+        sampled_point = time.monotonic() // CHART_STEP + 1
         while not self._closed.wait(POLL_INTERVAL):
             point = time.monotonic() // CHART_STEP
             if not self._deployment.active:

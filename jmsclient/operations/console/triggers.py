@@ -12,7 +12,7 @@ from jmsclient.worker.status import TriggerStatus
 STATE_PRECEDENCE = ("failed", "suspended", "disabled", "enabled")
 """If a trigger's state differs between processes, the state that comes first in this list is displayed."""
 RATE_WINDOW = (0.5, 60.0)
-"""The minimum and maximum number of seconds between two readings of a trigger's message count for a rate to be computed."""
+"""A rate is computed only if the time between two readings of a trigger's message count is within this range of seconds."""
 
 
 class TriggerMetrics:

@@ -55,7 +55,7 @@ def allowed_counts(context: CheckContext, failures: int) -> list[int]:
 
 
 def allowed_unseen_counts(context: CheckContext) -> list[int]:
-    """Return the delivery counts that are allowed for a message that was requeued unseen.
+    """Return the allowed delivery counts of a message that was requeued before the application saw it.
 
     The count must be unchanged if the provider can release a message without counting a delivery.
     """
@@ -63,7 +63,7 @@ def allowed_unseen_counts(context: CheckContext) -> list[int]:
 
 
 def assert_only_seen_is_counted(context: CheckContext) -> None:
-    """Assert that both messages were requeued, and that only the seen message has a higher delivery count (IF-9)."""
+    """Assert that the messages "seen" and "unseen" were requeued, and that only "seen" has a higher delivery count (IF-9)."""
     remaining = context.consume_remaining()
     counts = dict(zip(remaining.bodies, remaining.counts, strict=True))
     assert counts.keys() == {"seen", "unseen"}

@@ -89,7 +89,7 @@ def request_from_inside_delivered(context: CheckContext) -> None:
 
 @check("RA-9")
 def what_is_refused_comes_again_in_order(context: CheckContext) -> None:
-    """Check that refused messages are redelivered in order and uncounted, and only after a new request."""
+    """Check that refused messages are redelivered only after a new request, in order and with unchanged delivery counts."""
     receivers: list[Receiver] = []
     refusals: list[int | None] = []
 

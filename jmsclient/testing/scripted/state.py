@@ -87,7 +87,8 @@ class Queues:
     def requeue(self, message: ScriptedMessage, *, counted: bool, due: float = 0.0, excluded_receiver: int | None = None) -> None:
         """Return a message to its original position.
 
-        `counted` raises its delivery count. `excluded_receiver` is the number of a receiver that must not get it again.
+        If `counted` is true, its delivery count increases. `excluded_receiver` is the number of a receiver that must not get it
+        again.
         """
         if counted and message.delivery_count > 0:
             message.delivery_count += 1
@@ -183,7 +184,7 @@ class ScriptedState:
         if (outcome.delay or outcome.back_off) and not self.capabilities.delayed_release:
             self.violations.append(f"{outcome} with a delay, though delayed_release is not declared")
         expires_at = message.content.expiration
-        # A message that is settled as expired is discarded, if it has also expired by the provider's clock.
+        # Requeue or settle the message, unless it was settled as expired and has also expired by the provider's clock.
         if outcome.verb is not Verb.EXPIRE or expires_at is None or expires_at > wall:
             self._apply(message, outcome, receiver, now)
 

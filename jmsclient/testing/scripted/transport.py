@@ -38,7 +38,7 @@ class ScriptedTransport(Transport):
 
     def __init__(self, state: ScriptedState, wake_all: Callable[[], None], endpoint: Endpoint, listener: TransportListener):
         self.capabilities = state.capabilities
-        self.error_destination = None  # no default; each trigger must name its own error destination
+        self.error_destination = None  # This backend has no default error destination, so each trigger must name its own.
         self.clock: Clock = endpoint.clock
         self.state = state
         self.wake_all = wake_all
