@@ -124,8 +124,8 @@ class JvmContext:
             return None
         with self.naming_lock:
             factory = create_factory(self.settings.factory, self.naming)
-        identify = jpype.JClass("java.lang.System").identityHashCode
-        if identify(factory) == identify(self.factory):
+        identity_hash = jpype.JClass("java.lang.System").identityHashCode
+        if identity_hash(factory) == identity_hash(self.factory):
             return None
         configure_factory(factory, self.profile, self.settings.properties, prefetch=True)
         return factory if self.profile.prefetches(factory) else None

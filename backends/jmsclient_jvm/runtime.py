@@ -89,13 +89,13 @@ def _launch(classpath: Sequence[str]) -> None:
 
 def _find_library() -> str:
     """Find the JVM's library under JAVA_HOME, or else through the `java` on the PATH, or else in JPype's default locations."""
-    configured, program = os.environ.get("JAVA_HOME"), shutil.which("java")
-    if home := configured or (program and Path(program).resolve().parents[1]):
+    java_home, java_executable = os.environ.get("JAVA_HOME"), shutil.which("java")
+    if home := java_home or (java_executable and Path(java_executable).resolve().parents[1]):
         for name in ("lib/server/libjvm.so", "lib/server/libjvm.dylib", "bin/server/jvm.dll"):
             if Path(home, name).exists():
                 return str(Path(home, name))
-    if configured and not os.path.isdir(configured):
-        raise ConfigurationError(f"JAVA_HOME is {configured}, which does not exist; set it to the folder of Java 11 or later")
+    if java_home and not os.path.isdir(java_home):
+        raise ConfigurationError(f"JAVA_HOME is {java_home}, which does not exist; set it to the folder of Java 11 or later")
     try:
         return str(jpype.getDefaultJVMPath())
     except Exception as error:

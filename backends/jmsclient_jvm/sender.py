@@ -65,7 +65,7 @@ class JvmSender(Sender):
         self._commits_each_call = slot.is_transacted and not transacted
         self._target = to_java(slot.context, slot.session, destination)
         self._session: Any = None
-        self._may_override = destination.jndi or bool(destination.properties)
+        self._may_override_headers = destination.jndi or bool(destination.properties)
         """Whether the Java destination may have its own expiry or priority, which overrides the message's."""
         self._closed = False
         self._ensure_producer()
@@ -90,15 +90,15 @@ class JvmSender(Sender):
             yield from future.wait_in_steps(deadline, f"sending to {self._address}")
         except JmsClientError as error:
             attempted, confirmed = progress.cancel(), [receipt.message_id for receipt in progress.receipts]
-            is_unknown = isinstance(error, ConnectionLostError | RequestTimeoutError) or type(error) is JmsClientError
+            is_outcome_unknown = isinstance(error, ConnectionLostError | RequestTimeoutError) or type(error) is JmsClientError
             if not attempted and isinstance(error, RequestTimeoutError):
                 raise ResourceAllocationError(
                     f"{self._address} is full or the broker is not responding; nothing was sent"
                 ) from error
-            if not confirmed and not (attempted and is_unknown):
+            if not confirmed and not (attempted and is_outcome_unknown):
                 raise
             ids = [content.message_id or "" for content in messages]
-            end = attempted if is_unknown else len(confirmed)
+            end = attempted if is_outcome_unknown else len(confirmed)
             raise SendError(f"{self._address}: {error}", confirmed, ids[len(confirmed) : end], ids[end:]) from error
         finally:
             progress.cancel()
@@ -143,9 +143,9 @@ class JvmSender(Sender):
         """Copy the headers that the provider has set into the sent message. Headers that cannot differ are not read from Java."""
         timestamp = message.getJMSTimestamp()
         content.timestamp = timestamp / 1000 or None
-        if content.expiration or self._may_override:
+        if content.expiration or self._may_override_headers:
             content.expiration = message.getJMSExpiration() / 1000 or None
-        if self._may_override:
+        if self._may_override_headers:
             content.priority = int(message.getJMSPriority())
         if self._delay:
             with suppress(AttributeError, jpype.JException):  # JMS 1.1 has no delivery time

@@ -68,8 +68,8 @@ class JvmSession(TransportSession):
             return (SpareReceiver if spec.pool_role == "spare" else TransactedReceiver)(self._transaction, spec, sink)
         if spec.pre_settled and (default := default_outcome(spec.default_outcome)).outcome is not ACCEPT:
             raise default.error or UnsupportedFeatureError("JMS providers support only default_outcome='accepted'")
-        listens = context.profile.drains_to_listener and spec.kind not in ("topic", "shared")
-        if (spec.pre_settled or spec.takes_all) and listens:
+        needs_listener = context.profile.drains_to_listener and spec.kind not in ("topic", "shared")
+        if (spec.pre_settled or spec.takes_all) and needs_listener:
             return ListeningReceiver(context, spec, sink)
         if spec.read_ahead and not spec.pre_settled and spec.kind != "topic":
             return StreamingReceiver(context, spec, sink)

@@ -95,7 +95,7 @@ class SessionSupply:
         before they can finish and free their own sessions. Raises ResourceAllocationError at the limit, or a Java exception.
         """
         reserved_until = time.monotonic() + (WAIT_TIMEOUT / 2 if is_for_receiving else 0.0)
-        deadline, expects_capacity = time.monotonic() + WAIT_TIMEOUT, True
+        deadline, is_freeing_capacity = time.monotonic() + WAIT_TIMEOUT, True
         try:
             while True:
                 keeps_reserve = time.monotonic() < reserved_until
@@ -108,8 +108,8 @@ class SessionSupply:
                         raise
                     # Another session may have closed since the broker's refusal, so retry once even if `_free_capacity` finds
                     # nothing to close.
-                    expected_capacity, expects_capacity = expects_capacity, self._free_capacity(keeps_reserve)
-                    if not (expected_capacity or expects_capacity) or time.monotonic() > deadline:
+                    was_freeing_capacity, is_freeing_capacity = is_freeing_capacity, self._free_capacity(keeps_reserve)
+                    if not (was_freeing_capacity or is_freeing_capacity) or time.monotonic() > deadline:
                         raise self._context.translate(error, ResourceAllocationError) from None
                 time.sleep(WAIT_INTERVAL)
                 self._context.check()

@@ -34,8 +34,8 @@ def exchange_route(
         return destination
     origins = {_origin(message) for message in messages}
     if key is None:
-        key, *others = {own_key for _, own_key in origins} or {""}
-        if others:
+        key, *other_keys = {original_key for _, original_key in origins} or {""}
+        if other_keys:
             raise InvalidDestinationError(f"the messages have different routing keys; write /exchanges/{exchange}/KEY")
     if (exchange, key) in origins:
         raise InvalidDestinationError(

@@ -109,7 +109,9 @@ class ManagementNode(RequestChannel[Request, Response]):
         return ConfigurationError(f"the broker refused a request to {self._address}; {self._permissions}. It {reason}")
 
 
-def _encode_request(name: str, reply_to: str, request: Request) -> bytes:
-    properties = encode_list([text(name), NULL, NULL, NULL, text(reply_to)])
-    application = encode(dict(request.properties))
-    return described(PROPERTIES, properties) + described(APPLICATION, application) + described(VALUE, encode(request.body))
+def _encode_request(request_id: str, reply_to: str, request: Request) -> bytes:
+    properties = encode_list([text(request_id), NULL, NULL, NULL, text(reply_to)])
+    application_properties = encode(dict(request.properties))
+    return (
+        described(PROPERTIES, properties) + described(APPLICATION, application_properties) + described(VALUE, encode(request.body))
+    )

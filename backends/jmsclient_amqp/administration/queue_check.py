@@ -28,7 +28,7 @@ from jmsclient_amqp.session import AmqpSession
 if TYPE_CHECKING:
     from jmsclient_amqp.administration.artemis.control import ArtemisControl
 
-_NO_ANYCAST_QUEUE: Final = ("amqp:not-found", "not configured for queue", "Incorrect Routing Type")
+_NO_ANYCAST_QUEUE_ERRORS: Final = ("amqp:not-found", "not configured for queue", "Incorrect Routing Type")
 _DISCARD_UNROUTABLE: Final = "DISCARD_UNROUTABLE"
 """The target capability with which Broker-J marks an exchange that drops unroutable messages."""
 
@@ -102,7 +102,7 @@ def _attach_browser(session: AmqpSession, destination: Destination, deadline: fl
     try:
         session.open_receiver(ReceiverSpec(destination=address, kind="browse"), _IdleSink(), deadline)
     except (InvalidDestinationError, IllegalStateError) as error:
-        if any(text in str(error) for text in _NO_ANYCAST_QUEUE):
+        if any(text in str(error) for text in _NO_ANYCAST_QUEUE_ERRORS):
             raise NotAQueueError.of(destination) from error
     except ConfigurationError:
         pass  # The user lacks the permission to browse, so skip the check and rely on the broker's confirmation of the send.

@@ -69,7 +69,20 @@ _SIZE_PROPERTY_SUFFIX = b"_LARGE_SIZE"
 """The common suffix of the property names `LARGE_SIZE` and `FULL_SIZE`."""
 _MAX_MILLISECONDS = 1 << 62
 """The largest accepted time value. A larger one could overflow an AMQP timestamp when the message is copied."""
-_ID, _USER, _TO, _SUBJECT, _REPLY_TO, _CORRELATION, _CONTENT_TYPE, _ENCODING, _EXPIRY, _CREATED, _GROUP, _GROUP_SEQUENCE = range(12)
+(
+    _MESSAGE_ID,
+    _USER_ID,
+    _TO,
+    _SUBJECT,
+    _REPLY_TO,
+    _CORRELATION_ID,
+    _CONTENT_TYPE,
+    _CONTENT_ENCODING,
+    _EXPIRY_TIME,
+    _CREATION_TIME,
+    _GROUP_ID,
+    _GROUP_SEQUENCE,
+) = range(12)
 
 
 def _read_short_string_map(raw: bytes, offset: int) -> dict[str, PropertyValue] | None:
@@ -102,7 +115,7 @@ def _lacks_user_and_group(raw: bytes, offset: int) -> bool:
     try:
         return not offset or (
             raw[offset] == 0xC0
-            and raw[offset + 2] <= _GROUP
+            and raw[offset + 2] <= _GROUP_ID
             and raw[offset + 3] == 0xA1
             and raw[offset + 5 + raw[offset + 4]] == 0x40
         )
@@ -161,7 +174,7 @@ class AmqpContent(Content):
             if value.startswith(b"ID:") and not value.startswith(b"ID:AMQP_") and len(value) == raw[offset + 4]:
                 return str(value, "utf-8", "replace")
         try:
-            return as_message_id(self._field(_ID))
+            return as_message_id(self._field(_MESSAGE_ID))
         except MessageFormatError:  # Every event about the message reads the id, so an invalid id must not raise.
             return None
 
@@ -172,7 +185,7 @@ class AmqpContent(Content):
         content_type = encoding = None
         annotations = {}
         with suppress(MessageFormatError):
-            content_type, encoding = _text(self._field(_CONTENT_TYPE)), _text(self._field(_ENCODING))
+            content_type, encoding = _text(self._field(_CONTENT_TYPE)), _text(self._field(_CONTENT_ENCODING))
         with suppress(MessageFormatError):
             annotations = {str(name): as_annotation(value) for name, value in self.annotations().items()}
         return WireDetails(
@@ -202,9 +215,9 @@ class AmqpContent(Content):
             case "content_type":
                 return json_type(str(self._field(_CONTENT_TYPE) or "")) if self.kind is MessageKind.TEXT else None
             case "correlation_id":
-                return as_correlation_id(self._field(_CORRELATION))
+                return as_correlation_id(self._field(_CORRELATION_ID))
             case "timestamp":
-                return _seconds(self._field(_CREATED))
+                return _seconds(self._field(_CREATION_TIME))
             case "expiration":
                 return self._expiration()
             case "delivery_time":
@@ -226,22 +239,24 @@ class AmqpContent(Content):
         arrival and that bound, because the sender's clock may be wrong. Some brokers do not count down the time to live. Without
         the sender's expiry time, the wait at such a broker would extend the message's lifetime.
         """
-        latest, time_to_live = self._expires_at, self._header.ttl
-        if latest is None or not time_to_live:
-            return latest
-        declared_expiry = _seconds(self._field(_EXPIRY))
+        max_expiry, time_to_live = self._expires_at, self._header.ttl
+        if max_expiry is None or not time_to_live:
+            return max_expiry
+        declared_expiry = _seconds(self._field(_EXPIRY_TIME))
         if not declared_expiry and not self._product.counts_down:
-            created = _seconds(self._field(_CREATED))
-            declared_expiry = None if created is None else created + time_to_live / 1000
-        return declared_expiry if declared_expiry and latest - time_to_live / 1000 < declared_expiry < latest else latest
+            created_at = _seconds(self._field(_CREATION_TIME))
+            declared_expiry = None if created_at is None else created_at + time_to_live / 1000
+        return (
+            declared_expiry if declared_expiry and max_expiry - time_to_live / 1000 < declared_expiry < max_expiry else max_expiry
+        )
 
     def _delivery_time(self) -> float | None:
         """Return the annotated delivery time, or else the creation time plus the annotated delay."""
-        due = _seconds(self.annotations().get(DELIVERY_TIME))
-        if due is None:
-            delay, created = _seconds(self.annotations().get(DELIVERY_DELAY)), _seconds(self._field(_CREATED))
-            return None if delay is None or created is None else created + delay
-        return due
+        due_at = _seconds(self.annotations().get(DELIVERY_TIME))
+        if due_at is None:
+            delay, created_at = _seconds(self.annotations().get(DELIVERY_DELAY)), _seconds(self._field(_CREATION_TIME))
+            return None if delay is None or created_at is None else created_at + delay
+        return due_at
 
     def _uri(self, address: Any, annotation: str) -> str | None:
         if not isinstance(address, str) or not address:
@@ -293,7 +308,7 @@ class AmqpContent(Content):
             if _lacks_user_and_group(raw, self.sections.properties):
                 self._properties = properties
                 return properties
-            for name, number in (("JMSXUserID", _USER), ("JMSXGroupID", _GROUP)):
+            for name, number in (("JMSXUserID", _USER_ID), ("JMSXGroupID", _GROUP_ID)):
                 value = self._field(number)
                 if value is not None:
                     properties[name] = value.decode("utf-8", "replace") if isinstance(value, bytes) else as_property(value)
@@ -344,7 +359,7 @@ class AmqpContent(Content):
 
         A value that fits no JMS body type, such as a number, is an OBJECT whose bytes are its AMQP encoding.
         """
-        _, _, fields, application, offset, section, size = self.sections
+        _, _, properties_offset, application_offset, offset, section, size = self.sections
         raw = self._raw
         kind = self.kind
         if not offset:
@@ -354,7 +369,7 @@ class AmqpContent(Content):
             is_one_short_section = raw[offset] == 0xA0 and raw[offset + 1] == size - 2
             data = raw[offset + 2 : stop] if is_one_short_section else self._read_data(offset, stop)
             # Fast path: UTF-8 text in a data section, which is the usual form of a text message on RabbitMQ.
-            if kind is _TEXT and fields and _find_utf8_headers(raw, fields, application or offset):
+            if kind is _TEXT and properties_offset and _find_utf8_headers(raw, properties_offset, application_offset or offset):
                 try:
                     text = data.decode()
                 except UnicodeDecodeError:
@@ -362,7 +377,7 @@ class AmqpContent(Content):
                 # In a message from a JMS client, a leading byte order mark or XML declaration is just part of the text.
                 if text[:1] not in _ENCODING_MARKERS or KIND in self.annotations():
                     return text
-            elif application and kind is _BYTES and raw.find(_SIZE_PROPERTY_SUFFIX, application, offset) > 0:
+            elif application_offset and kind is _BYTES and raw.find(_SIZE_PROPERTY_SUFFIX, application_offset, offset) > 0:
                 return self._verify_size(data)
             return self._from_data(kind, data)
         if section == SEQUENCE:
@@ -435,7 +450,7 @@ class AmqpContent(Content):
     def _decode_text(self, data: bytes) -> str:
         # JMS clients send UTF-8, even if the text declares another encoding.
         default = "utf-8" if KIND in self.annotations() else ""
-        return decode_text(data, _text(self._field(_CONTENT_TYPE)), _text(self._field(_ENCODING)), default=default)
+        return decode_text(data, _text(self._field(_CONTENT_TYPE)), _text(self._field(_CONTENT_ENCODING)), default=default)
 
     def _convert_body(self, kind: MessageKind, value: Any) -> Body:
         if value is None:

@@ -23,7 +23,7 @@ _BODY_ANNOTATIONS: Final = (KIND, ENCODED_TEXT)
 _HEADER_ANNOTATIONS: Final = (DESTINATION, REPLY_TO, BASIC_TYPE, "x-basic-delivery-mode", "x-basic-priority")
 """The annotations that duplicate a JMS header or add a detail to it, such as the type of a destination."""
 _STRING_CODES: Final = (0xA1, 0xB1)
-_ID, _USER, _TO, _REPLY_TO, _CONTENT_TYPE, _EXPIRY, _REPLY_TO_GROUP, _FIELD_COUNT = 0, 1, 2, 4, 6, 8, 12, 13
+_MESSAGE_ID, _USER_ID, _TO, _REPLY_TO, _CONTENT_TYPE, _EXPIRY_TIME, _REPLY_TO_GROUP, _FIELD_COUNT = 0, 1, 2, 4, 6, 8, 12, 13
 
 
 class MessageCopy:
@@ -49,14 +49,14 @@ class MessageCopy:
 
     def content_headers(self) -> list[str | None]:
         """Return the content type and the content encoding."""
-        return [value if isinstance(value, str) else None for value in read_each(self._fields[_CONTENT_TYPE:_EXPIRY])]
+        return [value if isinstance(value, str) else None for value in read_each(self._fields[_CONTENT_TYPE:_EXPIRY_TIME])]
 
     def readdress(self, address: str, fallback_id: bytes) -> None:
         """Set the destination and remove the expiry. The encoded `fallback_id` is used if the message has no id."""
-        self._fields[_TO], self._fields[_EXPIRY] = text(address), NULL
+        self._fields[_TO], self._fields[_EXPIRY_TIME] = text(address), NULL
         del self._header[2:]
-        if self._fields[_ID] == NULL:
-            self._fields[_ID] = fallback_id
+        if self._fields[_MESSAGE_ID] == NULL:
+            self._fields[_MESSAGE_ID] = fallback_id
 
     def annotate(self, name: str, value: bytes, *, only_if_present: bool = False) -> None:
         """Set an annotation to an encoded value."""
@@ -68,11 +68,13 @@ class MessageCopy:
 
         A property that the message already has keeps its original value and encoding, unless its name starts with `JMS_jmsclient_`.
         """
-        old = self._properties
+        original_properties = self._properties
         self._properties = {
-            name: old[name] if name in old and not name.startswith("JMS_jmsclient_") else (text(name), encode_simple(value))
+            name: original_properties[name]
+            if name in original_properties and not name.startswith("JMS_jmsclient_")
+            else (text(name), encode_simple(value))
             for name, value in properties.items()
-            if name in old or name not in FIELD_PROPERTIES
+            if name in original_properties or name not in FIELD_PROPERTIES
         }
 
     def rabbitmq_reply_to(self) -> str | None:
@@ -113,7 +115,7 @@ class MessageCopy:
         }
         merged_annotations |= split_map(raw, sections.annotations)
         if same_body:
-            fields[_CONTENT_TYPE:_EXPIRY] = self._fields[_CONTENT_TYPE:_EXPIRY]
+            fields[_CONTENT_TYPE:_EXPIRY_TIME] = self._fields[_CONTENT_TYPE:_EXPIRY_TIME]
             merged_annotations = {name: entry for name, entry in merged_annotations.items() if name not in _BODY_ANNOTATIONS}
             merged_annotations |= {name: entry for name, entry in self._annotations.items() if name in _BODY_ANNOTATIONS}
         else:
@@ -128,11 +130,11 @@ class MessageCopy:
         """
         self._annotations = {name: entry for name, entry in self._annotations.items() if entry[1] != NULL}
         exchange, key = (self._original_annotations.get(name, (NULL, NULL))[1] for name in ("x-exchange", "x-routing-key"))
-        exchange_name, routing_key, user = read_each([exchange, key, self._fields[_USER]])
+        exchange_name, routing_key, user = read_each([exchange, key, self._fields[_USER_ID]])
         new_properties = {ORIGINAL_EXCHANGE: exchange_name, ORIGINAL_ROUTING_KEY: routing_key} if exchange_name else {}
         if isinstance(user, bytes):
             new_properties[ORIGINAL_USER] = user.decode("utf-8", "replace")
-        self._fields[_USER] = NULL
+        self._fields[_USER_ID] = NULL
         for name, value in new_properties.items():
             self._properties[name] = text(name), encode_simple(as_property(value))
 

@@ -93,7 +93,7 @@ def encode_all(
     persistent = priority = destination = timestamp = expiration = None
     leading_sections, fields_after_id, field_count = b"", b"", 0
     prefixes: dict[int, bytes] = {}  # the bytes before the message id, keyed by the id's length
-    application = _ApplicationPropertiesCache()
+    properties_cache = _ApplicationPropertiesCache()
     for content in contents:
         properties, body = content.properties(), content.body()
         if (
@@ -134,7 +134,7 @@ def encode_all(
                 messages.append(encode(content, address, address_format, rabbitmq=rabbitmq))
                 continue
             prefix = prefixes[len(encoded_id)] = leading_sections + bytes((0xC0, size, field_count))
-        suffix = fields_after_id + application.encode(properties) if properties else fields_after_id
+        suffix = fields_after_id + properties_cache.encode(properties) if properties else fields_after_id
         if body.__class__ is bytes and len(body) >= _LARGE_BODY_SIZE:
             head = b"".join((prefix, encoded_id, suffix, _LONG_DATA, len(body).to_bytes(4, "big")))
             messages.append((head, body) if len(body) >= _SPLIT_BODY_SIZE else head + body)
@@ -159,16 +159,18 @@ def encode(content: PlainContent, address: str, address_format: AddressFormat, *
 
 def _encode_new(content: PlainContent, address: str, address_format: AddressFormat, rabbitmq: bool) -> bytes:
     wire, body, kind = content.wire, content.body(), content.kind
-    extra: tuple[bytes, ...] = (symbol(BASIC_TYPE), text(content.type)) if rabbitmq and _fits_short_string(content.type) else ()
+    extra_annotations: tuple[bytes, ...] = (
+        (symbol(BASIC_TYPE), text(content.type)) if rabbitmq and _fits_short_string(content.type) else ()
+    )
     # This text is sent as bytes, so its charset must match its XML declaration.
     if isinstance(body, str) and body[:1] in _XML_STARTS and (rabbitmq or (wire and wire.content_encoding)):
         body, wire = _with_declared_charset(body, wire or WireDetails())
     if wire is not None and isinstance(body, str) and not is_plain_utf8(wire.content_type, wire.content_encoding):
         kind, body = MessageKind.BYTES, encode_text(body, wire.content_type, wire.content_encoding)
-        extra += (symbol(ENCODED_TEXT), encode_simple(True))
+        extra_annotations += (symbol(ENCODED_TEXT), encode_simple(True))
     properties = content.properties()
     fields = _fields(content, wire, address, address_format, properties, rabbitmq)
-    sections = [_header(content), _annotations(content, kind, extra), _PROPERTIES, encode_list(fields)]
+    sections = [_header(content), _annotations(content, kind, extra_annotations), _PROPERTIES, encode_list(fields)]
     if properties:
         sections.append(_application_properties(properties))
     sections.append(_body(kind, body, rabbitmq))
@@ -211,9 +213,9 @@ def _edited_body(copy: MessageCopy, content: PlainContent, rabbitmq: bool) -> by
 
 
 def _encode_forward(
-    copy: MessageCopy, wire: WireDetails, content: PlainContent, new: bytes, address_format: AddressFormat, rabbitmq: bool
+    copy: MessageCopy, wire: WireDetails, content: PlainContent, new_message: bytes, address_format: AddressFormat, rabbitmq: bool
 ) -> bytes:
-    """Return the encoded message `new`, merged with the original's annotations, value types and unchanged body."""
+    """Return the encoded message `new_message`, merged with the original's annotations, value types and unchanged body."""
     body, same_body, same_reply_to = content.body(), False, False
     needs_data_body = (
         rabbitmq and not copy.has_data_body and not isinstance(body, dict | list) and content.kind is not MessageKind.OBJECT
@@ -225,7 +227,7 @@ def _encode_forward(
     if rabbitmq and (reply_to := copy.rabbitmq_reply_to()):
         with suppress(InvalidDestinationError):
             same_reply_to = address_format.uri(reply_to, QUEUE) == content.reply_to
-    copy.merge_forward(new, wire.annotations, same_body=same_body, same_reply_to=same_reply_to)
+    copy.merge_forward(new_message, wire.annotations, same_body=same_body, same_reply_to=same_reply_to)
     return copy.encode()
 
 
@@ -294,12 +296,14 @@ def header_bytes(durable: bool, priority: int, ttl: int) -> bytes:
 
 
 def _annotations(content: PlainContent, kind: MessageKind, extra: tuple[bytes, ...] = ()) -> bytes:
-    reply = content.reply_to
-    fixed = _fixed_annotations(kind, destination_kind(content.destination or ""), -1 if reply is None else destination_kind(reply))
+    reply_to = content.reply_to
+    fixed_annotations = _fixed_annotations(
+        kind, destination_kind(content.destination or ""), -1 if reply_to is None else destination_kind(reply_to)
+    )
     if content.delivery_time is None:
-        return _annotation_map(fixed + extra)
+        return _annotation_map(fixed_annotations + extra)
     name, value = _delay_annotation(content.delivery_time, content.timestamp)
-    return b"\x00\x53\x72" + encode_map([*fixed, *extra, symbol(name), value])
+    return b"\x00\x53\x72" + encode_map([*fixed_annotations, *extra, symbol(name), value])
 
 
 def _delay_annotation(due: float, sent_at: float | None) -> tuple[str, bytes]:
@@ -310,10 +314,10 @@ def _delay_annotation(due: float, sent_at: float | None) -> tuple[str, bytes]:
 
 
 @lru_cache(maxsize=64)
-def _fixed_annotations(kind: MessageKind, destination: int, reply: int) -> tuple[bytes, ...]:
-    parts = [symbol(KIND), bytes((0x51, _KINDS[kind])), symbol(DESTINATION), bytes((0x51, destination))]
-    if reply >= 0:
-        parts += (symbol(REPLY_TO), bytes((0x51, reply)))
+def _fixed_annotations(kind: MessageKind, destination_type: int, reply_to_type: int) -> tuple[bytes, ...]:
+    parts = [symbol(KIND), bytes((0x51, _KINDS[kind])), symbol(DESTINATION), bytes((0x51, destination_type))]
+    if reply_to_type >= 0:
+        parts += (symbol(REPLY_TO), bytes((0x51, reply_to_type)))
     return tuple(parts)
 
 

@@ -55,12 +55,12 @@ def _connect_tcp(settings: Settings, clock: Clock, deadline: float | None) -> so
     """Try the host's addresses in order. Each gets an equal share of the remaining time, in case some do not respond."""
     addresses = _resolve_with_deadline(settings, clock, deadline)
     failure: OSError = TimeoutError()
-    for untried in range(len(addresses), 0, -1):
+    for untried_count in range(len(addresses), 0, -1):
         remaining = clock.remaining(deadline)
         if remaining is not None and remaining <= 0:
             break
         try:
-            return _connect_address(addresses[-untried], None if remaining is None else remaining / untried)
+            return _connect_address(addresses[-untried_count], None if remaining is None else remaining / untried_count)
         except OSError as error:
             failure = error
     if isinstance(failure, TimeoutError):
@@ -262,8 +262,10 @@ class _SaslHandshake:
             raise certificate_error from error
         reason = f" ({error.strerror or type(error).__name__})" if error is not None else ""
         other_scheme = "amqp" if self._settings.tls else "amqps"
-        certificate = "; the broker may also require a client certificate (cert_file)" if self._settings.lacks_certificate else ""
+        certificate_hint = (
+            "; the broker may also require a client certificate (cert_file)" if self._settings.lacks_certificate else ""
+        )
         raise ConnectionLostError(
             f"{self._settings.peer} closed the connection during authentication{reason}; "
-            f"check that this is an AMQP 1.0 port, and whether it needs {other_scheme}://{certificate}"
+            f"check that this is an AMQP 1.0 port, and whether it needs {other_scheme}://{certificate_hint}"
         )

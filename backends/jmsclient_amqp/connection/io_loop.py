@@ -107,9 +107,9 @@ class IoLoop:
 
     # -- commands ---------------------------------------------------------------------------------------------------
 
-    def post(self, command: Callable[[Any, Any], None], first: Any = None, second: Any = None) -> None:
+    def post(self, command: Callable[[Any, Any], None], first_arg: Any = None, second_arg: Any = None) -> None:
         """Queue a call of `command` for the I/O thread, which runs commands in order. Thread-safe, and does not block."""
-        self._commands.append((command, first, second))
+        self._commands.append((command, first_arg, second_arg))
         sleep_number = self._sleep_number
         if self._asleep and self._woken_sleep_number != sleep_number:
             try:
@@ -253,20 +253,20 @@ class IoLoop:
 
     def _write(self) -> None:
         engine = self.engine
-        full = False
-        while not full:
+        is_socket_full = False
+        while not is_socket_full:
             data = engine.pending()
             if data is None:
                 break
             try:
                 sent = self._connection.send(data)
             except (BlockingIOError, ssl.SSLWantReadError, ssl.SSLWantWriteError):
-                full = True
+                is_socket_full = True
             else:
                 engine.sent(sent)
-        if full != self._write_blocked:
-            self._write_blocked = full
-            self._poll.modify(self._connection, READABLE | (WRITABLE if full else 0))
+        if is_socket_full != self._write_blocked:
+            self._write_blocked = is_socket_full
+            self._poll.modify(self._connection, READABLE | (WRITABLE if is_socket_full else 0))
 
     def _shut_down(self, error: Exception) -> None:
         try:

@@ -104,18 +104,18 @@ class Scram(Mechanism):
             raise ConfigurationError(
                 f"the broker asks for {rounds} rounds of {self.name}; this client supports 1 to {_MAX_SCRAM_ROUNDS}"
             )
-        salted = hashlib.pbkdf2_hmac(self._hash, self._password, salt, rounds)
-        client_key = self._mac(salted, b"Client Key")
-        final = f"c=biws,r={nonce}"
-        signed = f"{self._client_first_bare},{challenge.decode()},{final}".encode()
+        salted_password = hashlib.pbkdf2_hmac(self._hash, self._password, salt, rounds)
+        client_key = self._mac(salted_password, b"Client Key")
+        client_final = f"c=biws,r={nonce}"
+        auth_message = f"{self._client_first_bare},{challenge.decode()},{client_final}".encode()
         proof = bytes(
             key_byte ^ signature_byte
             for key_byte, signature_byte in zip(
-                client_key, self._mac(hashlib.new(self._hash, client_key).digest(), signed), strict=True
+                client_key, self._mac(hashlib.new(self._hash, client_key).digest(), auth_message), strict=True
             )
         )
-        self._server_signature = self._mac(self._mac(salted, b"Server Key"), signed)
-        return f"{final},p={base64.b64encode(proof).decode()}".encode()
+        self._server_signature = self._mac(self._mac(salted_password, b"Server Key"), auth_message)
+        return f"{client_final},p={base64.b64encode(proof).decode()}".encode()
 
     def check_server_verified(self) -> None:
         if not self._server_verified:

@@ -31,7 +31,7 @@ _PARAMETERS: Final = (
     "sasl", "insecure_plain", "vhost", "idle_timeout", "max_frame_bytes", "provider", "ca_file", "cert_file", "key_file",
     "key_password", "verify", "drain_timeout", "max_message_bytes", "declare", "capabilities", "announced_backups",
 )  # fmt: skip
-_EQUIVALENTS: Final = {
+_EQUIVALENT_PARAMETERS: Final = {
     "heartbeat": "idle_timeout=SECONDS",
     "amqp.idleTimeout": "idle_timeout=SECONDS",
     "amqp.vhost": "vhost=NAME",
@@ -117,7 +117,9 @@ def parse_endpoint(endpoint: Endpoint) -> Settings:
         )
     if unknown:
         advice = (
-            f"write {_EQUIVALENTS[unknown[0]]}" if unknown[0] in _EQUIVALENTS else f"valid parameters: {', '.join(_PARAMETERS)}"
+            f"write {_EQUIVALENT_PARAMETERS[unknown[0]]}"
+            if unknown[0] in _EQUIVALENT_PARAMETERS
+            else f"valid parameters: {', '.join(_PARAMETERS)}"
         )
         raise ConfigurationError(f"the {scheme}: URL has no parameter {unknown[0]!r}; {advice}")
     tls = scheme == "amqps"

@@ -62,15 +62,15 @@ def _warn_unverified(peer: str) -> None:
         emit("amqp", "not_verified", text, level=logging.WARNING, peer=peer)
 
 
-def start_tls(plain: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
+def start_tls(plain_socket: socket.socket, settings: Settings, clock: Clock, deadline: float | None) -> socket.socket:
     """Perform the TLS handshake and return the wrapped socket.
 
     Raises ConfigurationError, ConnectionLostError or RequestTimeoutError with the cause and the fix.
     """
     context = tls_context(settings)
-    apply_deadline(plain, settings, clock, deadline)
+    apply_deadline(plain_socket, settings, clock, deadline)
     try:
-        return context.wrap_socket(plain, server_hostname=settings.host)
+        return context.wrap_socket(plain_socket, server_hostname=settings.host)
     except ssl.SSLCertVerificationError as error:
         default_fix = _STRICT_FIX if error.verify_code in _STRICT_CHECK_CODES else _UNKNOWN_AUTHORITY
         fix = _CERTIFICATE_FIXES.get(error.verify_code, default_fix)

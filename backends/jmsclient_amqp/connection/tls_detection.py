@@ -53,8 +53,8 @@ class TlsMismatchDetector:
     def _detect(self) -> None:
         try:
             if not self._responsive.wait(DETECTION_DELAY):
-                speaks = _speaks_amqp if self._settings.tls else _speaks_tls
-                if speaks(self._connection.getpeername()) and not self._responsive.is_set():
+                speaks_other_protocol = _speaks_amqp if self._settings.tls else _speaks_tls
+                if speaks_other_protocol(self._connection.getpeername()) and not self._responsive.is_set():
                     self._mismatch = True
                     self._connection.shutdown(socket.SHUT_RDWR)
         except OSError:

@@ -46,7 +46,7 @@ INCOMING_WINDOW: Final = 2048
 Multiplied by the maximum frame size, it bounds the data in flight when credit is withdrawn (RA-9). It is large enough that, with
 typical prefetch sizes, it is renewed before the peer uses it up.
 """
-_LAYERS: Final = {2: "TLS", 3: "SASL"}
+_SECURITY_LAYERS: Final = {2: "TLS", 3: "SASL"}
 
 
 class Engine(AmqpEndpoint):
@@ -117,7 +117,7 @@ class Engine(AmqpEndpoint):
         self._remote_sessions: dict[int, Session] = {}  # keyed by remote channel
         self._ended_channels: set[int] = set()  # remote channels whose session the peer has ended
         self._last_channel = -1
-        self._epoch = 0
+        self._delivery_base_count = 0
         self._heartbeats = Heartbeats(idle_timeout)
 
     # -- operations that this side starts ---------------------------------------------------------------------------
@@ -189,10 +189,10 @@ class Engine(AmqpEndpoint):
         if self._sessions.get(session.channel) is session:
             del self._sessions[session.channel]
 
-    def next_epoch(self) -> int:
+    def next_delivery_base(self) -> int:
         """Return the base for a new session's delivery numbers, which makes them unique across the connection."""
-        self._epoch += 1
-        return self._epoch << 40
+        self._delivery_base_count += 1
+        return self._delivery_base_count << 40
 
     def add_event(self, event_type: EventType, endpoint: AmqpEndpoint) -> None:
         """Queue an event for the next call of `events`, unless the same event is already queued."""
@@ -262,7 +262,7 @@ class Engine(AmqpEndpoint):
         """Check the protocol header. Return the offset of the first frame, or 0 if the header is incomplete."""
         header = bytes(self._buffer[: min(end, 8)])
         if not HEADER.startswith(header):
-            layer = _LAYERS.get(header[4]) if len(header) > 4 and header.startswith(b"AMQP") else None
+            layer = _SECURITY_LAYERS.get(header[4]) if len(header) > 4 and header.startswith(b"AMQP") else None
             problem = f"asks for {layer}" if layer else f"begins with {header!r}"
             raise self.fail(FRAMING_ERROR, f"the peer {problem} instead of sending the AMQP 1.0 header")
         if end < 8:

@@ -37,7 +37,7 @@ class ConnectionContext(Protocol):
     def free_channel(self, session: Any) -> None:
         """Free the channel of a session that both sides have ended."""
 
-    def next_epoch(self) -> int:
+    def next_delivery_base(self) -> int:
         """Return the base for a new session's delivery numbers."""
 
 

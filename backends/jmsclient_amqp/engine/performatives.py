@@ -307,19 +307,19 @@ def _build_composite(value: Any) -> Any:
     defaults = kind._field_defaults
     fields: list[Any] = []
     values = value.value
-    for index, (label, expected) in enumerate(zip(kind._fields, types, strict=True)):
+    for index, (field_name, field_type) in enumerate(zip(kind._fields, types, strict=True)):
         field = values[index] if index < len(values) else None
         if field is not None:
             try:
-                fields.append(expected.read(field))
+                fields.append(field_type.read(field))
             except TypeError as error:
-                raise TypeError(f"{label} of {name}: {error}") from None
-        elif label in defaults:
-            fields.append(defaults[label])
-        elif label in _NULLABLE_FIELDS:
+                raise TypeError(f"{field_name} of {name}: {error}") from None
+        elif field_name in defaults:
+            fields.append(defaults[field_name])
+        elif field_name in _NULLABLE_FIELDS:
             fields.append(None)
         else:
-            raise TypeError(f"{name} without {label}")
+            raise TypeError(f"{name} without {field_name}")
     return kind(*fields)
 
 

@@ -84,7 +84,7 @@ class ReceivingLink(Link):
         self._template = (b"", b"", b"")
         self._template_settled = False
         self._payload_offset = 0
-        self._format = ""
+        self._struct_format = ""
         self._unpack_prefix = Struct("").unpack_from
         self._unpackers: dict[int, RunUnpacker] = {}  # keyed by frame size
 
@@ -257,8 +257,8 @@ class ReceivingLink(Link):
             self.discard_in_flight()
             self._template, self._template_settled = template, self._settled
             self._payload_offset = len(performative) + 8
-            self._format = f">I{len(prefix)}sI2s{tag_size}x{len(performative) - tag_end}s"
-            self._unpack_prefix = Struct(self._format).unpack_from
+            self._struct_format = f">I{len(prefix)}sI2s{tag_size}x{len(performative) - tag_end}s"
+            self._unpack_prefix = Struct(self._struct_format).unpack_from
             self._unpackers.clear()
         self.session.engine.fast_paths[prefix[:12]] = self._read_run
 
@@ -319,7 +319,7 @@ class ReceivingLink(Link):
         """Create and cache a function that unpacks consecutive frames of `size` bytes, including their payloads."""
         if len(self._unpackers) >= _MAX_UNPACKERS:
             self._unpackers.clear()
-        unpacker = self._unpackers[size] = Struct(f"{self._format}{size - self._payload_offset}s").iter_unpack
+        unpacker = self._unpackers[size] = Struct(f"{self._struct_format}{size - self._payload_offset}s").iter_unpack
         return unpacker
 
     def discard_in_flight(self) -> None:

@@ -171,8 +171,8 @@ class Session(AmqpEndpoint):
     def _unblock(self) -> None:
         blocked, output = self._blocked, self.engine.output
         while blocked and blocked[0][1] <= self._peer_window:
-            piece, count = blocked.popleft()
-            output.append(piece)
+            frame_bytes, count = blocked.popleft()
+            output.append(frame_bytes)
             self._peer_window -= count
             self.next_outgoing += count
 
@@ -237,7 +237,7 @@ class Session(AmqpEndpoint):
     def delivery_number(self, delivery_id: int) -> int:
         """Return the number of a new incoming delivery: its id plus a per-session base, which makes it unique on the connection."""
         if not self.next_number:
-            self.next_number = self.engine.next_epoch() + delivery_id
+            self.next_number = self.engine.next_delivery_base() + delivery_id
         number = unwrap_serial(delivery_id, self.next_number)
         if number < self.next_number:
             raise SessionError(Condition(INVALID_FIELD, f"delivery {delivery_id} after {self.next_number - 1 & MASK}"))

@@ -122,7 +122,7 @@ def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, ex
     in_doubt = [ids[index] for index in batch.indices(confirmed=False)]
     confirmed_or_in_doubt = {*confirmed, *in_doubt}
     unsent = [message_id for message_id in ids if message_id not in confirmed_or_in_doubt]
-    shortage = "did not read enough data" if batch.backpressured else "gave no credit"
+    stall_reason = "did not read enough data" if batch.backpressured else "gave no credit"
     refused = next((outcome for outcome in batch.outcomes if outcome is not None and outcome.code != ACCEPTED), None)
     cause = None if refused is None else permanent_rejection(name, refused.condition)
     if batch.error is not None:
@@ -134,17 +134,17 @@ def send_error(batch: SendBatch, name: str, confirm_timeout: float | None, *, ex
         cause = NotAQueueError(text)
     elif refused is not None:
         text = f"{name}: the broker {_describe_outcome(refused)}"
-        full = refused.condition is not None and refused.condition.name == "amqp:resource-limit-exceeded"
-        if full and not confirmed and not in_doubt:
+        is_queue_full = refused.condition is not None and refused.condition.name == "amqp:resource-limit-exceeded"
+        if is_queue_full and not confirmed and not in_doubt:
             return ResourceAllocationError(text)
     elif batch.blocked:
         text = f"{name}: {BLOCKS_PUBLISHERS}; {len(unsent)} messages were not sent, and {len(in_doubt)} are unconfirmed"
         if not batch.written:
             return ResourceAllocationError(text)
     elif batch.cancelled and not batch.written:
-        return ResourceAllocationError(f"{name}: the broker {shortage} in time, so nothing was sent")
+        return ResourceAllocationError(f"{name}: the broker {stall_reason} in time, so nothing was sent")
     elif batch.cancelled and not in_doubt:
-        text = f"{name}: the broker {shortage} in time for the remaining messages"
+        text = f"{name}: the broker {stall_reason} in time for the remaining messages"
     else:
         text = f"{name}: no confirmation within {confirm_timeout} s"
     error = SendError(text, confirmed=confirmed, in_doubt=in_doubt, unsent=unsent)

@@ -16,7 +16,9 @@ from jmsclient_amqp.links.redelivering_receiver import RedeliveringReceiver
 from jmsclient_amqp.links.stream_position import StreamPosition
 
 _RESUME_TIMEOUT: Final = 5.0
-_RECREATED: Final = "if the stream was deleted and created again, its first messages are skipped: restart the consumer"
+_RECREATED_STREAM_ADVICE: Final = (
+    "if the stream was deleted and created again, its first messages are skipped: restart the consumer"
+)
 
 
 class StreamReceiver(RedeliveringReceiver):
@@ -32,10 +34,10 @@ class StreamReceiver(RedeliveringReceiver):
         self._position = position = previous or StreamPosition("next" if start is None else start, context.clock.wall())
         self.resume_state = ResumeState(source, position)
         self.link.offset = position.encoded(resumed=previous is not None)
-        self._expected = position.first_needed
+        self._expected_offset = position.first_needed
         self._must_verify_resume = position.last is not None
         self._offsets: dict[int, int] = {}  # the stream offset of each delivery, by delivery number
-        if self._expected is None and position.start in ("next", "last"):
+        if self._expected_offset is None and position.start in ("next", "last"):
             self._warn(
                 "resumes from the time of its first start, which skips messages if this machine's clock is ahead of the broker's"
                 if previous
@@ -44,7 +46,7 @@ class StreamReceiver(RedeliveringReceiver):
 
     def _request(self, count: int, _: Any) -> None:
         if self._must_verify_resume:
-            self._must_verify_resume, offset = False, self._expected
+            self._must_verify_resume, offset = False, self._expected_offset
             self._loop.call_later(_RESUME_TIMEOUT, lambda: self._check_resumed(offset))
         super()._request(count, _)
 
@@ -53,8 +55,8 @@ class StreamReceiver(RedeliveringReceiver):
 
         The stream may have been recreated. The broker reports no error for an offset beyond the end of a stream.
         """
-        if self.link.phase is Phase.OPEN and self._expected == offset:
-            self._warn(f"does not find offset {offset} again; {_RECREATED}")
+        if self.link.phase is Phase.OPEN and self._expected_offset == offset:
+            self._warn(f"does not find offset {offset} again; {_RECREATED_STREAM_ADVICE}")
 
     def _deliver(self, batch: list[Arrival]) -> None:
         position, deliverable = self._position, []
@@ -80,14 +82,14 @@ class StreamReceiver(RedeliveringReceiver):
 
     def _check_sequence(self, offset: int, raw: bytes) -> None:
         position = self._position
-        expected, self._expected = self._expected, offset + 1
+        expected, self._expected_offset = self._expected_offset, offset + 1
         if expected is None:
             return
         if offset > expected:
             self._warn(f"did not get offsets {expected} to {offset - 1}; retention may have removed those messages")
             position.unfinished = {key: arrival for key, arrival in position.unfinished.items() if not expected <= key < offset}
         elif offset < expected or (position.last and position.last[0] == offset and position.last[1] != raw):
-            self._warn(f"found an unexpected message at offset {offset}; {_RECREATED}")
+            self._warn(f"found an unexpected message at offset {offset}; {_RECREATED_STREAM_ADVICE}")
             position.next, position.unfinished = offset, {}
 
     def _redelivery(self, arrival: Arrival) -> Arrival:

@@ -67,19 +67,19 @@ def _redelivery_state(header: Header, earlier: EarlierResults) -> object:
 
 def probe_connection_loss(harness: ProbeHarness, earlier: EarlierResults) -> Observations:
     """Measure whether a lost connection raises the delivery count of its unsettled messages (IF-11)."""
-    raised = []
+    count_increases = []
     for _ in range(3):
         harness.send()
         transport = harness.connect()
         try:
             (message,) = ProbeReceiver(harness, transport, harness.spec()).take(1)
-            before = _redelivery_state(header_of(message), earlier)
+            state_before = _redelivery_state(header_of(message), earlier)
         finally:
             transport.context.loop.break_socket()
         with harness.open_receiver() as receiver:
             (message,) = receiver.take(1)
-            raised.append(_redelivery_state(header_of(message), earlier) != before)
+            count_increases.append(_redelivery_state(header_of(message), earlier) != state_before)
             receiver.settle([message], ACCEPT)
         transport.close(harness.deadline())
-    value = "unspecified" if len(set(raised)) > 1 else "raised" if raised[0] else "not_raised"
-    return {"count_after_loss": Observation(value, f"raised in {sum(raised)} of {len(raised)} attempts")}
+    value = "unspecified" if len(set(count_increases)) > 1 else "raised" if count_increases[0] else "not_raised"
+    return {"count_after_loss": Observation(value, f"raised in {sum(count_increases)} of {len(count_increases)} attempts")}

@@ -24,8 +24,8 @@ def probe_browsing(harness: ProbeHarness, earlier: EarlierResults) -> Observatio
     with harness.open_receiver() as receiver:
         remaining = receiver.take(2, LONG_WAIT)
         receiver.settle(remaining, ACCEPT)
-    works = len(browsed) == len(remaining) == len(sent)
-    return {"browse": Observation(works, f"{len(browsed)} of 2 messages shown, {len(remaining)} left on the queue")}
+    is_supported = len(browsed) == len(remaining) == len(sent)
+    return {"browse": Observation(is_supported, f"{len(browsed)} of 2 messages shown, {len(remaining)} left on the queue")}
 
 
 def probe_selectors(harness: ProbeHarness, earlier: EarlierResults) -> Observations:

@@ -90,14 +90,14 @@ def _capability_types() -> dict[str, Any]:
     return get_type_hints(Capabilities)
 
 
-def _check(path: str, section: Any, known: Mapping[str, Any]) -> None:
+def _check(path: str, section: Any, known_types: Mapping[str, Any]) -> None:
     if not isinstance(section, dict):
         raise ConfigurationError(f"capabilities={path}: expected an object, found {section!r}")
     for name, value in section.items():
-        if name not in known:
-            raise ConfigurationError(f"capabilities={path}: {name!r} is unknown; valid names: {', '.join(sorted(known))}")
-        if not _matches_type(value, known[name]):
-            raise ConfigurationError(f"capabilities={path}: {name}={value!r}: expected {_describe_type(known[name])}")
+        if name not in known_types:
+            raise ConfigurationError(f"capabilities={path}: {name!r} is unknown; valid names: {', '.join(sorted(known_types))}")
+        if not _matches_type(value, known_types[name]):
+            raise ConfigurationError(f"capabilities={path}: {name}={value!r}: expected {_describe_type(known_types[name])}")
 
 
 def _matches_type(value: Any, kind: Any) -> bool:

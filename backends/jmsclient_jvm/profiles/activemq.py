@@ -46,8 +46,8 @@ class ArtemisProfile(Profile):
 
         Unless that id is a UUID, Artemis generates a new JMSMessageID for each delivery.
         """
-        native = properties.get("NATIVE_MESSAGE_ID")
-        return native if isinstance(native, str) and not native.startswith("ID:AMQP_UUID:") else None
+        native_id = properties.get("NATIVE_MESSAGE_ID")
+        return native_id if isinstance(native_id, str) and not native_id.startswith("ID:AMQP_UUID:") else None
 
     def error(self, exception: Any, text: str) -> JmsClientError | None:
         return ResourceAllocationError(text) if "SESSION_CREATION_REJECTED" in text else None

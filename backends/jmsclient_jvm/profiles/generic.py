@@ -41,11 +41,11 @@ class GenericProfile(Profile):
 
 def prefetch_advice(factory: Any) -> str:
     """Return advice on how to turn a client's prefetch off."""
-    active = [name for name, value in prefetch_settings(factory).items() if value]
-    if known := [name for name in KNOWN_PREFETCH_SETTINGS if name in active]:
-        return f"add {'&'.join(f'set.{name}=0' for name in known)} to the URL"
-    if active:
-        return f"turn it off in the URL with {' or '.join(f'set.{name}' for name in active)}"
+    enabled_settings = [name for name, value in prefetch_settings(factory).items() if value]
+    if known_settings := [name for name in KNOWN_PREFETCH_SETTINGS if name in enabled_settings]:
+        return f"add {'&'.join(f'set.{name}=0' for name in known_settings)} to the URL"
+    if enabled_settings:
+        return f"turn it off in the URL with {' or '.join(f'set.{name}' for name in enabled_settings)}"
     return "turn it off as the vendor documents, on the connection factory or the queue"
 
 
@@ -59,5 +59,5 @@ def prefetch_settings(bean: Any, depth: int = 2) -> dict[str, int]:
             if isinstance(value, int):
                 settings[name] = int(value)
             elif value is not None and depth > 1:
-                settings |= {f"{name}.{inner}": number for inner, number in prefetch_settings(value, depth - 1).items()}
+                settings |= {f"{name}.{nested_name}": number for nested_name, number in prefetch_settings(value, depth - 1).items()}
     return settings

@@ -70,22 +70,22 @@ class IbmMqProfile(Profile):
 
         if "cipher_suite" in options:
             options["cipher_suite"] = java_cipher_suite(options["cipher_suite"])
-        derived = {f"set.{setter}": options.pop(name) for name, setter in _SETTERS.items() if name in options}
+        derived_parameters = {f"set.{setter}": options.pop(name) for name, setter in _SETTERS.items() if name in options}
         if queue_manager:
-            derived["set.queueManager"] = unquote(queue_manager)
+            derived_parameters["set.queueManager"] = unquote(queue_manager)
         if bindings:
             if "factory" not in options:
                 raise ConfigurationError("bindings= needs the name of a connection factory in that file; add factory=NAME")
-            derived[CONTEXT_FACTORY] = "com.sun.jndi.fscontext.RefFSContextFactory"
+            derived_parameters[CONTEXT_FACTORY] = "com.sun.jndi.fscontext.RefFSContextFactory"
             folder = _existing_file(Path(bindings.removesuffix(".bindings"), ".bindings")).parent
-            derived[PROVIDER_URL] = f"file:{folder.as_posix()}"  # fscontext cannot decode percent escapes on Java 17
-            return derived | options
+            derived_parameters[PROVIDER_URL] = f"file:{folder.as_posix()}"  # fscontext cannot decode percent escapes on Java 17
+            return derived_parameters | options
         if ccdt:
-            derived["set.CCDTURL"] = ccdt if "://" in ccdt else _existing_file(Path(ccdt)).as_uri()
+            derived_parameters["set.CCDTURL"] = ccdt if "://" in ccdt else _existing_file(Path(ccdt)).as_uri()
         else:
             names = (f"{host.strip('[]')}({port})" for host, port in servers("ibmmq", hosts, DEFAULT_PORT))
-            derived["set.connectionNameList"] = ",".join(names)
-        return {"factory": f"{__name__}:connection_factory", "set.transportType": _CLIENT_TRANSPORT} | derived | options
+            derived_parameters["set.connectionNameList"] = ",".join(names)
+        return {"factory": f"{__name__}:connection_factory", "set.transportType": _CLIENT_TRANSPORT} | derived_parameters | options
 
     def configure(self, factory: Any) -> None:
         factory.setClientReconnectOptions(_RECONNECT_DISABLED)

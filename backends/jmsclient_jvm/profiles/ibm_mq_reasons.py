@@ -21,7 +21,7 @@ from jmsclient.errors import (
 
 _MAX_CAUSES = 10
 _TLS_FAILED = 2397
-_STOPPING = (ConnectionLostError, "retry after the queue manager has restarted")
+_QUEUE_MANAGER_STOPPING = (ConnectionLostError, "retry after the queue manager has restarted")
 REASONS: dict[int, tuple[type[JmsClientError], str]] = {
     2003: (TransactionRolledBackError, "retry; if it recurs, check the queue manager's log space"),
     2009: (ConnectionLostError, "retry; if it recurs, check the network and the queue manager's error log"),
@@ -40,9 +40,9 @@ REASONS: dict[int, tuple[type[JmsClientError], str]] = {
     2063: (ConfigurationError, "check the credentials and the channel's security exit"),
     2085: (InvalidDestinationError, "define the queue or correct its name, which is case-sensitive"),
     2087: (InvalidDestinationError, "correct the destination's queue manager or define a route to it"),
-    2161: _STOPPING,
-    2162: _STOPPING,
-    2202: _STOPPING,
+    2161: _QUEUE_MANAGER_STOPPING,
+    2162: _QUEUE_MANAGER_STOPPING,
+    2202: _QUEUE_MANAGER_STOPPING,
     2218: (MessageTooLargeError, "raise the channel's MAXMSGL"),
     2278: (ConfigurationError, "correct the channel definition table"),
     2393: (ConfigurationError, "check the key store and the cipher suite"),

@@ -6,7 +6,7 @@ from typing import Any
 
 from jmsclient_jvm.profiles.base import Profile
 
-_PREFETCH = "imqConsumerFlowLimitPrefetch"
+_PREFETCH_PROPERTY = "imqConsumerFlowLimitPrefetch"
 
 
 class OpenMqProfile(Profile):
@@ -17,12 +17,12 @@ class OpenMqProfile(Profile):
 
     def configure(self, factory: Any) -> None:
         if not factory.isReadOnly():
-            factory.setProperty(_PREFETCH, "false")
+            factory.setProperty(_PREFETCH_PROPERTY, "false")
             factory.setProperty("imqReconnectEnabled", "false")
 
     def enable_prefetch(self, factory: Any) -> None:
         if not factory.isReadOnly():
-            factory.setProperty(_PREFETCH, "true")
+            factory.setProperty(_PREFETCH_PROPERTY, "true")
 
     def prefetches(self, factory: Any) -> bool:
-        return str(factory.getProperty(_PREFETCH)) != "false"
+        return str(factory.getProperty(_PREFETCH_PROPERTY)) != "false"

@@ -143,11 +143,11 @@ class MemberConsumers:
         consumer every `REBALANCE_INTERVAL` seconds.
         """
         sources = self._members.available or {_UNKNOWN_MEMBER: self._queue}
-        unwanted = self._consumers.keys() - sources.keys()
+        names_to_close = self._consumers.keys() - sources.keys()
         if (now := time.monotonic()) >= self._rebalance_at:
             self._rebalance_at = now + REBALANCE_INTERVAL
-            unwanted |= self._consumers.keys() & {_UNKNOWN_MEMBER}
-        for name in unwanted:
+            names_to_close |= self._consumers.keys() & {_UNKNOWN_MEMBER}
+        for name in names_to_close:
             self._close(name)
         last = self._members.last_served
         return [(name, sources[name]) for name in sorted(sources, key=lambda name: (name <= last, name))]

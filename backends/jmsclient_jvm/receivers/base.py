@@ -51,8 +51,8 @@ class PollingReceiver(Receiver):
         self._context = context
         self._sink = sink
         self._lock = threading.Lock()  # guards the counters here and in subclasses; never held during a Java call
-        self._requested = 0
-        self._served = 0
+        self._total_requested = 0
+        self._total_served = 0
         self._is_polling = False
         self._is_backing_off = False
         self._backoff = 0.0
@@ -66,7 +66,7 @@ class PollingReceiver(Receiver):
     @property
     def problem(self) -> str | None:
         """The reason why the requested messages cannot be received, or None."""
-        return self._problem if self._requested > self._served and not self.is_closed else None
+        return self._problem if self._total_requested > self._total_served and not self.is_closed else None
 
     @property
     def read_ahead_note(self) -> str:  # type: ignore[override]
@@ -111,7 +111,7 @@ class PollingReceiver(Receiver):
 
     def request(self, count: int) -> None:
         with self._lock:
-            self._requested += count
+            self._total_requested += count
         self.resume()
 
     def resume(self) -> None:
@@ -126,12 +126,12 @@ class PollingReceiver(Receiver):
         if not self.executor.is_current:
             return 0
         with self._lock:
-            count, self._served = self._requested - self._served, self._requested
+            count, self._total_served = self._total_requested - self._total_served, self._total_requested
         return count
 
     @waits
     def drain(self, deadline: float | None) -> WaitSteps[None]:
-        future = self.executor.submit(partial(self._end_demand, self._requested))
+        future = self.executor.submit(partial(self._end_demand, self._total_requested))
         yield from future.wait_in_steps(deadline, f"receiving from {self.spec.destination.address}")
 
     def close(self, deadline: float | None) -> None:
@@ -144,14 +144,14 @@ class PollingReceiver(Receiver):
                 future.wait(deadline, f"closing the consumer of {self.spec.destination.address}")
 
     def _has_demand(self) -> bool:
-        return self._requested > self._served and not (self.is_closed or self._is_backing_off) and self._can_fetch()
+        return self._total_requested > self._total_served and not (self.is_closed or self._is_backing_off) and self._can_fetch()
 
     def _batch_size(self) -> int:
-        return max(1, min(self._requested - self._served, MAX_BATCH))
+        return max(1, min(self._total_requested - self._total_served, MAX_BATCH))
 
     def _end_demand(self, requested: int) -> None:
         with self._lock:
-            self._served = max(self._served, requested)
+            self._total_served = max(self._total_served, requested)
         self._free_buffered_messages()
 
     def _poll(self) -> None:
@@ -278,5 +278,5 @@ class PollingReceiver(Receiver):
     def _push(self, arrivals: list[Arrival]) -> None:
         if arrivals:
             with self._lock:
-                self._served = min(self._served + len(arrivals), self._requested)
+                self._total_served = min(self._total_served + len(arrivals), self._total_requested)
             self._sink.delivered(arrivals)

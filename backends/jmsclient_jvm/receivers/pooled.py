@@ -116,7 +116,7 @@ class PooledReceiver(PollingReceiver):
                 slot.consumer = self._create_consumer(slot.session)
             received = self._decoder.receive(slot.consumer)
             if received is not None:
-                self._occupy(slot)
+                self._add_unsettled(slot)
             elif slot.work.is_empty:
                 slot.commit()  # IBM MQ moves poison messages to the backout queue within this transaction
         if received is not None:
@@ -210,7 +210,7 @@ class PooledReceiver(PollingReceiver):
             slot.close()
             self._context.sessions.extra_closed(self._request_shrink)
 
-    def _occupy(self, slot: ConsumerSlot, count: int = 1) -> None:
+    def _add_unsettled(self, slot: ConsumerSlot, count: int = 1) -> None:
         if not slot.is_transacted:
             slot.work.last_message = self._decoder.last_message
         with self._lock:

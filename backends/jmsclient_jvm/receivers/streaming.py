@@ -132,7 +132,7 @@ class StreamingReceiver(PooledReceiver):
         batch = self._without_accepted(batch)
         if len(batch) > 1 or slot is self._prefetching_slot:
             self._mixed_batches[slot] = [content for content, _ in batch]
-        self._occupy(slot, len(batch))
+        self._add_unsettled(slot, len(batch))
         arrivals = [self._arrival(received, slot) for received in batch]
         for arrival in arrivals:
             # Mark every message of the batch as persistent, so that read ahead does not acknowledge it before it is processed.

@@ -42,16 +42,16 @@ class Transaction:
             self.slot.executor.post(self._release)
 
     def _record_outcome(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        accepts = outcome.verb in CONSUMING_VERBS
+        is_accept = outcome.verb in CONSUMING_VERBS
         work = self.slot.work
         for arrival in arrivals:
             if arrival.settled:
                 continue
-            work.has_accepts |= accepts
+            work.has_accepts |= is_accept
             if arrival.tag is work:
-                work.has_releases |= not accepts
+                work.has_releases |= not is_accept
                 work.unsettled -= 1
-            elif accepts:  # the message was already rolled back, so its effects must not be committed
+            elif is_accept:  # the message was already rolled back, so its effects must not be committed
                 work.has_releases = True
             arrival.settled = True
 
@@ -116,7 +116,7 @@ class TransactedReceiver(PollingReceiver):
 
     def request(self, count: int) -> None:
         with self._lock:
-            self._requested += count
+            self._total_requested += count
         self._transaction.resume()
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
@@ -212,8 +212,8 @@ class SpareReceiver(TransactedReceiver):
     def _shrink(self) -> None:
         sessions, slot = self._context.sessions, self._slot
         is_idle = self._empty_since is not None and time.monotonic() - self._empty_since > SHARE_INTERVAL
-        is_wanted = sessions.has_shortage or (sessions.is_contended and is_idle)
-        if is_wanted and slot.has_session and slot.work.is_empty and self._transaction.receivers == [self]:
+        is_needed_elsewhere = sessions.has_shortage or (sessions.is_contended and is_idle)
+        if is_needed_elsewhere and slot.has_session and slot.work.is_empty and self._transaction.receivers == [self]:
             self._pause(SHARE_INTERVAL if sessions.has_shortage else RETRY_INTERVAL)
             self._empty_since = None
             self._close_consumer()

@@ -37,7 +37,7 @@ _FILTER_FIELDS: Final = {
 }
 """Artemis's names for the JMS headers in a management filter. A filter with the JMS names is accepted but matches nothing."""
 _DELIVERY_MODES: Final = {"'PERSISTENT'": "'DURABLE'", "'NON_PERSISTENT'": "'NON_DURABLE'"}
-_WORD: Final = re.compile(r"""'(?:[^']|'')*'|"[^"]*"|[A-Za-z_$][\w$.]*""")
+_SELECTOR_TOKEN: Final = re.compile(r"""'(?:[^']|'')*'|"[^"]*"|[A-Za-z_$][\w$.]*""")
 _BROKER_FIELDS: Final = frozenset(
     ("address", "creationTime", "durable", "expiration", "messageID", "priority", "timestamp", "to", "userID")
 )
@@ -103,7 +103,7 @@ def management_filter(selector: str | None) -> str:
             in_mode_comparison = True
         return _FILTER_FIELDS.get(word) or (_DELIVERY_MODES.get(word, word) if in_mode_comparison else word)
 
-    return _WORD.sub(translate, selector or "")
+    return _SELECTOR_TOKEN.sub(translate, selector or "")
 
 
 # -- messages -----------------------------------------------------------------------------------------------------------

@@ -51,7 +51,7 @@ class DeclaredQueues:
     def __init__(self, context: AmqpContext) -> None:
         self._context = context
         self._declare = context.settings.declare
-        self._pair = LinkPair(context)
+        self._link_pair = LinkPair(context)
         self._warned_queues: set[str] = set()
         self._bindings = Bindings(self.request)
         self._names = SubscriptionNames(context.container if context.has_client_id else "", self.get_queue, self._bindings)
@@ -305,7 +305,7 @@ class DeclaredQueues:
     ) -> RabbitMqReply:
         """Send a management request. An error status raises the matching error unless it is in `allowed_statuses`."""
         try:
-            reply = self._pair.call(method, path, body, deadline)
+            reply = self._link_pair.call(method, path, body, deadline)
         except BlockedError as error:
             raise BlockedError(f"unable {purpose}: {error}; try again when it has cleared") from None
         except RefusedError as error:
