@@ -49,7 +49,7 @@ class Journal:
         Writing that line is retried until it succeeds, because the journal would otherwise appear complete to `JournalCheck`.
         """
         self._drops_in_batch = 0
-        """The number of dropped events that the first line of the current batch reports."""
+        """The number of dropped events that the `journal_dropped` line at the start of the current batch reports."""
         self._clock = clock
         self._wakeup = clock.wakeup()
         self._pending: deque[tuple[float, Event]] = deque()

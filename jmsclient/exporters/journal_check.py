@@ -16,7 +16,7 @@ from typing import Any
 from jmsclient.exporters.journal import CLOSED, DROPPED, OPENED
 
 KILL_LOSS_WINDOW = 1.0
-"""The length in seconds of the period before a process is killed, whose journal lines may be lost."""
+"""The seconds before a process is killed during which its journal lines may be lost."""
 Line = dict[str, Any]
 RUN_TWICE = "run twice"
 UNRECORDED = "acknowledged without a record"
@@ -76,7 +76,7 @@ class JournalCheck:
 
     def __init__(self, *, history_ttl: float = 86400.0) -> None:
         self._history_ttl = history_ttl
-        self._parts_by_run: dict[str, list[list[Line]]] = {}  # for each process run, its lines from each file
+        self._parts_by_run: dict[str, list[list[Line]]] = {}  # the lines of each process, as one list per journal file
         self._report = Report()
         self._last_times: dict[str, float] = {}  # the time of each process run's last line
         self._closed: set[str] = set()

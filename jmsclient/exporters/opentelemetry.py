@@ -138,7 +138,8 @@ class OpenTelemetryExporter:
 
     def _record_send(self, destination: Destination, count: int, seconds: float, error: BaseException | None) -> None:
         attributes = {"messaging.system": self._system, "messaging.operation.name": "send", "messaging.operation.type": "send"}
-        if not isinstance(destination, TemporaryQueue | TemporaryTopic):  # each temporary name would add a time series
+        # Omit the names of temporary destinations, because each would add a time series.
+        if not isinstance(destination, TemporaryQueue | TemporaryTopic):
             attributes["messaging.destination.name"] = destination.name
         if error is not None:
             attributes["error.type"] = type(error).__name__

@@ -19,7 +19,10 @@ class Assignment:
     triggers: dict[str, TriggerState]
     """The child's triggers with their initial states."""
     urls: dict[str, str]
-    """Maps the embedded broker's URLs to their replacements, so that handlers also connect to the parent's store."""
+    """Maps each URL of the embedded broker to the URL that attaches to the parent process.
+
+    Connections that handlers open then also use the parent's store.
+    """
     socket_prefix: str
 
     def socket(self, purpose: str) -> str:

@@ -78,7 +78,10 @@ class ProcessSlot:
             child.stop(KILL)
 
     def remember(self, verb: str, names: list[str]) -> None:
-        """Apply an operator's command to the initial states of later children, so that a crash does not resume a trigger."""
+        """Apply an operator's command to the trigger states in which later children start.
+
+        A suspended or disabled trigger then stays that way when a crashed child is restarted.
+        """
         with self._lock:
             states = self.assignment.triggers
             changed = {name: _TRANSITIONS.get((states[name], verb), states[name]) for name in names}

@@ -102,7 +102,7 @@ class Delivery:
         Set only while a `HistoryTransaction` commits.
         """
         self._pending: list[PendingMessage | None] = []
-        """The queued sends, followed by a None that `mark_returned` appends.
+        """The queued sends. When the handler returns, `mark_returned` appends None as an end marker.
 
         Appending is atomic, so all threads agree without a lock on which sends came before the handler's return.
         """
@@ -183,7 +183,8 @@ class Delivery:
 
         Later sends are refused.
         """
-        self._returned = True  # set first, so that a send that is appended after the None sees the flag
+        # Set the flag before appending the end marker, so that a thread whose send lands after the marker sees the flag.
+        self._returned = True
         queued = self._pending
         queued.append(None)
         sends: list[PendingMessage] = []
@@ -325,7 +326,7 @@ class ResolverRequest:
 
 
 Gathered = PendingMessage
-"""The released name of `PendingMessage`."""
+"""An alias of `PendingMessage`, kept for compatibility with earlier releases."""
 
 if not TYPE_CHECKING:
     __getattr__ = forward_deprecated_names(__name__)

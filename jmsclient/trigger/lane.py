@@ -90,7 +90,7 @@ class Lane:
         initial_decision = _decide_read_ahead(declaration, default_read_ahead, options, capable=capable)
         takes_all = declaration.destination.persistence is Persistence.NON and initial_decision.used
         unseen = UnseenMessages(declaration.name, declaration.history if declaration.needs_history else None)
-        # One check suffices, because a worker opens its journal before its triggers.
+        # Check the event level only once, because a worker opens its journal before it starts its triggers.
         is_journaled = is_event_enabled("trigger", logging.DEBUG)
         intake = Intake(
             window=declaration.window,
@@ -224,7 +224,8 @@ def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declar
         )
     window = declaration.window
     if declaration.prefetch is None and not capabilities.prefetch_by_default:
-        window = needed if declaration.order_key is None else 4 * needed  # messages that wait for their key occupy no handler
+        # Use a larger window with `order_by`, because messages that wait behind another with the same key keep no handler busy.
+        window = needed if declaration.order_key is None else 4 * needed
     elif limit is None or window <= limit:
         return declaration
     return replace(declaration, prefetch=min(window, limit or window))

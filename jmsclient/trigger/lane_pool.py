@@ -24,7 +24,7 @@ from jmsclient.trigger.pipeline.loop import Pipeline
 from jmsclient.trigger.state.lane_group import LaneGroup
 
 IDLE_TIMEOUT = 20.0
-"""Seconds between checks for spare lanes that were not needed since the last check."""
+"""Seconds between the checks that stop the spare lanes that were not needed since the previous check."""
 CLOSE_INTERVAL = 0.1
 """Seconds between checks whether a stopping lane has ended."""
 
@@ -49,7 +49,7 @@ class LanePool:
         self._is_elastic = is_elastic
         self._wakeup = clock.wakeup()
         self._lock = threading.RLock()  # guards the fields below; re-entrant for signal handlers
-        self._lanes: dict[int, Lane] = {}  # replaced whole, so that it can be read without the lock
+        self._lanes: dict[int, Lane] = {}  # the dictionary is replaced instead of modified, so that it can be read without the lock
         self._stopping: set[int] = set()
         self._closed_buffers: Counter[str] = Counter()
         self._thread: threading.Thread | None = None

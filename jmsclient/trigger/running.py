@@ -254,7 +254,10 @@ class RunningTrigger:
         return [run for lane in self._all_lanes() for run in lane.pipeline.running_for(min_seconds)]
 
     def long_runs(self, min_seconds: float) -> list[tuple[WorkItem, float, str]]:
-        """Return `running_for` with each handler's source line, which takes longer (not for applications)."""
+        """Return the result of `running_for` with each handler's current source line added (not for applications).
+
+        Finding the source lines makes this slower than `running_for`.
+        """
         runs = self.running_for(min_seconds)
         return [(*run, line) for run, line in zip(runs, source_lines([item.call for item, _ in runs]), strict=True)]
 

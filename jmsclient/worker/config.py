@@ -142,7 +142,7 @@ class WorkerConfig:
         concurrency: int | None = None,
         control: str | None = None,
     ) -> None:
-        """Implement the deprecated `Worker.override`. None changes nothing.
+        """Implement the deprecated `Worker.override`. An argument that is None leaves its setting unchanged.
 
         Args:
             flags: The flags of the command line.

@@ -12,7 +12,7 @@ from jmsclient.outbox import Outbox
 
 
 class WorkerEnvironment(TypedDict):
-    """Replaces every URL, history, outbox, control socket and journal that a worker's module or settings name."""
+    """The test services that replace a worker's own broker URL, histories, outbox, control socket and journal."""
 
     url: str
     clock: Clock

@@ -35,7 +35,10 @@ class AsyncLifespan:
         self._exit_requested = asyncio.Event()
         self._exiting = threading.Event()
         self.ended: Future[None] = Future()
-        """The future of the lifespan's end. It completes early if the lifespan fails while the worker runs, as in a task group."""
+        """Completes when the lifespan has ended.
+
+        That happens early if the lifespan fails while the worker runs, for example because a task in its task group raised.
+        """
 
     def __enter__(self) -> ApplicationLoop:
         if self._host is None:

@@ -72,7 +72,8 @@ class TriggerRegistry:
         self.definitions: dict[str, TriggerDefinition] = {}
         self._middleware = middleware
         self._children: list[TriggerRegistry] = []
-        self._parents: weakref.WeakSet[TriggerRegistry] = weakref.WeakSet()  # a global router must not keep workers alive
+        # Weak references, so that a module-level router does not keep workers alive.
+        self._parents: weakref.WeakSet[TriggerRegistry] = weakref.WeakSet()
 
     def include(self, child: TriggerRegistry) -> None:
         """Add the present and future triggers of `child`. Raises ConfigurationError."""
@@ -168,7 +169,7 @@ class TriggerRegistry:
             definition = TriggerDefinition(function, destination, join, cast("TriggerSettings", settings))
             try:
                 _check_signature(definition)
-            except ConfigurationError:  # the settings file may supply `batch` or `transacted`
+            except ConfigurationError:  # the handler may still be valid, because the settings file may set `batch` or `transacted`
                 _check_signature(TriggerTables().apply(definition))
             self._add(name, definition)
             return function

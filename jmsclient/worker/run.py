@@ -110,7 +110,7 @@ class WorkerRun:
 
     @property
     def running(self) -> bool:
-        """Whether the run has a connection, or a thread is in `Worker.run`."""
+        """Whether the worker has a broker connection, or a thread is executing `Worker.run`."""
         return self.transport is not None or self.thread is not None
 
     @property
@@ -169,7 +169,8 @@ class WorkerRun:
         for history in {
             id(declared.history): declared.history for declared in declarations if declared.history is not None
         }.values():
-            if self._start_cancelled():  # each check may wait for a server that does not respond
+            # Check for a stop each time, because checking a history may block on an unresponsive server.
+            if self._start_cancelled():
                 raise StoppedEarly
             self._check_history(
                 history, strict=any(declared.options.strict for declared in declarations if declared.history is history)
@@ -227,7 +228,8 @@ class WorkerRun:
         """
         if not isinstance(history, str):
             return history
-        key = (history, 0.0 if history.startswith("memory:") else operation_timeout)  # a memory history is shared at any timeout
+        # Triggers share an in-memory history even if their timeouts differ.
+        key = (history, 0.0 if history.startswith("memory:") else operation_timeout)
         if key not in self._histories:
             self._histories[key] = open_history(history, namespace=self._name, operation_timeout=operation_timeout)
         return self._histories[key]
@@ -310,7 +312,7 @@ class WorkerRun:
         self._wakeup.wake()
 
     def _resume_monitored(self, monitor: Callable[[], bool] | None) -> None:
-        """Resume every trigger that shares a monitor that has returned True (TR-60). Runs on a pipeline's thread."""
+        """Resume all triggers that use this monitor function, because it has returned True (TR-60). Runs on a pipeline's thread."""
         for trigger in list(self.triggers.values()):
             if trigger.declaration.monitor == monitor:
                 trigger.resume("monitor")

@@ -31,7 +31,10 @@ INTERRUPTED = 130
 GRACEFUL_STOP, KILL = 1, 3
 """The numbers of stop requests that cause a graceful stop and a kill."""
 LIFELINE = VARIABLE
-"""The environment variable that identifies the pipe from the parent. Each byte on the pipe is the parent's count of requests."""
+"""The environment variable that identifies the pipe from the parent process.
+
+Each byte on the pipe is the number of stop requests that the parent has received.
+"""
 
 
 @forward_deprecated_members

@@ -395,7 +395,10 @@ def current_run(worker: Worker) -> WorkerRun:
 
 
 def run_until_stopped(worker: Worker, listening: Callable[[], object]) -> StopReport:
-    """Run the worker as `Worker.run` does, and call `listening` once `request_stop` can take effect. Earlier requests are lost."""
+    """Run the worker as `Worker.run` does, and call `on_stoppable` once `request_stop` can take effect.
+
+    Stop requests that are made before that call are ignored.
+    """
     return worker._run_until_stopped(listening)
 
 

@@ -109,7 +109,7 @@ def wraps_async(function: Callable[..., Any]) -> bool:
 def _encloses_async(function: Callable[..., Any]) -> bool:
     """Detect a decorator without `functools.wraps` by the async function in its closure."""
     for cell in getattr(function, "__closure__", None) or ():
-        with suppress(ValueError):  # the variable is not assigned yet
+        with suppress(ValueError):  # skip a closure variable that is not assigned yet
             if inspect.iscoroutinefunction(cell.cell_contents):
                 return True
     return False
@@ -204,7 +204,10 @@ class SetCall:
 
 
 def _set_element_type(hint: Any) -> Any:
-    """Return the per-message type of a join handler's annotation. `Delivery` is returned as is, because a set has one delivery."""
+    """Return the type that each message is converted to for this annotation of a join handler.
+
+    `Delivery` is returned unchanged, because all messages of a join set share one delivery.
+    """
     return hint if hint is Delivery else _list_element_type(hint)
 
 

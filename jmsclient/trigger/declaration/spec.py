@@ -86,7 +86,7 @@ class Declaration:
     options: TriggerOptions = field(default_factory=TriggerOptions)
     destination_settings: DestinationSettings = field(default_factory=DestinationSettings)
     buffers: Mapping[Destination, ConsumerOptions] = field(default_factory=dict)
-    """The buffer sizes by physical destination."""
+    """The consumer options, which hold the buffer sizes, for each destination under its name on the broker."""
     loop: ApplicationLoop | None = None
     """The application's event loop inside `async with worker`.
 
@@ -255,7 +255,10 @@ class Declaration:
 
     @property
     def runs_abandoned(self) -> bool:
-        """Whether a message whose run was abandoned counts as New, because the run had no effect or `abandoned="retry"` (TR-36)."""
+        """Whether a message whose run was abandoned counts as New (TR-36).
+
+        That is the case if an abandoned run can have had no effect, or if the trigger has `abandoned="retry"`.
+        """
         return self.options.abandoned == "retry" or self.same_transaction
 
     @property
@@ -278,7 +281,8 @@ class Declaration:
         """The maximum number of messages that the trigger holds at once, buffered or running (IF-17)."""
         if self.order_key is None:
             return self.prefetch or max(10, 2 * self.capacity)
-        return self.prefetch or max(100, 10 * self.capacity)  # larger, because messages that wait for their key occupy no handler
+        # Use a larger window, because messages that wait behind another with the same key keep no handler busy.
+        return self.prefetch or max(100, 10 * self.capacity)
 
     @property
     def serial(self) -> bool:

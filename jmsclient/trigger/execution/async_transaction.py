@@ -82,7 +82,7 @@ class AsyncHandlerTransaction(HandlerTransaction):
 
     def grant_access(self, *, current_thread_only: bool) -> AsyncHandlerSession:
         super().grant_access(current_thread_only=current_thread_only)
-        if self._state is None:  # created late, because it needs the running event loop
+        if self._state is None:  # create the state on first use, because it needs the running event loop
             calls = ProviderCalls(ThreadPool("jmsclient-aio-call"))
             self._state = HandlerSessionState(self.lane_session, calls)
         self._state.in_use = True

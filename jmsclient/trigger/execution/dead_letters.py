@@ -131,9 +131,9 @@ def dead_letter_id(message: Message) -> tuple[str, str] | None:
 
 
 def failed_run(properties: Mapping[str, PropertyValue]) -> str | None:
-    """Return the token of the failed run that a dead letter names.
+    """Return the history token of the failed handler run, as stored in a dead letter's properties.
 
-    Return "" if the dead letter names no run, and None if the message is not a dead letter.
+    Return "" if the dead letter has no token, and None if the message is not a dead letter.
     """
     if FAILED_AT not in properties:
         return None

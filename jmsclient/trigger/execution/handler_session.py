@@ -99,9 +99,9 @@ class LaneSession:
         self._open_producers: WeakValueDictionary[object, ProducerCore] = WeakValueDictionary()
 
     def grant_access(self, thread: int) -> None:
-        """Give the next handler call in this context access to the session.
+        """Give the handler that is about to run in the current context access to the session.
 
-        For `thread`, see `HandlerSessionGuard.grant_access`.
+        `thread` is the id of the only thread that may use the session, or 0 for any thread.
         """
         self._producer_counts.clear()
         self.guard.grant_access(thread)

@@ -25,7 +25,10 @@ LOOP_TIMEOUT = 0.25
 UNKNOWN_LINE = "an unknown line"
 
 _EXECUTOR_FILE = inspect.getfile(HandlerExecutor)
-"""The executor's source file, whose innermost frame is the handler's caller. Stack dumps identify frames only by file and name."""
+"""The executor's source file. The innermost stack frame in this file is the handler's caller.
+
+The file is needed because stack dumps identify frames only by file and function name.
+"""
 _AWAITED_ARGUMENT = await_contained.__code__.co_varnames[0]
 """The name of the parameter of `await_contained` that holds the handler's coroutine.
 

@@ -50,7 +50,7 @@ class PooledSession:
         Raises the errors of `Sender.send`. After a SendError, the messages are either all unsent or all in doubt.
         """
         ids = [str(content.message_id) for content in contents]
-        self._roll_back()  # in case the last rollback failed
+        self._roll_back()  # retry the previous rollback if it failed
         self._uncommitted = True
         try:
             self.senders.send(destination, contents, deadline)
@@ -190,7 +190,8 @@ class Publisher:
     def _publication(self, call: CallRecord) -> Publication:
         """Create the call's publication, and start its send spans in the handler's context. The send queue ends the spans."""
         publication = Publication(call.outgoing)
-        # The handler's work has already committed, so a refused follow-up send must park the message instead of failing it.
+        # The sends of commit callbacks follow work that has already committed. If the broker refuses such a send, the received
+        # message must be parked instead of failed.
         publication.maybe_sent = call.is_follow_up
         if (tracer := instruments.tracer) is not None:
             for part in publication.parts:
@@ -211,7 +212,8 @@ class Publisher:
         try:
             destination = self._transport.check_queue(destination, [content], self._clock.deadline(SEND_TIMEOUT))
         except NotAQueueError:
-            with suppress(JmsClientError):  # subscribers get the copy, but it cannot replace the original
+            # The destination is a topic. Publish the copy for its subscribers, although a topic cannot store the failed message.
+            with suppress(JmsClientError):
                 self._send(destination, [content], deadline)
             raise
         content.destination = destination.address

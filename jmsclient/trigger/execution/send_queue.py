@@ -26,7 +26,7 @@ from jmsclient.trigger.state.publication import Publication, SendInDoubtError, S
 MAX_THREADS = 4
 """The maximum number of concurrent sends, each on its own session. One thread is reserved for first attempts."""
 ATTEMPT_TIMEOUT = 0.5
-"""Seconds that one attempt waits for credit or a connection before it yields its thread."""
+"""Seconds that one send attempt waits for credit or a connection before it frees its thread for other destinations."""
 SEND_TIMEOUT = 30.0
 FIRST_DELAY, MAX_DELAY = 0.02, 1.0
 REFUSAL_TIMEOUT = 60.0
@@ -37,7 +37,10 @@ class SendMode(Enum):
     """The way in which several messages of one call are sent to a destination. In every mode, different calls share a batch."""
 
     PIPELINED = auto()
-    """Send the messages together, because a refusal ends the whole send or their order does not matter."""
+    """Send the messages without waiting for each confirmation.
+
+    This is safe if their order does not matter, or if the broker accepts no further message after refusing one.
+    """
     ATOMIC = auto()
     """Send the messages in one transaction, so that a refusal undoes them all."""
     SINGLY = auto()
@@ -53,7 +56,7 @@ Its last two arguments are the deadline for send capacity, and whether to use a 
 
 @dataclass(slots=True)
 class SendBacklog:
-    """The publications whose next unconfirmed messages go to one destination."""
+    """The handler calls' publications (their outgoing messages) that are queued for one destination."""
 
     destination: Destination
     waiting: list[Publication] = field(default_factory=list)
@@ -166,13 +169,14 @@ class SendQueue:
 
     def _attempt(self, backlog: SendBacklog, mode: SendMode) -> None:
         contents = [message.content for publication in backlog.sending for message in publication.attempted]
-        slow_to_open = isinstance(backlog.error, RequestTimeoutError)  # reopening a sender counts against the same deadline
+        # After a request timeout, allow more time, because the sender has to be reopened within the same deadline.
+        slow_to_open = isinstance(backlog.error, RequestTimeoutError)
         deadline = self._clock.deadline(SEND_TIMEOUT if slow_to_open else ATTEMPT_TIMEOUT)
         atomic = mode is SendMode.ATOMIC and len(contents) > len(backlog.sending)
         error = None
         try:
             self._send(backlog.destination, contents, deadline, atomic)
-        except BaseException as failure:  # noqa: BLE001  becomes the result of the publications
+        except BaseException as failure:  # noqa: BLE001  # the error is passed on to the publications of this attempt
             error = failure
         with self._lock:
             warn = self._record_result(backlog, error) and not backlog.warned

@@ -16,7 +16,10 @@ from jmsclient.events import emit
 from jmsclient.jms.sending.send_errors import is_permanent
 
 STANDSTILL_TTL = 10.0
-"""Seconds for which a destination counts as stalled after a failed attempt. If no attempt follows, the send was given up."""
+"""Seconds for which a destination counts as stalled after a failed send attempt.
+
+If no further attempt follows within that time, the trigger has given up on the send.
+"""
 
 
 @dataclass(slots=True)

@@ -40,7 +40,7 @@ class HandlerLoop:
         self._chain = chain
         self._done = done
         self._slots = asyncio.Semaphore(concurrency)
-        self._tasks: dict[asyncio.Task[None], Job] = {}  # the loop itself holds tasks weakly
+        self._tasks: dict[asyncio.Task[None], Job] = {}  # keeps the tasks alive, because the event loop holds only weak references
         self._task_name = f"jmsclient-{name}-handler"
         self._started = 0
         self._ended = 0
@@ -88,7 +88,7 @@ class HandlerLoop:
             except BaseException as error:  # noqa: BLE001  raised on the calling thread
                 result.set_exception(error)
 
-        tasks: list[asyncio.Task[None]] = []  # the loop holds tasks weakly
+        tasks: list[asyncio.Task[None]] = []  # keeps the task alive, because the event loop holds only weak references
         self._loop.call_soon(lambda: tasks.append(asyncio.create_task(run(), name=self._task_name, context=context)))
         result.result()
 

@@ -94,7 +94,7 @@ def _waits_for_thread(coroutine: object) -> bool:
     """
     frames = list(_frames(coroutine))
     values = [frame.f_locals.get(name) for frame in frames for name in (*frame.f_code.co_varnames, *frame.f_code.co_cellvars)]
-    # This library's own threads only serve the connection.
+    # Ignore the threads of jmsclient's own objects, which serve the connection and do no work for the handler.
     if frames and not frames[-1].f_globals.get("__name__", "").startswith("jmsclient."):
         values += getattr(frames[-1].f_locals.get("self"), "__dict__", {}).values()
     # Avoid `isinstance`, which would evaluate a lazy proxy.

@@ -53,7 +53,7 @@ class InlineMode:
     def __init__(self, timer: Callable[[], float] = time.perf_counter) -> None:
         self._timer = timer
         self.active = False
-        """Whether the pipeline's thread runs the next group."""
+        """Whether the pipeline's thread runs the next group of handler calls itself."""
         self.calls = 0
         """The number of inline calls started so far. The watcher uses it to detect progress."""
         self.groups = 0
@@ -64,7 +64,7 @@ class InlineMode:
         """The id of the pipeline's thread while it runs a group inline, or None."""
 
     def on_dispatched(self) -> None:
-        """Start timing a group that goes to the handler threads."""
+        """Start timing a group of calls that is passed to the handler threads."""
         if self._dispatched_at is None:
             self._dispatched_at = self._timer()
 
@@ -83,7 +83,7 @@ class InlineMode:
         self._fast_groups = 0
 
     def enter(self) -> None:
-        """Record that the pipeline's thread starts to run a group inline."""
+        """Record that the pipeline's thread starts to run a group of handler calls itself."""
         self.calls += 1
         self.groups += 1
         self._dispatched_at = self._timer()
@@ -335,7 +335,7 @@ class HandlerThreads:
                 if command is ThreadCommand.END:
                     return command
                 with self._lock:
-                    self._spare_threads += 1  # this command did not use up a waiting thread
+                    self._spare_threads += 1  # the command was not taken by a waiting thread, so restore the count
                 # Clear the flag before `active` is read again, so that no wakeup is lost. The command itself can be ignored,
                 # because the pipeline's thread runs the jobs while inline mode is active.
                 self._waking = False

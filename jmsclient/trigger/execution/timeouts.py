@@ -102,7 +102,8 @@ class HandlerTimeout:
         def call() -> None:
             try:
                 execute(job)
-            except BaseException as error:  # noqa: BLE001  the waiting thread must not take this for a success
+            # Record the error, so that the waiting thread does not treat the call as successful.
+            except BaseException as error:  # noqa: BLE001
                 job.call.fail(error)
             done.wake()
 

@@ -100,7 +100,10 @@ def _unrecorded(error: BaseException) -> BaseException:
 
 
 class RolledBackError(IllegalStateError):
-    """The handler requested a rollback, or a refused send in its batch forced one. A planned redelivery follows (TR-46)."""
+    """The transaction was rolled back, because the handler requested it or the broker refused a send of the handler's batch.
+
+    The message is then redelivered as New (TR-46).
+    """
 
 
 class HandlerTransaction:
@@ -134,9 +137,9 @@ class HandlerTransaction:
         return self._handler_session
 
     def on_handler_return(self) -> None:
-        """Do nothing here.
+        """Do nothing.
 
-        An `async def` handler's event loop calls this hook when the handler ends, before any other task runs.
+        A subclass overrides this hook, which is called when an `async def` handler ends, before any other task runs.
         """
 
     def wait_for_sends(self) -> None:
@@ -227,7 +230,8 @@ class HandlerTransaction:
         if self._closed:
             return  # closing the session has already rolled the transaction back
         if commit_failed and isinstance(error, TransactionRolledBackError | TransactionInDoubtError):
-            # These errors end the transaction only if the commit raised them. From a send, they just mean that the link was lost.
+            # These errors end the transaction only if the commit raised them. If a send raised them, they only mean that the
+            # sender's link was lost.
             return
         try:
             self.session.transaction.force_rollback()

@@ -26,8 +26,8 @@ class AdmissionControl:
     """Takes one message for each free handler slot.
 
     A slot is occupied by a message in `claim_batcher`, `ready`, `executor` or `sends`. Messages come from `decided`, `deferred` and
-    the buffer, in that order. `one_per_commit` means that a commit would consume a prefetched message too, so the lane fetches only
-    between transactions.
+    the buffer, in that order. `one_per_commit` is true if a commit would also consume a prefetched message. The lane then fetches
+    only between transactions.
     """
 
     def __init__(

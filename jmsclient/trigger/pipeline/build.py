@@ -208,7 +208,7 @@ def _build_executor(context: TriggerContext, source: MessageSource, publisher: P
 
 
 def _choose_send(context: TriggerContext, source: MessageSource, publisher: Publisher) -> Send:
-    """Return the function that takes the outgoing messages of a call."""
+    """Return the function that sends or stores the outgoing messages of a handler call."""
     declaration = context.declaration
     if declaration.transacted:
         return partial(publisher.send_in_transaction, SenderCache(source.session, context.clock))

@@ -109,7 +109,10 @@ class ClaimBatcher:
             self._claim_group(group)
 
     def _reject_unsafe_key(self, arrival: Arrival, message: Message) -> bool:
-        """Dead-letter the message if computing its keys exceeded a size limit or may crash the worker. Return True in that case."""
+        """Dead-letter the message if its `id_from` or `order_by` key exceeded a size limit, or computing it may crash the worker.
+
+        Return whether the message is being dead-lettered.
+        """
         exceeded = getattr(arrival, "exceeded_limit", None)
         if exceeded is None and (not self._reads_identity or may_compute_key(arrival, self._duplicate_policy.max_deliveries)):
             return False
@@ -200,7 +203,7 @@ class ClaimBatcher:
         self._history_status.add_unclaimed(item)
 
     def refused(self, item: WorkItem, command: Command, error: HistoryDataError) -> None:
-        """Fail a message because the history refuses the data of one of its commands."""
+        """Fail a message because the history cannot store the data of a command for that message."""
         self.waiting.pop(item.token, None)
         self._policy_runner.begin(item, self._duplicate_policy.failure_policy.history_policy.refused(item, command, error))
 
@@ -242,9 +245,10 @@ class ClaimBatcher:
             self._policy_runner.begin(item, self._duplicate_policy.decide(item, reply))
 
     def _accept_duplicates(self, items: Sequence[WorkItem]) -> list[WorkItem]:
-        """Acknowledge already completed messages without emitting events. This is the fast path if those events have no listener.
+        """Acknowledge messages that the history has already marked as completed, without emitting events.
 
-        Return the dead letters among the messages, which need a full decision because they may have been requeued (TR-70).
+        This fast path is used if the events have no listener. Messages that are dead letters are returned instead of acknowledged,
+        because an operator may have requeued them to run again (TR-70).
         """
         requeued = [item for item in items if FAILED_AT in item.arrival.content.properties()]
         duplicates = [item for item in items if item not in requeued] if requeued else items

@@ -170,7 +170,7 @@ class DeferredMessages:
         )
 
     def _has_just_ended(self, item: WorkItem) -> bool:
-        """Return whether the run that blocks this copy was in this trigger and has ended since the history reported it.
+        """Return whether this copy waits for a handler run of this trigger that has ended since the history reported it as running.
 
         The result is True at most once per run.
         """
@@ -191,7 +191,7 @@ class DeferredMessages:
         self._wake()
 
     def _make_ended_due(self, now: float) -> None:
-        """Mark the copies whose originals have left the trigger as due now."""
+        """Make each deferred copy due now if the delivery that it waits for has left the trigger."""
         ended = {self._ended_keys.popleft() for _ in range(len(self._ended_keys))}
         self._copies = [(now if key in ended else due, order, arrival, key) for due, order, arrival, key in self._copies]
         heapq.heapify(self._copies)

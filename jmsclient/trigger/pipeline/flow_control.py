@@ -23,7 +23,7 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 
 PACING_PERIOD = 1.0
-"""Seconds of handler work that the buffer may hold."""
+"""The length in seconds of the period over which throughput is measured. The buffer holds about one period's messages."""
 DRAIN_TIMEOUT = 2.0
 DRAIN_RETRY_DELAY = 1.0
 """Seconds before a drain that timed out is repeated."""

@@ -41,7 +41,10 @@ REASON = "history_unavailable"
 
 
 class HistoryOutage:
-    """Exchanges a lane's commands with the history, and handles an outage. For `on_refused`, see `HistoryClient.exchange`."""
+    """Sends a lane's commands to the history, and handles an outage.
+
+    `on_refused` is called for a command whose data the history cannot store.
+    """
 
     def __init__(
         self,

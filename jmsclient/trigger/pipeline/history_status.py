@@ -14,7 +14,7 @@ from jmsclient.trigger.state.work_item import WorkItem
 
 
 class HistoryStatus:
-    """The availability of the history, as one lane has observed it."""
+    """Tracks whether the history is available to one lane."""
 
     def __init__(self, declaration: Declaration, in_flight: InFlight) -> None:
         self._suspends = declaration.history_unavailable == "suspend"

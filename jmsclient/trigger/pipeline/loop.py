@@ -62,14 +62,14 @@ class PipelineParts:
     sends: PendingSends
     in_flight: InFlight
 
-    # The parts for messages that fail, wait or are parked.
+    # The parts that handle failed, deferred and parked messages.
     policy_runner: PolicyRunner
     failure_policy: FailurePolicy
     dead_letters: DeadLetterSender
     deferred: DeferredMessages
     decided: DecidedCopies
 
-    # Timers and control.
+    # The parts that renew leases, control fetching, and suspend, wake or stop the lane.
     leases: Leases
     flow_control: FlowControl
     suspension: Suspension
@@ -146,7 +146,7 @@ class Pipeline:
 
     @property
     def rerun_standstill(self) -> Standstill | None:
-        """The stall caused by handlers' history transactions that keep failing, or None."""
+        """The current stall, if handlers are being rerun because their history transactions keep failing, or else None."""
         return self._parts.failure_policy.history_policy.standstill
 
     def running_for(self, min_seconds: float) -> list[tuple[WorkItem, float]]:
@@ -162,11 +162,11 @@ class Pipeline:
         self.post(lambda: self._parts.suspension.begin(APPLICATION, f"requested by {actor}", actor=actor))
 
     def suspend_exhausted(self, reason: str) -> None:
-        """Suspend because retries are exhausted in some lane of the trigger."""
+        """Suspend this lane, because a message in one of the trigger's lanes has used up its retries."""
         self.post(lambda: self._parts.suspension.retries_exhausted(reason))
 
     def resume(self, actor: str) -> None:
-        """End a suspension that the application or exhausted retries began, if there is one (TR-59)."""
+        """End the suspension, if it was requested by the application or caused by exhausted retries (TR-59)."""
 
         def end() -> None:
             for reason in (RETRY_FAILURE, APPLICATION):
@@ -360,7 +360,10 @@ class Pipeline:
         return max(0.0, min(deadlines) - self._clock.monotonic()) if deadlines else None
 
     def _dispatch(self) -> bool:
-        """Start the calls that are ready. Return False if they ran on this thread and another has taken over the loop."""
+        """Start the calls that are ready.
+
+        Return False if the calls ran on this thread, and another thread has taken over the loop meanwhile.
+        """
         parts = self._parts
         if not parts.ready:
             return True

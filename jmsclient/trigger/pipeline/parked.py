@@ -43,7 +43,7 @@ class DecidedCopies(Receiver):
         self._active: set[Key] = set()
         self._predecessors: dict[Key, Key] = {}
         self._pending: set[Key] = set()
-        """The keys of the copies that are known to be unfinished, on this worker or another."""
+        """The keys of the parked copies that have a decision and are not completed yet, whichever worker processes them."""
         self._blocked = False
 
     def __bool__(self) -> bool:
@@ -70,7 +70,10 @@ class DecidedCopies(Receiver):
         self._predecessors = {(parked.id, parked.source): key for parked in decided if (key := predecessor_of(parked)) is not None}
 
     def _poll(self, history: DocumentHistory) -> list[ParkedMessage]:
-        """List the decided copies. Double the limit while every listed copy has to wait for an earlier message of its batch."""
+        """List the parked copies that have a decision.
+
+        Double the query's limit while every listed copy has to wait for an earlier message of its batch.
+        """
         limit = POLL_LIMIT
         while len(decided := history.decided(self._declaration.name, limit=limit)) == limit and all(map(predecessor_of, decided)):
             limit *= 2

@@ -89,7 +89,7 @@ class PolicyRunner:
         self._resume(item, None)
 
     def decide_without_history(self, item: WorkItem) -> None:
-        """Apply `history_unavailable` to a message that cannot be claimed. A parked message stays in the history."""
+        """Apply the `history_unavailable` setting to a message that cannot be claimed. A parked message stays in the history."""
         if item.parked is not None:
             self._in_flight.release(item, RELEASE)
         else:

@@ -20,7 +20,10 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 
 class CallResults:
-    """Acts on the results of one lane's calls. Adds the duration of one call of each successful group to `durations`."""
+    """Processes the results of one lane's handler and resolver calls.
+
+    Each time that it collects successful calls, it adds the duration of one of them to `durations`.
+    """
 
     def __init__(
         self,

@@ -35,7 +35,7 @@ class PendingSends:
         return len(self._jobs)
 
     def submit(self, jobs: Sequence[HandlerJob]) -> None:
-        """Submit the publications of these calls together."""
+        """Submit the outgoing messages of these handler calls to the send queue together."""
         publications = []
         for job in jobs:
             publication = job.call.publication
@@ -60,7 +60,10 @@ class PendingSends:
         return ended
 
     def withdraw(self, *, force: bool) -> None:
-        """Withdraw this lane's publications from the send queue. For `force`, see `SendQueue.withdraw`."""
+        """Stop sending this lane's outgoing messages.
+
+        With `force`, do not wait for an attempt in flight, which is then in doubt.
+        """
         self._queue.withdraw(list(self._jobs), force=force)
 
     def _record_per_message(self, items: Sequence[WorkItem], publication: Publication) -> None:

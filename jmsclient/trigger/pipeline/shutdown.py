@@ -117,7 +117,11 @@ class Shutdown:
     # -- called from any thread -------------------------------------------------------------------------------------
 
     def request(self, deadline: float | None, *, default_grace: bool = False, detach: bool = False) -> None:
-        """Request a stop. For `default_grace`, see `Pipeline.stop`. For `detach`, see `Pipeline.detach`."""
+        """Request a stop, with a grace period that ends at `deadline`.
+
+        `default_grace` means that the grace period is extended while taken messages remain. With `detach`, running handlers
+        continue after the grace period.
+        """
         self._detaches = detach
         if not self.requested:
             self._requested_at = self._clock.monotonic()

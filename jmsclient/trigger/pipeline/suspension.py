@@ -30,7 +30,7 @@ RETRY_FAILURE = "retry_failure"
 
 
 class Suspension:
-    """The reasons for which one lane is suspended. The object is true while there is at least one."""
+    """Tracks why one lane is suspended. The object is truthy while the lane is suspended."""
 
     def __init__(
         self, context: TriggerContext, in_flight: InFlight, lane_group: LaneGroup, capabilities: Callable[[], Capabilities]
@@ -51,8 +51,9 @@ class Suspension:
 
     @property
     def blocks_buffer(self) -> bool:
-        """Whether the suspension also stops buffered messages from running. Only a suspension that the application requested does
-        not.
+        """Whether the suspension also stops buffered messages from running.
+
+        This is true for every suspension except one that the application requested.
         """
         return bool(self._reasons) and any(reason != APPLICATION for reason in self._reasons)
 

@@ -12,7 +12,7 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 RECHECK_INTERVAL = 1.0
-"""The longest wait for a permit, in seconds. The wait is limited because another lane may refund a permit."""
+"""The longest wait in seconds for a rate limit permit before checking again, because another lane may refund a permit early."""
 
 
 class Throttle:

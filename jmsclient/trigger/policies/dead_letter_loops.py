@@ -19,9 +19,9 @@ from jmsclient.transport.contract import Arrival
 from jmsclient.trigger.execution.dead_letters import ORIGINAL_DESTINATION, TRIGGER
 
 _EXIT_QUEUE = Queue("DLQ")
-"""The queue for messages that leave a loop.
+"""The queue for messages that have reached their delivery limit in a retry loop.
 
-The source queue's own dead letter route is unsuitable, because it usually is the loop.
+The source queue's own dead letter route is unsuitable, because it usually leads back into the loop.
 """
 
 
@@ -49,8 +49,8 @@ class DeadLetterLoop:
     @property
     def rounds(self) -> int:
         """The number of times that the message has failed on this queue and returned through the loop."""
-        # Having no death records rules out a loop only if the delivery count is exact. RabbitMQ 3 records no deaths, and a copy
-        # that replaced a message on its own queue has none either.
+        # A message without RabbitMQ's dead-lettering records may still be in a loop, unless its delivery count is exact. RabbitMQ 3
+        # adds no such records, and a copy that replaced a message on its own queue has none either.
         if not self._deaths and not self._arrival.count_derived:
             return 0
         counts = [
@@ -77,7 +77,10 @@ class DeadLetterLoop:
         return {ROUNDS: self.rounds + 1} if self._is_rabbitmq else {}
 
     def replacement_properties(self) -> dict[str, PropertyValue]:
-        """Return the properties for a copy that is sent to the message's own queue. They preserve its rounds and its origin."""
+        """Return the properties for a copy that replaces the message on its own queue.
+
+        The properties preserve the message's origin, and the number of times that it has passed through the retry loop.
+        """
         return {ROUNDS: self.rounds or None, ORIGINAL_DESTINATION: self._properties().get(ORIGINAL_DESTINATION)}
 
     def _properties(self) -> Mapping[str, PropertyValue]:

@@ -62,7 +62,10 @@ from jmsclient.trigger.state.work_item import WorkItem, body_hash
 COPY_RETRY_DELAY = 1.0
 """Seconds before the first retry of a dead letter that could not be sent."""
 MAX_COPY_DELAY = 30.0
-"""The upper limit in seconds of the doubling retry delay. A missing or forbidden queue is also skipped for this long."""
+"""The upper limit in seconds of the doubling delay between attempts to send a dead letter.
+
+An error destination that is missing or forbidden is also skipped for this long.
+"""
 ENTRY_CHANGED_DELAY = 0.1
 """Seconds before a message is classified again, if its history entry changed during an attempt to park it."""
 IN_DOUBT = "in_doubt: "
@@ -260,7 +263,7 @@ class Disposal:
                 break
             self._warn_of_refusal(destination, refusal, destinations)
             if _is_unacceptable(refusal):
-                continue  # the destination may take the next message
+                continue  # do not skip this destination in future, because it may accept other messages
             if isinstance(refusal.__cause__, NotAQueueError):
                 continue  # an exchange routed this message nowhere, but may route the next
             if not isinstance(refusal, NotAQueueError):
@@ -357,7 +360,8 @@ class Disposal:
         """
         if self._in_flight.stopping:
             return (yield from self.postpone(item))
-        # Dead-letter the message now, because the broker's own delivery limit would only send it through the retry loop again.
+        # Dead-letter the message now, because at its own delivery limit the broker would only send it through the dead letter
+        # exchange's retry loop again.
         if self._loop_has_ended(item):
             return (yield from self.dead_letter(item, reason, error))
         description = reason if error is None else type(error).__name__
@@ -398,7 +402,7 @@ class Disposal:
         properties = failure_properties(item.message, address, reason, error, self._clock.wall(), self._failed_run_token(item))
         if item.source == "key":
             properties[KEY] = item.id
-        # Clear the key that an earlier failure left.
+        # Clear the business key property that an earlier failure left on the message.
         elif address is not None and KEY in readable(item.arrival.content).properties():
             properties[KEY] = ""
         return {**properties, TRIGGER: self._declaration.name, **self.loop_of(item).dead_letter_properties()}
@@ -474,7 +478,7 @@ def _origin(item: WorkItem, source: Destination) -> str:
 
 
 def _keep_failed_run(item: WorkItem) -> None:
-    """Reuse the token of a dead letter that was requeued during a history outage (TR-70).
+    """Reuse the history token that a requeued dead letter carries, if it ran during a history outage (TR-70).
 
     The history entry still has that token. A new dead letter with a different token would count as a Duplicate when it is requeued.
     """
@@ -495,7 +499,7 @@ def _parked_id(item: WorkItem, reason: str) -> str | None:
     if item.id is not None and reason in OWN_KEY_REASONS and item.source != reason:
         return stored_id(f"{item.id}#{_digest(item)}")
     if reason == "join_taken" and item.failed_run is not None and item.parked is None and not item.claimed:
-        # A requeued member needs a separate id, because its own entry is completed and cannot hold a parked copy.
+        # A requeued member of a join set needs a separate id, because its own entry is completed and cannot hold a parked copy.
         return stored_id(f"{item.id}#{item.failed_run}")
     return item.id
 

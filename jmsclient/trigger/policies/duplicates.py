@@ -106,7 +106,7 @@ class DuplicatePolicy:
                 self._report_decision(item)
                 if reply.entry is not None and reply.entry.decision == SEND_AGAIN:
                     return (yield from self.failure_policy.send_policy.send_again(item))
-            # The message may be a requeued member of a dead-lettered set, and then has to restart the set (TR-70).
+            # The message may be a requeued member of a dead-lettered join set, and then has to restart the set (TR-70).
             elif self.join_spec is not None and reply.entry is not None:
                 item.failed_run = failed_run(item.arrival.content.properties())
             return (yield from self._handle_new(item))
@@ -158,7 +158,8 @@ class DuplicatePolicy:
                 self._emit("duplicate", item, logging.INFO, "was processed before: acknowledged, not run")
                 return FinalAction.ACCEPT
             case InDoubt(reason="abandoned") | AskResolver(reason="abandoned") if is_being_sent_again(item):
-                if item.parked is None:  # parking this delivery would replace the copy that holds the outgoing messages
+                # Do not park this delivery, because that would replace the parked copy that holds the outgoing messages.
+                if item.parked is None:
                     return FinalAction.ACCEPT
                 return (yield from self.in_doubt(item, "send_in_doubt"))
             case InDoubt(reason="redelivered") | AskResolver(reason="redelivered") if self._may_be_first_delivery(item):
@@ -180,8 +181,8 @@ class DuplicatePolicy:
     def _replace_with_copy(self, item: WorkItem, decision: InDoubt | AskResolver) -> PolicySteps:
         """Replace a message whose redelivered flag is unreliable with a copy on the same queue, whose flag is reliable.
 
-        The original's first delivery cannot be distinguished from a redelivery, so neither is ever passed to a handler. The
-        original therefore cannot have run.
+        This is safe, because the original cannot have run. Its first delivery looks like a redelivery, so no delivery of the
+        original is ever passed to a handler.
         """
         self._in_flight.replacing += 1
         try:
@@ -312,7 +313,8 @@ class DuplicatePolicy:
             item.resolved = True
             decided = item.parked is not None
             return (yield from self._claim_again(item, take_over=True, despite_loss=True, decided=decided))
-        if isinstance(decision, Duplicate) and item.entry is not None:  # record it, so that later copies need no resolver call
+        # Record the resolver's result, so that later copies need no resolver call.
+        if isinstance(decision, Duplicate) and item.entry is not None:
             _adopt_claim(item)
             return MarkCompleted("resolver: duplicate")
         return (yield from self._apply_decision(item, decision))
@@ -385,7 +387,8 @@ class DuplicatePolicy:
         """Decide again on a message that could not be parked because its history entry has changed."""
         decision = self._classify(item, reply)
         runs_in_progress = self._declaration.in_progress == "in_doubt" and self._declaration.policy == "run"
-        if runs_in_progress and isinstance(decision, InProgress):  # the policy would run a message that has to be parked
+        # Park the message directly, because `in_doubt="run"` would run a message that has to be parked.
+        if runs_in_progress and isinstance(decision, InProgress):
             return (yield from self.disposal.park(item, "in_progress"))
         is_conclusive = isinstance(decision, Duplicate | InProgress)
         # Defer the message directly, because with `in_progress="in_doubt"` an InProgress decision would try to park it again at
@@ -420,6 +423,6 @@ def _has_joined(item: WorkItem) -> bool:
 
 
 def _adopt_claim(item: WorkItem) -> None:
-    """Adopt the token of the entry's earlier run, so that this delivery can finish that run's work."""
+    """Take over the token in the message's history entry, so that this delivery can finish the work of an earlier run."""
     item.token = item.entry.token if item.entry else item.token
     item.claimed = True

@@ -79,7 +79,7 @@ class FailurePolicy:
         self._counters.failed += 1
         failure = in_flight.failures.record(item.arrival, error)
         is_redelivered = on_error == "redeliver" or (on_error == "dead_letter" and self._disposal.consumes_error_destination)
-        # Lower the level of a repeated error only if the message will be redelivered.
+        # Log a repeated error at a lower level only if the message will be redelivered.
         level = DETAIL_LEVEL if is_redelivered and not failure.is_new else logging.ERROR
         text = f"failed: {type(error).__name__}: {describe_error(error)}{self._explain_no_retry(item, error)}"
         traceback_error = error if failure.with_traceback and not _is_invalid_body_error(error) else None
@@ -206,7 +206,8 @@ class FailurePolicy:
             while not reply.done:
                 if reply.entry is not None:
                     return FinalAction.LEASE_LOST
-                # The store lost the entry and refuses the claim as a precaution, but the previous run is known to have ended.
+                # The store lost the entry and refused the claim as a precaution. Claim again regardless, because the previous run
+                # is known to have ended.
                 reply = yield QueryHistory(self._context.commands.claim(item, take_over=True, despite_loss=True))
             if in_flight.stopping and redeliverable:
                 return (yield from self._disposal.postpone(item, error))
@@ -263,7 +264,7 @@ def _is_invalid_body_error(error: BaseException) -> bool:
 
 
 def _unlisted_errors(error: BaseException, kinds: tuple[type[Exception], ...]) -> list[BaseException]:
-    """Return the error, or the members of an exception group, that are of none of these kinds."""
+    """Return the errors that are not instances of `kinds`: the error itself, or the members of an exception group."""
     if isinstance(error, kinds):
         return []
     if isinstance(error, BaseExceptionGroup):

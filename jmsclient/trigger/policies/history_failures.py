@@ -34,7 +34,7 @@ separately.
 
 
 class HistoryFailurePolicy:
-    """Dead-letters the messages that the history refuses, and reruns those whose transaction an outage has ended."""
+    """Dead-letters messages whose data the history cannot store, and reruns handlers whose history transaction failed."""
 
     def __init__(self, context: TriggerContext, in_flight: InFlight, disposal: Disposal) -> None:
         self._context = context
@@ -45,7 +45,7 @@ class HistoryFailurePolicy:
 
     @property
     def standstill(self) -> Standstill | None:
-        """The stall during which transactions keep failing and no message completes, or None. Any thread may read it."""
+        """The current stall, if history transactions keep failing and no message completes, or else None. Thread-safe."""
         if (stalled := self._stalled) is None:
             return None
         standstill, completed, until = stalled
@@ -56,7 +56,8 @@ class HistoryFailurePolicy:
 
         `on_error` does not apply, because the handler has not failed.
         """
-        item.call = CallRecord()  # the dead letter's completion must not carry the refused messages
+        # Discard the outgoing messages, so that the history does not refuse them again when the entry is completed.
+        item.call = CallRecord()
         self._context.counters.failed += 1
         text = f"cannot be stored in the history: {describe_error(error)}"
         self._in_flight.emit(REASON, item, logging.ERROR, text, error=error)

@@ -88,7 +88,10 @@ class JoinPolicy:
 
 
 def _can_restart_set(reply: Reply, failed_run: str) -> bool:
-    """Return whether a requeued member may join: its set is still waiting, or has not run again since `failed_run`."""
+    """Return whether a requeued dead letter may be added to its join set.
+
+    It may if the set is still waiting, or has not run again since the run with the token `failed_run`.
+    """
     entry = reply.entry
     assert entry is not None
     return entry.state is State.IN_DOUBT or (reply.done and entry.state is State.COMPLETED and entry.is_left_by(failed_run))

@@ -23,7 +23,7 @@ REASON = "send_in_doubt"
 
 
 class SendPolicy:
-    """Parks messages together with their unconfirmed outgoing messages, and sends those again after a decision."""
+    """Parks a received message together with its unconfirmed outgoing messages, and resends them if an operator decides so."""
 
     def __init__(self, context: TriggerContext, in_flight: InFlight, disposal: Disposal) -> None:
         self._context = context

@@ -54,7 +54,8 @@ SUPPRESSED, UNCONFIRMED = CallState.SUPPRESSED, CallState.UNCONFIRMED
 ABANDONED, CANCELLED = CallState.ABANDONED, CallState.CANCELLED
 
 TRANSITIONS: Mapping[CallState, set[CallState]] = {
-    CLAIMED: {RUNNING, SENDING, FAILED, ABANDONED},  # SENDING: the stored messages of a parked call are sent again
+    # A call goes straight to SENDING if it only resends the outgoing messages that were stored with a parked message.
+    CLAIMED: {RUNNING, SENDING, FAILED, ABANDONED},
     RUNNING: {RETURNED, FAILED, ABANDONED},
     RETURNED: {SENDING, COMMITTING, SUCCEEDED, FAILED},
     SENDING: {COMMITTING, SUCCEEDED, FAILED, UNCONFIRMED},
@@ -74,7 +75,7 @@ class CallPhase(StrEnum):
     """The part of a call that failed."""
 
     HANDLER = auto()
-    """The handler, its arguments or its middleware. Middleware may replace or suppress only the errors of this phase."""
+    """The handler, its arguments or its middleware failed. Middleware may replace or suppress only the errors of this phase."""
     SEND = auto()
     TRANSACTION = auto()
 
@@ -149,7 +150,7 @@ class CallRecord:
         return part
 
     def send_after_commit(self, message: OutgoingMessage) -> None:
-        """Add a commit callback's message to the follow-up record."""
+        """Add a message that a commit callback sends to `follow_up`, the record for sends after the commit."""
         if self.follow_up is None:
             self.follow_up = CallRecord()
             self.follow_up.state, self.follow_up.is_follow_up, self.follow_up.outgoing = RETURNED, True, []

@@ -17,7 +17,7 @@ DRAIN_TIMEOUT = 2.0
 
 
 class Demand:
-    """Ends the demand of one intake. `Intake.start` restores it. A failure is logged, not raised."""
+    """Stops the fetching of messages into one buffer, until `Intake.start` is called. A failure is logged, not raised."""
 
     def __init__(self, context: TriggerContext, intake: Intake) -> None:
         self._trigger = context.declaration.name

@@ -223,7 +223,10 @@ class HistoryClient:
 
 
 def _has_new_data(command: Command) -> bool:
-    """Return whether a command stores new data of its message. Other commands only repeat a key that the store has accepted."""
+    """Return whether a command stores new data of its message.
+
+    Other commands contain only the message's key, which the store has already accepted.
+    """
     return isinstance(command, Claim | Park | Join) or (isinstance(command, Complete) and bool(command.outgoing))
 
 

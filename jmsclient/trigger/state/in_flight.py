@@ -48,7 +48,8 @@ class UnseenMessages:
         self._trigger = trigger
         self._history = history
         self._last_loss: object = None  # the history's last data loss, as known when the connection was lost
-        # The ids are replaced at each connection loss, because a second loss raises the delivery count again.
+        # The ids of the remembered messages. Each connection loss replaces them, because the earlier messages then have a delivery
+        # count that one loss no longer explains.
         self._ids: frozenset[str | None] = frozenset()
 
     def lost(self, arrivals: Sequence[Arrival]) -> None:
@@ -115,7 +116,7 @@ class InFlight:
         """Whether per-message events have a listener. Updated once per loop iteration."""
         self.has_info_listeners = is_event_enabled("trigger", logging.INFO)
         self.released_heads: list[Arrival] = []
-        """The ordered messages that this iteration releases for redelivery. The messages behind them must not run first."""
+        """The ordered messages that this loop iteration releases for redelivery. Later messages must not run before them."""
         self._order_key, self._serial = declaration.order_key, declaration.serial
         self.key_of = declaration.order_key_function()
         self._peer = peer

@@ -45,11 +45,12 @@ class CopyWaiters:
             self._lanes = list(filter(lambda lane: lane[0] is not running, self._lanes))
 
     def has_run_ended(self, token: str) -> bool:
-        """Return whether this trigger issued the token, and no lane has the token's message any more."""
+        """Return whether this trigger issued the claim token, and the message with that token has left all of its lanes."""
         if not token.startswith(self._token_prefix):
             return False
         for running, claiming in self._lanes:
-            if token in claiming or any(item.token == token for item in running.copy().values()):  # `copy()` is atomic
+            # Iterate over a copy, which is made atomically, because the lane may change `running`.
+            if token in claiming or any(item.token == token for item in running.copy().values()):
                 return False
         return True
 
@@ -89,14 +90,16 @@ class LaneReasons:
         return reason in dict(self._reasons)
 
     def begin(self, reason: str, lane: object) -> bool:
-        """Add a lane's reason. Return whether no other lane has this reason."""
+        """Record that a lane is suspended or in an outage for `reason`. Return whether it is the first lane with this reason."""
         with self._lock:
             first = all(existing != reason for existing, _ in self._reasons)
             self._reasons.append((reason, lane))
             return first
 
     def end(self, reason: str, lane: object) -> bool:
-        """Remove a lane's reason. Return whether no lane has any reason left."""
+        """Record that `reason` no longer applies to the lane. Return whether all lanes are now free of suspension or outage
+        reasons.
+        """
         with self._lock:
             self._reasons.remove((reason, lane))
             return not self._reasons

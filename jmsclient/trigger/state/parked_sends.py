@@ -44,7 +44,7 @@ def with_outgoing(copy: bytes, source: str | None, messages: Sequence[Outgoing],
 
 
 def outgoing_of(parked: ParkedMessage) -> list[Outgoing] | None:
-    """Return the messages stored with a parked copy, or None if it has no readable record of a send."""
+    """Return the outgoing messages stored with a parked copy, or None if there are none or they are unreadable."""
     try:
         header, _ = _header_and_body(_split(parked.envelope)[0] if parked.source == SET_SOURCE else parked.envelope)
         return [_restore_message(uri, base64.b64decode(data)) for uri, data in header["outgoing"]]
@@ -64,7 +64,7 @@ def predecessor_of(parked: ParkedMessage) -> tuple[str, str] | None:
 
 
 def has_sends_pending(entry: Entry | None) -> bool:
-    """Return whether the stored messages of an entry wait for a worker, or a live worker is sending them."""
+    """Return whether an entry's stored outgoing messages are waiting to be resent, or a live worker is resending them."""
     if entry is None or entry.decision != SEND_AGAIN:
         return False
     return entry.state is State.IN_DOUBT or (entry.state is State.PROCESSING and entry.lease_alive)

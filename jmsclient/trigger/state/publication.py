@@ -87,10 +87,16 @@ class Publication:
     maybe_sent = False
     """Whether a message may have arrived without a confirmation, or may have been sent by an earlier worker."""
     refused: Mapping[str, BaseException] = MappingProxyType({})
-    """The send errors of a batch, by the token of the received message. The publication drops that message's outgoing messages."""
+    """The broker's refusals in a batch call, by the token of the received message whose send was refused.
+
+    That message's other outgoing messages are dropped.
+    """
     withdrawn = False
     one_at_a_time = False
-    """Whether each attempt covers only one received message, because the broker refused an attempt for several."""
+    """Whether each attempt sends only the outgoing messages of one received message.
+
+    This is set after the broker has refused a combined attempt, to find the message that caused the refusal.
+    """
     refused_at: float | None = None
     attempted: list[OutgoingMessage]
     """The messages of the latest attempt, which are at the front of `parts[0]`."""
@@ -132,7 +138,10 @@ class Publication:
         return True
 
     def confirm(self, ids: Set[str] | None) -> list[OutgoingMessage]:
-        """Record which messages of the attempt the broker has confirmed: these ids, or all for None. Return the others."""
+        """Mark the messages with these ids as confirmed, or all messages of the attempt if `ids` is None.
+
+        Return the messages of the attempt that remain unconfirmed.
+        """
         part, unconfirmed = self.parts[0], []
         for message in self.attempted:
             part.messages.popleft()

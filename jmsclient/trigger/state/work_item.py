@@ -48,7 +48,8 @@ def history_id(content: Content) -> tuple[str, str] | None:
     """
     uuid = content.properties().get("uuid")
     if type(uuid) is str and uuid.isascii() and len(uuid) <= MAX_ID_BYTES and uuid >= "!" and uuid[0] not in "s0I":
-        return uuid, "uuid"  # fast path: neither a hashed id nor a placeholder starts with such a character
+        # Fast path: the first character shows that the value is not a placeholder and cannot be mistaken for a hashed id.
+        return uuid, "uuid"
     scalar = math.isfinite(uuid) if isinstance(uuid, float) else isinstance(uuid, str | int) and not isinstance(uuid, bool)
     if scalar and is_usable_id(str(uuid)):
         return stored_id(str(uuid)), "uuid"
@@ -85,7 +86,7 @@ class WorkItem:
     """
     entry: Entry | None = None
     failed_run: str | None = None
-    """For a requeued dead letter, the token of the run that failed. Empty if the dead letter names no run."""
+    """For a requeued dead letter, the history token of the run that failed. Empty if the dead letter has no token."""
     fencing_token: int = 0
     freed: bool = False
     """Whether an operator has released the message while its handler is still running (OP-11)."""
