@@ -57,7 +57,7 @@ class Persistence(IntEnum):
     """Always persistent."""
 
 
-E_ = TypeVar("E_", bound=IntEnum)
+EnumT = TypeVar("EnumT", bound=IntEnum)
 
 _READ_AHEAD_KEYWORDS: dict[str, ReadAheadAllowed] = {
     "AS_DEST": ReadAheadAllowed.AS_DEST,
@@ -102,7 +102,7 @@ def _as_text(value: object) -> str:
         raise InvalidDestinationError("a destination's option has a number that is too long") from None
 
 
-def _parse_enum(value: object, name: str, words: dict[str, E_]) -> E_:
+def _parse_enum(value: object, name: str, words: dict[str, EnumT]) -> EnumT:
     """Parse a property value given as a keyword or a number. Raises InvalidDestinationError, which lists the valid values."""
     for member in words.values():
         if isinstance(value, bool) or (isinstance(value, IntEnum) and type(value) is not type(member)):

@@ -12,7 +12,7 @@ from jmsclient.errors import MessageFormatError
 from jmsclient.jms.connection import core_of
 from jmsclient.operations.browse import is_missing_queue
 
-_FAILED = 1
+_EXIT_FAILURE = 1
 
 
 @click.command(short_help="Show a queue's messages without consuming them.")
@@ -43,5 +43,5 @@ def browse(queue: str, *, url: str | None, selector: str | None, count: int | No
                     break
         except BrokenPipeError:
             discard_stdout()
-            return _FAILED
+            return _EXIT_FAILURE
     return 0

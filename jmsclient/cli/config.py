@@ -85,8 +85,8 @@ def masked_url(url: str) -> str:
 
 
 def _warn_of_unknown_variables() -> None:
-    known = [*VARIABLES.values(), CONFIG_VARIABLE, "JMSCLIENT_JVM_OPTIONS"]
+    known_variables = [*VARIABLES.values(), CONFIG_VARIABLE, "JMSCLIENT_JVM_OPTIONS"]
     for variable in sorted(os.environ):
-        if variable.startswith(PREFIX) and variable not in known and not variable.startswith(TABLE_PREFIXES):
-            suggestions = get_close_matches(variable, known, 1, cutoff=0.85)
+        if variable.startswith(PREFIX) and variable not in known_variables and not variable.startswith(TABLE_PREFIXES):
+            suggestions = get_close_matches(variable, known_variables, 1, cutoff=0.85)
             echo(f"jmsclient: {variable} is not a setting" + (f"; did you mean {suggestions[0]}?" if suggestions else ""), err=True)

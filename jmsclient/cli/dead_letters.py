@@ -43,7 +43,7 @@ if TYPE_CHECKING:
     from jmsclient.history import DocumentHistory
     from jmsclient.message import Message
 
-_FAILED = 1
+_EXIT_FAILURE = 1
 _SECONDS_PER_UNIT = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
@@ -59,8 +59,8 @@ def parse_time(context: click.Context, parameter: click.Parameter, text: str | N
     """Parse an ISO date and time, or an age such as `2h`, into a Unix timestamp."""
     if text is None:
         return None
-    if ago := re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", text):
-        return time.time() - float(ago[1]) * _SECONDS_PER_UNIT[ago[2]]
+    if age_match := re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", text):
+        return time.time() - float(age_match[1]) * _SECONDS_PER_UNIT[age_match[2]]
     try:
         return datetime.fromisoformat(text).timestamp()
     except (ValueError, OverflowError, OSError):
@@ -227,7 +227,7 @@ def retry(
                 echo(f"{id_} remains a dead letter: {result.problem}", err=True)
             else:
                 echo(f"{id_} was requeued {'for its trigger' if result.target is None else f'on {result.target.address}'}")
-    return _FAILED if not_requeued else 0
+    return _EXIT_FAILURE if not_requeued else 0
 
 
 class _TriggerHistory(ExitStack):

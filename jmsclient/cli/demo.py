@@ -34,8 +34,8 @@ from jmsclient.history.registry import without_secrets
 from jmsclient.settings import CONFIG_VARIABLE, VARIABLES
 from jmsclient.system.lifeline import StoppableProcess
 
-KILLS = 3
-REPEAT_EVERY = 3  # simulates an unreliable gateway that sends every third departure twice
+KILL_COUNT = 3
+DUPLICATE_EVERY = 3  # simulates an unreliable gateway that sends every third departure twice
 TRIGGER = "departures"
 TIME_LIMIT = 300.0
 CONSOLE_RESTART_DELAY = 4.0
@@ -126,8 +126,8 @@ def departure_id(row: dict[str, str]) -> str:
 def messages_to_send(rows: list[dict[str, str]], rng: random.Random) -> list[Message]:
     """Return one message per flight departure. A random third of them is repeated, each up to 100 positions after its original."""
     order = [(float(index), row) for index, row in enumerate(rows)]
-    repeats = rng.sample(order, len(rows) // REPEAT_EVERY)
-    order += [(position + rng.uniform(0.5, 100.0), row) for position, row in repeats]
+    duplicates = rng.sample(order, len(rows) // DUPLICATE_EVERY)
+    order += [(position + rng.uniform(0.5, 100.0), row) for position, row in duplicates]
     order.sort(key=lambda pair: pair[0])
     return [Message(dict(row), properties={"uuid": departure_id(row)}) for _, row in order]
 
@@ -170,7 +170,7 @@ def run_until_finished(
 ) -> int:
     """Run the worker until all messages are handled, killing and restarting it at three random points. Return the kill count."""
     kills = 0
-    kill_points = sorted(rng.uniform(0.08 + 0.3 * part, 0.28 + 0.3 * part) for part in range(KILLS))
+    kill_points = sorted(rng.uniform(0.08 + 0.3 * part, 0.28 + 0.3 * part) for part in range(KILL_COUNT))
     worker = WorkerProcess(folder, settings)
     deadline = time.monotonic() + TIME_LIMIT
     quiet_since: float | None = None
@@ -186,7 +186,7 @@ def run_until_finished(
                 finished = states.get("completed", 0) + states.get("in_doubt", 0)
                 in_flight = states.get("processing", 0)
                 progress.update(bar, completed=finished, description=f"announcing (killed {kills} times)")
-                if kills < KILLS and finished >= kill_points[kills] * total and in_flight:
+                if kills < KILL_COUNT and finished >= kill_points[kills] * total and in_flight:
                     worker.shut_down(kill=True)
                     kills += 1
                     time.sleep(restart_delay)
@@ -299,8 +299,8 @@ def run_demo(*, seed: int | None, broker: str | None, history_url: str | None, k
         url = history_url or f"sqlite:{folder / 'history.db'}"
         namespace = f"demo-{seed}-{os.getpid()}"
         endpoints = DemoEndpoints.choose(broker, folder, namespace)
-        kinds = f"broker {without_secrets(endpoints.url).partition(':')[0]}:, history {without_secrets(url).partition(':')[0]}:"
-        echo(f"seed {seed}: {len(rows)} departures, {kinds}, kills {KILLS}", err=True)
+        setup = f"broker {without_secrets(endpoints.url).partition(':')[0]}:, history {without_secrets(url).partition(':')[0]}:"
+        echo(f"seed {seed}: {len(rows)} departures, {setup}, kills {KILL_COUNT}", err=True)
         with open_history(url, namespace=namespace) as history, ExitStack() as cleanup:
             settings = {**endpoints.environment(), "DEPARTURES_HISTORY": url, "DEPARTURES_NAMESPACE": namespace}
             if console:
@@ -316,4 +316,4 @@ def run_demo(*, seed: int | None, broker: str | None, history_url: str | None, k
                 cleanup.callback(worker.shut_down)
                 send_all(endpoints, damaged_departures(rows))
                 wait_for_interrupt(worker.process.wait)
-        return 0 if result.balanced and result.kills == KILLS else 1
+        return 0 if result.balanced and result.kills == KILL_COUNT else 1

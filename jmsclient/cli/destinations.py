@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from jmsclient.transport.administration import Administration, DestinationStatistics, ManagementResult
 
 PAUSE_KINDS = ("production", "insertion", "consumption")
-_FAILED = 1
+_EXIT_FAILURE = 1
 
 
 @click.group()
@@ -136,7 +136,7 @@ def move(source: str, target: str, *, selector: str | None, ids: tuple[str, ...]
             name = quote_argument(origin.address, "SOURCE")
             raise click.ClickException(f"{error}: first run jmsclient destinations pause consumption {name}") from error
     _print_move_result(result, form)
-    return _FAILED if result.refused else 0
+    return _EXIT_FAILURE if result.refused else 0
 
 
 def _pause_or_resume(verb: str, kind: str, destination: str | None, everything: bool, url: str | None) -> None:
@@ -170,8 +170,8 @@ def _print_move_result(result: ManagementResult, form: str) -> None:
         refused = [{"id": message_id, "state": state} for message_id, state in result.refused]
         click.echo(json.dumps({"moved": list(result.done), "moved_unnamed": result.unnamed, "not_moved": refused}))
         return
-    for moved in result.done:
-        echo(f"moved {moved}")
+    for moved_id in result.done:
+        echo(f"moved {moved_id}")
     for refused_id, state in result.refused:
         echo(f"not moved {refused_id}: {state}")
     if result.unnamed:

@@ -53,13 +53,13 @@ class HistoryScope:
             return ["this history has no entries in any namespace: check that --history is the worker's"]
         hints = []
         if trigger and self.triggers and trigger not in self.triggers:
-            hints.append(f"trigger {trigger!r} has no entries, but these triggers do: {_names(self.triggers)}")
+            hints.append(f"trigger {trigger!r} has no entries, but these triggers do: {_format_names(self.triggers)}")
         elif trigger and (default := default_trigger_name(trigger)) in self.triggers - {trigger}:
             hints.append(f"{default!r} is a separate trigger and was not searched")
         if self.other_namespaces:
             hints.append(
                 f"only namespace {self._history.namespace!r} was searched, and others have entries: "
-                f"{_names(self.other_namespaces)} (select one with --namespace or JMSCLIENT_NAMESPACE)"
+                f"{_format_names(self.other_namespaces)} (select one with --namespace or JMSCLIENT_NAMESPACE)"
             )
         return hints
 
@@ -68,5 +68,5 @@ class HistoryScope:
         echo(*self.hints(trigger), err=True)
 
 
-def _names(names: Iterable[str]) -> str:
+def _format_names(names: Iterable[str]) -> str:
     return ", ".join(map(repr, sorted(names)))

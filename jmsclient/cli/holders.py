@@ -39,9 +39,9 @@ def stuck(destination: str | None, url: str | None, form: str) -> None:
     """
     from jmsclient.destination import parse_destination
 
-    parsed = None if destination is None else parse_destination(destination)
+    parsed_destination = None if destination is None else parse_destination(destination)
     with open_connection(url, "destinations stuck") as connection:
-        holders = connection.administration.holders(parsed)
+        holders = connection.administration.holders(parsed_destination)
     if form == "json":
         print_json_lines(asdict(holder) for holder in holders)
     elif holders:
@@ -73,7 +73,7 @@ def release(owner: str, *, yes: bool, url: str | None) -> None:
 
 def _describe_release(holders: Sequence[MessageHolder]) -> str:
     holder = holders[0]
-    messages = " and ".join(f"{_format_count(part.messages)} of {part.destination}" for part in holders)
+    messages = " and ".join(f"{_format_count(holding.messages)} of {holding.destination}" for holding in holders)
     owner = holder.owner if holder.host is None else f"{holder.owner} ({holder.host}, process {holder.process})"
     return f"{owner} holds {messages}: all of them {_OUTCOME_TEXTS[holder.outcomes[0]]}{_CLOSE_TEXTS[holder.ends]}"
 

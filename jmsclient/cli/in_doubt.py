@@ -150,14 +150,14 @@ def _find(store: DocumentHistory, scope: HistoryScope, trigger: str | None, sour
     from jmsclient.history.contract import stored_id
 
     trigger = scope.resolve(trigger, id_) if trigger else None
-    names = (id_, stored_id(id_))
-    listed = [
+    id_forms = (id_, stored_id(id_))
+    parked_messages = [
         message
         for message in (*store.in_doubt(trigger), *store.decided(trigger, limit=NO_LIMIT))
         if source in (None, message.source)
     ]
-    matches = [message for message in listed if message.id in names] or [
-        message for message in listed if printable(message.id) == id_
+    matches = [message for message in parked_messages if message.id in id_forms] or [
+        message for message in parked_messages if printable(message.id) == id_
     ]  # The user may have copied the id from `list`, which escapes control characters.
     unique = {(message.trigger, message.source): message for message in matches}
     candidates = list(unique.values())

@@ -35,7 +35,7 @@ COMMANDS = {
     "top": "jmsclient.cli.top:top",
     "demo": "jmsclient.cli.demo_command:demo",
 }
-READ_ONLY = {
+READ_ONLY_COMMANDS = {
     "browse",
     "dead-letters list",
     "dead-letters show",
@@ -68,7 +68,7 @@ class LazyGroup(click.Group):
         return command
 
     def resolve_command(self, ctx: click.Context, args: list[str]) -> tuple[str | None, click.Command | None, list[str]]:
-        if args[0] in READ_ONLY or " ".join(args[:2]) in READ_ONLY:
+        if args[0] in READ_ONLY_COMMANDS or " ".join(args[:2]) in READ_ONLY_COMMANDS:
             ctx.with_resource(without_migration("store", "history"))
         # `config` imports the application, which opens its history, so disable the history's migration. Allow the store's
         # migration, because the application may send messages during the import.
@@ -96,7 +96,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         help_request.show()
         return USAGE
     except click.ClickException as error:
-        print_error(_with_hint(error))
+        print_error(_error_text_with_hint(error))
         return error.exit_code
     except (ConfigurationError, StoreError, UnsupportedFeatureError) as error:
         print_error(str(error))
@@ -115,7 +115,7 @@ def print_error(text: str) -> None:
     click.echo(f"jmsclient: {printable(' '.join(text.split()))}", err=True)
 
 
-def _with_hint(error: click.ClickException) -> str:
+def _error_text_with_hint(error: click.ClickException) -> str:
     text = error.format_message()
     if isinstance(error, click.UsageError) and error.ctx is not None:
         text = f"{text.rstrip('.')} (see {error.ctx.command_path} --help)"

@@ -72,7 +72,7 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
         connector.stop()
         listener.wakeup.wake()
 
-    with _open(database, namespace) as store, Signals(stop):
+    with _open_outbox(database, namespace) as store, Signals(stop):
         try:
             transport = connector.connect_with_retries(lambda: None)
         except StoppedEarly:
@@ -96,7 +96,7 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
 @_store_options
 def show_backlog(database: str | None, namespace: str, form: str) -> None:
     """Show the number and age of unsent messages."""
-    with _open(database, namespace) as store:
+    with _open_outbox(database, namespace) as store:
         rows = [asdict(backlog) | {"age": round(backlog.age, 1)} for backlog in _backlog(store)]
         columns = ("trigger", "destination", "waiting", "refused", "held", "age")
         _print_rows(rows, columns, form, f"the outbox of namespace {namespace} is empty")
@@ -108,7 +108,7 @@ def show_backlog(database: str | None, namespace: str, form: str) -> None:
 @_store_options
 def list_refused(database: str | None, namespace: str, form: str) -> None:
     """List the messages that the broker refused. JSON includes their contents."""
-    with _open(database, namespace) as store:
+    with _open_outbox(database, namespace) as store:
         rows = [_describe(message) for message in _refused_messages(store)]
         _print_rows(
             rows, ("trigger", "destination", "uuid", "key", "reason"), form, f"no message is set aside in namespace {namespace}"
@@ -136,7 +136,7 @@ def drop_refused(database: str | None, namespace: str, uuids: tuple[str, ...]) -
 
 
 def _retry_or_drop(database: str | None, namespace: str, uuids: tuple[str, ...], *, retry: bool) -> int:
-    with _open(database, namespace) as store:
+    with _open_outbox(database, namespace) as store:
         by_uuid = [(_describe(refused)["uuid"], refused) for refused in _refused_messages(store)]
         _print_other_namespaces(store)
         requested = set(uuids)
@@ -149,7 +149,7 @@ def _retry_or_drop(database: str | None, namespace: str, uuids: tuple[str, ...],
 
 
 @contextmanager
-def _open(url: str | None, namespace: str) -> Iterator[OutboxStore]:
+def _open_outbox(url: str | None, namespace: str) -> Iterator[OutboxStore]:
     if not url:
         raise ConfigurationError("outbox needs a database: give --database, such as postgresql://HOST/shop or sqlite:shop.db")
     scheme, _, path = url.partition(":")

@@ -32,7 +32,7 @@ PREFETCH = 10
 """The maximum number of prefetched messages. It is small, so that this slow command withholds few messages from other consumers."""
 ACK_BATCH_SIZE = 100
 """The maximum number of printed messages to acknowledge together. A smaller batch is acknowledged if no message is waiting."""
-_FAILED = 1
+_EXIT_FAILURE = 1
 
 
 @click.command(short_help="Consume messages and print them.")
@@ -73,7 +73,7 @@ def receive(
                 received = _MessagePrinter(consumer, form, interrupts).run(limit, receive_timeout)
         except BrokenPipeError:
             discard_stdout()
-            return _FAILED
+            return _EXIT_FAILURE
         hint = "; its consumption is paused" if _is_paused(connection, source) else ""
     if limit is not None and received < limit:
         received_text = f"{received} of {limit} messages" if received else "no message"
@@ -126,7 +126,7 @@ class _MessagePrinter:
         received = 0
         try:
             while limit is None or received < limit:
-                message = self._next(timeout)
+                message = self._receive_next(timeout)
                 if message is None:
                     break
                 self._write(message)
@@ -145,7 +145,7 @@ class _MessagePrinter:
             raise
         self._unacknowledged.append(message)
 
-    def _next(self, timeout: float | None) -> Message | None:
+    def _receive_next(self, timeout: float | None) -> Message | None:
         if self._unacknowledged:
             message = self._interrupts.wait(self._consumer.receive, 0.0)
             if message is not None or timeout == 0:

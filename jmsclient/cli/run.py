@@ -15,7 +15,7 @@ import click
 
 from jmsclient.cli.loader import load_worker
 from jmsclient.cli.logs import json_line, set_up_logging
-from jmsclient.cli.run_http import TERMINAL_TOKEN, serve_http
+from jmsclient.cli.run_http import TERMINAL_TOKEN_VARIABLE, serve_http
 from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.errors import importing_extra
 from jmsclient.settings import read_settings
@@ -84,7 +84,7 @@ def _run_reloading(command: ChildCommand, app_dir: str) -> int:
         from jmsclient.supervisor.reloader import Reloader
     from jmsclient.web.tokens import new_token
 
-    return Reloader(command, {TERMINAL_TOKEN: new_token()}).run(Path(app_dir))
+    return Reloader(command, {TERMINAL_TOKEN_VARIABLE: new_token()}).run(Path(app_dir))
 
 
 def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignment: Assignment) -> int:
@@ -93,10 +93,10 @@ def _run_as_child(address: str, app_dir: str, flags: dict[str, object], assignme
     worker = _load(address, app_dir, {**flags, "control": assignment.socket("control")})
     config_of(worker).run_only(assignment.triggers, partial(pass_to_parent, assignment))
     with reporting_liveness(worker, assignment.liveness_file):
-        return _run_serving_parent(worker, assignment)
+        return _run_and_serve_parent_queries(worker, assignment)
 
 
-def _run_serving_parent(worker: Worker, assignment: Assignment) -> int:
+def _run_and_serve_parent_queries(worker: Worker, assignment: Assignment) -> int:
     if config_of(worker).settings()["http"] is None:
         return _run_in_process(worker)
     from jmsclient.supervisor.console import console_socket

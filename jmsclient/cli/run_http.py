@@ -16,7 +16,7 @@ from jmsclient.supervisor.parent import Supervisor
 from jmsclient.worker import Worker
 from jmsclient.worker.worker import config_of
 
-TERMINAL_TOKEN = "_JMSCLIENT_TERMINAL_TOKEN"  # noqa: S105  # a variable name, not a secret
+TERMINAL_TOKEN_VARIABLE = "_JMSCLIENT_TERMINAL_TOKEN"  # noqa: S105  # a variable name, not a secret
 """The environment variable in which the parent of `--reload` passes a generated token, so that restarts keep the same token."""
 
 
@@ -40,7 +40,7 @@ def serve_http(worker: Worker, supervisor: Supervisor | None = None) -> Iterator
         from jmsclient.web.server import HttpServer
         from jmsclient.web.supervisor_health import SupervisorHealthSource
         from jmsclient.web.tokens import tokens_from
-    tokens = tokens_from(settings).or_terminal_token(os.environ.pop(TERMINAL_TOKEN, None))
+    tokens = tokens_from(settings).or_terminal_token(os.environ.pop(TERMINAL_TOKEN_VARIABLE, None))
     metrics_tokens = tokens_from(settings, "metrics_tokens")
     health_source = WorkerHealthSource(worker) if supervisor is None else SupervisorHealthSource(supervisor)
     console = ConsoleApplication(create_service(worker, None if supervisor is None else ChildStatuses(supervisor.slots)), tokens)

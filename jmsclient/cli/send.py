@@ -24,7 +24,7 @@ Ids are printed after each batch, so an interruption loses at most one batch of 
 """
 
 _BOOLEANS = {"true": True, "false": False}
-_TYPES: dict[str, Callable[[str], PropertyValue]] = {
+_PROPERTY_PARSERS: dict[str, Callable[[str], PropertyValue]] = {
     "str": str,
     "int": int,
     "float": float,
@@ -40,10 +40,10 @@ def read_properties(context: click.Context, parameter: click.Parameter, pairs: t
         name, colon, kind = name.partition(":")
         if not equals or not name:
             raise click.BadParameter(f"{pair!r}: expected NAME=VALUE or NAME:TYPE=VALUE")
-        if colon and kind not in _TYPES:
-            raise click.BadParameter(f"{pair!r}: unknown type {kind!r}; expected one of {', '.join(_TYPES)}")
+        if colon and kind not in _PROPERTY_PARSERS:
+            raise click.BadParameter(f"{pair!r}: unknown type {kind!r}; expected one of {', '.join(_PROPERTY_PARSERS)}")
         try:
-            properties[name] = _TYPES[kind or "str"](text)
+            properties[name] = _PROPERTY_PARSERS[kind or "str"](text)
         except (ValueError, KeyError):
             raise click.BadParameter(f"{pair!r}: {text!r} is not a valid {kind}") from None
     return properties

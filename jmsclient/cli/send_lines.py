@@ -59,15 +59,15 @@ def _messages(file: IO[str], parse: Callable[[str], Message]) -> Iterator[tuple[
 
 def _send(producer: MessageProducer, messages: Iterator[tuple[int, Message]], total: int, batch_size: int) -> None:
     sent, reported_at = 0, time.monotonic()
-    while by_line := dict(islice(messages, batch_size)):
+    while messages_by_line := dict(islice(messages, batch_size)):
         try:
-            echo(*producer.send_many(by_line.values()))
+            echo(*producer.send_many(messages_by_line.values()))
         except BaseException as error:
             if isinstance(error, SendError):
                 echo(*error.confirmed)
-            echo(f"stopped: all lines before {min(by_line)} were sent, and none after {max(by_line)}", err=True)
+            echo(f"stopped: all lines before {min(messages_by_line)} were sent, and none after {max(messages_by_line)}", err=True)
             raise
-        sent += len(by_line)
+        sent += len(messages_by_line)
         if sent < total and time.monotonic() - reported_at >= PROGRESS_INTERVAL:
             reported_at = time.monotonic()
             echo(f"sent {sent} of {total} messages", err=True)

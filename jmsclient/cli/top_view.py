@@ -14,7 +14,7 @@ from jmsclient.cli.output import UNKNOWN
 from jmsclient.errors import printable
 from jmsclient.operations.console.text import Json, format_duration
 
-BARS = "▁▂▃▄▅▆▇█"
+SPARKLINE_BARS = "▁▂▃▄▅▆▇█"
 MIN_CHART_SCALE = 60
 """The minimum message count at the top of a chart, so that the chart of a quiet queue looks flat."""
 LEVELS = {"wrong": ("✖ ", "bold red"), "look": ("▲ ", "bold yellow")}
@@ -45,9 +45,9 @@ def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
 
 
 def _problem_line(problem: Json, now: float) -> Text:
-    sign, style = LEVELS[problem["level"]]
+    symbol, style = LEVELS[problem["level"]]
     return Text.assemble(
-        (sign + printable(problem["title"]), style),
+        (symbol + printable(problem["title"]), style),
         (f" ({format_duration(max(1, now - problem['since']))}) ", "dim"),
         printable(problem["text"]),
     )
@@ -98,7 +98,7 @@ def _worker_row(worker: Json) -> list[str]:
 
 def _sparkline(values: Sequence[float | None]) -> str:
     scale = max([MIN_CHART_SCALE, *filter(None, values)])
-    return "".join(" " if value is None else BARS[round(value / scale * (len(BARS) - 1))] for value in values)
+    return "".join(" " if value is None else SPARKLINE_BARS[round(value / scale * (len(SPARKLINE_BARS) - 1))] for value in values)
 
 
 def _format_number(value: float | None) -> str:

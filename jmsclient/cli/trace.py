@@ -16,7 +16,7 @@ from jmsclient.cli.setting_options import history_option, namespace_option
 from jmsclient.errors import ConfigurationError
 from jmsclient.operations.trace import Trace, TraceStep
 
-_FAILED = 1
+_EXIT_FAILURE = 1
 _JSON_ONLY_FIELDS = {"fencing_token", "claimed", "recorded", "history_lost"}
 """Internal fields that the table omits."""
 
@@ -74,7 +74,7 @@ def trace(
         print_table(("time", "told by", "where", "what", "who", "details"), map(_cells, steps))
     else:
         echo(f"no record of {id} in the sources searched", err=True)
-    return 0 if steps else _FAILED
+    return 0 if steps else _EXIT_FAILURE
 
 
 def _fields(step: TraceStep) -> dict[str, Any]:

@@ -97,7 +97,7 @@ class DeadLetterQueue:
                 return list(islice(filter(predicate, islice(session.create_browser(str(self._queue)), search_limit)), limit))
         matches: list[Message] = []
         while (limit is None or len(matches) < limit) and (search_limit is None or len(self._received) < search_limit):
-            arrivals = self._next(PREFETCH if search_limit is None else min(PREFETCH, search_limit - len(self._received)))
+            arrivals = self._receive_next(PREFETCH if search_limit is None else min(PREFETCH, search_limit - len(self._received)))
             if not arrivals:
                 if len(self._received) == self._capabilities.max_unsettled:
                     raise UnsupportedFeatureError(
@@ -156,7 +156,7 @@ class DeadLetterQueue:
     def _new_intake(self, window: int) -> Intake:
         return Intake(window=window, clock=self._clock, on_arrival=self._wakeup.wake, on_batch=_ignore_expiry)
 
-    def _next(self, number: int) -> list[Arrival]:
+    def _receive_next(self, number: int) -> list[Arrival]:
         """Return up to `number` further messages, or an empty list if the queue has no more."""
         arrivals = self._intake.take(number)
         if not arrivals:
@@ -219,7 +219,7 @@ class DeadLetterQueue:
     def _copies(self, messages: Sequence[Message], target: Destination, delay: float) -> list[PlainContent]:
         now = self._clock.wall()
         copies = [
-            faithful_copy(message.content, target.address, self._ids.next, self._unproven_properties(message))
+            faithful_copy(message.content, target.address, self._ids.next, self._untrusted_origin_properties(message))
             for message in messages
         ]
         for copy in copies:
@@ -230,7 +230,7 @@ class DeadLetterQueue:
                 copy.timestamp, copy.delivery_time = now, now + delay
         return copies
 
-    def _unproven_properties(self, message: Message) -> dict[str, None]:
+    def _untrusted_origin_properties(self, message: Message) -> dict[str, None]:
         return dict.fromkeys(unproven_properties(message.content, self._queue, **self._origin_evidence(message)))
 
     def _origin_evidence(self, message: Message) -> dict[str, bool]:

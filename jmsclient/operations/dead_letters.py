@@ -40,7 +40,7 @@ if TYPE_CHECKING:
 
 SEARCH_LIMIT = 1000
 """The maximum number of messages to receive and requeue for a listing, if the broker cannot browse."""
-LEASE = 5.0
+PARK_LEASE_SECONDS = 5.0
 """The lease in seconds for claiming a dead letter before it is parked. It is short because a single history call does both."""
 PUT_BACK = "put_back"
 """The reason stored with a parked copy of a requeued dead letter."""
@@ -71,13 +71,13 @@ class DeadLetterFilter:
     def ids_of(self, message: Message) -> list[str]:
         """Return the filter's `ids` that equal the message's current id, original id, `uuid` property or business key."""
         properties = properties_of(message)
-        names = (message.message_id, properties.get(ORIGINAL_ID), str(properties.get("uuid")), properties.get(KEY))
-        return [id_ for id_ in self.ids if id_ in names]
+        message_ids = (message.message_id, properties.get(ORIGINAL_ID), str(properties.get("uuid")), properties.get(KEY))
+        return [id_ for id_ in self.ids if id_ in message_ids]
 
     def missing(self, messages: Sequence[Message]) -> list[str]:
         """Return the filter's `ids` that match none of the messages."""
-        present = {id_ for message in messages for id_ in self.ids_of(message)}
-        return [id_ for id_ in self.ids if id_ not in present]
+        found_ids = {id_ for message in messages for id_ in self.ids_of(message)}
+        return [id_ for id_ in self.ids if id_ not in found_ids]
 
 
 def peek_messages(connection: Connection, queue: Destination, max_received: int) -> Iterator[Message]:
@@ -98,9 +98,9 @@ def peek_messages(connection: Connection, queue: Destination, max_received: int)
 
 def failed_at(message: Message) -> float:
     """Return the Unix timestamp of the message's failure, or its send time if no failure time is recorded."""
-    failed = properties_of(message).get(FAILED_AT)
-    if isinstance(failed, int | float):
-        return failed
+    failure_time = properties_of(message).get(FAILED_AT)
+    if isinstance(failure_time, int | float):
+        return failure_time
     with suppress(JmsClientError):
         return message.timestamp or 0.0
     return 0.0
@@ -218,7 +218,7 @@ def park_for_trigger(history: DocumentHistory, message: Message, by: str) -> str
     if entry is None or _is_claimable(entry, run):
         replies = history.exchange(
             [
-                Claim(trigger=trigger, id=id_, source=source, token=token, lease=LEASE, failed_run=run),
+                Claim(trigger=trigger, id=id_, source=source, token=token, lease=PARK_LEASE_SECONDS, failed_run=run),
                 Park(trigger=trigger, id=id_, source=source, token=token, envelope=encode(message.content), reason=PUT_BACK),
             ]
         )

@@ -27,7 +27,7 @@ from jmsclient.operations.browse import valid_timestamp
 from jmsclient.transport.administration import MessageInfo
 from jmsclient.trigger.execution.dead_letters import ERROR_TEXT, KEY, REASON, TRIGGER
 
-_NOT_IN_DETAILS = {"time", "run", "event", "area", "trigger", "id", "text", "message_ids", "ids", "count", "sent", "begun"}
+_OMITTED_FIELDS = {"time", "run", "event", "area", "trigger", "id", "text", "message_ids", "ids", "count", "sent", "begun"}
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -171,7 +171,7 @@ def _journal_step(line: dict[str, Any]) -> TraceStep:
         event=str(line["event"]),
         location=line.get("trigger") or line.get("destination") or line.get("queue"),
         actor=str(line["run"]).rpartition(":")[0],
-        details={name: value for name, value in line.items() if name not in _NOT_IN_DETAILS},
+        details={name: value for name, value in line.items() if name not in _OMITTED_FIELDS},
     )
 
 

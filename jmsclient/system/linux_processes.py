@@ -50,10 +50,10 @@ def pid_scope(pid: int) -> str:
     try:
         if os.readlink("/proc/self") != str(pid):
             return ""
-        boot = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
-        names = [boot, os.readlink("/proc/self/ns/pid")]
+        boot_id = Path("/proc/sys/kernel/random/boot_id").read_text(encoding="ascii").strip()
+        identifiers = [boot_id, os.readlink("/proc/self/ns/pid")]
     except OSError:
         return ""
     if os.path.lexists("/proc/self/ns/time"):
-        names.append(os.readlink("/proc/self/ns/time"))
-    return hashlib.sha256("\n".join(names).encode()).hexdigest()[:12]
+        identifiers.append(os.readlink("/proc/self/ns/time"))
+    return hashlib.sha256("\n".join(identifiers).encode()).hexdigest()[:12]

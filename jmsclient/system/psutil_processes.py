@@ -51,12 +51,12 @@ if sys.platform == "win32":
     def _system_identity() -> bytes:
         access = winreg.KEY_READ | winreg.KEY_WOW64_64KEY
         with winreg.OpenKey(winreg.HKEY_LOCAL_MACHINE, r"SOFTWARE\Microsoft\Cryptography", access=access) as key:
-            installation, _ = winreg.QueryValueEx(key, "MachineGuid")
+            machine_guid, _ = winreg.QueryValueEx(key, "MachineGuid")
         # Cloned machines and containers can share the GUID and the host name, but not their network adapters.
         adapters = sorted(
-            entry.address for card in psutil.net_if_addrs().values() for entry in card if entry.family == psutil.AF_LINK
+            entry.address for adapter in psutil.net_if_addrs().values() for entry in adapter if entry.family == psutil.AF_LINK
         )
-        return repr((installation, socket.gethostname(), adapters)).encode()
+        return repr((machine_guid, socket.gethostname(), adapters)).encode()
 
 else:
 

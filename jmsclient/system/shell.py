@@ -7,7 +7,7 @@ import shlex
 import sys
 
 _PLAIN_ON_WINDOWS = re.compile(r"[\w:/.+=\\-]+", re.ASCII)
-_ESCAPE_IN_FISH = re.compile(r"\\(?=[\\']|$)")
+_FISH_SHELL_ESCAPE = re.compile(r"\\(?=[\\']|$)")
 """A backslash that fish would read as an escape even between single quotes."""
 _EXPANDED_ON_WINDOWS = re.compile("[$!\u201c-\u201e]")
 """Characters that PowerShell, or cmd.exe with delayed expansion, interprets even between double quotes."""
@@ -23,7 +23,7 @@ def quote_argument(text: str, placeholder: str, *, windows: bool = sys.platform 
     if not text:
         return '""'
     if not windows:
-        return "\\\\".join(part and shlex.quote(part) for part in _ESCAPE_IN_FISH.split(text))
+        return "\\\\".join(part and shlex.quote(part) for part in _FISH_SHELL_ESCAPE.split(text))
     if _PLAIN_ON_WINDOWS.fullmatch(text):
         return text
     # Escape each % outside the quotes, because cmd.exe expands %NAME% even between quotes.

@@ -95,8 +95,8 @@ class ConsoleApplication:
     async def _action(self, request: Request) -> Response:
         user, body = self._access.authenticate(request), bytearray()
         try:
-            async for part in request.stream():
-                body += part
+            async for chunk in request.stream():
+                body += chunk
                 if len(body) > MAX_REQUEST_SIZE:
                     raise HTTPException(413, "This request is too large: select fewer items.")
             action = ActionRequest(**json.loads(body))
@@ -111,10 +111,10 @@ class ConsoleApplication:
 
     async def _stream(self, text: str) -> AsyncIterator[str]:
         yield f"retry: {EVENT_INTERVAL * 1000:.0f}\n\n"
-        due = time.monotonic()
+        next_event_at = time.monotonic()
         for _ in range(EVENTS_PER_STREAM):
-            await asyncio.sleep(due - time.monotonic())
-            due = time.monotonic() + EVENT_INTERVAL
+            await asyncio.sleep(next_event_at - time.monotonic())
+            next_event_at = time.monotonic() + EVENT_INTERVAL
             if self._service.closed:
                 return
             yield f"event: now\ndata: {await _call_in_thread(partial(self._service.now, text))}\n\n"

@@ -44,8 +44,8 @@ class AccessTokens:
         scheme, _, credentials = (authorization or "").partition(" ")
         if scheme.lower() != "bearer":
             return None
-        presented = credentials.strip().encode("utf-8", "surrogateescape")
-        names = [name for name, token in self._tokens.items() if hmac.compare_digest(token, presented)]
+        presented_token = credentials.strip().encode("utf-8", "surrogateescape")
+        names = [name for name, token in self._tokens.items() if hmac.compare_digest(token, presented_token)]
         return names[0] if names else None
 
     @property

@@ -186,13 +186,13 @@ class DeadLetterIndex:
                 f"This broker cannot browse. The console can receive and requeue the first {SEARCH_LIMIT:,} messages, "
                 "which the broker may count as a delivery."
             )
-        capacity = MAX_CACHED_BYTES
+        free_cache_bytes = MAX_CACHED_BYTES
         for queue in sorted(self._destinations.error_queues(connection)):
             for number, message in enumerate(islice(self._messages(queue), MAX_LETTERS)):
                 if not number % YIELD_EVERY:
                     time.sleep(YIELD_SECONDS)
-                capacity -= OVERHEAD_BYTES + (message.arrival.size if message.arrival else 0)
-                self._add(queue, message, cache_message=capacity > 0)
+                free_cache_bytes -= OVERHEAD_BYTES + (message.arrival.size if message.arrival else 0)
+                self._add(queue, message, cache_message=free_cache_bytes > 0)
         self.largest_group = next(iter(self._rows()), None)
 
     def _messages(self, queue: str) -> Iterator[Message]:

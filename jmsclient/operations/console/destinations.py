@@ -126,7 +126,7 @@ class DestinationMetrics:
     def add_filter(self, text: str) -> bool:
         """Include the destinations that match this filter text in later samples. Return whether the filter is new."""
         now, previous = time.monotonic(), self._filters
-        self._filters = {known: used_at for known, used_at in previous.items() if now - used_at < CACHE_TTL} | {text: now}
+        self._filters = {pattern: used_at for pattern, used_at in previous.items() if now - used_at < CACHE_TTL} | {text: now}
         return text not in previous
 
     def matching(self, text: str) -> tuple[int, list[str]]:

@@ -90,11 +90,11 @@ class Overview:
         This also records the processes' triggers and destinations.
         """
         self._direct_snapshots.refresh()
-        heartbeats, (direct, failures) = self._heartbeats.result_or_error(REFRESH_TIMEOUT), self._direct_processes()
+        heartbeats, (direct_snapshots, failures) = self._heartbeats.result_or_error(REFRESH_TIMEOUT), self._direct_processes()
         if isinstance(heartbeats, str):
             failures = [heartbeats, *failures]
             heartbeats = {}
-        snapshots = sorted((heartbeats | direct).values(), key=lambda process: (process.state != "alive", process.name))
+        snapshots = sorted((heartbeats | direct_snapshots).values(), key=lambda process: (process.state != "alive", process.name))
         self._record_triggers(snapshots)
         return snapshots, "; ".join(failures) or None
 
@@ -107,8 +107,8 @@ class Overview:
     def expire(self) -> None:
         """Make the next overview query all sources again, because an action may have changed them."""
         self._destinations.expire()
-        for polled in (self._direct_snapshots, self._heartbeats, self._history, self._outbox, self._broker):
-            polled.expire()
+        for query in (self._direct_snapshots, self._heartbeats, self._history, self._outbox, self._broker):
+            query.expire()
 
     def _direct_processes(self) -> tuple[dict[str, ProcessSnapshot], list[str]]:
         result = self._direct_snapshots.result_or_error(REFRESH_TIMEOUT)
@@ -148,9 +148,9 @@ class Overview:
         return total
 
     def _watch_heartbeats(self) -> dict[str, ProcessSnapshot]:
-        heartbeats, (direct, _) = self._processes.from_heartbeats(), self._direct_processes()
+        heartbeats, (direct_snapshots, _) = self._processes.from_heartbeats(), self._direct_processes()
         # Request more frequent heartbeats only if some process cannot be queried directly.
-        if not direct or heartbeats.keys() - direct.keys():
+        if not direct_snapshots or heartbeats.keys() - direct_snapshots.keys():
             self._processes.watch()
         return heartbeats
 

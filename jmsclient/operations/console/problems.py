@@ -202,5 +202,5 @@ def _is_growing(chart: Json | None) -> bool:
     """Return whether the queue depth rose across the last four complete points of the chart, and has not dropped back since."""
     if chart is None or None in chart["waiting"][-5:]:
         return False
-    *points, present = chart["waiting"][-5:]
-    return present >= max(MIN_GROWING_DEPTH, points[-2]) and all(before < after for before, after in pairwise(points))
+    *points, current_depth = chart["waiting"][-5:]
+    return current_depth >= max(MIN_GROWING_DEPTH, points[-2]) and all(before < after for before, after in pairwise(points))

@@ -84,15 +84,15 @@ class ConsoleService:
 
     def _sample_periodically(self) -> None:
         # Skip the first chart interval, so that short-lived workers are never sampled.
-        sampled_point = time.monotonic() // CHART_STEP + 1
+        last_interval = time.monotonic() // CHART_STEP + 1
         while not self._closed.wait(POLL_INTERVAL):
-            point = time.monotonic() // CHART_STEP
+            interval = time.monotonic() // CHART_STEP
             if not self._deployment.active:
-                sampled_point = point + 1
+                last_interval = interval + 1
                 with suppress(JmsClientError):  # the connection is discarded even if closing fails
                     self._deployment.disconnect()
-            elif point > sampled_point:
-                sampled_point = point
+            elif interval > last_interval:
+                last_interval = interval
                 self._overview.sample()
 
 

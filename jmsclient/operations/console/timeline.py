@@ -43,7 +43,7 @@ SENTENCES = {
     "is visible": ("info", "Waiting on {where}."),
     "is receive": ("info", "A consumer of {where} holds it."),
 }
-_ALSO_IN_JOURNAL = {"last claimed": "claimed", "is processing": "claimed", "is in doubt": "parked", "is completed": "completed"}
+_JOURNAL_EVENTS = {"last claimed": "claimed", "is processing": "claimed", "is in doubt": "parked", "is completed": "completed"}
 
 
 def timeline_of(steps: Sequence[TraceStep]) -> list[Json]:
@@ -54,13 +54,13 @@ def timeline_of(steps: Sequence[TraceStep]) -> list[Json]:
     """
     in_journal = {(step.event, step.location) for step in steps if step.source == "journal"}
     visible_steps = [
-        step for step in steps if valid_timestamp(step.time) and (_ALSO_IN_JOURNAL.get(step.event), step.location) not in in_journal
+        step for step in steps if valid_timestamp(step.time) and (_JOURNAL_EVENTS.get(step.event), step.location) not in in_journal
     ]
     visible_steps.sort(key=lambda step: step.time)
     del visible_steps[MAX_STEPS // 2 : -MAX_STEPS // 2]
     unfinished = {"level": "error", "text": "New: the handler started, but no outcome was recorded."}
     return [
-        _describe(step) | (unfinished if _never_ended(step, visible_steps[index + 1 :]) else {})
+        _describe(step) | (unfinished if _is_unfinished_run(step, visible_steps[index + 1 :]) else {})
         for index, step in enumerate(visible_steps)
     ]
 
@@ -85,7 +85,7 @@ def state_of(steps: Sequence[TraceStep]) -> str:
     return state
 
 
-def _never_ended(step: TraceStep, later_steps: Sequence[TraceStep]) -> bool:
+def _is_unfinished_run(step: TraceStep, later_steps: Sequence[TraceStep]) -> bool:
     """Return whether this step started a handler run that has no recorded outcome, although the message was checked again later."""
     later_steps_of_trigger = [other for other in later_steps if other.location == step.location] if step.event == "new" else []
     ended = any(

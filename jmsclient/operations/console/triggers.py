@@ -22,32 +22,32 @@ class TriggerMetrics:
         self._last_counts: dict[tuple[str, str], tuple[float, int, float | None]] = {}
         """Maps a process's run id and a trigger name to the process's uptime, the number of finished messages and their rate."""
 
-    def rows(self, alive: Sequence[ProcessSnapshot]) -> list[Json]:
+    def rows(self, live_processes: Sequence[ProcessSnapshot]) -> list[Json]:
         """Return one row per trigger. The latencies are those of the slowest process."""
-        parts: dict[str, list[tuple[ProcessSnapshot, TriggerStatus]]] = defaultdict(list)
+        process_statuses: dict[str, list[tuple[ProcessSnapshot, TriggerStatus]]] = defaultdict(list)
         counts = {}
-        for process in alive:
+        for process in live_processes:
             for trigger in process.status["triggers"]:
-                parts[trigger["name"]].append((process, trigger))
+                process_statuses[trigger["name"]].append((process, trigger))
                 key = process.status["run"], trigger["name"]
                 counts[key] = self._updated_count(key, process.status["uptime"], trigger["finished"])
         self._last_counts = counts
-        return [self._row(name, parts[name]) for name in sorted(parts, key=short_name)]
+        return [self._row(name, process_statuses[name]) for name in sorted(process_statuses, key=short_name)]
 
-    def _updated_count(self, key: tuple[str, str], uptime: float, finished: int) -> tuple[float, int, float | None]:
+    def _updated_count(self, key: tuple[str, str], uptime: float, finished_count: int) -> tuple[float, int, float | None]:
         previous = last_uptime, last_finished, _ = self._last_counts.get(key, (0.0, 0, None))
         if uptime - last_uptime < RATE_WINDOW[0]:
             return previous
         return (
             uptime,
-            finished,
-            (finished - last_finished) / (uptime - last_uptime) if uptime - last_uptime <= RATE_WINDOW[1] else None,
+            finished_count,
+            (finished_count - last_finished) / (uptime - last_uptime) if uptime - last_uptime <= RATE_WINDOW[1] else None,
         )
 
-    def _row(self, name: str, parts: list[tuple[ProcessSnapshot, TriggerStatus]]) -> Json:
-        statuses = [trigger for _, trigger in parts]
-        worst = min(statuses, key=lambda status: STATE_PRECEDENCE.index(status["state"]))
-        rates = [self._last_counts[process.status["run"], name][2] for process, _ in parts]
+    def _row(self, name: str, process_statuses: list[tuple[ProcessSnapshot, TriggerStatus]]) -> Json:
+        statuses = [trigger for _, trigger in process_statuses]
+        worst_status = min(statuses, key=lambda status: STATE_PRECEDENCE.index(status["state"]))
+        rates = [self._last_counts[process.status["run"], name][2] for process, _ in process_statuses]
         runs: list[Json] = [
             {
                 "id": as_text(run["id"] or "(no id)"),
@@ -56,17 +56,17 @@ class TriggerMetrics:
                 "worker": process.name,
                 "since": process.at - run["seconds"],
             }
-            for process, trigger in parts
+            for process, trigger in process_statuses
             for run in trigger["long_runs"]
         ]
         return {
             "key": name,
             "name": short_name(name),
-            "destinations": [short_name(address) for address in worst["destinations"]],
-            "state": worst["state"],
-            "reason": worst["reason"],
+            "destinations": [short_name(address) for address in worst_status["destinations"]],
+            "state": worst_status["state"],
+            "reason": worst_status["reason"],
             "processes": len(statuses),
-            "processes_in_state": sum(status["state"] == worst["state"] for status in statuses),
+            "processes_in_state": sum(status["state"] == worst_status["state"] for status in statuses),
             "concurrency": sum(status["concurrency"] for status in statuses),
             "running": sum(status["running"] for status in statuses),
             "kept": sum(status["kept"] for status in statuses),

@@ -132,17 +132,17 @@ def sends_are_confirmed_in_order(context: CheckContext) -> None:
 def sends_that_begin_before_others_end_keep_their_order(context: CheckContext) -> None:
     """Check that pipelined sends keep their order. A sender without pipelining must refuse `begin`."""
     sender = context.session.open_sender(context.queue, context.deadline)
-    parts = [[context.content(f"{part} {number}") for number in range(30)] for part in range(3)]
+    batches = [[context.content(f"{batch} {number}") for number in range(30)] for batch in range(3)]
     if not sender.most_ahead:
         with pytest.raises(UnsupportedFeatureError):
-            sender.begin(parts[0])
+            sender.begin(batches[0])
         return
-    pending = [sender.begin(part) for part in parts]
+    pending = [sender.begin(batch) for batch in batches]
     last = sender.send([context.content("last")], room_deadline=context.deadline, confirm_timeout=context.harness.wait_timeout)
     receipts = [send.finish(room_deadline=context.deadline, confirm_timeout=context.harness.wait_timeout) for send in pending]
     assert not any(send.failed for send in pending)
     remaining = context.consume_remaining()
-    assert remaining.bodies == [*(f"{part} {number}" for part in range(3) for number in range(30)), "last"]
+    assert remaining.bodies == [*(f"{batch} {number}" for batch in range(3) for number in range(30)), "last"]
     ids = [receipt.message_id for group in (*receipts, last) for receipt in group]
     assert ids == [arrival.content.message_id for arrival in remaining.arrivals]
     assert ids[:-1] == [message_id for send in pending for message_id in send.ids]

@@ -47,16 +47,16 @@ def demand_waits_for_messages_that_come_later(context: CheckContext) -> None:
 @check("RA-6")
 def order_within_a_receiver_is_the_order_sent(context: CheckContext) -> None:
     bodies = [str(number) for number in range(60)]
-    mixed = context.capabilities.order_of_mixed_persistence
+    keeps_mixed_order = context.capabilities.order_of_mixed_persistence
     receiver, sink = context.open_receiver()
     receiver.request(7)
     for start in range(0, 60, 6):
-        context.send(*bodies[start : start + 6], persistent=[not mixed or number % 3 != 1 for number in range(6)])
+        context.send(*bodies[start : start + 6], persistent=[not keeps_mixed_order or number % 3 != 1 for number in range(6)])
         receiver.request(5)
     receiver.request(3)
     context.wait_for_arrivals(sink, 60)
     assert sink.bodies == bodies
-    if mixed:
+    if keeps_mixed_order:
         assert [arrival.persistent for arrival in sink.arrivals] == [number % 6 % 3 != 1 for number in range(60)]
 
 
@@ -227,22 +227,22 @@ def drain_of_an_empty_queue_returns(context: CheckContext) -> None:
 @check("IF-18")
 def what_waits_respects_its_deadline(context: CheckContext) -> None:
     """Check that a drain times out at its deadline while the delivery thread is blocked."""
-    entered, gate = threading.Event(), threading.Event()
+    delivery_started, resume_delivery = threading.Event(), threading.Event()
 
     def block(batch: list[Arrival]) -> None:
-        entered.set()
-        gate.wait(context.harness.wait_timeout)
+        delivery_started.set()
+        resume_delivery.wait(context.harness.wait_timeout)
 
     receiver, _ = context.open_receiver(on_batch=block)
     context.send("a")
     requester = threading.Thread(target=receiver.request, args=(1,))
     requester.start()
     try:
-        assert entered.wait(context.harness.wait_timeout), "the message never arrived"
+        assert delivery_started.wait(context.harness.wait_timeout), "the message never arrived"
         if context.capabilities.drain != "no":
             with pytest.raises(RequestTimeoutError):
                 receiver.drain(context.clock.deadline(0.05))
     finally:
-        gate.set()
+        resume_delivery.set()
         requester.join(context.harness.wait_timeout)
     assert not requester.is_alive()

@@ -19,7 +19,7 @@ from collections.abc import Iterator
 
 import pytest
 
-_CHECKS = (
+_CHECK_MODULES = (
     "check",
     "check_context",
     "closing_checks",
@@ -29,7 +29,7 @@ _CHECKS = (
     "transaction_checks",
 )
 # Let pytest rewrite the assertions in these modules, so that a failure shows the compared values.
-pytest.register_assert_rewrite(*(f"jmsclient.testing.conformance.{name}" for name in _CHECKS))
+pytest.register_assert_rewrite(*(f"jmsclient.testing.conformance.{name}" for name in _CHECK_MODULES))
 
 from jmsclient.testing.conformance import (  # noqa: E402  # importing a module registers its checks
     closing_checks,  # noqa: F401

@@ -32,8 +32,8 @@ class ScriptedSession(TransportSession):
             raise error
 
     def open_receiver(self, spec: ReceiverSpec, sink: Sink, deadline: float | None) -> Receiver:
-        browses = spec.kind == "browse" and self.transport.capabilities.browse
-        if (spec.kind != "queue" and not browses) or spec.selector is not None:
+        is_browser = spec.kind == "browse" and self.transport.capabilities.browse
+        if (spec.kind != "queue" and not is_browser) or spec.selector is not None:
             raise UnsupportedFeatureError("the scripted backend supports only queues without selectors")
         if spec.default_outcome not in ("accepted", None):
             raise UnsupportedFeatureError(f"default_outcome={spec.default_outcome!r}: the scripted backend supports only accepted")
@@ -56,22 +56,22 @@ class ScriptedSession(TransportSession):
     # -- transactions -------------------------------------------------------------------------------------------------
 
     def commit(self, deadline: float | None) -> None:
-        refused = self.transport.state.refused_commit
-        applied = refused is None or refused[1]
+        refusal = self.transport.state.refused_commit
+        applied = refusal is None or refusal[1]
         with self.transport.state.lock:
             self.transport.check_alive()
             if not self.open:
                 raise TransactionRolledBackError("this transport session was closed before the commit")
             transaction = self._transaction()
             if self.transport.capabilities.commit_takes_delivered and any(receiver.unsettled for receiver in self.receivers):
-                applied, refused = False, (TransactionRolledBackError("the commit would consume an unaccepted message"), False)
+                applied, refusal = False, (TransactionRolledBackError("the commit would consume an unaccepted message"), False)
             if applied:
                 transaction.commit(self.transport.state.queues)
             else:
                 transaction.roll_back(self.transport.state.queues)
         self.transport.wake_all()
-        if refused is not None:
-            raise refused[0]
+        if refusal is not None:
+            raise refusal[0]
 
     def rollback(self, *, redelivery_delay: float, deadline: float | None) -> None:
         state = self.transport.state
