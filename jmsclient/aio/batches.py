@@ -56,17 +56,17 @@ class Batcher(ABC, Generic[F]):
 
     @abstractmethod
     def _steps_for(self, batch: list[F]) -> WaitSteps[object]:
-        """Return the steps of the call for a batch that is starting."""
+        """Return the `WaitSteps` of the broker call that handles `batch`. This is called when the batch starts."""
 
     @abstractmethod
     def _complete(self, batch: list[F], error: Exception | None) -> None:
         """Complete the futures of a batch whose call has returned or raised `error`."""
 
     def _on_busy(self) -> None:
-        """Handle the first future added to an idle batcher. Subclasses may override this hook."""
+        """React to a future that is added while no batch is queued or running. Subclasses may override this hook."""
 
     def _on_idle(self) -> None:
-        """Handle the end of the last batch, when no future is queued. Subclasses may override this hook."""
+        """React to the end of the last batch, when no more futures are queued. Subclasses may override this hook."""
 
 
 class SharedCall(Batcher[asyncio.Future[None]]):

@@ -16,7 +16,7 @@ class QueueBrowser:
 
     def __init__(self, core: BrowserCore, session: SessionState) -> None:
         self.destination = core.destination
-        """The queue."""
+        """The queue that is being browsed."""
         self.selector = core.selector
         """The browser's selector, or None."""
         self._core = core

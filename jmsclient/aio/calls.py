@@ -88,7 +88,7 @@ class OrderedCalls(ProviderCalls):
     def __init__(self, pool: ThreadPool) -> None:
         super().__init__(pool)
         self.last_completion: CallCompletion = CallCompletion()
-        """The completion of the most recently started call. Other threads may wait for it."""
+        """A future that is done when the most recently started call has ended. Other threads may wait for it."""
         self.last_completion.set_result(None)
 
     def start(self, steps: WaitSteps[Any], on_done: DoneCallback) -> None:

@@ -278,7 +278,7 @@ class Connection:
 
     async def _close(self, timeout: Timeout, *, failed: bool) -> None:
         closing = OrderlyClose(self._calls, timeout)
-        self._core.transport.closing()  # makes sends stop waiting for a reconnect
+        self._core.transport.closing()  # pending sends must stop waiting for a reconnect
         for session in tuple(self._sessions):
             session.begin_close(closing, failed=failed)
         await closing.run(self._core.close)

@@ -132,7 +132,7 @@ class MessageConsumer:
         self._core = core = receiver.core
         self._calls = receiver.session.calls
         self.destination = core.destination
-        """The queue or topic."""
+        """The queue or topic that the consumer receives from."""
         self.selector = core.selector
         """The consumer's selector, or None."""
         self.read_ahead = core.read_ahead

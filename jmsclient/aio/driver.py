@@ -79,7 +79,7 @@ class SteppedCall:
                 step = self._steps.send(True)
         except StopIteration as stop:
             self._finish(stop.value, None)
-        except Exception as raised:  # noqa: BLE001  # re-raised in the awaiting task
+        except Exception as raised:  # noqa: BLE001  # the error is re-raised in the awaiting task
             self._finish(None, raised)
         else:
             self._wait(step)
@@ -112,7 +112,7 @@ class SteppedCall:
     def _run_blocking(self, step: Callable[[], object]) -> None:
         try:
             result = step()
-        except Exception as error:  # noqa: BLE001  # re-raised inside the generator
+        except Exception as error:  # noqa: BLE001  # the error is re-raised inside the generator
             call_on_loop(self._loop, self.resume, None, error)
         else:
             call_on_loop(self._loop, self.resume, result)

@@ -66,7 +66,7 @@ class PolledReader(ConsumerReader):
             return None
         message: Any
         if slot is not None and self._uses_slots:
-            self.settle_slot(slot)  # the slot is empty unless its task requested two messages at once
+            self.settle_slot(slot)  # The slot still holds a message only if its task requested two messages at once.
             message = feed.build_message(arrival.content, arrival.delivery_count, None, arrival)
             feed.buffer.delivered += 1
             slot.arrival = arrival

@@ -156,7 +156,7 @@ class MessageProducer:
         has_headers = kind is not None or properties is not None
         has_headers |= not (correlation_id is reply_to is type is content_type is content_encoding is None)
         if core.closing or core.closed or has_headers or options is not core.defaults or isinstance(body, Message):
-            # A send without headers or options skips this check for speed. The session is checked again when its batch is sent.
+            # For speed, a send without headers or options skips this check, because the session is checked when the batch is sent.
             core.check_open()
         now = content.timestamp or 0.0
         if 0.0 <= now - self._timestamp < TIMESTAMP_RESOLUTION:

@@ -62,7 +62,8 @@ class Sending(_SendFuture):
     _content: PlainContent
     _error: Exception | None  # the reason why the send was not confirmed
     _batch_done: asyncio.Event | None  # None until the send's batch starts
-    _on_task: Callable[[Sending], None] | None = None  # called inside the task if `create_task` wraps this future
+    # This callback runs inside the wrapping task if the future is passed to `create_task`.
+    _on_task: Callable[[Sending], None] | None = None
 
     @property
     def message_id(self) -> str:

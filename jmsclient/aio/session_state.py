@@ -113,7 +113,7 @@ class SessionState:
         sending.add_done_callback(lambda _: self._unconfirmed.pop(sending, None) if sending._error is None else None)
 
     def _follow_task(self, sending: Sending) -> None:
-        """Track the task that wraps a send instead of the send itself.
+        """Track the outcome of the task that wraps `sending`, in place of the outcome of `sending` itself.
 
         With `create_task(producer.send(…))`, the task retrieves the send's error, but the application may never check the task.
         """

@@ -63,7 +63,7 @@ class Waiters:
 
     def __init__(self, consumer: ConsumerCore, reader: PolledReader, session: SessionState) -> None:
         self.poll_budget = POLLS_PER_CLOCK_CHECK
-        """The number of messages that a task may still poll without calling `wait`.
+        """The number of buffered messages that a task may still take directly, before it must call `wait`.
 
         It is 0 while other tasks are waiting or a broker call for the consumer is running.
         """
@@ -72,7 +72,7 @@ class Waiters:
         self._session = session
         self._waiters: dict[WaitingReceive, None] = {}
         self._call_running = False
-        # The `release` argument of a withdrawal that is postponed until the running call ends, or None.
+        # The `release` argument of a `withdraw` that must wait for the running broker call, or None if no `withdraw` is waiting.
         self._pending_release: bool | None = None
         self._last_call_end = -inf
         self._time_slice_end = -inf
@@ -162,7 +162,7 @@ class Waiters:
             waiter.timed_out, waiter.error = bool(timed_out), error
         if error is not None and not waiters and not self._consumer.intake.ended:
             emit("consumer", "drain_failed", f"{self._consumer!r}: {error}", level=logging.WARNING)
-        for waiter in self._waiters:  # each waiter must restart its timer
+        for waiter in self._waiters:  # Wake every waiter, so that it sets the timer for its deadline again.
             waiter.wake()
         release, self._pending_release = self._pending_release, None
         if release is not None:

@@ -1,4 +1,4 @@
-"""Calculates exponential backoff delays, in seconds. Pure logic: the caller adds any jitter and does the waiting."""
+"""Calculates exponential backoff delays, in seconds. The caller adds any jitter and does the waiting."""
 
 from __future__ import annotations
 

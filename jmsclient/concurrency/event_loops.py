@@ -58,7 +58,7 @@ class PrivateLoop:
     def _run(self) -> None:
         try:
             self._loop.run_forever()
-            if unfinished := tuple(self._tasks):  # a copy, because finished tasks remove themselves from the collection
+            if unfinished := tuple(self._tasks):  # Copy the tasks, because finished tasks remove themselves from the collection.
                 self._loop.run_until_complete(asyncio.wait(unfinished, timeout=CLEANUP_TIMEOUT))
             self._loop.run_until_complete(self._loop.shutdown_asyncgens())
         finally:

@@ -17,8 +17,9 @@ from jmsclient.concurrency.daemon import call_on_daemon
 
 T = TypeVar("T")
 POLL_INTERVAL = 0.005
-"""Seconds between an event loop's checks for a result. The loop polls because it may be closed by the time that a callback would
-run.
+"""The interval in seconds at which an event loop polls for a query's result.
+
+A callback is not used, because the loop may already be closed when the query ends.
 """
 
 
@@ -49,7 +50,7 @@ class QueryRun(Generic[T]):
     started: float
 
     def wait(self, timeout: float) -> bool:
-        """Wait until the run has ended or is `timeout` seconds old, and return whether it has ended."""
+        """Wait until the query ends or `timeout` seconds have passed since it started. Return whether it has ended."""
         wait([self.future], max(0.0, self.started + timeout - time.monotonic()))
         return self.future.done()
 
@@ -62,7 +63,7 @@ class CachedQuery(Generic[T]):
         """The number of seconds for which a result is reused, counted from the start of its query."""
         self._query = query
         self._thread_name = thread_name
-        self._lock = threading.Lock()  # never held while waiting
+        self._lock = threading.Lock()  # this lock is never held while waiting for a query
         self._latest: QueryRun[T] | None = None
         self._expired = False
 

@@ -22,7 +22,7 @@ class Standstill:
 
     @property
     def seconds(self) -> float:
-        """The number of seconds since the wait began."""
+        """The number of seconds for which the work has been blocked."""
         return self._clock.monotonic() - self._since
 
 

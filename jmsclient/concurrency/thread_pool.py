@@ -71,8 +71,7 @@ class ThreadPool:
                 continue
             try:
                 call()
-            # Calls handle their own errors, so an exception here is a bug in the library. Keep the thread alive for the other
-            # calls.
+            # Calls handle their own errors, so this is a bug in the library. Keep the thread alive for later calls.
             except Exception:
                 _logger.exception("a call on %s failed", self._name)
             del call  # an idle thread must not keep the call's objects alive

@@ -52,7 +52,7 @@ class WaitForWakeup:
 
     @property
     def wakeup(self) -> Wakeup:
-        """The holder's wakeup."""
+        """The `Wakeup` that this step waits for."""
         return self.holder.wakeup
 
     @wakeup.setter
@@ -83,7 +83,7 @@ def run_blocking(steps: WaitSteps[T]) -> T:
         while True:
             try:
                 result = step()
-            except BaseException as error:  # noqa: BLE001  # the generator does its own cleanup
+            except BaseException as error:  # noqa: BLE001  # the error is thrown into the generator, so that it can clean up
                 step = steps.throw(error)
             else:
                 step = steps.send(result)

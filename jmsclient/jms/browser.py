@@ -23,7 +23,7 @@ class QueueBrowser:
     def __init__(self, core: BrowserCore) -> None:
         self._core = core
         self.destination = core.destination
-        """The queue."""
+        """The queue that is being browsed."""
         self.selector = core.selector
         """The browser's selector, or None."""
 

@@ -33,7 +33,7 @@ class MessageConsumer:
         self._guard = core.owner.resources.guard
         self._context = core.owner.resources.context
         self.destination = core.destination
-        """The queue or topic."""
+        """The queue or topic that the consumer receives from."""
         self.selector = core.selector
         """The consumer's selector, or None."""
         self.read_ahead = core.read_ahead
@@ -71,7 +71,7 @@ class MessageConsumer:
             ConnectionLostError: The connection is lost.
             RequestTimeoutError: With `prefetch=0`, the broker did not finish the poll in time. Receive again.
         """
-        # Hot path: delegating to the reader, or using `SessionGuard.run`, would cost calls for every message.
+        # This code is inlined for speed. Using the reader or `SessionGuard.run` would add function calls to every receive.
         timeout = checked_timeout(timeout)
         feed, guard, reader = self._feed, self._guard, self._reader
         thread_id = get_ident()

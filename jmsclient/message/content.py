@@ -31,17 +31,17 @@ class MessageKind(Enum):
     """The JMS message kinds."""
 
     TEXT = "text"
-    """A string, which may hold JSON."""
+    """The body is a string, which may hold JSON."""
     BYTES = "bytes"
-    """Uninterpreted bytes."""
+    """The body is uninterpreted bytes."""
     MAP = "map"
-    """A dict of scalars."""
+    """The body is a dict of scalars."""
     STREAM = "stream"
-    """A list of scalars."""
+    """The body is a list of scalars."""
     OBJECT = "object"
-    """A serialized object, which stays bytes."""
+    """The body is a serialized object. It is exposed as bytes and never deserialized."""
     MESSAGE = "message"
-    """No body."""
+    """The message has no body."""
 
 
 _TEXT = MessageKind.TEXT  # reading an enum attribute takes ten times as long as reading a global

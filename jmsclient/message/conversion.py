@@ -107,7 +107,7 @@ _JMS_HEADER_NAME = re.compile(
     "JMS(MessageID|Timestamp|CorrelationID|ReplyTo|Destination|DeliveryMode|Redelivered|Type|Expiration|DeliveryTime|Priority)"
 )
 DELIVERY_COUNT = "JMSXDeliveryCount"
-"""The property that holds the delivery count. The delivering side sets it, and a sender's value is ignored (IF-11)."""
+"""The property that holds the delivery count. It is set on delivery, and a sender's value is ignored (IF-11)."""
 
 
 def checked_scalar(value: object, label: str) -> PropertyValue:
@@ -117,7 +117,7 @@ def checked_scalar(value: object, label: str) -> PropertyValue:
     """
     kind = type(value)
     if kind not in _JMS_TYPES:
-        if isinstance(value, int):  # such as an IntEnum or another library's integer subclass
+        if isinstance(value, int):  # a subclass of int, such as an IntEnum or another library's integer type
             value = int(value)
         elif isinstance(value, float):
             value = float(value)
@@ -242,7 +242,7 @@ def _float_to_text(value: float) -> str:
 def _shortest_digits(value: float) -> tuple[str, int]:
     """Return a float's significant digits without trailing zeros, and the decimal exponent of the first digit."""
     _, digits, exponent = Decimal(_shortest_text(value)).as_tuple()
-    if len(digits) == 1:  # Java writes at least two digits, and chooses the two that are closest
+    if len(digits) == 1:  # Java writes at least two digits, and chooses the two-digit number that is closest to the value.
         _, digits, exponent = Decimal(f"{float(value):.1e}").as_tuple()
     assert isinstance(exponent, int)
     return "".join(map(str, digits)).rstrip("0") or "0", len(digits) - 1 + exponent

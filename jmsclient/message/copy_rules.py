@@ -60,7 +60,7 @@ _TRANSIT_METADATA: Final = {
     "TIBCO EMS": ("JMS_TIBCO_COMPRESS", "JMS_TIBCO_IMPORTED", "JMS_TIBCO_CM_*"),
     "SQS": ("JMS_SQS_DeduplicationId", "JMS_SQS_SequenceNumber"),
 }  # fmt: skip
-"""The names of transit metadata, by the product that defines them. A name that ends in `*` is a prefix."""
+"""The properties and annotations that apply to a single delivery, by broker product. A name that ends in `*` is a prefix."""
 _TRANSIT_NAMES: Final = frozenset(name for names in _TRANSIT_METADATA.values() for name in names)
 _TRANSIT_PREFIXES: Final = tuple(name[:-1] for name in _TRANSIT_NAMES if name.endswith("*"))
 _ANNOTATION_PREFIX: Final = "JMS_AMQP_MA_"

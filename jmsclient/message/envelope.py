@@ -30,7 +30,7 @@ _PREFIX = struct.Struct(">2sBI")
 _MAGIC = b"JM"
 # The encoder is reused, because `json.dumps` would create an encoder per call.
 _header_json = json.JSONEncoder(separators=(",", ":"), ensure_ascii=False).encode
-_MAX_TIMESTAMP = 1e300  # this limit excludes infinity and NaN, which `repr` and JSON spell differently
+_MAX_TIMESTAMP = 1e300  # This limit excludes infinity and NaN, because `repr` does not format them as JSON does.
 _HEADERS = (
     "content_type",
     "destination",

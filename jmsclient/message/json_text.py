@@ -83,7 +83,7 @@ def check_json_size(body: str | bytes) -> None:
 
 
 def _exceeded_limit(parts: Iterable[str]) -> str | None:
-    """Return the limit that these parts of a JSON text exceed together, if any."""
+    """Return a description of the size limit that these parts of a JSON text exceed together, or None if they exceed none."""
     containers = commas = 0
     for part in parts:
         containers += part.count("{") + part.count("[")

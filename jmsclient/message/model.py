@@ -233,7 +233,7 @@ class Message:
         if isinstance(body, str) and type in (dict, list):
             body = from_json(body)
         elif not isinstance(body, str):
-            body = self.body  # copies a read-only map or stream
+            body = self.body  # `body` returns a copy of a read-only map or stream
         if isinstance(body, type):
             return body
         raise MessageFormatError(f"the body is {self.kind.name}, not {type.__name__}")
@@ -364,7 +364,8 @@ class Message:
         It includes `JMSXDeliveryCount` if the broker counts deliveries. A sender's value for that name is ignored.
         """
         properties = dict(self._content.properties())
-        # Hide Artemis's large-message properties, because they would corrupt another message that they were copied to.
+        # Hide the sender's delivery count and Artemis's large-message properties. The latter would corrupt any message that the
+        # application copied them to.
         for name in (DELIVERY_COUNT, LARGE_COMPRESSED, LARGE_SIZE):
             properties.pop(name, None)
         count = self._delivery_count_property()

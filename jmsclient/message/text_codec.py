@@ -153,7 +153,7 @@ def _codec(charset: str) -> str:
     with suppress(ValueError, LookupError):
         name = codecs.lookup(charset).name
         if name not in _NOT_CHARSETS:
-            "".encode(name)  # refuses codecs that are not for text, such as hex
+            "".encode(name)  # raises LookupError for a codec that is not a text encoding, such as hex
             return name
     raise MessageFormatError(f"the text of this message is not {printable(charset, 60)}: unknown charset")
 

@@ -26,7 +26,7 @@ Value = TypeVar("Value")
 
 
 def readable(content: Content) -> Content:
-    """Return `content` if all of it can be read and sent on, and otherwise its substitute."""
+    """Return `content` if all of it can be decoded and sent again. Otherwise return the result of `substitute_for`."""
     try:
         for name in (*HEADERS, "content_type"):
             content.header(name)
@@ -48,7 +48,7 @@ def envelope_of(content: Content) -> bytes:
 
 
 def substitute_for(content: Content, error: MessageFormatError) -> PlainContent:
-    """Return a substitute for `content`, which cannot be read or sent on because of `error`."""
+    """Return a message that replaces `content`, which cannot be decoded or sent again because of `error`."""
 
     def header(name: str, default: Any = None) -> Any:
         return _read_or_default(lambda: content.header(name), default)

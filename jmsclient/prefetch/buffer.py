@@ -103,12 +103,15 @@ class Buffer:
         self.checked_out: dict[int, Arrival] = {}
         """The messages that `take` has returned and that are not settled yet, keyed by `id()`."""
         self.may_overflow = False
-        """Whether the buffered and requested messages could exceed the byte window, judging by the last batch's largest message."""
+        """Whether the buffered and requested messages could exceed the byte window.
+
+        The estimate uses the size of the largest message in the last batch.
+        """
         self.refill_mark = -1
         """The queue length above which `plan_request` would request nothing. Callers skip that method while the queue is longer."""
         self.fetched = self.delivered = self.released = self.discarded = self.expired = self.purged = self.refused = 0
         self.requests_sent = self.taken = 0
-        # For each batch: the value of `fetched` after it, and its arrival time.
+        # One pair per batch: the value of `fetched` after the batch was added, and the batch's arrival time.
         self._batch_times: deque[tuple[int, float]] = deque()
         self._refill_percent = refill_percent
         self._window_bytes = window_bytes
@@ -145,7 +148,7 @@ class Buffer:
                 count = 0
             else:
                 count = max(min(count, (self._window_bytes - used_bytes) // size), 0 if used else 1)
-            # The byte window is full. Summing the sizes is slow, so lower `refill_mark`. Callers then skip this method until enough
+            # The byte window is full. Lower `refill_mark`, so that callers do not repeat the slow sum of the sizes until enough
             # messages have been consumed.
             if not count:
                 excess = max(1, -(-(used_bytes - self._refill_threshold_bytes) // size))
@@ -231,7 +234,7 @@ class Buffer:
         count = len(batch)
         largest = max(map(_size, batch)) or 1
         self._recent_size = max(largest, (7 * self._recent_size + largest) // 8)
-        requested = min(count, self.granted)  # messages beyond `granted` were already in transit when the demand was withdrawn
+        requested = min(count, self.granted)  # Any messages beyond `granted` were already in transit when the demand was withdrawn.
         try:
             self.queue.extend(batch)
         finally:  # These lines make no calls, so they all run even if a signal handler raises right after `extend`.

@@ -174,15 +174,16 @@ class Intake:
         """Request enough messages to fill the window, if the buffer has fallen to its refill threshold (RA-10)."""
         try:
             while self._may_request():
-                # Choose the receiver and the count under one lock. Otherwise a reconnect in between could leave the count granted
-                # on a lost receiver, which never delivers.
+                # Read the receiver and plan the request under the same lock. Otherwise another thread could reconnect between the
+                # two steps, and the buffer would wait forever for messages that were requested from the lost receiver.
                 with self._lock:
                     receiver = self._current_receiver
                     count = 0 if receiver is None else self.buffer.plan_request()
                 if not count or receiver is None:
                     return
                 receiver.request(count)
-                if len(self.queue) > self.buffer.refill_mark:  # enough messages arrived during the request
+                # So many messages arrived during the request that no further refill is needed.
+                if len(self.queue) > self.buffer.refill_mark:
                     return
         except BaseException:
             self.demand_unknown = True
@@ -302,21 +303,21 @@ class Intake:
         except ConnectionLostError:
             if not self._reconnects:
                 raise
-            self._record_drain(receiver)  # the demand ended with the connection
+            self._record_drain(receiver)  # the lost connection has already cancelled the demand
         except UnsupportedFeatureError:
             self.demand_unknown = False
             return False
         finally:
             with self._lock:
                 self._active_drains -= 1
-            # Refill even after a timeout, because all requests were suppressed during the drain, including those on a new
-            # connection.
+            # Refill even after a timeout, because the drain suppressed all requests, even after a reconnect.
             self.top_up()
         return True
 
     def _record_drain(self, receiver: Receiver) -> None:
         with self._lock:
-            if receiver is self._current_receiver:  # after a reconnect, the granted count belongs to the new receiver
+            # After a reconnect, the outstanding demand belongs to the new receiver and must not be reset.
+            if receiver is self._current_receiver:
                 self.buffer.record_drain()
         self.demand_unknown = False
 
@@ -387,7 +388,7 @@ class Intake:
                 self.buffer.restore(surplus)
         if obsolete:
             self._release_late_arrivals(surplus)
-        self._on_arrival()  # the consumer may have found the buffer empty while the surplus was out, and started to wait
+        self._on_arrival()  # Wake the consumer, because it may have found the buffer empty while these messages were removed.
 
     def closed(self, error: Exception | None) -> None:
         """Handle the broker's close of the receiver. The kept messages leave the buffer, because the broker has requeued them."""

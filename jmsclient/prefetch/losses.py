@@ -17,11 +17,11 @@ _EVENTS = {
     "failed": ("discarded", "discarded (acknowledged by read ahead, and the listener raised)", logging.WARNING),
     "expired": ("expired", "expired unread", logging.INFO),
 }
-"""The name, text and log level of the event to emit for each reason of a loss."""
+"""Maps each reason for a message loss to the name, text and log level of its event."""
 
 
 def loss_emitter(area: str, destination: str) -> LossCallback:
-    """Return a callback that emits losses as events of `area`."""
+    """Return a callback that emits an event for lost messages. `area` is the event's category, such as "consumer"."""
 
     def emit_loss(reason: str, message_ids: Sequence[str | None]) -> None:
         name, text, level = _EVENTS[reason]
@@ -38,7 +38,7 @@ class LossReporter:
         self._pending: deque[tuple[str, str | None]] = deque()  # pairs of a reason and a message id
 
     def report(self, reason: str, arrivals: Sequence[Arrival]) -> None:
-        """Report these messages at once."""
+        """Pass the ids of these lost messages to the callback immediately, without batching."""
         if arrivals:
             self._callback(reason, [arrival.content.message_id for arrival in arrivals])
 

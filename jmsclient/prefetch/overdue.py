@@ -48,7 +48,7 @@ class OverdueReleaser:
         self._limits = limits
         active_limits = [limit for limit in (*limits, self.max_hold_time) if limit]
         self.interval = min(active_limits) / 4 if active_limits else 0.0
-        """The maximum seconds between two checks, or 0 if there is no limit."""
+        """The maximum seconds between two checks of the buffer, or 0 if no time limit applies."""
 
     def next_check(self, now: float) -> float:
         """Return when to check again: after `interval`, or as soon as the oldest message reaches a limit."""

@@ -29,7 +29,7 @@ from jmsclient.selector.nodes import (
 from jmsclient.selector.pattern import PatternError, compile_pattern
 
 MAX_DEPTH = 100
-"""The maximum nesting depth of conditions. It is far above practical use, and safely below Python's recursion limit."""
+"""The maximum nesting depth of conditions. It is far more than real selectors need, and well below Python's recursion limit."""
 
 _KIND_NAMES: dict[Kind, str] = {"condition": "a condition", "number": "a number", "text": "a string", "any": "an identifier"}
 

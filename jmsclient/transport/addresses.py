@@ -26,7 +26,7 @@ _MANAGEMENT_ADDRESS: Final = re.compile(
     """,
     re.IGNORECASE | re.VERBOSE,
 )
-# OpenMQ uses `temporary_destination`.
+# The prefixes that name a destination's kind. OpenMQ uses `temporary_destination`.
 _KIND_PREFIX: Final = re.compile(r"((temp-)?(queue|topic)|anycast|multicast|temporary_destination)://")
 _URL: Final = re.compile(r"://|(^|/)[\s\"']*(ldaps?|rmi|dns|iiop|iiopname|corbaname|corbaloc|ior|file|ejb):", re.IGNORECASE)
 """Matches names that are URLs. Some Java providers look up every name in JNDI, which follows a URL to any server."""
@@ -69,7 +69,7 @@ def _refusal_reason(destination: Destination, *, for_reply: bool) -> str | None:
         name = name[prefix.end() :]
     allowed = _REPLY_PROPERTIES if for_reply else ()
     has_options = str(destination) != destination.route or any(key not in allowed for key, _ in destination.properties)
-    # Topics are exempt, because in a topic URI the queue manager's position holds the first level of the topic's name.
+    # Topics are exempt, because the first level of a topic's name is parsed as if it were a queue manager.
     if destination.queue_manager and not for_reply and not isinstance(destination, Topic):
         return "names a queue manager"
     if has_options or _LIST_OR_OPTIONS.search(name):

@@ -115,7 +115,7 @@ class MessageHolder:
     outcomes: tuple[str, ...] = ()
     """The outcomes that `recover_stuck` supports for this client, starting with the usual outcome."""
     ends: Literal["nothing", "consumer", "connection"] = "nothing"
-    """The kind of object that `recover_stuck` closes to recover this client's messages."""
+    """The client's resource that `recover_stuck` must close to recover the messages: its consumer, its connection or nothing."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -127,7 +127,7 @@ class ManagementResult:
     refused: tuple[tuple[str | None, str], ...] = ()
     """The id of each refused message, with its state or the reason."""
     unnamed: int = 0
-    """The number of further affected messages, whose ids the broker did not report."""
+    """The number of affected messages that are not listed in `done`, because the broker did not report their ids."""
 
 
 def oldest_first(holders: Iterable[MessageHolder]) -> list[MessageHolder]:

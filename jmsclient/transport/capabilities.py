@@ -35,7 +35,7 @@ class Capabilities:
     delivery_count: Literal["exact", "derived", "none"] = "none"
     """Whether delivery counts are exact, derived from a redelivered flag, or unavailable."""
     count_after_loss: Literal["raised", "not_raised", "unspecified"] = "unspecified"
-    """Whether a lost connection raises the delivery count of its unsettled messages."""
+    """Whether the broker increments the delivery count of unsettled messages when their connection is lost."""
     reject: Literal["dead_letter", "until_limit", "discard", "requeue"] = "discard"
     """The broker's handling of a rejected message."""
     close_returns_unsettled: Literal["at_close", "at_session_end"] = "at_session_end"
@@ -74,13 +74,16 @@ class Capabilities:
     destination_properties: bool = False
     """The backend applies `Destination.jndi`, `queue_manager` and `properties`."""
     hidden_moves: bool = False
-    """The broker may move a message to a dead letter queue without marking it."""
+    """Whether the broker may move a message to a dead letter queue without recording the move in the message."""
     move_marker: str | None = None
-    """A property that the broker sets on a message that it moves, and that only selectors can see."""
+    """The name of a property that the broker sets on each message that it moves. Only selectors can read this property."""
     reply_rule: ReplyRule = "jms"
     """The convention by which the provider's requesters recognize their replies. It is the default `rule` of `Delivery.reply`."""
     refusal_ends_send: bool = True
-    """A refused message ends its send. If False, the broker may accept later messages of the same send, which then overtake it."""
+    """Whether a send stops at the first refused message.
+
+    If False, the broker may accept later messages of the same send, which then overtake the refused message.
+    """
 
     def check_destination(self, destination: Destination) -> None:
         """Check that the backend supports a destination's options.

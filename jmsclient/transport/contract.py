@@ -65,7 +65,7 @@ __all__ = [
 
 
 class TransportListener(Protocol):
-    """The core's callback for a lost connection."""
+    """The callback through which a backend reports a lost connection to the client library."""
 
     def lost(self, error: Exception) -> None:
         """Report the loss, once, on a backend thread. Returns quickly and never raises.
@@ -322,7 +322,7 @@ class Transport(ABC):
         yield from ()  # only the reconnecting wrapper has outages to wait for
 
     def reconnect_failure(self) -> str | None:
-        """Return why reconnecting keeps failing, or None. Backends do not reconnect."""
+        """Return the reason why reconnecting keeps failing, or None. Only the reconnecting wrapper overrides this method."""
         return None
 
     def missing_receivers(self) -> list[str]:
@@ -358,7 +358,7 @@ class Backend(ABC):
     schemes: Sequence[str] = ()
     """The URL schemes that the backend serves."""
     clock: Clock | None = None
-    """A clock that replaces the connection's clock in tests, or None."""
+    """A test clock that the connection uses in place of the system clock, or None."""
 
     @abstractmethod
     def connect(self, endpoint: Endpoint, listener: TransportListener, *, deadline: float | None) -> Transport:

@@ -24,7 +24,7 @@ MIN_STABLE_TIME = 10.0
 """The minimum number of seconds that a connection must stay up for its loss to count as a new outage."""
 _MAX_VALUE = 1e9
 _DELAY_AFTER_ZERO = 0.1
-"""The delay in seconds that follows a delay of zero, which doubling would never increase."""
+"""The delay in seconds that follows a delay of zero. It is needed because doubling zero would never increase the delay."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

@@ -44,7 +44,7 @@ class OpeningGate:
         self._wait = wait
         self._changed = changed
         self._serialized = False
-        self._token = [True]  # a token that the opening thread pops, which is atomic and needs no lock
+        self._token = [True]  # A thread pops this token before it opens an object. `pop` is atomic, so no lock is needed.
 
     @contextmanager
     def enter(self, deadline: float | None) -> Iterator[None]:

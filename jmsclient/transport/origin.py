@@ -41,7 +41,10 @@ def original_id(content: Content) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Origin:
-    """The source of a dead letter. The dead letter's other failure properties can be trusted only if `by_worker` is set."""
+    """The destination that a dead letter came from, and whether a worker rather than the broker dead-lettered it.
+
+    The properties that describe the failure can be trusted only if `by_worker` is set.
+    """
 
     destination: Destination
     by_worker: bool
@@ -49,7 +52,10 @@ class Origin:
 
 @dataclass(frozen=True, slots=True)
 class _Move:
-    """A broker's record of a move: the source queue if messages can be sent to it, and that queue's alternative names."""
+    """A broker's record that it moved a message.
+
+    `queue` is the source queue, or None if it is unknown or cannot be sent to. `aliases` holds the names of that queue.
+    """
 
     queue: str | None = None
     aliases: tuple[str, ...] = ()
@@ -85,8 +91,7 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
     if source is None or others:
         raise InvalidDestinationError("the broker moved it here, and has no reliable record of its queue")
     destination = plain_destination(Queue(source).address)
-    # Workers of earlier releases copied the broker's records. So if the property and the record disagree, either may be forged or
-    # outdated.
+    # Earlier releases copied the broker's records, so a property and a record that disagree may each be forged or outdated.
     if (
         isinstance(stated_origin, str)
         and FAILED_AT in properties
@@ -99,7 +104,10 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
 
 
 def unproven_properties(content: Content, queue: Destination | None = None, **evidence: bool) -> tuple[str, ...]:
-    """Return the properties to remove when a dead letter is moved, so that its copy is not mistaken for a worker's dead letter."""
+    """Return the names of the origin properties that cannot be trusted, because no worker is known to have set them.
+
+    Remove them when the dead letter is moved, so that its copy is not mistaken for a message that a worker dead-lettered.
+    """
     try:
         by_worker = origin_of(content, queue, **evidence).by_worker
     except JmsClientError:
@@ -135,6 +143,6 @@ def _artemis_move(address: object, queue: object, routing_type: object) -> _Move
 
 
 def _was_sent_to(content: Content, queue: Destination) -> bool:
-    """Return whether the message looks like a worker's copy, which is addressed to the dead letter queue and has no expiry."""
+    """Return whether the message is addressed to `queue` and never expires, like a dead letter that a worker sent."""
     address = content.header("destination") or ""
     return address.rpartition("/")[2] == queue.address.rpartition("/")[2] and content.header("expiration") is None

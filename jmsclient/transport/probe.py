@@ -53,7 +53,10 @@ class Finding:
 
     @property
     def is_conservative(self) -> bool:
-        """Whether the library deliberately assumes less than was measured, because a few trials cannot prove a guarantee."""
+        """Whether the library deliberately assumes a weaker guarantee than the probe measured.
+
+        A few trials cannot prove that the broker always gives the stronger guarantee.
+        """
         return self.measured != self.assumed and _CONSERVATIVE_VALUES.get(self.name) == self.assumed
 
     @property

@@ -48,7 +48,7 @@ class Arrival:
     order_key: str | None
     """The cached result of a trigger's `order_by` function. The attribute is unset until the trigger calls that function."""
     exceeded_limit: str
-    """A description of the limit that the `order_by` function exceeded. The attribute is unset if there was none."""
+    """A description of the limit that was exceeded while a trigger computed `order_key`. Otherwise the attribute is unset."""
 
     def __init__(
         self,
@@ -85,7 +85,7 @@ class Arrival:
 
 
 class Sink(Protocol):
-    """The core's callbacks for one receiver."""
+    """The callbacks through which a backend passes one receiver's deliveries and events to the client library."""
 
     def delivered(self, batch: list[Arrival]) -> None:
         """Take a batch of deliveries. Returns quickly, may call `request` and `settle`, and never raises.
@@ -132,7 +132,7 @@ class ReceiverSpec:
     """
     default_outcome: str | None = "accepted"
     resume: object = field(default=None, compare=False, repr=False)
-    """After a reconnect, the previous receiver's `Receiver.resume_state`. It may come from another backend."""
+    """The `resume_state` of the receiver that was lost before a reconnect. That receiver may belong to another backend."""
     settled_together: bool = False
     """Whether messages are acknowledged in groups of any size, as in CLIENT and DUPS_OK modes.
 

@@ -57,7 +57,8 @@ def _redact_url(url: str, details: bool) -> str:
     if not local and "@" in rest and not _at_sign_is_in_query(rest):
         credentials, _, rest = rest.rpartition("@")
         visible += _redact_credentials(visible, credentials) if details else HIDDEN
-        if "=" in credentials:  # the @ may belong to a password parameter, whose end would look like a host
+        # The `@` may be part of a password parameter. The rest of that password would then be mistaken for the host.
+        if "=" in credentials:
             return visible
         visible += "@"
     location, _, query = rest.partition("?")

@@ -28,7 +28,7 @@ class Begun(ABC):
     ids: Sequence[str]
     """The message ids."""
     size: int
-    """The approximate total size in bytes."""
+    """The approximate total size of the batch's messages in bytes."""
 
     @property
     @abstractmethod
@@ -52,7 +52,7 @@ class Begun(ABC):
 
     @abstractmethod
     def stop(self) -> None:
-        """Cancel the messages that are not written yet. `finish` reports them."""
+        """Cancel the messages that are not written yet. `finish` reports them as unsent."""
 
 
 class Sender(ABC):

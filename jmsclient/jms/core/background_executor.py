@@ -31,7 +31,7 @@ def _run(call: Callable[[], Any], future: SignalSafeFuture[Any] | None) -> None:
     """Run a call and pass its result or error to `future`. If there is no future, report an error by emitting an event."""
     try:
         result = call()
-    except BaseException as error:  # noqa: BLE001  # passed to the future, or emitted as an event
+    except BaseException as error:  # noqa: BLE001  # the error is passed to the future, or emitted as an event
         if future is None:
             emit("background", "note_failed", f"{type(error).__name__}: {error}", level=logging.ERROR)
         else:
@@ -47,7 +47,8 @@ class BackgroundExecutor:
     def __init__(self, name: str, clock: Clock = SYSTEM_CLOCK) -> None:
         # Each entry is a call and the future of its waiting caller, if any.
         self._tasks: deque[tuple[Callable[[], Any], SignalSafeFuture[Any] | None]] = deque()
-        self._scheduled: list[tuple[float, int, Callable[[], object]]] = []  # a heap that only the background thread uses
+        # A heap of the calls from `post_at`, ordered by due time. Only the background thread uses it.
+        self._scheduled: list[tuple[float, int, Callable[[], object]]] = []
         self._sequence = 0
         self._clock = clock
         self._wakeup = clock.wakeup()

@@ -13,7 +13,7 @@ from jmsclient.events import emit
 POLL_INTERVAL = 0.002
 """Seconds between checks while waiting for another thread to leave a session or a listener."""
 CLOSE_SLACK = 0.5
-"""Seconds past its timeout that a close waits for the background executor."""
+"""The extra seconds that a close waits for the background executor after the close's timeout has expired."""
 PER_CALL_TIMEOUT = 30.0
 """Seconds that a close without a timeout waits for each listener call."""
 

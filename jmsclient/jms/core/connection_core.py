@@ -101,7 +101,7 @@ class ConnectionCore(Context):
     """The broker's URLs, or None if the transport is borrowed."""
     is_fallback = False
     """Whether the connection uses the default in-memory broker because no URL was given."""
-    _owns_transport = False  # set once the transport is open
+    _owns_transport = False  # becomes True once `open` has connected the transport
 
     def __init__(self, name: str, clock: Clock, request_timeout: float, options: ConnectionOptions, client_id: str | None) -> None:
         self.options = options
@@ -113,7 +113,8 @@ class ConnectionCore(Context):
         self.failure = None
         self.exception_listener: Callable[[Exception], object] | None = None
         self.message_ids = MessageIds()
-        self._session_refs: tuple[weakref.ref[SessionCore], ...] = ()  # replaced as a whole, only by the background executor
+        # Only the background executor replaces this tuple, so other threads can read it without a lock.
+        self._session_refs: tuple[weakref.ref[SessionCore], ...] = ()
         self._counters = CountersByDestination()  # used only by the background executor
         self._send_pool = SessionPool[PooledProducers](MAX_SESSIONS)
         self._replies: ReplyQueue | None = None
@@ -174,7 +175,7 @@ class ConnectionCore(Context):
 
     @property
     def sessions(self) -> tuple[SessionCore, ...]:
-        """The open sessions that the application still refers to (RA-25)."""
+        """The open sessions that have not been garbage collected (RA-25)."""
         return tuple(session for ref in self._session_refs if (session := ref()) is not None)
 
     def open_session(self, acknowledge: AcknowledgeMode = AcknowledgeMode.AUTO, redelivery_delay: float = 0.0) -> SessionCore:
@@ -291,7 +292,7 @@ class ConnectionCore(Context):
         # Only a signal handler can call `close` while its own thread is inside a session call.
         if interrupted := [session for session in sessions if session.guard.active_thread == thread]:
             for session in interrupted:
-                session.close()  # only schedules the close, and lets a waiting receive return
+                session.close()  # this call only schedules the close, which lets the interrupted receive return
             self.background.post(lambda: close_in_thread(lambda: self.close(timeout)))
             return
         if self._owns_transport:

@@ -19,7 +19,8 @@ class SessionConsumers:
 
     def __init__(self, session: SessionResources) -> None:
         self._session = session
-        self._references: tuple[weakref.ref[ConsumerCore], ...] = ()  # replaced as a whole, only by the background executor
+        # Only the background executor replaces this tuple, so other threads can read it without a lock.
+        self._references: tuple[weakref.ref[ConsumerCore], ...] = ()
 
     def __iter__(self) -> Iterator[ConsumerCore]:
         return iter([consumer for reference in self._references if (consumer := reference()) is not None])
@@ -30,11 +31,11 @@ class SessionConsumers:
         return tuple(self)
 
     def add(self, consumer: weakref.ref[ConsumerCore]) -> None:
-        """Add a consumer. Runs in the background."""
+        """Add a consumer. Call this on the background executor."""
         self._references = (*self._references, consumer)
 
     def remove(self, consumer: ConsumerCore) -> None:
-        """Remove a consumer, and any that were collected. Runs in the background."""
+        """Remove `consumer` and all garbage-collected consumers. Call this on the background executor."""
         self._references = tuple(reference for reference in self._references if reference() not in (None, consumer))
 
     def limit_hold_time(self, delay: float) -> float:
@@ -70,6 +71,6 @@ class SessionConsumers:
             consumer.feed.drop_enlisted()
 
     def release_buffered(self) -> None:
-        """Release the unread messages without counting a delivery."""
+        """Release each consumer's unread messages to the broker, without increasing their delivery counts."""
         for consumer in self:
             consumer.intake.release_buffered()

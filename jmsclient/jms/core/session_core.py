@@ -68,10 +68,11 @@ class SessionCore(ConsumerOwner):
         self.transaction = TransactionController(resources, self.consumers)
         self._dispatcher = SessionDispatcher(resources, self.consumers)
         self._background = context.background
-        self._producers: tuple[SessionProducer, ...] = ()  # replaced as a whole, only by the background executor
+        # Only the background executor replaces this tuple, so other threads can read it without a lock.
+        self._producers: tuple[SessionProducer, ...] = ()
         # Strong references, so that consumers with a listener stay open even if the application drops them.
         self._listening: tuple[ConsumerCore, ...] = ()
-        # Consumers that another consumer's listener has closed. Their close finishes when that listener returns.
+        # The consumers that were closed by the listener of another consumer. Each close finishes when that listener returns.
         self._pending_closes: tuple[ConsumerCore, ...] = ()
         self._opened = True
 
@@ -104,7 +105,7 @@ class SessionCore(ConsumerOwner):
             self._producers = (*self._producers, producer)
 
     def remove_producer(self, producer: SessionProducer) -> None:
-        """Forget a closed producer. Any thread may call this."""
+        """Unregister a closed producer. Any thread may call this."""
         self._background.post(lambda: self._remove_producer(producer))
 
     def _remove_producer(self, producer: SessionProducer) -> None:
@@ -179,7 +180,7 @@ class SessionCore(ConsumerOwner):
         self.resources.wakeup.wake()
 
     def after_fork(self) -> None:
-        """Mark the session closed in a forked child, which has none of its threads."""
+        """Mark the session as closed in a forked child process, because the session's threads do not exist in the child."""
         self.guard.closed = True
         self.guard.active_thread = 0
 

@@ -17,7 +17,7 @@ from jmsclient.jms.core.session_consumers import SessionConsumers
 from jmsclient.jms.core.session_resources import SessionResources
 
 PAUSE_AFTER_ERROR = 1.0
-"""Seconds before the next attempt after an error from the broker."""
+"""Seconds that the dispatcher waits before it retries after an error from the broker."""
 
 
 class SessionDispatcher:
@@ -43,7 +43,8 @@ class SessionDispatcher:
         guard.owner = guard.dispatcher.ident or 0 if owns and guard.dispatcher is not None else 0
         self._session.wakeup.wake()
         pause = SystemWakeup()
-        # Wait until the dispatcher releases the try-lock. Otherwise the application's next call could find it held and raise.
+        # Wait until the dispatcher releases the try-lock. Otherwise the application's next call on the session could fail because
+        # the session is busy.
         while guard.dispatcher_taking and not guard.owner:
             pause.wait(POLL_INTERVAL)
 

@@ -39,12 +39,15 @@ class SessionGuard:
         self.dispatcher: threading.Thread | None = None
         """The thread that calls the listeners, once a listener has been set."""
         self.serving: Receiver | None = None
-        """The receiver of the consumer that the dispatcher is serving, from taking a message until the listener returns."""
+        """The receiver whose message the dispatcher is delivering, or None. It is set until the listener returns."""
         self.dispatcher_taking = False
-        """Whether the dispatcher holds the try-lock to take a message. It does not hold it during the listener call."""
+        """Whether the dispatcher is holding the try-lock to take a message. The lock is released before the listener is called."""
 
     def run(self, call: Callable[[], T]) -> T:
-        """Run `call` with the try-lock held. Raises as `check_open` does, and IllegalStateError for the wrong thread."""
+        """Run `call` with the try-lock held.
+
+        Raises the errors of `check_open`, and IllegalStateError if another thread owns the session or is using it.
+        """
         thread_id = get_ident()
         self.check_open()
         self.check_owner(thread_id)
@@ -64,7 +67,7 @@ class SessionGuard:
             raise IllegalStateError("this session is closed")
 
     def check_open(self) -> None:
-        """Raise as `check_alive` does, and also while the session is closing."""
+        """Raise an error if the connection has failed, or if the session is closed or closing."""
         self.check_alive()
         if self.closing:
             raise IllegalStateError("this session is closed")

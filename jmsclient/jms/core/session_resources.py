@@ -32,7 +32,7 @@ class SessionWakeup(Wakeup):
     def __init__(self, clock: Clock) -> None:
         self._receiving = clock.wakeup()
         self.listening: Wakeup | None = None
-        """The wakeup of the dispatcher thread or of the `jmsclient.aio` tasks, or None if there is neither."""
+        """The wakeup of the dispatcher thread or of the `jmsclient.aio` tasks. It is None if the session has neither."""
 
     def wake(self) -> None:
         self._receiving.wake()

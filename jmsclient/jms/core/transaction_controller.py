@@ -55,7 +55,7 @@ class TransactionController:
             yield from as_steps(self._rollback)
 
     def force_rollback(self) -> None:
-        """Roll back without the try-lock, for a caller that has already locked all other threads out."""
+        """Roll back without taking the try-lock. The caller must ensure that no other thread is using the session."""
         if not self._connection_lost():
             self._guard.check_open()
             self._session.background.call(self._rollback)
@@ -93,7 +93,7 @@ class TransactionController:
             self._notify_consumers()
 
     def _send_commit(self) -> WaitSteps[None]:
-        """Send the commit. As a generator, this computes the deadline only when the background executor starts to run it."""
+        """Send the commit to the broker. This is a generator, so its deadline starts only when the background executor runs it."""
         yield from as_steps(self._session.transport_session.commit, self._session.request_deadline())
 
     def _needs_rollback(self) -> bool:
@@ -110,7 +110,8 @@ class TransactionController:
             yield from consumers.cancel_demand()
             # Release the buffered messages first, because a broker's rollback may take back every message of the session.
             consumers.release_buffered()
-            can_delay = session.context.capabilities.delayed_release  # may have changed in a failover
+            # Check the capability again, because a failover may have changed the broker.
+            can_delay = session.context.capabilities.delayed_release
             delay = session.redelivery_delay if can_delay else 0.0
             yield from as_steps(session.transport_session.rollback, redelivery_delay=delay, deadline=session.request_deadline())
             session.rollback_only = False

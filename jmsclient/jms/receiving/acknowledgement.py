@@ -16,7 +16,7 @@ from jmsclient.transport.contract import Arrival, Outcome, Receiver
 MANUAL_ACKNOWLEDGE_MODES = (AcknowledgeMode.CLIENT, AcknowledgeMode.INDIVIDUAL)
 """The modes in which the application must acknowledge messages itself."""
 PRUNE_THRESHOLD = 256
-"""The minimum length of the unacknowledged list at which settled messages are pruned from it."""
+"""The minimum length that the list of unacknowledged messages must reach before settled messages are removed from it."""
 
 
 def checked_mode(mode: AcknowledgeMode, *, transactions: bool) -> AcknowledgeMode:
@@ -107,7 +107,8 @@ def settle_by_receiver(arrivals: Iterable[Arrival], outcome: Outcome) -> None:
     group: list[Arrival] = []
     for arrival in arrivals:
         receiver = arrival.receiver
-        if receiver is not last:  # consecutive messages usually share a receiver, which saves the lookup
+        # Consecutive messages usually have the same receiver, so look up the group only when the receiver changes.
+        if receiver is not last:
             last = receiver
             group = groups.setdefault(id(receiver), [])
         group.append(arrival)

@@ -59,7 +59,7 @@ class BrowserCore:
         self._cursors: weakref.WeakSet[BrowserCursor] = weakref.WeakSet()
 
     def check(self) -> None:
-        """Open and close a receiver, which raises if the broker refuses it."""
+        """Open and close a receiver, to check that the broker allows this browse. Raises the broker's error if it does not."""
         self._background.call_shielded(lambda: self._open_receiver(_Page()).close(self._session.request_deadline()))
 
     def open_cursor(self) -> BrowserCursor:
@@ -92,7 +92,7 @@ class BrowserCore:
 
 
 class _Page:
-    """The sink of a cursor, which collects the current page."""
+    """A cursor's `Sink`, which collects the messages of the current page."""
 
     def __init__(self) -> None:
         self.arrivals: deque[Arrival] = deque()

@@ -18,14 +18,14 @@ from jmsclient.options import ConsumerOptions
 from jmsclient.prefetch.overdue import MIN_CHECK_INTERVAL, OverdueReleaser
 
 CHECKS_PER_IDLE_TIMEOUT = 30
-"""The number of activity checks per `idle_timeout`."""
+"""The number of times per `idle_timeout` that the sweeper checks whether the application is still receiving."""
 
 
 class BufferSweeper:
     """Checks one consumer's buffer in the background. The consumer is held weakly, so that it can be collected (RA-25)."""
 
     def __init__(self, consumer: ConsumerCore, session: SessionResources, options: ConsumerOptions) -> None:
-        transport = session.context.transport  # refer to the transport only, so that the connection can be collected
+        transport = session.context.transport  # Keep no reference to the connection, so that it can be garbage collected.
         address = consumer.destination.address
         self._transport = transport
         self._consumer = weakref.ref(consumer)
@@ -50,7 +50,7 @@ class BufferSweeper:
         )
 
     def schedule_check(self) -> None:
-        """Schedule the next check, if any limit applies."""
+        """Schedule the next check of the buffer, unless no time limit applies to this consumer."""
         if self._interval:
             now = self._clock.monotonic()
             release_at = max(self._release_at, now + MIN_CHECK_INTERVAL)
@@ -85,11 +85,14 @@ class BufferSweeper:
         now = self._clock.monotonic()
         if consumer.waiting or not intake.holds_messages:
             self._release_at = now + self._idle_timeout
-        elif delivered != self._delivered:  # the last receive may have come right after the previous check
+        # The application received a message since the previous check. Count its idle time from that check, so that the release is
+        # never late.
+        elif delivered != self._delivered:
             self._release_at = now + self._idle_timeout - self._interval
         elif now >= self._release_at:
             self._overdue.release_all(
                 self._clock.deadline(self._request_timeout), f"the application received nothing for {self._idle_timeout:g} s"
             )
-            self._release_at = self._clock.monotonic() + self._overdue.interval  # retry if the broker did not respond
+            # Schedule another release, in case the broker did not respond to this attempt.
+            self._release_at = self._clock.monotonic() + self._overdue.interval
         self._delivered = delivered

@@ -69,7 +69,7 @@ class ConsumerOwner(ABC):
 
     @abstractmethod
     def consumer_closed(self, consumer: ConsumerCore) -> None:
-        """Forget a closed consumer. Its receiver stays open while it has unsettled messages (IF-27)."""
+        """Unregister a closed consumer. Its receiver stays open while it has unsettled messages (IF-27)."""
 
 
 class ConsumerCore:
@@ -173,7 +173,7 @@ class ConsumerCore:
 
     @property
     def listening(self) -> bool:
-        """Whether the dispatcher should serve this consumer."""
+        """Whether the dispatcher should deliver this consumer's messages to its listener."""
         feed = self.feed
         return self.listener_delivery.listener is not None and not feed.closed and (not feed.closing or self._delivering_remaining)
 
@@ -218,8 +218,7 @@ class ConsumerCore:
         if self.closed:
             return CloseReport()
         thread_id = get_ident()
-        # If this thread is already inside a session call, a signal handler has interrupted it. Waiting for that call would
-        # deadlock.
+        # Only a signal handler can call `close` inside a session call on the same thread. Waiting would then deadlock.
         in_signal_handler = guard.active_thread == thread_id
         on_dispatcher = guard.is_dispatcher(thread_id)
         if on_dispatcher and self._being_served and not immediate:
@@ -285,10 +284,10 @@ class ConsumerCore:
         )
         # Release delayed messages only after the demand has ended, or they would be delivered again at once.
         self.feed.redelivery_timer.close()
-        self.owner.update_delivery()  # a listener that was set meanwhile gets the remaining messages
+        self.owner.update_delivery()  # if a listener was set during the close, the remaining messages are delivered to it
 
     def _close_after_call(self) -> CloseReport:
-        """Let the dispatcher finish a close that a listener requested, and return the expected report."""
+        """Defer a close that a listener requested until the listener returns. Return the `CloseReport` that is expected."""
         self._end_after_call = True
         report = self._report()
         remaining = self.intake.buffered if self._delivering_remaining else 0
@@ -335,7 +334,10 @@ class ConsumerCore:
             self._end()
 
     def _end(self) -> None:
-        """Settle, release or discard the last messages and leave the session. Runs in the background or on the dispatcher."""
+        """Settle, release or discard the remaining messages, and remove the consumer from its session.
+
+        This runs on the background executor or on the dispatcher thread.
+        """
         feed = self.feed
         if feed.closed:
             return

@@ -8,7 +8,7 @@ from jmsclient.jms.core.session_resources import SessionResources
 from jmsclient.prefetch.intake import Intake
 
 DRAIN_TIMEOUT = 1.0
-"""The maximum seconds past its timeout that a receive with prefetch waits for the broker to finish a drain."""
+"""The maximum extra seconds that a receive with prefetch waits after its timeout, so that the broker can finish a drain."""
 MIN_WAIT = 0.05
 """The minimum seconds that a receive waits if the broker cannot confirm that no message is in transit (IF-18)."""
 

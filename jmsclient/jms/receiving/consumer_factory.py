@@ -295,7 +295,7 @@ def _window(session: SessionCore, spec: ReceiverSpec, prefetch: int | None) -> i
 
 
 def _with_read_ahead(session: SessionCore, spec: ReceiverSpec, request: ConsumerRequest) -> ReceiverSpec:
-    """Return `spec` with the flags that tell the backend whether read ahead is used and whether it takes every message."""
+    """Return a copy of `spec` with `read_ahead` and `takes_all` set according to the consumer's read ahead decision."""
     if not _decide(session, spec.destination, None, request).used:
         return spec
     return replace(spec, read_ahead=True, takes_all=spec.destination.persistence is Persistence.NON)

@@ -29,7 +29,7 @@ from jmsclient.prefetch.intake import Intake
 from jmsclient.transport.contract import ACCEPT, Arrival, Receiver
 
 SKIP_EXPIRED_TIMEOUT = 0.1
-"""Seconds past its timeout for which a receive keeps skipping expired messages to find an unexpired message."""
+"""The maximum extra seconds that a receive spends skipping expired messages after its timeout."""
 
 
 class ConsumerFeed:
@@ -137,7 +137,7 @@ class ConsumerFeed:
         if self._accepting:
             if self.transacted:
                 self.session.rollback_only = True  # the transaction may hold a message that the application has not seen
-            else:  # the broker may have the acknowledgement, so repeat it and treat the message as taken
+            else:  # The acknowledgement may or may not have reached the broker. Send it again, and treat the message as taken.
                 arrival.receiver.settle((arrival,), ACCEPT)
                 arrival.settled = True
             self._accepting = False

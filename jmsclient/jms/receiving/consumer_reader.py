@@ -137,7 +137,7 @@ class BlockingReader(ConsumerReader):
             remaining = session.clock.remaining(deadline)
             feed.flush_acknowledgements()
             if remaining is None or remaining > 0:
-                if feed.intake.demand_unknown:  # repeat the unfinished drain soon
+                if feed.intake.demand_unknown:  # Limit the wait, so that the unfinished drain is repeated soon.
                     remaining = DRAIN_TIMEOUT if remaining is None else min(remaining, DRAIN_TIMEOUT)
                 session.wakeup.wait(remaining)
                 return True

@@ -40,14 +40,14 @@ class DeliveryRecorder:
         return True
 
     def unannounced(self) -> Arrival | None:
-        """Return the first buffered message if recording it would block."""
+        """Return the first buffered message if it needs `announce`, because `record` would block for it. Otherwise return None."""
         head = self._queue[0] if self._queue else None
         if head is None or not head.receiver.hand_over_waits or head is self._announced:
             return None
         return head if head.persistent and not head.settled and self._intake.records_hand_over else None
 
     def announce(self, arrival: Arrival) -> WaitSteps[None]:
-        """Record the delivery of a buffered message in advance."""
+        """Notify the broker that a buffered message is about to be delivered, so that `record` does not have to block."""
         self.retract()
         self._announce_error = None
         try:
@@ -59,7 +59,7 @@ class DeliveryRecorder:
         self._announced = arrival
 
     def retract(self) -> None:
-        """Mark the announced message as undelivered, because no task took it."""
+        """Undo `announce`, because no task received the announced message."""
         arrival, self._announced = self._announced, None
         if arrival is not None:
             arrival.handed_over = False

@@ -31,10 +31,14 @@ class ListenerDelivery:
         self._feed = feed
         self._session = feed.session
         self._failures = FailureTracker()
-        self._current: Arrival | None = None  # the listener's message; cleared early if the listener calls `recover`
+        # The message that the listener is processing. It is cleared early if the listener calls `recover`.
+        self._current: Arrival | None = None
 
     def request_messages(self) -> bool:
-        """Complete any unfinished drain and request messages, before the dispatcher waits. Return whether a message is buffered."""
+        """Request messages before the dispatcher waits, and return whether a message is already buffered.
+
+        An unfinished drain is completed first.
+        """
         feed = self._feed
         if self.redelivery.paused:
             feed.flush_acknowledgements()
@@ -116,7 +120,7 @@ class ListenerDelivery:
         feed = self._feed
         failure = self._failures.record(arrival, error)
         if feed.transacted:
-            outcome = "is still part of the transaction"  # the application commits or rolls back
+            outcome = "is still part of the transaction"  # the application decides whether to commit or roll back
         elif self._recovered:
             outcome = "will be redelivered because the listener called recover()"
         elif arrival.settled:

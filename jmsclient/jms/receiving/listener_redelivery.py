@@ -26,7 +26,7 @@ class ListenerRedelivery:
         self.paused = False
         """Whether delivery to the listener is paused until a held message is released."""
         self.keeping_order = False
-        """Whether fetching is also suspended, so that no message overtakes the delayed one."""
+        """Whether fetching is suspended, so that no later message overtakes the message whose redelivery is delayed."""
         self._session = feed.session
         self._intake = feed.intake
         self._timer = feed.redelivery_timer

@@ -34,7 +34,7 @@ _ONLY_TEXT = {str}
 
 
 class MessageIds:
-    """Generates ids of the form `ID:<prefix>-<n>`. Thread-safe, because `number` is a single C call."""
+    """Generates ids of the form `ID:<prefix>-<n>`. Thread-safe, because `itertools.count` increments atomically."""
 
     __slots__ = ("number", "prefix")
 
@@ -216,7 +216,7 @@ def _wire_to_send(content: Content) -> WireDetails | None:
 
 def _from_message(message: Message, options: SendOptions, message_id: str, now: float) -> PlainContent:
     source = message.content
-    body = source.body()  # a copy, so that the caller's later changes are not sent
+    body = source.body()  # `body()` returns a copy, so the caller's later changes are not sent
     wire = _wire_to_send(source)
     if type(body) is dict or type(body) is list:
         # The caller may have changed the body since it was validated.

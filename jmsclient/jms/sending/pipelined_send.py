@@ -71,7 +71,7 @@ class PipelinedSend:
         return self._wait_for_last(())
 
     def stop(self) -> None:
-        """Abandon the batch in transit, and send no more of it."""
+        """Abandon the batch in transit. Its messages that have not been written yet are not sent."""
         last_batch, self._last_batch = self._last_batch, None
         if last_batch is not None:
             last_batch.stop()

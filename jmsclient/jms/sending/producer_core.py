@@ -25,7 +25,7 @@ from jmsclient.options import check_seconds
 from jmsclient.transport.contract import Begun, Receipt, Sender
 
 SEND_BATCH_SIZE = 256
-"""Messages per batch of a `send_many`. At most two batches are in transit, so an endless iterable does not fill the memory."""
+"""The number of messages per batch of `send_many`. At most two batches are in transit, which limits the memory use."""
 MAX_TIMESTAMP_AGE = 0.01
 """Seconds after which the timestamps of an unsent batch are renewed."""
 _PLACEHOLDER_DESTINATION = Queue("anywhere")
@@ -108,7 +108,8 @@ class ProducerCore:
         if has_headers and isinstance(body, Message):
             body = with_overrides(body, properties, correlation_id, reply_to, type)
             has_headers = False
-        now = time.time() if self._clock is SYSTEM_CLOCK else self._clock.wall()  # saves a Python call per message
+        # Calling `time.time` directly saves a Python function call per message.
+        now = time.time() if self._clock is SYSTEM_CLOCK else self._clock.wall()
         messages = build_contents((body,), options, self._ids, now)
         content = messages[0]
         if has_headers:
@@ -314,7 +315,8 @@ class ProducerCore:
             remaining = self._clock.remaining(room_deadline)
             yield from as_steps(self._context.transport.ready, ready_deadline)
             sender = yield from as_steps(self._open_sender, destination)
-            room_deadline = self._clock.deadline(remaining)  # opening does not count towards `send_timeout`
+            # The time spent opening the sender does not count towards `send_timeout`.
+            room_deadline = self._clock.deadline(remaining)
         timeout = self._context.request_timeout
         return ids_of((yield from as_steps(sender.send, messages, room_deadline=room_deadline, confirm_timeout=timeout)))
 

@@ -1,4 +1,4 @@
-"""The arguments of `Connection.send`, and the producers of each session in its pool."""
+"""Defines the keyword arguments of `Connection.send`, and caches the producers of the pooled sessions that it uses."""
 
 from __future__ import annotations
 

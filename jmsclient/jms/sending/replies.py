@@ -1,4 +1,4 @@
-"""Addresses replies by the requester's correlation rule, and matches replies to the requests of `Connection.request`."""
+"""Builds replies with the correlation id that the requester expects, and matches replies to `Connection.request` calls."""
 
 from __future__ import annotations
 
@@ -33,9 +33,9 @@ from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.transport.origin import original_id
 
 CHECK_INTERVAL = 0.1
-"""Seconds between a waiting request's checks for a closed or lost connection."""
+"""The interval in seconds at which a waiting request checks whether the connection was closed or lost."""
 _WEBMETHODS_TAGS = ("wm_tag", "uuid")
-"""The properties by which Integration Server correlates a reply, in order of preference."""
+"""The properties by which webMethods Integration Server matches a reply to its request, in order of preference."""
 _MQMT_REPLY = Int(2)
 _MQ_ID_BYTES = 24
 
@@ -91,7 +91,7 @@ def _webmethods_tags(properties: Mapping[str, PropertyValue]) -> list[str]:
 
 
 def _as_mq_id(correlation_id: str) -> str:
-    """Return a correlation id as it comes back in IBM MQ's message descriptor, which keeps 24 bytes of it."""
+    """Return a correlation id as IBM MQ returns it. MQ's message descriptor keeps only 24 bytes of the id."""
     if hexadecimal := re.fullmatch(r"ID:((?:[0-9a-fA-F]{2})+)", correlation_id):
         data = bytes.fromhex(hexadecimal[1])
     else:
@@ -121,7 +121,7 @@ class ReplyQueue:
         self._lock = threading.Lock()  # guards the next four attributes
         self._request_count = 0
         self._pending: dict[str, list[PendingRequest]] = {}
-        self._sending: dict[int, None] = {}  # request numbers, oldest first
+        self._sending: dict[int, None] = {}  # The numbers of the requests whose send has not returned yet, oldest first.
         self._unmatched: deque[tuple[int, Message]] = deque()
         self._replaced = False
         self._session = create_session(AcknowledgeMode.DUPS_OK)
@@ -214,7 +214,8 @@ class ReplyQueue:
         with self._lock:
             key = reply.correlation_id or ""
             if requests := self._pending.get(key):
-                # A tag or a shortened id can match several requests. Do not guess, because a request could get the wrong reply.
+                # Several requests can share a webMethods tag or a truncated IBM MQ id. Drop an ambiguous reply, because it could
+                # reach the wrong request.
                 matches = tuple(request for request in requests if request.keys[0] == key) or requests
                 if len(matches) == 1:
                     matches[0].on_reply(reply)

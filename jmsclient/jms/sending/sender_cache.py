@@ -22,7 +22,7 @@ class LruSenders(Generic[S]):
     """Holds a sender or producer for each of the `MAX_SENDERS` most recently used destinations. Not thread-safe."""
 
     def __init__(self) -> None:
-        self._by_route: OrderedDict[str, S] = OrderedDict()  # the least recently used first
+        self._by_route: OrderedDict[str, S] = OrderedDict()  # ordered from the least to the most recently used
 
     def get(self, destination: Destination, open_sender: Callable[[Destination, S | None], S]) -> S:
         """Return the destination's sender, and call `open_sender` if none is cached.

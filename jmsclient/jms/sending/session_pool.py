@@ -24,7 +24,7 @@ class SessionPool(Generic[S]):
     def __init__(self, max_sessions: int | None = None) -> None:
         self._max_sessions = max_sessions
         self._idle: deque[S] = deque()  # `append` and `pop` are atomic, so no lock is needed
-        # A queue serves as the semaphore, because an exception from a signal handler can break a `Semaphore`.
+        # A queue serves as the semaphore, because an exception from a signal handler can corrupt a `threading.Semaphore`.
         self._permits: SimpleQueue[None] = SimpleQueue()
         for _ in range(max_sessions or 0):
             self._permits.put(None)

@@ -59,7 +59,7 @@ class DestinationSettings:
         return cls(value for value in values if value.key != "name" or not in_test())
 
     def lookup(self, destination: Destination) -> dict[str, TableValue]:
-        """Return a destination's settings by key."""
+        """Return the configured settings that apply to a destination, keyed by setting name."""
         if isinstance(destination, TemporaryQueue | TemporaryTopic):
             return {}
         return matching(self.values, destination.name, destination.address)
@@ -71,7 +71,7 @@ class DestinationSettings:
         return self._resolve_cached(destination, destination.queue_manager)
 
     def resolve_reply_to(self, content: PlainContent) -> None:
-        """Put the physical name into an outgoing message's `reply_to`."""
+        """Replace the destination in an outgoing message's `reply_to` with its configured physical name."""
         if self.values and content.reply_to is not None:
             reply_to = parse_destination(content.reply_to)
             if (route := self.resolve(reply_to).route) != reply_to.route:

@@ -25,7 +25,7 @@ class RenewableSink(Sink, Protocol):
     """A sink that keeps working when its receiver is reopened. Other sinks receive `closed` when the connection is lost."""
 
     ended: bool
-    """Whether the sink has finished, so that its receiver must not be reopened."""
+    """Whether the sink accepts no more messages, in which case its receiver must not be reopened."""
 
     def renewed(self) -> None:
         """Handle a change of `receiver.present` to a new receiver or to None.

@@ -108,7 +108,7 @@ class ReconnectingSender(Sender):
                 raise
 
     def _is_lost(self, opened: OpenedSender, deadline: float | None) -> WaitSteps[bool]:
-        """Wait briefly for a loss to be reported, and return whether the connection of this backend sender is lost."""
+        """Wait briefly for the backend to report a lost connection. Return whether the connection of `opened` is lost."""
         return (yield from as_steps(self._session.wait_for_replacement, opened[0], deadline))
 
     def _rollback_error(self, error: Exception) -> TransactionRolledBackError:

@@ -68,7 +68,7 @@ class ReopenedSession:
                     raise ConnectionLostError(str(error.__cause__)) from error
                 if isinstance(error, PERMANENT_ERRORS):
                     self.refused_receivers[receiver] = error
-                else:  # For example, another client holds the subscription. This must not delay the other receivers.
+                else:  # Retry later without delaying the other receivers. Another client may hold the subscription.
                     self.unavailable_receivers[receiver] = error
 
     def install(self) -> list[Callable[[float | None], Any]]:
@@ -105,7 +105,7 @@ class ReconnectingSession(TransportSession):
         """The current backend session. It is written under the transport's lock and read without it."""
         self.refusal: JmsClientError | None = None
         """The error with which the current broker refused this session, if it did."""
-        self.receivers: tuple[ReconnectingReceiver, ...] = ()  # replaced, never modified, under the transport's lock
+        self.receivers: tuple[ReconnectingReceiver, ...] = ()  # This tuple is replaced only under the transport's lock.
         self.closed = False
         self.has_work = False
         """Whether the open transaction contains any sends or accepts."""
@@ -153,7 +153,7 @@ class ReconnectingSession(TransportSession):
 
     @waits
     def wait_for_replacement(self, inner: TransportSession | None, deadline: float | None) -> WaitSteps[bool]:
-        """Wait briefly for a loss to be reported, and return whether `inner` is no longer the current backend session."""
+        """Wait briefly for the backend to report a lost connection. Return whether `inner` is no longer the current session."""
         return (
             yield from as_steps(self.transport.wait, lambda: self.inner is not inner, self.transport.loss_report_deadline(deadline))
         )

@@ -109,9 +109,9 @@ class ReconnectingTransport(Transport):
         self._policy = policy
         self._listener = listener
         self._timeout = timeout
-        self._present_listener: _LossListener | None = None  # the listener of `present`
+        self._present_listener: _LossListener | None = None  # The listener of the current backend transport (`present`).
         self._sessions: dict[ReconnectingSession, None] = {}
-        # Ordered oldest first. Each change or copy is one atomic operation, so no lock is needed.
+        # The waiters, oldest first. No lock is needed, because each change or copy of the dict is atomic.
         self._waiters: dict[_ConnectionWaiter, None] = {}
         self._retry_wakeup = self.clock.wakeup()
         self._thread: threading.Thread | None = None
@@ -194,7 +194,7 @@ class ReconnectingTransport(Transport):
         thread.start()
 
     def _log_loss(self, error: Exception, *, is_new_outage: bool) -> None:
-        """Log a loss once per outage, and once more if the connection starts flapping."""
+        """Log a lost connection once per outage, and once more if the connection is lost again soon after a reconnect."""
         if is_new_outage:
             self._flapping = False
             emit("connection", "link_lost", f"lost {self._urls}: {error}; reconnecting", level=logging.WARNING)
@@ -349,7 +349,7 @@ class ReconnectingTransport(Transport):
     def _close_quietly(self, close: Callable[[float | None], Any], timeout: float = LOSS_REPORT_TIMEOUT) -> None:
         try:
             close(self.clock.deadline(timeout))
-        except Exception as error:  # noqa: BLE001  # the object is being discarded anyway
+        except Exception as error:  # noqa: BLE001  # ignore the error, because the object that failed to close is no longer used
             emit("connection", "close_failed", f"{self._urls}: {error}", level=logging.DEBUG)
 
     # -- Transport interface ----------------------------------------------------------------------------------------
