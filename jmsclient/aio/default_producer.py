@@ -26,7 +26,7 @@ class DefaultProducer:
         self._opening: asyncio.Task[SessionState] | None = None
         self._session: SessionState | None = None
         self._producers = LruSenders[MessageProducer]()
-        self._closing: set[asyncio.Task[None]] = set()
+        self._close_tasks: set[asyncio.Task[None]] = set()
 
     async def send(
         self,
@@ -39,7 +39,7 @@ class DefaultProducer:
         if self._session is None:
             if self._opening is None:
                 self._opening = asyncio.create_task(open_session())
-                self._opening.add_done_callback(self._opened)
+                self._opening.add_done_callback(self._on_open_done)
             # All sends share one attempt to open the session, so a cancelled send must not cancel that attempt.
             self._session = await asyncio.shield(self._opening)
         producer = self._producers.get(destination, self._open_producer)
@@ -48,12 +48,12 @@ class DefaultProducer:
     def _open_producer(self, _: Destination, evicted: MessageProducer | None) -> MessageProducer:
         if evicted is not None:
             closing = asyncio.create_task(_close(evicted))
-            self._closing.add(closing)
-            closing.add_done_callback(self._closing.discard)
+            self._close_tasks.add(closing)
+            closing.add_done_callback(self._close_tasks.discard)
         assert self._session is not None
         return MessageProducer(self._session.open_producer(None), self._session)
 
-    def _opened(self, opening: asyncio.Task[SessionState]) -> None:
+    def _on_open_done(self, opening: asyncio.Task[SessionState]) -> None:
         if opening.cancelled() or opening.exception() is not None:
             self._opening = None
 

@@ -40,13 +40,13 @@ class SendBatcher(Batcher[Sending]):
     def __init__(self, producer: ProducerCore, session: SessionState, destination: Destination) -> None:
         super().__init__(session.ordered if session.core.transacted else session.send_calls.create_ordered())
         self.transmitter = partial(producer.transmitter, destination)
-        self._active = session.send_batchers
+        self._active_batchers = session.send_batchers
 
     def _on_busy(self) -> None:
-        self._active.add(self)
+        self._active_batchers.add(self)
 
     def _on_idle(self) -> None:
-        self._active.discard(self)
+        self._active_batchers.discard(self)
 
     def _steps_for(self, batch: list[Sending]) -> WaitSteps[None]:
         batch_done, in_doubt = asyncio.Event(), SendFate.IN_DOUBT

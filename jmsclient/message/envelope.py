@@ -81,10 +81,10 @@ def _encode_any(content: Content) -> bytes:
     if (wire := content.wire_details()) is not None:
         header["wire"] = _wire_to_json(wire, data)
     try:
-        head = _header_json(header).encode("utf-8", "surrogatepass")
+        header_json = _header_json(header).encode("utf-8", "surrogatepass")
     except (TypeError, ValueError) as error:
         raise MessageFormatError(f"the headers of this message cannot be encoded: {error}") from error
-    return _PREFIX.pack(_MAGIC, FORMAT, len(head)) + head + data
+    return _PREFIX.pack(_MAGIC, FORMAT, len(header_json)) + header_json + data
 
 
 def _wire_to_json(wire: WireDetails, body: bytes) -> dict[str, Any]:
@@ -148,8 +148,8 @@ def _encode_common(content: PlainContent) -> bytes:
     properties = ""
     if content._properties:
         properties = ",".join([f"{_quoted(name)}:{_quoted(str(value))}" for name, value in content._properties.items()])
-    head = f'{{"id":{_quoted(content.message_id)},{common_headers}{content.timestamp!r}}},"properties":{{{properties}}}}}'  # type: ignore[arg-type]
-    data = head.encode("utf-8", "surrogatepass")
+    header_json = f'{{"id":{_quoted(content.message_id)},{common_headers}{content.timestamp!r}}},"properties":{{{properties}}}}}'  # type: ignore[arg-type]
+    data = header_json.encode("utf-8", "surrogatepass")
     return _PREFIX.pack(_MAGIC, FORMAT, len(data)) + data + encode_body(content._body)
 
 

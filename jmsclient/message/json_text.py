@@ -136,8 +136,8 @@ def _dump_model(model: Any) -> Any:
     pydantic would write bytes as if they were text. So if any fields contain bytes, return only those fields. The encoder then
     fails, and the error names such a field.
     """
-    with_bytes = {name: value for name, value in model.model_dump(by_alias=True).items() if _has_bytes(value)}
-    return with_bytes or model.model_dump(mode="json", by_alias=True)
+    fields_with_bytes = {name: value for name, value in model.model_dump(by_alias=True).items() if _has_bytes(value)}
+    return fields_with_bytes or model.model_dump(mode="json", by_alias=True)
 
 
 def _has_bytes(value: object) -> bool:

@@ -49,7 +49,7 @@ __all__ = [
 ]
 
 B = TypeVar("B", str, bytes, dict[str, Any], list[Any])
-_UNREAD: Any = object()
+_NOT_DECODED: Any = object()
 _new = object.__new__  # saves an attribute lookup per message
 # Flags for the read-only parts of a message: content that other messages share, the body, and the properties.
 _SHARED, _BODY, _PROPERTIES = 1, 2, 4
@@ -131,7 +131,7 @@ class Message:
         """Create a read-only message from received content. For internal use by consumers and triggers."""
         self = _new(cls)
         self._content = content
-        self._body = _UNREAD
+        self._body = _NOT_DECODED
         self._read_only_flags = _RECEIVED
         self._acknowledge = acknowledge
         self.arrival = arrival
@@ -157,7 +157,7 @@ class Message:
         Reading it raises MessageFormatError if it cannot be decoded. A received message returns a new dict or list each time.
         """
         body = self._body
-        if body is _UNREAD:
+        if body is _NOT_DECODED:
             body = self._body = self._content.body()
         if isinstance(body, str):
             is_json = body[:1] in _JSON_START and self._content.header("content_type") is not None
@@ -205,7 +205,7 @@ class Message:
     def _unparsed(self) -> Body:
         """Return the body without parsing it, so that a JSON body is returned as text."""
         body = self._body
-        if body is _UNREAD:
+        if body is _NOT_DECODED:
             body = self._body = self._content.body()
         is_parsed = isinstance(body, dict | list) and self._content.header("content_type") is not None
         return self._content.body() if is_parsed else body
@@ -341,14 +341,14 @@ class Message:
     @property
     def exchange(self) -> str | None:
         """The RabbitMQ 4 exchange that the message was published to ("" for the default exchange); None on other brokers."""
-        return self._route("x-exchange", ORIGINAL_EXCHANGE)
+        return self._routing_value("x-exchange", ORIGINAL_EXCHANGE)
 
     @property
     def routing_key(self) -> str | None:
         """The RabbitMQ 4 routing key that the message was published with; None on other brokers."""
-        return self._route("x-routing-key", ORIGINAL_ROUTING_KEY)
+        return self._routing_value("x-routing-key", ORIGINAL_ROUTING_KEY)
 
-    def _route(self, annotation: str, property_name: str) -> str | None:
+    def _routing_value(self, annotation: str, property_name: str) -> str | None:
         annotations = self.annotations
         value = annotations.get(annotation)
         if annotations.get("x-exchange") == "":  # dead letters and requeued messages go through the default exchange
@@ -445,16 +445,16 @@ class Message:
         Raises MessageFormatError if the body cannot be decoded.
         """
         if self._read_only_flags & _SHARED:
-            old = self._received = self._content
+            shared_content = self._received = self._content
             self._content = PlainContent(
-                kind=old.kind,
+                kind=shared_content.kind,
                 body=self._unparsed(),
-                properties=dict(old.properties()),
-                message_id=old.message_id,
+                properties=dict(shared_content.properties()),
+                message_id=shared_content.message_id,
                 priority=self.priority,
                 persistent=self.persistent,
-                wire=old.wire_details(),
-                **{name: old.header(name) for name in _COPIED_HEADERS},
+                wire=shared_content.wire_details(),
+                **{name: shared_content.header(name) for name in _COPIED_HEADERS},
             )
             self._read_only_flags &= ~_SHARED
         content = self._content

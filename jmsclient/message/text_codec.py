@@ -66,8 +66,8 @@ def decode_utf8(data: bytes) -> str:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        units = data.replace(b"\xc0\x80", b"\0").decode("utf-8", "surrogatepass")
-        return units.encode("utf-16", "surrogatepass").decode("utf-16")
+        text_with_surrogates = data.replace(b"\xc0\x80", b"\0").decode("utf-8", "surrogatepass")
+        return text_with_surrogates.encode("utf-16", "surrogatepass").decode("utf-16")
 
 
 def as_bytes(text: str) -> bytes:

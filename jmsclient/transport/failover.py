@@ -22,7 +22,7 @@ RECONNECT_PARAMETER = "reconnect"
 RECONNECT_PARAMETERS = (RECONNECT_PARAMETER, ATTEMPTS_PARAMETER, INITIAL_DELAY_PARAMETER, MAX_DELAY_PARAMETER)
 MIN_STABLE_TIME = 10.0
 """The minimum number of seconds that a connection must stay up for its loss to count as a new outage."""
-_MAX_VALUE = 1e9
+_MAX_PARAMETER_VALUE = 1e9
 _DELAY_AFTER_ZERO = 0.1
 """The delay in seconds that follows a delay of zero. It is needed because doubling zero would never increase the delay."""
 
@@ -126,10 +126,10 @@ def split_failover(url: str) -> tuple[list[str], str]:
     Raises ConfigurationError, whose message does not quote the URL because it may contain a password.
     """
     rest = url.strip()[len(SCHEME) + 1 :].removeprefix("//")
-    inside, closing_bracket, query = rest.rpartition(")")
+    url_list, closing_bracket, query = rest.rpartition(")")
     if not rest.startswith("(") or not closing_bracket or (query and not query.startswith("?")):
         raise ConfigurationError("write a failover URL as failover:(url,url)?name=value&name=value")
-    urls = [member.strip() for member in inside[1:].split(",")]
+    urls = [member.strip() for member in url_list[1:].split(",")]
     if not all(urls):
         raise ConfigurationError("the failover URL has an empty entry: write failover:(url,url)")
     if any(is_failover(member) for member in urls):
@@ -147,10 +147,10 @@ def parse_reconnect_policy(parameters: Mapping[str, str], *, enabled_by_default:
         RECONNECT_PARAMETER, default=enabled_by_default or any(name in parameters for name in RECONNECT_PARAMETERS)
     )
     attempts = url_parameters.integer(
-        ATTEMPTS_PARAMETER, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _MAX_VALUE
+        ATTEMPTS_PARAMETER, default.attempts, "a whole number >= 1", lambda value: 1 <= value < _MAX_PARAMETER_VALUE
     )
     initial_delay, max_delay = (
-        url_parameters.number(name, seconds, "seconds, 0 or more", lambda value: 0 <= value < _MAX_VALUE)
+        url_parameters.number(name, seconds, "seconds, 0 or more", lambda value: 0 <= value < _MAX_PARAMETER_VALUE)
         for name, seconds in ((INITIAL_DELAY_PARAMETER, default.initial_delay), (MAX_DELAY_PARAMETER, default.max_delay))
     )
     return (

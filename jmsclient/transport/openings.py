@@ -42,8 +42,8 @@ class OpeningGate:
 
     def __init__(self, wait: Callable[[Callable[[], object], float | None], bool], changed: Callable[[], None]) -> None:
         self._wait = wait
-        self._changed = changed
-        self._serialized = False
+        self._notify_waiters = changed
+        self._one_at_a_time = False
         self._token = [True]  # A thread pops this token before it opens an object. `pop` is atomic, so no lock is needed.
 
     @contextmanager
@@ -52,7 +52,7 @@ class OpeningGate:
 
         It may block, and raises RequestTimeoutError at the deadline.
         """
-        exclusive = self._serialized
+        exclusive = self._one_at_a_time
         if exclusive and not self._wait(self._take_token, deadline):
             raise RequestTimeoutError(
                 "timed out waiting to open a consumer or producer: "
@@ -61,12 +61,12 @@ class OpeningGate:
         try:
             yield
         except OpeningLostError:
-            self._serialized = True
+            self._one_at_a_time = True
             raise
         finally:
             if exclusive:
                 self._token.append(True)
-                self._changed()
+                self._notify_waiters()
 
     def _take_token(self) -> bool:
         try:

@@ -21,13 +21,13 @@ ORIGINAL_DESTINATION: Final = "JMS_jmsclient_original_destination"
 TRIGGER: Final = "JMS_jmsclient_trigger"
 FAILED_AT: Final = "JMS_jmsclient_failed_at"
 
-_ARTEMIS_RECORDS: Final = (
+_ARTEMIS_MOVE_KEYS: Final = (
     ("x-opt-ORIG-ADDRESS", "x-opt-ORIG-QUEUE", "x-opt-ORIG-ROUTING-TYPE"),
     ("_AMQ_ORIG_ADDRESS", "_AMQ_ORIG_QUEUE", "_AMQ_ORIG_ROUTING_TYPE"),
 )
 _MULTICAST, _ANYCAST = 0, 1
-_RABBITMQ_RECORD: Final = "x-last-death-queue"
-_RECORDS_WITHOUT_QUEUE: Final = ("dlqDeliveryFailureCause", "originalExpiration", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
+_RABBITMQ_SOURCE_QUEUE_KEY: Final = "x-last-death-queue"
+_MOVE_MARKER_PREFIXES: Final = ("dlqDeliveryFailureCause", "originalExpiration", "JMS_SUN_DMQ_", "JMS_BEA_DeliveryFailureReason")
 """The properties with which ActiveMQ Classic, OpenMQ and WebLogic mark a moved message without naming its queue."""
 _DEAD_LETTER_SUFFIX: Final = "/$deadletterqueue"
 """The suffix that Service Bus appends to a queue's name to form the name of its dead letter queue."""
@@ -119,13 +119,13 @@ def _moves(content: Content) -> Iterator[_Move]:
     wire = content.wire_details()
     annotations: Mapping[str, Any] = {} if wire is None else wire.annotations
     for fields in (content.properties(), annotations):
-        for names in _ARTEMIS_RECORDS:
+        for names in _ARTEMIS_MOVE_KEYS:
             address, queue, routing_type = map(fields.get, names)
             if address is not None or queue is not None:
                 yield _artemis_move(address, queue, routing_type)
-        if (queue := fields.get(_RABBITMQ_RECORD)) is not None:
+        if (queue := fields.get(_RABBITMQ_SOURCE_QUEUE_KEY)) is not None:
             yield _Move(str(queue), (str(queue),))
-        if any(name.startswith(_RECORDS_WITHOUT_QUEUE) for name in fields):
+        if any(name.startswith(_MOVE_MARKER_PREFIXES) for name in fields):
             yield _Move()
 
 

@@ -82,7 +82,7 @@ def find_backend(scheme: str) -> Backend:
     """Return the backend for a scheme. Raises ConfigurationError, which names the available schemes or the package to reinstall."""
     if scheme in _registered:
         return _registered[scheme]
-    installed = {point.name: point for point in entry_points(group=_ENTRY_POINT_GROUP)}
+    installed = {entry_point.name: entry_point for entry_point in entry_points(group=_ENTRY_POINT_GROUP)}
     name = _BACKEND_BY_NETWORK_SCHEME.get(scheme, scheme)
     if name in installed:
         try:
@@ -142,8 +142,8 @@ def parse_url(
         raise ConfigurationError(f"{scheme}: takes one address here, not a list of URLs")
     authority, slash, path = rest[len(slashes) :].partition("/")
     if slashes:
-        user_information, at, authority = authority.rpartition("@")
-        if "@" in user_information + path + query or (at and _UNESCAPED.search(user_information)):
+        user_information, at_sign, authority = authority.rpartition("@")
+        if "@" in user_information + path + query or (at_sign and _UNESCAPED.search(user_information)):
             raise ConfigurationError(_ENCODING_ERROR)
         user, _, secret = user_information.partition(":")
         username = username if username is not None else _decoded(user) or None

@@ -42,7 +42,7 @@ class CloseLimit:
         self._per_call = isinstance(timeout, PerCall)
         self.deadline = clock.deadline(PER_CALL_TIMEOUT if isinstance(timeout, PerCall) else checked_timeout(timeout))
         """The monotonic time at which the close gives up, or None for no limit."""
-        self._delivered = -1
+        self._last_delivered_count = -1
 
     def has_expired(self, delivered: Callable[[], int]) -> bool:
         """Return whether to stop waiting for listeners.
@@ -53,8 +53,8 @@ class CloseLimit:
         """
         expired = self._clock.remaining(self.deadline) == 0.0
         count = delivered()
-        if count != self._delivered:
-            self._delivered = count
+        if count != self._last_delivered_count:
+            self._last_delivered_count = count
             self.record_progress()
             expired = expired and not self._per_call
         return expired

@@ -325,9 +325,9 @@ class ConnectionCore(Context):
     def __del__(self) -> None:
         """Schedule the close of a connection that the application has dropped (RA-25). A finalizer must not take a lock."""
         if self._owns_transport and not self.closed:
-            self.background.post(self._close_forgotten)
+            self.background.post(self._close_dropped)
 
-    def _close_forgotten(self) -> None:
+    def _close_dropped(self) -> None:
         self._close_transport(None)
         self.background.stop()
 

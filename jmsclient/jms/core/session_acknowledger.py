@@ -152,9 +152,9 @@ class SessionAcknowledger:
 
     def _trace(self, arrivals: list[Arrival], outcome: Outcome) -> None:
         if (tracer := instruments.tracer) is not None:
-            common_source = (
+            source_destinations = (
                 consumer.destination
                 for consumer in self._consumers
                 if all(arrival.receiver is consumer.receiver.present for arrival in arrivals)
             )
-            tracer.settling(self._session.context.transport.peer, next(common_source, None), arrivals, outcome)
+            tracer.settling(self._session.context.transport.peer, next(source_destinations, None), arrivals, outcome)

@@ -221,9 +221,9 @@ class SessionCore(ConsumerOwner):
     def __del__(self) -> None:
         """Schedule the close of a session that the application has dropped (RA-25). A finalizer must not take a lock."""
         if self._opened and not self.guard.closed:
-            self._background.post(self._close_forgotten)
+            self._background.post(self._close_dropped)
 
-    def _close_forgotten(self) -> None:
+    def _close_dropped(self) -> None:
         self.retry_current()
         self.guard.closing = True
         self._end(None)

@@ -100,11 +100,11 @@ class SessionResources:
         """
         if not self.lingering:
             return
-        serving = self.guard.serving
+        served_receiver = self.guard.serving
         needed = [
             (intake, receiver)
             for intake, receiver in self.lingering
-            if self.unacknowledged.has_unsettled_from(receiver.present) or receiver is serving
+            if self.unacknowledged.has_unsettled_from(receiver.present) or receiver is served_receiver
         ]
         unneeded = [pair for pair in self.lingering if pair not in needed]
         self.lingering = tuple(needed)

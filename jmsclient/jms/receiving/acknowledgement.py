@@ -103,13 +103,13 @@ class UnacknowledgedMessages:
 def settle_by_receiver(arrivals: Iterable[Arrival], outcome: Outcome) -> None:
     """Settle messages with one outcome, using one call per receiver."""
     groups: dict[int, list[Arrival]] = {}
-    last: Receiver | None = None
+    last_receiver: Receiver | None = None
     group: list[Arrival] = []
     for arrival in arrivals:
         receiver = arrival.receiver
         # Consecutive messages usually have the same receiver, so look up the group only when the receiver changes.
-        if receiver is not last:
-            last = receiver
+        if receiver is not last_receiver:
+            last_receiver = receiver
             group = groups.setdefault(id(receiver), [])
         group.append(arrival)
     for group in groups.values():

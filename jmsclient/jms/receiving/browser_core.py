@@ -103,9 +103,9 @@ class _Page:
 
     def delivered(self, batch: list[Arrival]) -> None:
         self.arrivals.extend(batch)
-        held = [arrival for arrival in batch if not arrival.settled]
-        if held:  # the backend expects a settlement, and a browser must not consume the messages
-            held[0].receiver.settle(held, RELEASE)
+        unsettled = [arrival for arrival in batch if not arrival.settled]
+        if unsettled:  # the backend expects a settlement, and a browser must not consume the messages
+            unsettled[0].receiver.settle(unsettled, RELEASE)
         self.remaining_bytes -= sum(arrival.size for arrival in batch)
         if self.remaining_bytes < 0:
             batch[0].receiver.withdraw()
@@ -155,11 +155,11 @@ class BrowserCursor(Iterator[Message]):
         if not self._session.context.started:
             raise IllegalStateError("the connection is stopped; start it to browse")
         receiver = self._receiver
-        link_receiver = receiver.present
+        backend_receiver = receiver.present
         self._page.remaining_bytes = MAX_PAGE_BYTES
         receiver.request(self._page_size)
         receiver.drain(self._session.request_deadline())
-        lost = link_receiver is None or receiver.present is not link_receiver
+        lost = backend_receiver is None or receiver.present is not backend_receiver
         if lost and self._page.error is None:  # after a lost connection, an empty page does not mean the end of the queue
             self._page.closed(ConnectionLostError(f"the connection was lost while browsing {self._browser.destination.address}"))
         if self._page.error is not None:

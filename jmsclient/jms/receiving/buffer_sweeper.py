@@ -34,7 +34,7 @@ class BufferSweeper:
         self._request_timeout = session.request_timeout
         self._purge_after = options.purge_after
         self._idle_timeout = options.idle_timeout
-        self._delivered = -1
+        self._last_delivered_count = -1
         self._release_at = math.inf
         self._overdue = OverdueReleaser(
             consumer.intake,
@@ -87,7 +87,7 @@ class BufferSweeper:
             self._release_at = now + self._idle_timeout
         # The application received a message since the previous check. Count its idle time from that check, so that the release is
         # never late.
-        elif delivered != self._delivered:
+        elif delivered != self._last_delivered_count:
             self._release_at = now + self._idle_timeout - self._interval
         elif now >= self._release_at:
             self._overdue.release_all(
@@ -95,4 +95,4 @@ class BufferSweeper:
             )
             # Schedule another release, in case the broker did not respond to this attempt.
             self._release_at = self._clock.monotonic() + self._overdue.interval
-        self._delivered = delivered
+        self._last_delivered_count = delivered

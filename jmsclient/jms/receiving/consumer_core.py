@@ -206,7 +206,7 @@ class ConsumerCore:
             self.owner.call_ended()
 
     @property
-    def _being_served(self) -> bool:
+    def _in_listener_call(self) -> bool:
         return self._guard.serving is self.receiver
 
     # -- closing ----------------------------------------------------------------------------------------------------
@@ -221,7 +221,7 @@ class ConsumerCore:
         # Only a signal handler can call `close` inside a session call on the same thread. Waiting would then deadlock.
         in_signal_handler = guard.active_thread == thread_id
         on_dispatcher = guard.is_dispatcher(thread_id)
-        if on_dispatcher and self._being_served and not immediate:
+        if on_dispatcher and self._in_listener_call and not immediate:
             self._check_close_in_listener()
         self.feed.mark_closing()
         if in_signal_handler:
@@ -245,9 +245,9 @@ class ConsumerCore:
     def __del__(self) -> None:
         """Schedule the close of a consumer that the application has dropped (RA-25). A finalizer must not take a lock."""
         if not self.feed.closed and not self._guard.closed:
-            self._session.background.post(self._close_forgotten)
+            self._session.background.post(self._close_dropped)
 
-    def _close_forgotten(self) -> None:
+    def _close_dropped(self) -> None:
         self.reader.retry_current()  # an exception may have ended the application's `for` loop
         self.feed.closing = True
         self._begin_close(True, None)
@@ -291,7 +291,7 @@ class ConsumerCore:
         self._end_after_call = True
         report = self._report()
         remaining = self.intake.buffered if self._delivering_remaining else 0
-        if not self._being_served:
+        if not self._in_listener_call:
             self.owner.end_after_call(self)
         return CloseReport(report.delivered + remaining, report.released, report.discarded)
 
@@ -305,7 +305,7 @@ class ConsumerCore:
         """Wait until no call is using the consumer and the listener has received the remaining messages (RA-18)."""
         pause = SystemWakeup()
         while True:
-            running = self._being_served
+            running = self._in_listener_call
             if not running and self._delivering_remaining and not (self._context.started and self.listener_delivery.listener):
                 self._delivering_remaining = False  # the connection was stopped or the listener removed meanwhile
             remaining = self.intake.buffered if self._delivering_remaining and self._guard.dispatching else 0
@@ -330,7 +330,7 @@ class ConsumerCore:
         """Finish a close that an exception interrupted at any step, because the application may never call `close` again."""
         if self._counts_at_close is None:
             self._begin_close(immediate, self._session.request_deadline())
-        if not (self._being_served or self.reader.blocks_close or self._delivering_remaining):
+        if not (self._in_listener_call or self.reader.blocks_close or self._delivering_remaining):
             self._end()
 
     def _end(self) -> None:
@@ -341,7 +341,7 @@ class ConsumerCore:
         feed = self.feed
         if feed.closed:
             return
-        if not self._being_served:
+        if not self._in_listener_call:
             feed.restore_pending()
         self._delivering_remaining = False
         feed.drop_enlisted()

@@ -28,7 +28,7 @@ from jmsclient.transport.contract import Receiver, ReceiverSpec, SubscriptionKin
 
 DEFAULT_PREFETCH = 100
 _AUTOMATIC_MODES = (AcknowledgeMode.AUTO, AcknowledgeMode.DUPS_OK)
-_DEFAULT_OUTCOMES = ("accepted", None)
+_ACCEPTING_OUTCOMES = ("accepted", None)
 _REQUIRED_CAPABILITIES: dict[SubscriptionKind, tuple[str, ...]] = {
     "queue": (),
     "browse": ("browse",),
@@ -55,10 +55,10 @@ class ConsumerRequest:
 
 def checked_selector(selector: str | None, capabilities: Capabilities) -> str | None:
     """Return the selector's text, or None if it is blank. An invalid selector is rejected even if the broker has no selectors."""
-    selection = compile_selector(selector)
-    if selection is not None and not capabilities.selectors:
+    compiled_selector = compile_selector(selector)
+    if compiled_selector is not None and not capabilities.selectors:
         raise UnsupportedFeatureError("selector: this broker does not support selectors; filter in the application")
-    return None if selection is None else selection.text
+    return None if compiled_selector is None else compiled_selector.text
 
 
 def checked_kind(kind: SubscriptionKind, destination: Destination, capabilities: Capabilities) -> SubscriptionKind:
@@ -129,7 +129,7 @@ def checked_default_outcome(default_outcome: str | None, at_most_once: bool) -> 
     """
     if default_outcome is not None and not isinstance(default_outcome, str):
         raise ConfigurationError(f"default_outcome={default_outcome!r}: expected accepted, rejected, released or modified")
-    if not at_most_once and default_outcome not in _DEFAULT_OUTCOMES:
+    if not at_most_once and default_outcome not in _ACCEPTING_OUTCOMES:
         raise ConfigurationError(
             f"default_outcome={default_outcome!r}: this consumer settles each message explicitly; "
             "add at_most_once=True, or remove default_outcome"
@@ -281,8 +281,8 @@ def _attach(session: SessionCore, request: ConsumerRequest) -> ConsumerCore:
 def _window(session: SessionCore, spec: ReceiverSpec, prefetch: int | None) -> int:
     """Return how many messages to prefetch. Raises ConfigurationError if the receiver cannot hold that many."""
     capabilities = session.context.capabilities
-    one_session = session.transacted or spec.settled_together or spec.kind in ("durable", "shared")
-    if one_session and capabilities.commit_takes_delivered:
+    needs_single_session = session.transacted or spec.settled_together or spec.kind in ("durable", "shared")
+    if needs_single_session and capabilities.commit_takes_delivered:
         return 0
     limit = None if spec.settled_together or spec.pre_settled or spec.takes_all else capabilities.max_unsettled
     if prefetch is None:

@@ -86,7 +86,7 @@ class ListenerDelivery:
         except BaseException as error:  # noqa: BLE001  # the dispatcher thread has no caller that could handle the exception
             if forks.number != forks_before:
                 exit_child(error)
-            self._failed(arrival, error)
+            self._handle_failure(arrival, error)
         else:
             if self._failures.ongoing_errors:
                 self._failures.ongoing_errors.clear()
@@ -115,7 +115,7 @@ class ListenerDelivery:
         with tracer.processing(self._session.context.transport.peer, self._feed.destination, [message.arrival]):
             return listener(message)
 
-    def _failed(self, arrival: Arrival, error: BaseException) -> None:
+    def _handle_failure(self, arrival: Arrival, error: BaseException) -> None:
         """Log the listener's error, and have the message redelivered if that is still possible."""
         feed = self._feed
         failure = self._failures.record(arrival, error)

@@ -74,11 +74,11 @@ class SendOptions:
     ) -> None:
         check_seconds("time_to_live", time_to_live, allow_none=True)
         check_seconds("delivery_delay", delivery_delay)
-        flag = destination.persistence
+        persistence = destination.persistence
         self.destination = destination
         self.address = destination.address
         self.route = destination.route if destination.queue_manager or destination.properties else self.address
-        self.persistent = persistent if flag in (Persistence.APP, Persistence.QDEF) else flag is Persistence.PERS
+        self.persistent = persistent if persistence in (Persistence.APP, Persistence.QDEF) else persistence is Persistence.PERS
         self.priority = DEFAULT_PRIORITY if priority is None else checked_priority(priority)
         self.time_to_live = time_to_live
         self.delivery_delay = delivery_delay

@@ -121,7 +121,7 @@ class ReplyQueue:
         self._lock = threading.Lock()  # guards the next four attributes
         self._request_count = 0
         self._pending: dict[str, list[PendingRequest]] = {}
-        self._sending: dict[int, None] = {}  # The numbers of the requests whose send has not returned yet, oldest first.
+        self._sends_in_progress: dict[int, None] = {}  # The numbers of the requests whose send has not returned yet, oldest first.
         self._unmatched: deque[tuple[int, Message]] = deque()
         self._replaced = False
         self._session = create_session(AcknowledgeMode.DUPS_OK)
@@ -173,7 +173,7 @@ class ReplyQueue:
             self._request_count += 1
             request = PendingRequest(arguments, on_reply, self._request_count)
             self._register(request, *keys, *_webmethods_tags(properties)[:1])
-            self._sending[request.number] = None
+            self._sends_in_progress[request.number] = None
         try:
             yield request
         finally:
@@ -206,8 +206,8 @@ class ReplyQueue:
                 request.on_reply(reply)
 
     def _end_send(self, request: PendingRequest) -> None:
-        self._sending.pop(request.number, None)
-        while self._unmatched and self._unmatched[0][0] < next(iter(self._sending), math.inf):
+        self._sends_in_progress.pop(request.number, None)
+        while self._unmatched and self._unmatched[0][0] < next(iter(self._sends_in_progress), math.inf):
             self._unmatched.popleft()
 
     def _dispatch(self, reply: Message) -> None:
@@ -219,7 +219,7 @@ class ReplyQueue:
                 matches = tuple(request for request in requests if request.keys[0] == key) or requests
                 if len(matches) == 1:
                     matches[0].on_reply(reply)
-            elif self._sending:
+            elif self._sends_in_progress:
                 self._unmatched.append((self._request_count, reply))
 
 

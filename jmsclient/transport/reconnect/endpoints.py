@@ -12,8 +12,8 @@ class EndpointOrder:
 
     def __init__(self, configured: Sequence[Endpoint]) -> None:
         self._configured = configured
-        self._announced: Sequence[Endpoint] = ()
-        self._latest: Endpoint | None = None
+        self._announced_backups: Sequence[Endpoint] = ()
+        self._last_connected: Endpoint | None = None
 
     def connected(self, endpoint: Endpoint, backups: Sequence[Endpoint]) -> None:
         """Record a successful connection and the backups that its broker announced.
@@ -21,11 +21,11 @@ class EndpointOrder:
         If the broker announced no backups, the earlier list is kept, because a broker announces none until its backup has
         restarted.
         """
-        self._latest = endpoint
-        self._announced = backups or self._announced
+        self._last_connected = endpoint
+        self._announced_backups = backups or self._announced_backups
 
     def candidates(self) -> list[Endpoint]:
-        latest = [] if self._latest is None else [self._latest]
-        known = {endpoint.address for endpoint in (*self._configured, *latest)}
-        backups = [endpoint for endpoint in self._announced if endpoint.address not in known]
-        return [*(endpoint for endpoint in self._configured if endpoint is not self._latest), *backups, *latest]
+        last_connected = [] if self._last_connected is None else [self._last_connected]
+        known_addresses = {endpoint.address for endpoint in (*self._configured, *last_connected)}
+        backups = [endpoint for endpoint in self._announced_backups if endpoint.address not in known_addresses]
+        return [*(endpoint for endpoint in self._configured if endpoint is not self._last_connected), *backups, *last_connected]

@@ -35,7 +35,7 @@ class RenewableSink(Sink, Protocol):
         """
 
 
-class GenerationSink:
+class BackendSink:
     """The sink of one backend receiver. It passes deliveries straight to the consumer's sink, and intercepts `closed`."""
 
     def __init__(self, receiver: ReconnectingReceiver, sink: Sink) -> None:
@@ -59,7 +59,7 @@ class ReconnectingReceiver(Receiver):
         self.sink = sink
         self.inner: Receiver | None = None
         """The current backend receiver. This and `inner_sink` are written under the transport's lock and read without it."""
-        self.inner_sink: GenerationSink | None = None
+        self.inner_sink: BackendSink | None = None
         self.backoff = session.transport.new_backoff()
         """The delays between attempts to reopen this receiver after the broker closed it on a live connection."""
         self._session = session
@@ -78,15 +78,15 @@ class ReconnectingReceiver(Receiver):
         """Whether the sink supports reopening its receiver, as a `RenewableSink` does."""
         return hasattr(self.sink, "renewed")
 
-    def open(self, session: TransportSession, deadline: float | None) -> tuple[Receiver, GenerationSink]:
+    def open(self, session: TransportSession, deadline: float | None) -> tuple[Receiver, BackendSink]:
         """Open a backend receiver in the backend session `session`. Its deliveries go to this receiver's sink."""
-        inner_sink = GenerationSink(self, self.sink)
+        inner_sink = BackendSink(self, self.sink)
         inner = session.open_receiver(self.spec, inner_sink, deadline)
         if inner.resume_state is not None:
             self.spec = replace(self.spec, resume=inner.resume_state)
         return inner, inner_sink
 
-    def install(self, inner: Receiver, inner_sink: GenerationSink) -> None:
+    def install(self, inner: Receiver, inner_sink: BackendSink) -> None:
         """Make `inner` the current backend receiver. Call this with the transport's lock held."""
         self.inner, self.inner_sink = inner, inner_sink
         self.backoff.opened(self._session.transport.clock.monotonic())
@@ -128,7 +128,7 @@ class ReconnectingReceiver(Receiver):
         if inner_sink is not None and inner_sink.is_closed:
             self.closed_by_peer(inner_sink)
 
-    def closed_by_peer(self, inner_sink: GenerationSink) -> None:
+    def closed_by_peer(self, inner_sink: BackendSink) -> None:
         """Reopen the receiver after the broker closed it, or end it if the error is permanent.
 
         The call is ignored unless `inner_sink` belongs to the current backend receiver.

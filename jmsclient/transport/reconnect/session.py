@@ -23,7 +23,7 @@ from jmsclient.errors import (
 )
 from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, Sender, Sink, Transport, TransportSession
 from jmsclient.transport.openings import QueueUnavailableError, caused_disconnect
-from jmsclient.transport.reconnect.receiver import GenerationSink, ReconnectingReceiver
+from jmsclient.transport.reconnect.receiver import BackendSink, ReconnectingReceiver
 from jmsclient.transport.reconnect.sender import ReconnectingSender
 
 if TYPE_CHECKING:
@@ -43,7 +43,7 @@ class ReopenedSession:
         self._session = session
         self._inner = inner
         self._refusal = refusal
-        self._opened: dict[ReconnectingReceiver, tuple[Receiver, GenerationSink]] = {}
+        self._opened: dict[ReconnectingReceiver, tuple[Receiver, BackendSink]] = {}
         self.refused_receivers: dict[ReconnectingReceiver, JmsClientError] = {}
         """The receivers that the broker refused permanently, with their errors."""
         self.unavailable_receivers: dict[ReconnectingReceiver, JmsClientError] = {}

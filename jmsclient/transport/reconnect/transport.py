@@ -104,12 +104,12 @@ class ReconnectingTransport(Transport):
         self._flapping = False
         """Whether the connection was lost again soon after a reconnect. This is logged only once."""
         self._urls = urls
-        self._order = EndpointOrder(urls.endpoints)
+        self._endpoint_order = EndpointOrder(urls.endpoints)
         self._failures = ConnectFailures(self.clock)
         self._policy = policy
         self._listener = listener
         self._timeout = timeout
-        self._present_listener: _LossListener | None = None  # The listener of the current backend transport (`present`).
+        self._current_listener: _LossListener | None = None  # The listener of the current backend transport (`present`).
         self._sessions: dict[ReconnectingSession, None] = {}
         # The waiters, oldest first. No lock is needed, because each change or copy of the dict is atomic.
         self._waiters: dict[_ConnectionWaiter, None] = {}
@@ -125,11 +125,11 @@ class ReconnectingTransport(Transport):
     def open(self, deadline: float | None) -> None:
         """Make the first connection, trying each broker once. Raises the same errors as `open_transport`."""
         endpoints = self._urls.endpoints
-        for untried in range(len(endpoints), 0, -1):
+        for untried_count in range(len(endpoints), 0, -1):
             try:
-                self._connect(endpoints[-untried], self._share_deadline(deadline, untried))
+                self._connect(endpoints[-untried_count], self._share_deadline(deadline, untried_count))
             except JmsClientError:
-                if untried == 1:
+                if untried_count == 1:
                     raise
             else:
                 return
@@ -178,11 +178,11 @@ class ReconnectingTransport(Transport):
         """
         now, failures = self.clock.monotonic(), ConnectFailures(self.clock)
         with self.lock:
-            if listener is not self._present_listener or self.final_error is not None:
+            if listener is not self._current_listener or self.final_error is not None:
                 return
             is_new_outage = self._backoff.lost(now)
             self._failures = failures
-            lost_transport, self.present, self._present_listener = self.present, None, None
+            lost_transport, self.present, self._current_listener = self.present, None, None
             receivers = tuple(chain.from_iterable(map(ReconnectingSession.disconnect, self._sessions)))
             thread = self._thread = threading.Thread(
                 target=self._reconnect, args=(lost_transport, error), name=f"jmsclient-reconnect-{self._urls.name}", daemon=True
@@ -210,7 +210,7 @@ class ReconnectingTransport(Transport):
             self._close_quietly(lost_transport.close)  # stops the lost transport's threads
         last_error = error
         attempts = 0
-        endpoints = self._order.candidates()
+        endpoints = self._endpoint_order.candidates()
         step_timeout = STEP_TIMEOUT if len(endpoints) > 1 else None
         for _ in range(self._policy.attempts):
             self._retry_wakeup.wait(self._backoff.next())
@@ -236,10 +236,10 @@ class ReconnectingTransport(Transport):
 
     def _log_when_stable(self) -> None:
         """If the connection was flapping, wait until it has stayed up long enough, and then log that it is stable."""
-        connected = self.present
-        if connected is None or not self._flapping:
+        current_transport = self.present
+        if current_transport is None or not self._flapping:
             return
-        if not self.wait(lambda: self.present is not connected, self.clock.deadline(self._backoff.stable_time)):
+        if not self.wait(lambda: self.present is not current_transport, self.clock.deadline(self._backoff.stable_time)):
             emit("connection", "link_steady", f"the connection to {self._urls} is stable again", level=logging.WARNING)
 
     # -- reopening one receiver -------------------------------------------------------------------------------------
@@ -281,7 +281,7 @@ class ReconnectingTransport(Transport):
     def force_reconnect(self, session: ReconnectingSession, inner: TransportSession, error: Exception) -> None:
         """Treat the connection as lost, because `inner` cannot open anything although the backend has reported no loss."""
         with self.lock:
-            listener = self._present_listener
+            listener = self._current_listener
         if listener is not None and session.inner is inner:
             self.lost(listener, error)
 
@@ -306,7 +306,7 @@ class ReconnectingTransport(Transport):
         transport = find_backend(endpoint.scheme).connect(
             with_current_password(endpoint, deadline), listener, deadline=step_deadline()
         )
-        self._order.connected(endpoint, transport.backups)
+        self._endpoint_order.connected(endpoint, transport.backups)
         try:
             reopened = [session.reopen(transport, step_deadline) for session in self._sessions.copy()]
             closers = self._install(transport, listener, reopened)
@@ -337,7 +337,7 @@ class ReconnectingTransport(Transport):
                 raise ConnectionLostError(f"lost again immediately: {listener.error}")
             self._backoff.opened(now)
             is_reconnect = self._thread is not None
-            self.present, self._present_listener, self._thread = transport, listener, None
+            self.present, self._current_listener, self._thread = transport, listener, None
             self.peer, self.capabilities, self.in_process = transport.peer, transport.capabilities, transport.in_process
             self.error_destination = transport.error_destination
             closers = list(chain.from_iterable(map(ReopenedSession.install, reopened)))
@@ -431,7 +431,7 @@ class ReconnectingTransport(Transport):
 
     def close(self, deadline: float | None) -> None:
         with self.lock:
-            transport, self.present, self._present_listener = self.present, None, None
+            transport, self.present, self._current_listener = self.present, None, None
             thread = self._thread
             self.final_error = self.final_error or IllegalStateError("this transport is closed")
         self._retry_wakeup.wake()
