@@ -28,13 +28,13 @@ _queries: WeakKeyDictionary[RunningTrigger, CachedQuery[dict[str, float]]] = Wea
 def gauges(worker: HasTriggers) -> dict[str, dict[str, float]]:
     """Return the available `GAUGES` by trigger. Waits at most `QUERY_TIMEOUT` for the histories. Thread-safe."""
     triggers = dict(worker.triggers)
-    runs = {name: _refresh(trigger) for name, trigger in triggers.items()}
+    queries = {name: _refresh(trigger) for name, trigger in triggers.items()}
     values = {}
-    for name, run in runs.items():
+    for name, query in queries.items():
         values[name] = {"handler.longest": max((seconds for _, seconds in triggers[name].running_for(0)), default=0.0)}
         # Omit the gauges of a failed or late query, because reporting zero would wrongly clear an alert.
-        if run is not None and run.wait(QUERY_TIMEOUT) and run.future.exception() is None:
-            values[name] |= run.future.result()
+        if query is not None and query.wait(QUERY_TIMEOUT) and query.future.exception() is None:
+            values[name] |= query.future.result()
     return values
 
 

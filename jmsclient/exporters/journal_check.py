@@ -39,11 +39,11 @@ class JournalFinding:
 class _IdState:
     """The journal lines seen so far for one id of one trigger."""
 
-    running: Line | None = None  # the line that started a handler run whose end has not been seen
-    claimed: Line | None = None
-    completed: Line | None = None
+    start_line: Line | None = None  # the line that started a handler run whose end has not been seen
+    claim_line: Line | None = None
+    completion_line: Line | None = None
     recorded: bool = False
-    unacknowledged: Line | None = None
+    unacknowledged_line: Line | None = None
 
 
 @dataclass(slots=True)
@@ -79,7 +79,7 @@ class JournalCheck:
         self._parts_by_run: dict[str, list[list[Line]]] = {}  # the lines of each process, as one list per journal file
         self._report = Report()
         self._last_times: dict[str, float] = {}  # the time of each process run's last line
-        self._closed: set[str] = set()
+        self._closed_runs: set[str] = set()
 
     def read(self, lines: Iterable[str]) -> int:
         """Add the lines of one file, and return how many of them are valid journal lines."""
@@ -96,7 +96,7 @@ class JournalCheck:
                 self._report.unreadable += 1
                 continue
             if line.get("event") == CLOSED:
-                self._closed.add(run)
+                self._closed_runs.add(run)
             lines_by_run.setdefault(run, []).append(line)
         for run, part in lines_by_run.items():
             self._parts_by_run.setdefault(run, []).append(part)
@@ -124,12 +124,12 @@ class JournalCheck:
             self._apply_line(ids, timestamp, line)
         report.ids = len(ids)
         report.runs = len(self._last_times)
-        report.cut = len(self._last_times.keys() - self._closed)
+        report.cut = len(self._last_times.keys() - self._closed_runs)
         for (trigger, id_), state in ids.items():
-            report.unfinished += state.running is not None
-            if state.unacknowledged is not None:
-                line = state.unacknowledged
-                certain = line["run"] in self._closed or self._last_times[line["run"]] - line["time"] > KILL_LOSS_WINDOW
+            report.unfinished += state.start_line is not None
+            if state.unacknowledged_line is not None:
+                line = state.unacknowledged_line
+                certain = line["run"] in self._closed_runs or self._last_times[line["run"]] - line["time"] > KILL_LOSS_WINDOW
                 self._add_finding(UNACKNOWLEDGED, trigger, id_, f"completed {_describe_origin(line)}", certain=certain)
         return report
 
@@ -142,15 +142,15 @@ class JournalCheck:
         state = ids.setdefault((str(trigger), str(id_)), _IdState())
         match name:
             case "claimed":
-                state.claimed = line
+                state.claim_line = line
             case "new" if line.get("claimed"):
                 self._on_new(state, timestamp, line)
             case "completed" if line.get("recorded"):
-                state.running, state.completed, state.recorded, state.unacknowledged = None, line, True, line
+                state.start_line, state.completion_line, state.recorded, state.unacknowledged_line = None, line, True, line
             case "completed" | "parked":
-                state.running, state.recorded = None, True
-            case "released" | "given_back" if state.running is not None and state.running["run"] == line["run"]:
-                state.running = None
+                state.start_line, state.recorded = None, True
+            case "released" | "given_back" if state.start_line is not None and state.start_line["run"] == line["run"]:
+                state.start_line = None
             case "duplicate" | "in_doubt" | "history_unavailable":
                 state.recorded = True
             case "acknowledged":
@@ -163,12 +163,14 @@ class JournalCheck:
         (`retrying`, an abandoned `processing` or a decided `in_doubt`). A completed run may be repeated only if the replaced entry
         was `forgotten` or `dead_lettered`.
         """
-        claim, state.claimed = state.claimed, None
+        claim, state.claim_line = state.claim_line, None
         took_over = claim is not None and claim.get("over") is not None
         rerun_intended = claim is not None and claim.get("over") in ("forgotten", "dead_lettered")
-        earlier_line = (None if rerun_intended else state.completed) or (None if took_over else state.running)
+        earlier_line = (None if rerun_intended else state.completion_line) or (None if took_over else state.start_line)
         if earlier_line is not None and timestamp - earlier_line["time"] < self._history_ttl:
-            circumstance = "after it was completed" if state.completed is not None else "although a first run has no known end"
+            circumstance = (
+                "after it was completed" if state.completion_line is not None else "although a first run has no known end"
+            )
             loss_note = ", the history had lost it" if line.get("history_lost") else ""
             self._add_finding(
                 RUN_TWICE,
@@ -176,12 +178,12 @@ class JournalCheck:
                 line["id"],
                 f"{circumstance}{loss_note}: first {_describe_origin(earlier_line)}, again {_describe_origin(line)}",
             )
-        state.running, state.completed, state.recorded = line, None, False
+        state.start_line, state.completion_line, state.recorded = line, None, False
 
     def _on_acknowledged(self, state: _IdState, line: Line) -> None:
         if not state.recorded:
             self._add_finding(UNRECORDED, line["trigger"], line["id"], _describe_origin(line))
-        state.unacknowledged = None
+        state.unacknowledged_line = None
 
     def _add_finding(self, kind: str, trigger: str | None, id_: str | None, text: str, *, certain: bool = True) -> None:
         self._report.findings.append(JournalFinding(kind=kind, trigger=trigger, id=id_, text=text, certain=certain))

@@ -106,14 +106,14 @@ def outboxes(worker: HasTriggers) -> dict[str, dict[str, float]]:
 
 def standstills(worker: HasTriggers) -> dict[tuple[str, str], Standstill | None]:
     """Return the longest current stall by trigger and cause, such as "history" or "send". Thread-safe, and does not block."""
-    waits = {
+    by_trigger_and_kind = {
         (name, kind): standstill
         for name, trigger in list(worker.triggers.items())
         for kind, standstill in trigger.standstills.items()
     }
     for name, relay in list(getattr(worker, "relays", {}).items()):
-        waits[name, "outbox"], waits[name, "relay"] = relay.store_standstill, relay.send_standstill
-    return waits
+        by_trigger_and_kind[name, "outbox"], by_trigger_and_kind[name, "relay"] = relay.store_standstill, relay.send_standstill
+    return by_trigger_and_kind
 
 
 def buffers(worker: HasTriggers) -> dict[str, dict[str, int]]:

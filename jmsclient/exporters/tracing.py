@@ -134,7 +134,7 @@ class _ErrorGuard:
     def __enter__(self) -> None:
         pass
 
-    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, frames: TracebackType | None) -> bool:
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None) -> bool:
         if not isinstance(error, Exception):
             return False
         if not self._reported:
@@ -216,8 +216,8 @@ def _extract(content: Content) -> context.Context:
 
 
 def _link(sender: context.Context, content: Content) -> Link | None:
-    linked = trace.get_current_span(sender).get_span_context()
-    return Link(linked, _id_attributes(content)) if linked.is_valid else None
+    span_context = trace.get_current_span(sender).get_span_context()
+    return Link(span_context, _id_attributes(content)) if span_context.is_valid else None
 
 
 def _id_attributes(content: Content) -> Attributes:

@@ -81,8 +81,8 @@ class Supervisor:
             finally:
                 # Also stop a child that was being started when the signal arrived.
                 self._stop(max(GRACEFUL_STOP, signals.requests))
-                clean = [child.join() for child in self._children()]
-        return signals.exit_code(clean=all(clean))
+                clean_exits = [child.join() for child in self._children()]
+        return signals.exit_code(clean=all(clean_exits))
 
     def _stop(self, requests: int) -> None:
         self.stopping = True

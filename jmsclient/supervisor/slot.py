@@ -17,10 +17,10 @@ from jmsclient.trigger.running import TriggerState
 from jmsclient.worker.shutdown import KILL
 
 RESTART_POLICY = ReconnectPolicy(initial_delay=0.5, max_delay=30.0)
-MISCONFIGURED = 2
+CONFIG_ERROR_EXIT_CODE = 2
 """The exit code of a child with invalid settings."""
 STARTUP_PERIOD = 90.0
-"""Seconds after the first child's start during which the exit code `MISCONFIGURED` stops the whole worker.
+"""Seconds after the first child's start during which the exit code `CONFIG_ERROR_EXIT_CODE` stops the whole worker.
 
 Later, that code may have a temporary cause such as a full disk, so the child is restarted.
 """
@@ -69,7 +69,7 @@ class ProcessSlot:
         elif child.exit_code is not None:
             self.child = None
             child.join()
-            if child.exit_code == MISCONFIGURED and not self.restarts and now - self._started < STARTUP_PERIOD:
+            if child.exit_code == CONFIG_ERROR_EXIT_CODE and not self.restarts and now - self._started < STARTUP_PERIOD:
                 raise ConfigurationError(f"process {self.number} cannot start, for the reason above; all others were stopped")
             self._schedule_restart(now, f"(pid {child.pid}) {child.exit_description}")
         elif self._liveness is not None and self._liveness.has_failed(now):

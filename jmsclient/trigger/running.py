@@ -264,11 +264,14 @@ class RunningTrigger:
     @property
     def standstills(self) -> dict[str, Standstill | None]:
         """The longest current stalls, with the keys "history" and "send" (not for applications)."""
-        waits = [*self._lane_group.history_standstills.copy().values(), *(pipeline.rerun_standstill for pipeline in self.pipelines)]
+        history_standstills = [
+            *self._lane_group.history_standstills.copy().values(),
+            *(pipeline.rerun_standstill for pipeline in self.pipelines),
+        ]
         if self.declaration.same_transaction and self.declaration.history is not None:
-            waits.append(self.declaration.history.transaction_standstill)
+            history_standstills.append(self.declaration.history.transaction_standstill)
         return {
-            "history": None if self._disabled else longest_standstill(filter(None, waits)),
+            "history": None if self._disabled else longest_standstill(filter(None, history_standstills)),
             "send": self._publisher.watch.standstill,
         }
 
@@ -393,17 +396,17 @@ class RunningTrigger:
         Their leases are no longer renewed, their messages are released, and the trigger continues with new handlers (OP-11). Raises
         the same errors as `enable`.
         """
-        hanging = [item for item, _ in self.running_for(0.0) if item.token in tokens]
-        for item in hanging:
+        hung_items = [item for item, _ in self.running_for(0.0) if item.token in tokens]
+        for item in hung_items:
             item.freed = True
-        if hanging and not self._disabled:
+        if hung_items and not self._disabled:
             self.disable(actor=actor)
             self._enable(actor, suspended=self._lane_group.suspended)
 
     def _open(self, suspended_by: str | None, *, exhausted: bool = False) -> None:
         """Open all lanes. If one fails to open, close the others and re-raise."""
         declaration, numbers = self.declaration, range(len(self._counters))
-        size = declaration.concurrency if declaration.transacted else 1
+        pool_size = declaration.concurrency if declaration.transacted else 1
         self._lane_group = replace(self._new_lane_group(), begins_suspended_by=suspended_by, begins_exhausted=exhausted)
 
         def open_lane(number: int, group: LaneGroup) -> Lane:
@@ -412,13 +415,13 @@ class RunningTrigger:
         pools = tuple(
             LanePool(
                 declaration.name,
-                numbers[first : first + size],
+                numbers[first : first + pool_size],
                 open_lane,
                 self._lane_group,
                 self._clock,
                 is_elastic=self._is_elastic(),
             )
-            for first in numbers[::size]
+            for first in numbers[::pool_size]
         )
         try:
             for pool in pools:

@@ -57,13 +57,13 @@ class Health:
                     emit("worker", "handlers_stuck", text, level=logging.ERROR, trigger=name)
                 continue
             for pipeline in trigger.pipelines:
-                since = self._pinged_at.get(pipeline)
-                if since is None:
+                pinged_at = self._pinged_at.get(pipeline)
+                if pinged_at is None:
                     self._pinged_at[pipeline] = now
                     pipeline.post(partial(self._on_pong, pipeline))
-                elif now - since > self._loop_timeout(trigger):
+                elif now - pinged_at > self._loop_timeout(trigger):
                     stuck.append(name)
-                    self._report_stuck_loop(name, pipeline, now - since)
+                    self._report_stuck_loop(name, pipeline, now - pinged_at)
         return stuck
 
     def _on_pong(self, pipeline: Pipeline) -> None:

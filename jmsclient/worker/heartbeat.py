@@ -92,8 +92,8 @@ class Heartbeat:
             for notice in sorted(requests, key=lambda request: -request.age):
                 if notice.name != WATCHED and notice.name not in self._results:
                     self._results[notice.name] = self._handle_request(notice.text)
-            beat = HeartbeatRecord(status=status_of(self._worker_run), interval=self._interval, answers=dict(self._results))
-            board.post(HEARTBEATS, self._run_id, json.dumps(beat), STATUS_TTL + self._interval)
+            heartbeat = HeartbeatRecord(status=status_of(self._worker_run), interval=self._interval, answers=dict(self._results))
+            board.post(HEARTBEATS, self._run_id, json.dumps(heartbeat), STATUS_TTL + self._interval)
         except JmsClientError as error:
             if board not in self._failing_boards:
                 emit(

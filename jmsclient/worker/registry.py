@@ -124,8 +124,8 @@ class TriggerRegistry:
 
     def trigger(self, destination: str | Destination, settings: TriggerSettings) -> Callable[[Function], Function]:
         """Return the decorator of `Worker.trigger`."""
-        parsed = parse_destination(destination)
-        return self._decorator("trigger", parsed.address, {**settings}, destination=parsed)
+        parsed_destination = parse_destination(destination)
+        return self._decorator("trigger", parsed_destination.address, {**settings}, destination=parsed_destination)
 
     def join(
         self,

@@ -289,7 +289,7 @@ class WorkerRun:
             worker=this_process(),
             clock=self._clock,
             on_failed=self._wakeup.wake,
-            on_recovered=partial(self._resume_monitored, declaration.monitor),
+            on_recovered=partial(self._resume_triggers_with_monitor, declaration.monitor),
             request_timeout=self._config.options.request_timeout,
             watchdog=self._watchdog,
             default_read_ahead=self._config.options.default_read_ahead,
@@ -311,7 +311,7 @@ class WorkerRun:
         self.connection_error = error if isinstance(error, ConnectionLostError) else ConnectionLostError(str(error))
         self._wakeup.wake()
 
-    def _resume_monitored(self, monitor: Callable[[], bool] | None) -> None:
+    def _resume_triggers_with_monitor(self, monitor: Callable[[], bool] | None) -> None:
         """Resume all triggers that use this monitor function, because it has returned True (TR-60). Runs on a pipeline's thread."""
         for trigger in list(self.triggers.values()):
             if trigger.declaration.monitor == monitor:

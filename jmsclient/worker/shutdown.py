@@ -91,10 +91,10 @@ class Signals:
         """Block the stop signals while this thread forks, because Python discards signals that a child receives just after the
         fork.
         """
-        self._fork_state.held = block(self._handled_signals())
+        self._fork_state.blocked_signals = block(self._handled_signals())
 
     def _unblock_signals(self) -> None:
-        unblock(self._fork_state.held)
+        unblock(self._fork_state.blocked_signals)
 
     def _restore_default_handlers(self) -> None:
         """Restore the default signal handlers in a forked child, such as a pool process, so that its first signal ends it."""

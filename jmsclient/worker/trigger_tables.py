@@ -55,11 +55,11 @@ class TriggerTables:
     def source(self, definition: TriggerDefinition) -> SettingsSource:
         """Return the `history` and `concurrency` that the tables set for a trigger, which override the worker-wide settings."""
         values = self.of(definition)
-        shared: dict[str, TableValue] = {key: values[key] for key in ("history", "concurrency") if key in values}
+        overrides: dict[str, TableValue] = {key: values[key] for key in ("history", "concurrency") if key in values}
         settings = self.apply(definition).settings
         if "ordered" in values and settings["ordered"] and not settings.get("order_by"):
-            shared.setdefault("concurrency", replace(values["ordered"], value=1))
-        return SettingsSource({key: entry.value for key, entry in shared.items()}, lambda key: shared[key].origin)
+            overrides.setdefault("concurrency", replace(values["ordered"], value=1))
+        return SettingsSource({key: entry.value for key, entry in overrides.items()}, lambda key: overrides[key].origin)
 
     @contextmanager
     def citing_origins(self, definition: TriggerDefinition) -> Iterator[None]:

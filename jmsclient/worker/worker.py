@@ -367,8 +367,8 @@ class Worker:
         finally:
             run.finish()
 
-    def _run_hosted(self, listening: Callable[[], object]) -> None:
-        if errors := self._run_until_stopped(listening).errors:
+    def _run_hosted(self, on_stoppable: Callable[[], object]) -> None:
+        if errors := self._run_until_stopped(on_stoppable).errors:
             raise errors[0]
 
     @contextmanager
@@ -394,12 +394,12 @@ def current_run(worker: Worker) -> WorkerRun:
     return worker._run
 
 
-def run_until_stopped(worker: Worker, listening: Callable[[], object]) -> StopReport:
+def run_until_stopped(worker: Worker, on_stoppable: Callable[[], object]) -> StopReport:
     """Run the worker as `Worker.run` does, and call `on_stoppable` once `request_stop` can take effect.
 
     Stop requests that are made before that call are ignored.
     """
-    return worker._run_until_stopped(listening)
+    return worker._run_until_stopped(on_stoppable)
 
 
 def isolated(worker: Worker, environment: WorkerEnvironment) -> AbstractContextManager[tuple[DeclaredTrigger, ...]]:

@@ -48,10 +48,10 @@ def bind(function: Callable[..., Any], *, transacted: bool = False) -> Callable[
         ConfigurationError: A parameter cannot be filled, or the handler is a generator.
     """
     arguments = _plan_arguments(function, lambda hint: hint, transacted=transacted)
-    checked = _with_result_check(function)
+    checked_function = _with_result_check(function)
 
     def call(message: Message, delivery: Delivery) -> Any:
-        return checked(*[argument(message, delivery) for argument in arguments])
+        return checked_function(*[argument(message, delivery) for argument in arguments])
 
     if arguments == [_message_argument]:
         return CallWithMessage(function, function)
@@ -60,7 +60,7 @@ def bind(function: Callable[..., Any], *, transacted: bool = False) -> Callable[
         return CallWithMessage(function, lambda message: function(*[argument(message, no_delivery) for argument in arguments]))
     if arguments[1:] == [_delivery_argument]:  # shortcut for the common signature (body, delivery)
         body = arguments[0]
-        return lambda message, delivery: checked(body(message, delivery), delivery)
+        return lambda message, delivery: checked_function(body(message, delivery), delivery)
     return call
 
 

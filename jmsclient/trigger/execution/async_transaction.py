@@ -22,7 +22,7 @@ from jmsclient.destination import Destination
 from jmsclient.errors import IllegalStateError
 from jmsclient.jms.core.closing import Timeout
 from jmsclient.jms.sending.producer_core import ProducerCore
-from jmsclient.trigger.execution.handler_session import DONE_BY_TRIGGER, USED_OUTSIDE_HANDLER, LaneSession
+from jmsclient.trigger.execution.handler_session import TRIGGER_COMMITS_HINT, USED_OUTSIDE_HANDLER_TEXT, LaneSession
 from jmsclient.trigger.execution.transaction import HandlerTransaction
 from jmsclient.trigger.state.work_item import WorkItem
 
@@ -42,7 +42,7 @@ class HandlerSessionState(SessionState):
 
     def check_owner(self, task: asyncio.Task[Any] | None = None, *, for_rollback: bool = False) -> None:
         if not self.in_use:
-            raise IllegalStateError(USED_OUTSIDE_HANDLER)
+            raise IllegalStateError(USED_OUTSIDE_HANDLER_TEXT)
         self.core.guard.check_owner(get_ident())
 
     async def call(self, call: Callable[[], T]) -> T:
@@ -59,7 +59,7 @@ class AsyncHandlerSession(Session):
 
     async def commit(self) -> None:
         """Raise IllegalStateError, because the trigger commits."""
-        raise IllegalStateError(f"commit: {DONE_BY_TRIGGER}")
+        raise IllegalStateError(f"commit: {TRIGGER_COMMITS_HINT}")
 
     async def rollback(self) -> None:
         """Request a rollback and a redelivery of the message, which happen after the handler returns."""
@@ -67,7 +67,7 @@ class AsyncHandlerSession(Session):
         self._handler_state.lane_session.request_rollback()
 
     async def _close(self, timeout: Timeout, *, failed: bool) -> None:
-        raise IllegalStateError(f"close: {DONE_BY_TRIGGER}")
+        raise IllegalStateError(f"close: {TRIGGER_COMMITS_HINT}")
 
 
 class AsyncHandlerTransaction(HandlerTransaction):

@@ -106,9 +106,9 @@ class BatchArguments:
         """
         requests: SendRequests = []
         for item, delivery in self._members:
-            sent = delivery.mark_returned()
+            queued_sends = delivery.mark_returned()
             if delivery.failure is None:
-                requests += [(item.token, pending) for pending in sent]
+                requests += [(item.token, pending) for pending in queued_sends]
             else:
                 self._errors[item.token] = delivery.failure
         return requests

@@ -97,17 +97,17 @@ class HandlerExecutor:
         is_simple = not (needs_context or self._wraps_async)
         self._call_with_message = call if isinstance(call, CallWithMessage) and is_simple else None
         self._function: Any = self._call_with_message and self._call_with_message.function
-        on_threads = not self.inline and (
+        uses_threads = not self.inline and (
             not self._handler_is_async or (declaration.resolver is not None and not self._resolver_is_async)
         )
         execute = self._execute if self._function is None else self._execute_with_message
         self._chain = chain = CallChain(declaration, execute, self._execute_async, peer=peer, timeout=timeout)
         is_adaptive = may_be_inline and not self._handler_is_async and declaration.resolver is None
         self._threads = HandlerThreads(
-            name, concurrency if on_threads else 0, chain, self.finished, wakeup.wake, is_adaptive=is_adaptive
+            name, concurrency if uses_threads else 0, chain, self.finished, wakeup.wake, is_adaptive=is_adaptive
         )
-        on_loop = self._handler_is_async or self._resolver_is_async or self._wraps_async
-        self._loop = HandlerLoop(name, concurrency, chain, self._on_done, declaration.loop) if on_loop else None
+        uses_loop = self._handler_is_async or self._resolver_is_async or self._wraps_async
+        self._loop = HandlerLoop(name, concurrency, chain, self._on_done, declaration.loop) if uses_loop else None
         self._stopped = False
 
     def begin(self) -> None:
@@ -314,8 +314,8 @@ class HandlerExecutor:
     def _begin(self, job: HandlerJob) -> Arguments | None:
         """Start a call and build its arguments. Return None if no message of a batch has a usable body."""
         job.call.advance(RUNNING)
-        transaction, on_loop = self._transaction, self._handler_is_async or self._wraps_async
-        session = None if transaction is None else transaction.grant_access(current_thread_only=not on_loop)
+        transaction, uses_loop = self._transaction, self._handler_is_async or self._wraps_async
+        session = None if transaction is None else transaction.grant_access(current_thread_only=not uses_loop)
         if isinstance(job, WorkItem):
             return MessageArguments(job, self._delivery(job, session))
         arguments = BatchArguments(job, [self._delivery(item, session) for item in job.items], self._call)

@@ -28,8 +28,8 @@ from jmsclient.jms.sending.producer_core import ProducerCore
 from jmsclient.jms.session import Session
 from jmsclient.options import AcknowledgeMode
 
-DONE_BY_TRIGGER = "the trigger does this after the handler returns; raise an exception to roll the transaction back"
-USED_OUTSIDE_HANDLER = (
+TRIGGER_COMMITS_HINT = "the trigger does this after the handler returns; raise an exception to roll the transaction back"
+USED_OUTSIDE_HANDLER_TEXT = (
     "this session is valid only until the handler returns and, for a plain function, only on its thread; "
     "elsewhere, send with a producer of your own connection"
 )
@@ -49,13 +49,13 @@ class HandlerSessionGuard(SessionGuard):
 
     _handler_thread = NO_THREAD
     _listener_thread = 0
-    _run: object = None
+    _call_id: object = None
 
     @property
     def owner(self) -> int:
         if self._listener_thread:
             return self._listener_thread
-        return self._handler_thread if _CURRENT_CALL.get(self._run) is self._run else NO_THREAD
+        return self._handler_thread if _CURRENT_CALL.get(self._call_id) is self._call_id else NO_THREAD
 
     @owner.setter
     def owner(self, thread: int) -> None:
@@ -63,8 +63,8 @@ class HandlerSessionGuard(SessionGuard):
 
     def grant_access(self, thread: int) -> None:
         """Allow session calls from the current context on the thread with the id `thread`. The id 0 allows any thread."""
-        self._run = run = object()
-        _CURRENT_CALL.set(run)
+        self._call_id = call_id = object()
+        _CURRENT_CALL.set(call_id)
         self._handler_thread = thread
 
     def revoke(self) -> None:
@@ -77,14 +77,14 @@ class HandlerSessionGuard(SessionGuard):
         The owner is checked again once the session is locked, because access may have been revoked after the first check.
         """
 
-        def checked() -> T:
+        def call_if_owner() -> T:
             self.check_owner(get_ident())
             return call()
 
-        return super().run(checked)
+        return super().run(call_if_owner)
 
     def owner_error(self) -> IllegalStateError:
-        return super().owner_error() if self._listener_thread else IllegalStateError(USED_OUTSIDE_HANDLER)
+        return super().owner_error() if self._listener_thread else IllegalStateError(USED_OUTSIDE_HANDLER_TEXT)
 
 
 class LaneSession:
@@ -149,7 +149,7 @@ class HandlerSession(Session):
 
     def commit(self) -> None:
         """Raise IllegalStateError, because the trigger commits."""
-        raise IllegalStateError(f"commit: {DONE_BY_TRIGGER}")
+        raise IllegalStateError(f"commit: {TRIGGER_COMMITS_HINT}")
 
     def rollback(self) -> None:
         """Request a rollback after the handler returns. The message is then redelivered as New."""
@@ -157,4 +157,4 @@ class HandlerSession(Session):
 
     def close(self, timeout: Timeout = PER_CALL) -> None:
         """Raise IllegalStateError, because the session belongs to the trigger."""
-        raise IllegalStateError(f"close: {DONE_BY_TRIGGER}")
+        raise IllegalStateError(f"close: {TRIGGER_COMMITS_HINT}")

@@ -58,7 +58,7 @@ class MiddlewareChain:
         record, result = job.call, None
         try:
             with ExitStack() as stack:
-                call = self._describe(job, is_async=False)
+                call = self._to_handler_call(job, is_async=False)
                 for hook in self._hooks:
                     stack.enter_context(hook(call))
                     stack.push(partial(_fail_on_error, record))
@@ -67,7 +67,7 @@ class MiddlewareChain:
                     raise record.error
         except BaseException as error:  # noqa: BLE001  # any error of the handler or middleware is the result of the call
             result = error
-        self._store(record, result)
+        self._record_result(record, result)
 
     async def execute_async(self, job: Job) -> None:
         if isinstance(job, ResolverCall):
@@ -76,7 +76,7 @@ class MiddlewareChain:
         record, result = job.call, None
         try:
             async with AsyncExitStack() as stack:
-                call = self._describe(job, is_async=True)
+                call = self._to_handler_call(job, is_async=True)
                 for hook in self._hooks:
                     if isinstance(manager := hook(call), AbstractAsyncContextManager):
                         await stack.enter_async_context(manager)
@@ -88,9 +88,9 @@ class MiddlewareChain:
                     raise record.error
         except BaseException as error:  # noqa: BLE001  # any error of the handler or middleware is the result of the call
             result = error
-        self._store(record, result)
+        self._record_result(record, result)
 
-    def _describe(self, job: HandlerJob, *, is_async: bool) -> WorkCall:
+    def _to_handler_call(self, job: HandlerJob, *, is_async: bool) -> WorkCall:
         items = job.items
         return WorkCall(
             trigger=self._declaration.name,
@@ -101,7 +101,7 @@ class MiddlewareChain:
             items=items,
         )
 
-    def _store(self, record: CallRecord, result: BaseException | None) -> None:
+    def _record_result(self, record: CallRecord, result: BaseException | None) -> None:
         """Record the error that left the middleware, or None, as the call's result, unless that could lose or repeat a message."""
         if result is None or record.error is not None:
             record.overrule(result)

@@ -87,7 +87,7 @@ class Publisher:
         self._transport = transport
         self._clock = clock
         self._ids = MessageIds()
-        self._opened: deque[SenderCache] = deque()
+        self._sender_caches: deque[SenderCache] = deque()
         self._pools = {transacted: SessionPool[PooledSession]() for transacted in (False, True)}
 
     def prepare(self, token: str, pending: PendingMessage) -> OutgoingMessage:
@@ -222,8 +222,8 @@ class Publisher:
     def close(self) -> None:
         """Close the send queue and all sessions. Idempotent."""
         self.queue.close()
-        while self._opened:
-            self._opened.pop().close()
+        while self._sender_caches:
+            self._sender_caches.pop().close()
         for pool in self._pools.values():
             pool.clear()
 
@@ -247,7 +247,7 @@ class Publisher:
     def _open_session(self, *, transacted: bool) -> PooledSession:
         transport_session = self._transport.open_session(transacted=transacted, deadline=self._clock.deadline(SEND_TIMEOUT))
         session = PooledSession(transport_session, self._clock)
-        self._opened.append(session.senders)
+        self._sender_caches.append(session.senders)
         return session
 
 

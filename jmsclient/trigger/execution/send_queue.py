@@ -170,8 +170,8 @@ class SendQueue:
     def _attempt(self, backlog: SendBacklog, mode: SendMode) -> None:
         contents = [message.content for publication in backlog.sending for message in publication.attempted]
         # After a request timeout, allow more time, because the sender has to be reopened within the same deadline.
-        slow_to_open = isinstance(backlog.error, RequestTimeoutError)
-        deadline = self._clock.deadline(SEND_TIMEOUT if slow_to_open else ATTEMPT_TIMEOUT)
+        last_attempt_timed_out = isinstance(backlog.error, RequestTimeoutError)
+        deadline = self._clock.deadline(SEND_TIMEOUT if last_attempt_timed_out else ATTEMPT_TIMEOUT)
         atomic = mode is SendMode.ATOMIC and len(contents) > len(backlog.sending)
         error = None
         try:
@@ -241,12 +241,12 @@ class SendQueue:
             else:  # the publication's remaining messages are for another destination
                 self._enqueue(publication)
         backlog.waiting[:0] = to_retry
-        blocked = bool(to_retry) and error is not None and not is_permanent(error)
-        backlog.error = error if blocked else None
-        backlog.delay = next_delay(backlog.delay, FIRST_DELAY, MAX_DELAY) if blocked and not confirmed else 0.0
+        is_blocked = bool(to_retry) and error is not None and not is_permanent(error)
+        backlog.error = error if is_blocked else None
+        backlog.delay = next_delay(backlog.delay, FIRST_DELAY, MAX_DELAY) if is_blocked and not confirmed else 0.0
         backlog.retry_at = self._clock.monotonic() + backlog.delay
         self._drop_if_empty(backlog)
-        return blocked
+        return is_blocked
 
     def _retry_or_finish(self, publication: Publication, error: BaseException, *, in_doubt: bool, shared: bool) -> bool:
         """Return True if the publication gets another attempt, and otherwise end it."""

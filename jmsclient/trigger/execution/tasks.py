@@ -131,13 +131,13 @@ class HandlerLoop:
         This is a done callback, because a task that is cancelled before its first step runs none of its own code.
         """
         job = self._tasks.pop(task)
-        escaped = asyncio.CancelledError() if task.cancelled() else task.exception()
+        task_error = asyncio.CancelledError() if task.cancelled() else task.exception()
         if isinstance(job, ResolverCall):
-            error = job.error = job.error or escaped
+            error = job.error = job.error or task_error
             job.interrupted = self._is_interruption(error, task)
         else:
-            if escaped is not None:
-                job.call.fail(escaped)
+            if task_error is not None:
+                job.call.fail(task_error)
             error = job.call.error
             if job.call.state is FAILED and self._is_interruption(error, task):
                 job.call.advance(CANCELLED)

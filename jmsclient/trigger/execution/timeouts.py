@@ -75,7 +75,7 @@ class HandlerTimeout:
         self._clock = clock
         self._stuck = stuck
         self._transaction = transaction
-        self._text = f"the handler did not return within its timeout of {seconds:g} s"
+        self._timeout_text = f"the handler did not return within its timeout of {seconds:g} s"
         self._idle: deque[CallThread] = deque()  # append, pop and remove are atomic
         self._stopped = False
 
@@ -115,7 +115,7 @@ class HandlerTimeout:
         thread.calls.put(call)
         try:
             if not done.wait(self._clock.remaining(deadline)):
-                error = HandlerAbandonedError(self._text).with_traceback(_traceback_of(thread))
+                error = HandlerAbandonedError(self._timeout_text).with_traceback(_traceback_of(thread))
                 if job.call.fail(error, state=ABANDONED):
                     self._stuck.abandoned[thread] = job.items
                     thread.calls.put(partial(self._report_late_return, thread))
@@ -167,12 +167,12 @@ class HandlerTimeout:
                 raise
             traceback = (error.__cause__ or error).__traceback__  # the cancellation's traceback shows where the handler waited
             if has_running_thread or thread_jobs.are_running():
-                text = f"{self._text}, and a blocking call that it started may still take effect"
+                text = f"{self._timeout_text}, and a blocking call that it started may still take effect"
                 abandoned = HandlerAbandonedError(text).with_traceback(traceback)
                 job.call.fail(abandoned, state=ABANDONED)
                 raise abandoned from None
             if isinstance(error, TimeoutError):
-                raise HandlerTimeoutError(self._text).with_traceback(traceback) from None
+                raise HandlerTimeoutError(self._timeout_text).with_traceback(traceback) from None
             raise
         finally:
             handle.cancel()

@@ -81,13 +81,13 @@ def history_transaction(
     except BaseException as error:
         if error is handler_error:
             raise
-        failure = _unrecorded(error)
+        failure = _wrap_history_error(error)
         call.fail(failure, CallPhase.TRANSACTION)
-        raise failure  # noqa: B904  # `_unrecorded` has set the cause
+        raise failure  # noqa: B904  # `_wrap_history_error` has set the cause
     call.advance(COMMITTED if completion is None else RECORDED)
 
 
-def _unrecorded(error: BaseException) -> BaseException:
+def _wrap_history_error(error: BaseException) -> BaseException:
     """Wrap a history error in UnrecordedError.
 
     Return other errors unchanged, because the handler's own writes caused them, as with a deferred constraint.

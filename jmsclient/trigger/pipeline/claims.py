@@ -78,10 +78,10 @@ class ClaimBatcher:
         """
         group: list[WorkItem] = []
         source, count = None, 0
-        received, new_token = Message.received, self._new_token
+        build_message, new_token = Message.received, self._new_token
         for arrival in arrivals:
             content, delivery_count = arrival.content, arrival.delivery_count
-            message = received(content, delivery_count, _refuse_acknowledge, arrival)
+            message = build_message(content, delivery_count, _refuse_acknowledge, arrival)
             if self._computes_keys and self._reject_unsafe_key(arrival, message):
                 continue
             try:
@@ -91,10 +91,10 @@ class ClaimBatcher:
                 policy = self._duplicate_policy.failure_policy
                 self._policy_runner.begin(item, policy.failed(item, error) if self._id_from is None else policy.no_key(item, error))
                 continue
-            checked = self._checks_all or (self._checks_persistent and arrival.persistent)
-            if key is None or not checked:
+            needs_check = self._checks_all or (self._checks_persistent and arrival.persistent)
+            if key is None or not needs_check:
                 id_, source_of_id = key or (None, None)
-                self._decide_unclaimed(WorkItem(arrival, message, id_, source_of_id, new_token()), checked=checked)
+                self._decide_unclaimed(WorkItem(arrival, message, id_, source_of_id, new_token()), checked=needs_check)
                 continue
             item = WorkItem(arrival, message, key[0], key[1], new_token())
             if self._body_check:
@@ -113,11 +113,11 @@ class ClaimBatcher:
 
         Return whether the message is being dead-lettered.
         """
-        exceeded = getattr(arrival, "exceeded_limit", None)
-        if exceeded is None and (not self._reads_identity or may_compute_key(arrival, self._duplicate_policy.max_deliveries)):
+        size_error = getattr(arrival, "exceeded_limit", None)
+        if size_error is None and (not self._reads_identity or may_compute_key(arrival, self._duplicate_policy.max_deliveries)):
             return False
         item, policy = WorkItem(arrival, message, None, None, self._new_token()), self._duplicate_policy.failure_policy
-        steps = policy.key_not_computed(item) if exceeded is None else policy.no_key(item, MessageLimitError(exceeded))
+        steps = policy.key_not_computed(item) if size_error is None else policy.no_key(item, MessageLimitError(size_error))
         self._policy_runner.begin(item, steps)
         return True
 

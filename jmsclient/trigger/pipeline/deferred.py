@@ -47,7 +47,7 @@ class DeferredMessages:
         self._copies: list[tuple[float, int, Arrival, Key]] = []
         self._failed: list[tuple[float, int, WorkItem, Outcome]] = []
         self._ended_keys: deque[Key] = deque()  # the keys of copies whose original delivery has ended; any thread may append
-        self._reported: deque[str | None] = deque(maxlen=context.declaration.window)
+        self._reported_ids: deque[str | None] = deque(maxlen=context.declaration.window)
         """The ids of the messages for which `order_waits` has been emitted."""
         self._rechecked_tokens: deque[str] = deque(maxlen=context.declaration.window)
         """The tokens of runs that had already ended when a copy arrived, so that the copy was rechecked at once.
@@ -98,7 +98,7 @@ class DeferredMessages:
     def take(self, now: float, limit: int) -> list[Arrival]:
         """Remove and return up to `limit` messages that are due to be checked again."""
         if self._ended_keys:
-            self._make_ended_due(now)
+            self._expedite_unblocked_copies(now)
         arrivals: list[Arrival] = []
         while self._copies and self._copies[0][0] <= now and len(arrivals) < limit:
             _, _, arrival, key = heapq.heappop(self._copies)
@@ -122,7 +122,7 @@ class DeferredMessages:
         if len(self) and release_all:
             for arrival in self.take_all():
                 self._in_flight.queue_settlement(arrival, RELEASE)
-        elif self._copies and self._max_hold < math.inf and self._first_release() <= now:
+        elif self._copies and self._max_hold < math.inf and self._next_release_time() <= now:
             self._release(now)
         any_due = not len(self) or bool(self._copies and (self._ended_keys or self._copies[0][0] <= now))
         while self._failed and self._failed[0][0] <= now:
@@ -138,7 +138,7 @@ class DeferredMessages:
         deadlines = [self._failed[0][0]] if self._failed else []
         if not self._copies:
             return deadlines
-        deadlines += [] if self._max_hold == math.inf else [self._first_release()]
+        deadlines += [] if self._max_hold == math.inf else [self._next_release_time()]
         if can_take:
             deadlines.append(0.0 if self._ended_keys else self._copies[0][0])
         return deadlines
@@ -146,9 +146,9 @@ class DeferredMessages:
     def _report_blocking(self, item: WorkItem, seconds: float, description: str) -> None:
         """Log, once per message, that the message blocks later ones and for how long (TR-62, TR-71)."""
         message_id = item.arrival.content.message_id
-        if not self._in_flight.is_ordered(item.arrival) or message_id in self._reported:
+        if not self._in_flight.is_ordered(item.arrival) or message_id in self._reported_ids:
             return
-        self._reported.append(message_id)
+        self._reported_ids.append(message_id)
         name, order_key = self._declaration.name, self._declaration.order_key
         others = "all others" if order_key is None else f"others with the same {order_key!r}"
         lease_left = round(item.entry.lease_left, 3) if item.entry is not None and item.entry.lease_alive else None
@@ -190,7 +190,7 @@ class DeferredMessages:
         self._ended_keys.append(key)
         self._wake()
 
-    def _make_ended_due(self, now: float) -> None:
+    def _expedite_unblocked_copies(self, now: float) -> None:
         """Make each deferred copy due now if the delivery that it waits for has left the trigger."""
         ended = {self._ended_keys.popleft() for _ in range(len(self._ended_keys))}
         self._copies = [(now if key in ended else due, order, arrival, key) for due, order, arrival, key in self._copies]
@@ -205,7 +205,7 @@ class DeferredMessages:
             self._in_flight.copy_waiters.remove(key, self._on_original_ended)
         return [arrival for _, _, arrival, _ in removed]
 
-    def _first_release(self) -> float:
+    def _next_release_time(self) -> float:
         return min(self._release_at(arrival) for _, _, arrival, _ in self._copies)
 
     def _release_at(self, arrival: Arrival) -> float:

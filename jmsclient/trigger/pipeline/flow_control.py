@@ -57,8 +57,8 @@ class PrefetchPacer:
         if elapsed >= PACING_PERIOD:
             self._taken_last_period = taken - self._taken_at_start if elapsed < 2 * PACING_PERIOD else 0
             self._period_start, self._taken_at_start = now, taken
-        paced = max(self._min_prefetch, self._taken_last_period, taken - self._taken_at_start)
-        buffer.max_prefetched = (paced if self._max_prefetch is None else min(paced, self._max_prefetch)) + max(0, free - waiting)
+        limit = max(self._min_prefetch, self._taken_last_period, taken - self._taken_at_start)
+        buffer.max_prefetched = (limit if self._max_prefetch is None else min(limit, self._max_prefetch)) + max(0, free - waiting)
 
 
 class FlowControl:
@@ -140,9 +140,9 @@ class FlowControl:
         elif self._is_held_too_long(now):  # release newer messages too, because they would overtake the oldest
             reason = f"a message waited {self._max_hold:.0f} s, half of the broker's time limit for unacknowledged messages"
             self._overdue.release_all(self._clock.monotonic() + DRAIN_TIMEOUT, reason, name="hold_limit")
-        waited = self._intake.buffer.oldest_age(now)
-        if self._idle_timeout and waited >= self._idle_timeout and not self._intake.release_counts(self._capabilities()):
-            self._overdue.release_all(self._clock.monotonic() + DRAIN_TIMEOUT, f"no handler was free for {waited:.0f} s")
+        oldest_age = self._intake.buffer.oldest_age(now)
+        if self._idle_timeout and oldest_age >= self._idle_timeout and not self._intake.release_counts(self._capabilities()):
+            self._overdue.release_all(self._clock.monotonic() + DRAIN_TIMEOUT, f"no handler was free for {oldest_age:.0f} s")
 
     def _is_held_too_long(self, now: float) -> bool:
         """Return whether a buffered message has waited for half of the broker's hold limit.

@@ -69,7 +69,7 @@ class HistoryOutage:
         self._policy = context.declaration.history_unavailable
         self._probe_delay = FIRST_PROBE_DELAY
         self._refuses_writes = False
-        self._record_until: dict[str, float] = {}
+        self._write_deadlines: dict[str, float] = {}
         """For each finished message, by token, the monotonic time at which it stops waiting for its history write."""
 
     def deadlines(self) -> list[float]:
@@ -83,9 +83,9 @@ class HistoryOutage:
         probe_at = self._status.probe_at
         if self._context.history is None or (probe_at is not None and now < probe_at):
             return
-        probing = probe_at is not None
+        is_probe = probe_at is not None
         try:
-            if probing:
+            if is_probe:
                 assert self._declaration.history is not None
                 probe_writes(self._declaration.history, self._declaration.name)
             self._context.history.exchange(self._on_refused)
@@ -94,7 +94,7 @@ class HistoryOutage:
             return
         finally:
             self._counters.store_time += self._context.history.time_spent()
-        if probing:
+        if is_probe:
             self._on_recovery()
 
     def _on_failure(self, error: HistoryUnavailableError) -> None:
@@ -152,7 +152,7 @@ class HistoryOutage:
         for item in list(in_flight.running.values()):
             if not item.claimed or item.renew_at is not None or item.parked is not None or item.call.state is UNCONFIRMED:
                 continue
-            if self._record_until.setdefault(item.token, now + RECORD_TIMEOUT) > now or not history.forget(item.token):
+            if self._write_deadlines.setdefault(item.token, now + RECORD_TIMEOUT) > now or not history.forget(item.token):
                 continue
             if item.call.state is SUCCEEDED:
                 text = "ran and is acknowledged; its completion is recorded when the history is available again"
@@ -178,7 +178,7 @@ class HistoryOutage:
 
     def _on_recovery(self) -> None:
         self._status.probe_at, self._refuses_writes = None, False
-        self._record_until.clear()
+        self._write_deadlines.clear()
         self._suspension.lane_group.history_standstills.pop(self, None)
         if self._policy == "suspend":
             self._suspension.end(REASON, "the history is available again", actor="probe")

@@ -54,15 +54,15 @@ class KeyOrder:
         arrivals = [item.arrival for item in items if item.call.state is not SUCCEEDED]
         arrivals += self._deferred.arrivals
         arrivals += in_flight.released_heads
-        busy = set(map(in_flight.key_of, arrivals)) - {None}
+        busy_keys = set(map(in_flight.key_of, arrivals)) - {None}
 
         def may_run(arrival: Arrival) -> bool:
             key = in_flight.key_of(arrival)
             if key is None:
                 return True
-            if key in busy:
+            if key in busy_keys:
                 return False
-            busy.add(key)
+            busy_keys.add(key)
             return True
 
         return may_run
@@ -89,13 +89,13 @@ class KeyOrder:
 
     def _warn_of_missing_key(self, taken: Collection[Arrival]) -> None:
         """Warn once if a message has no key, because a misspelt `order_by` would silently disable ordering."""
-        keyless = next((arrival for arrival in taken if self._in_flight.key_of(arrival) is None), None)
-        if keyless is None:
+        keyless_arrival = next((arrival for arrival in taken if self._in_flight.key_of(arrival) is None), None)
+        if keyless_arrival is None:
             return
         self._warned_no_key = True
         name, order_by = self._context.declaration.name, self._context.declaration.order_key
-        message_id = keyless.content.message_id
+        message_id = keyless_arrival.content.message_id
         is_computed = callable(self._context.declaration.order_by) or is_expression(order_by)
-        missing = f"key, because {order_by} returned none or raised" if is_computed else f"property {order_by!r}"
-        text = f"trigger {name!r}: message {message_id} has no {missing}; such messages run unordered"
+        missing_key_text = f"key, because {order_by} returned none or raised" if is_computed else f"property {order_by!r}"
+        text = f"trigger {name!r}: message {message_id} has no {missing_key_text}; such messages run unordered"
         emit("trigger", "no_order_key", text, level=logging.WARNING, trigger=name, message_id=message_id, order_by=order_by)

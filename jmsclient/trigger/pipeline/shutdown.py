@@ -34,7 +34,7 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 DEFAULT_GRACE = 30.0
 """The default number of seconds that handlers get to finish when a trigger stops."""
 CLOSE_TIMEOUT = 5.0
-STOPPED_WAITING = "the trigger stopped waiting for the broker before the commit"
+STOPPED_WAITING_TEXT = "the trigger stopped waiting for the broker before the commit"
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
@@ -223,7 +223,7 @@ class Shutdown:
             self._unfinished += 1
         transaction, phase = self._transaction, item.call.failed_in
         if transaction is not None and (phase is CallPhase.SEND or (phase is CallPhase.HANDLER and transaction.is_disconnected())):
-            self._roll_back(item, TransactionRolledBackError(STOPPED_WAITING))
+            self._roll_back(item, TransactionRolledBackError(STOPPED_WAITING_TEXT))
             return
         cause = "at the end of the grace period" if self.grace_is_over else "by the application"
         self._in_flight.emit("cancelled", item, logging.WARNING, f"was cancelled {cause} and is released to the broker")
@@ -239,7 +239,7 @@ class Shutdown:
             return False
         waiting_states = (RETURNED, SENDING, RUNNING) if self._transaction.is_in_session_call() else (RETURNED, SENDING)
         items = [item for item in self._in_flight.running.values() if item.call.state in waiting_states]
-        error = TransactionRolledBackError(STOPPED_WAITING)
+        error = TransactionRolledBackError(STOPPED_WAITING_TEXT)
         call = items[0].call if items else None  # a transacted lane runs one call at a time
         if not isinstance(call, SharedCallRecord) or not call.fail_before_commit(error):
             return False

@@ -29,8 +29,8 @@ class Throttle:
         self._full_batch_size = min(
             declaration.batch, declaration.window, declaration.batch if limiter is None else limiter.burst_size
         )
-        self._granted = 0
-        self._fill_until: float | None = None
+        self._permits = 0
+        self._batch_deadline: float | None = None
         self.wake_at: float | None = None
         """The time at which to try again, if the last iteration was throttled."""
 
@@ -38,10 +38,10 @@ class Throttle:
         """Acquire permits for up to `free` messages, and return how many the rate limit allows."""
         if self._limiter is None or free <= 0:
             return free
-        self._granted = self._limiter.acquire(now, free)
-        if not self._granted:
+        self._permits = self._limiter.acquire(now, free)
+        if not self._permits:
             self.wake_at = min(self._limiter.next_at, now + RECHECK_INTERVAL)
-        return self._granted
+        return self._permits
 
     def limit_to_batches(self, now: float, free: int) -> int:
         """Return how many of `free` messages to take from the buffer: only full batches, until `batch_wait` is over."""
@@ -49,13 +49,13 @@ class Throttle:
         if not self._batch_wait or self._in_flight.stopping:
             return free
         if not 0 < buffered < min(self._full_batch_size, free):
-            self._fill_until = None
+            self._batch_deadline = None
             return free if buffered >= free else buffered - buffered % self._full_batch_size
-        if self._fill_until is None:
-            self._fill_until = now + self._batch_wait
-        if now >= self._fill_until:
+        if self._batch_deadline is None:
+            self._batch_deadline = now + self._batch_wait
+        if now >= self._batch_deadline:
             return free
-        self.wake_at = self._fill_until
+        self.wake_at = self._batch_deadline
         return 0
 
     def on_taken(self, now: float) -> None:
@@ -63,7 +63,7 @@ class Throttle:
 
         Reset the `batch_wait` timer, and schedule another loop iteration at once, which requests more messages.
         """
-        self._fill_until = None
+        self._batch_deadline = None
         self.wake_at = now
 
     def refund_unused(self, ready: Sequence[WorkItem | ResolverCall]) -> None:
@@ -71,7 +71,7 @@ class Throttle:
 
         Retries in `ready` use none of this iteration's permits, because they reserve their own.
         """
-        if self._limiter is not None and self._granted:
-            started = sum(isinstance(job, ResolverCall) or not job.retries for job in ready)
-            self._limiter.refund(max(0, self._granted - started))
-            self._granted = 0
+        if self._limiter is not None and self._permits:
+            started_count = sum(isinstance(job, ResolverCall) or not job.retries for job in ready)
+            self._limiter.refund(max(0, self._permits - started_count))
+            self._permits = 0

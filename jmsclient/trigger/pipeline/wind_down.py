@@ -54,10 +54,10 @@ class WindDown:
         """Stop fetching permanently. `drains` is whether the broker can confirm that no message is in transit."""
         self._started_at = requested_at
         self._released_before = self._intake.buffer.released
-        expected = self._intake.buffer.granted
+        outstanding_demand = self._intake.buffer.granted
         self._intake.demand_suspended = True
         self._in_flight.demand.withdraw()
-        if expected and not drains:
+        if outstanding_demand and not drains:
             self._drained_at = self._clock.monotonic() + IN_TRANSIT_TIMEOUT
 
     def ends_at(self, deadline: float) -> float:

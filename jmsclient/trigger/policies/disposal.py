@@ -72,12 +72,12 @@ IN_DOUBT = "in_doubt: "
 """The prefix of the dead letter reason for a message that was In Doubt."""
 COPY_REFUSED = "JMS_jmsclient_copy_refused"
 """The property of a parked message that records why no error destination accepted it."""
-OWN_KEY_REASONS = ("id_reused", "unknown_version")
+SEPARATE_KEY_REASONS = ("id_reused", "unknown_version")
 """The In Doubt reasons for which a message is parked under a separate key.
 
 In these cases, another message or another format version occupies the history entry of its id.
 """
-_UNACCEPTABLE = (MessageFormatError, MessageTooLargeError)
+_MESSAGE_ERRORS = (MessageFormatError, MessageTooLargeError)
 _TOKEN = re.compile(r"[\w-]{1,64}", re.ASCII)
 """The format of a valid token. Tokens are checked because any sender can set the property, and some stores reject some text."""
 
@@ -119,7 +119,7 @@ class Disposal:
 
         Such a destination is skipped because some brokers close the connection at every refusal.
         """
-        self._rejects = rejects
+        self._broker_dead_letters = rejects
         self._entry_changed = entry_changed
         self._reported_refusals: set[str] = set()
         self.consumes_error_destination = (
@@ -213,7 +213,7 @@ class Disposal:
 
         A broker that routes rejected messages to an ordinary queue silently deletes them if no route is configured.
         """
-        return not self._has_fallback and self._rejects()
+        return not self._has_fallback and self._broker_dead_letters()
 
     def _copy(
         self, item: WorkItem, destinations: list[Destination], reason: str, error: BaseException | None = None
@@ -224,20 +224,22 @@ class Disposal:
         item.copying = True
         destinations, delay = list(destinations), COPY_RETRY_DELAY
         while (refusal := (yield from self._attempt_copy(item, destinations, reason, error))) is not None:
-            taken = item.arrival.settled and not self._declaration.transacted
-            if (_is_permanent(refusal) or taken) and (self._declaration.durable or (self._may_reject() and not taken)):
+            is_taken = item.arrival.settled and not self._declaration.transacted
+            if (_is_permanent(refusal) or is_taken) and (self._declaration.durable or (self._may_reject() and not is_taken)):
                 item.copying = False
                 return (yield from self._reject_or_park(item, reason, error, refusal))
-            item.unsendable = _is_unacceptable(refusal)
+            item.unsendable = _is_invalid_message(refusal)
             addresses = " or ".join(destination.address for destination in destinations)
             text = f"cannot be sent to {addresses}: {refusal}; it stays unacknowledged until a copy succeeds"
             self._emit("dead_letter_failed", item, logging.ERROR, text)
             if self._in_flight.stopping:
                 return Redeliver(RELEASE)
-            redelivered = isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not taken
-            if item.parked is not None or redelivered:  # the entry is `failed`, so the next delivery retries the copy
+            will_be_redelivered = (
+                isinstance(refusal, ConnectionLostError) and item.claimed and item.arrival.handed_over and not is_taken
+            )
+            if item.parked is not None or will_be_redelivered:  # the entry is `failed`, so the next delivery retries the copy
                 return Redeliver(RETRY)
-            if not (yield Wait(delay, interruptible=True)) or (self._in_flight.detached and not taken):
+            if not (yield Wait(delay, interruptible=True)) or (self._in_flight.detached and not is_taken):
                 return Redeliver(RELEASE)
             delay = next_delay(delay, COPY_RETRY_DELAY, MAX_COPY_DELAY)
         return None
@@ -253,8 +255,8 @@ class Disposal:
         """
         refusal: JmsClientError | None = None
         for destination in list(destinations):
-            until, refusal = self._refusals.get(destination, (0.0, None))
-            if refusal is not None and self._clock.monotonic() < until:
+            skip_until, refusal = self._refusals.get(destination, (0.0, None))
+            if refusal is not None and self._clock.monotonic() < skip_until:
                 continue
             refusal = yield SendCopy(destination, self._failure_properties(item, reason, error))
             if refusal is None:
@@ -262,7 +264,7 @@ class Disposal:
             if refusal is None or not _is_permanent(refusal):
                 break
             self._warn_of_refusal(destination, refusal, destinations)
-            if _is_unacceptable(refusal):
+            if _is_invalid_message(refusal):
                 continue  # do not skip this destination in future, because it may accept other messages
             if isinstance(refusal.__cause__, NotAQueueError):
                 continue  # an exchange routed this message nowhere, but may route the next
@@ -279,8 +281,8 @@ class Disposal:
         message runs if it is requeued.
         """
         after_release = None
-        if (run := self._failed_run_token(item)) is not None:
-            item.token = run
+        if (failed_run_token := self._failed_run_token(item)) is not None:
+            item.token = failed_run_token
             after_release = self._context.commands.release(item, State.RETRYING, 0.0)
         self._report_dead_letter(item, reason, "the broker's error destination")
         return Redeliver(
@@ -326,7 +328,7 @@ class Disposal:
         item.renew_at = None
         if item.id is None:  # each parked message without an id gets a generated one (TR-32)
             item.id, item.source = f"none:{new_token()}", "made-up"
-        elif reason in OWN_KEY_REASONS:
+        elif reason in SEPARATE_KEY_REASONS:
             item.id, item.source = _parked_id(item, reason), reason
         else:
             item.id = _parked_id(item, reason)
@@ -429,7 +431,7 @@ class Disposal:
             alternative = "parked in the history"
         else:
             alternative = "left unacknowledged, which can block the trigger; give it a writable error queue or a durable history"
-        qualifier = "some " if _is_unacceptable(refusal) else ""
+        qualifier = "some " if _is_invalid_message(refusal) else ""
         text = (
             f"trigger {name!r}: {qualifier}failed messages cannot be copied to {destination.address} ({refusal}): "
             f"they are {alternative}"
@@ -445,12 +447,12 @@ class Disposal:
 
 def _is_permanent(error: BaseException | None) -> bool:
     """Return whether a send fails until the configuration changes: the queue is missing or forbidden, or cannot take the copy."""
-    return error is not None and (isinstance(error, (ConfigurationError, *_UNACCEPTABLE)) or _is_permanent(error.__cause__))
+    return error is not None and (isinstance(error, (ConfigurationError, *_MESSAGE_ERRORS)) or _is_permanent(error.__cause__))
 
 
-def _is_unacceptable(error: BaseException | None) -> bool:
+def _is_invalid_message(error: BaseException | None) -> bool:
     """Return whether a send fails because of the message itself."""
-    return error is not None and (isinstance(error, _UNACCEPTABLE) or _is_unacceptable(error.__cause__))
+    return error is not None and (isinstance(error, _MESSAGE_ERRORS) or _is_invalid_message(error.__cause__))
 
 
 def _envelope(content: Content, added_properties: dict[str, PropertyValue] | None) -> bytes:
@@ -496,7 +498,7 @@ def _stays_without_token(item: WorkItem) -> bool:
 
 def _parked_id(item: WorkItem, reason: str) -> str | None:
     """Return the id under which the message is parked, or None if it has no id yet."""
-    if item.id is not None and reason in OWN_KEY_REASONS and item.source != reason:
+    if item.id is not None and reason in SEPARATE_KEY_REASONS and item.source != reason:
         return stored_id(f"{item.id}#{_digest(item)}")
     if reason == "join_taken" and item.failed_run is not None and item.parked is None and not item.claimed:
         # A requeued member of a join set needs a separate id, because its own entry is completed and cannot hold a parked copy.

@@ -63,7 +63,7 @@ class FailurePolicy:
         elif isinstance(error, UnrecordedError):
             steps = self.history_policy.unrecorded(item, error, redeliverable=self._is_redeliverable(item))
         elif declaration.transacted and self._ended_the_transaction(error):
-            steps = self._not_committed(item, error)
+            steps = self._handle_failed_commit(item, error)
         elif isinstance(error, SendInDoubtError):
             steps = self.send_policy.unconfirmed(item, error)
         elif self._is_retryable(error) and (self._retries_left(item) or declaration.on_retry_failure == "suspend"):
@@ -241,7 +241,7 @@ class FailurePolicy:
             return True
         return self._in_flight.detached and isinstance(error, IllegalStateError)
 
-    def _not_committed(self, item: WorkItem, error: BaseException) -> PolicySteps:
+    def _handle_failed_commit(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Handle a transacted call whose transaction was rolled back or is in doubt (TR-37)."""
         if isinstance(error, RolledBackError):
             return (yield from self._disposal.redeliver(item, error))

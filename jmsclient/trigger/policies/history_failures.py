@@ -48,8 +48,10 @@ class HistoryFailurePolicy:
         """The current stall, if history transactions keep failing and no message completes, or else None. Thread-safe."""
         if (stalled := self._stalled) is None:
             return None
-        standstill, completed, until = stalled
-        return standstill if completed == self._context.counters.completed and self._context.clock.monotonic() < until else None
+        standstill, completed, expires_at = stalled
+        return (
+            standstill if completed == self._context.counters.completed and self._context.clock.monotonic() < expires_at else None
+        )
 
     def refused(self, item: WorkItem, command: Command | None, error: HistoryDataError) -> PolicySteps:
         """Dead-letter a message whose key, copy or outgoing messages the history cannot store.

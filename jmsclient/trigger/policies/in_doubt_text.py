@@ -36,14 +36,14 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
     options = {"trigger": trigger, "namespace": history.namespace, "history": url}
     arguments = [f"--{name} {quote_argument(value, name.upper())}" for name, value in options.items()]
     if parked_id is None:  # a message without an id gets one only when it is parked
-        verb, decide = "list", "decide ID"
+        verb, decide_command = "list", "decide ID"
     else:
-        verb, decide = "show", "decide"
+        verb, decide_command = "show", "decide"
         quoted_id = quote_argument(printable(parked_id), "ID")  # the command accepts the escaped form of an id
         arguments = [*arguments, "--", quoted_id] if parked_id.startswith("-") else [quoted_id, *arguments]
     note = "" if url.startswith("sqlite:") else " (use the worker's full history URL, with any credentials and options)"
-    resend = f"`{decide} --send-again` to resend its messages, " if reason == "send_in_doubt" else ""
+    resend_hint = f"`{decide_command} --send-again` to resend its messages, " if reason == "send_in_doubt" else ""
     return (
         f"Review it with `jmsclient in-doubt {verb} {' '.join(arguments)}`{note}, then replace `{verb}` with "
-        f"{resend}`{decide} --new` to run the handler, or `{decide} --duplicate` if the work was done."
+        f"{resend_hint}`{decide_command} --new` to run the handler, or `{decide_command} --duplicate` if the work was done."
     )

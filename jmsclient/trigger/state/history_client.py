@@ -183,16 +183,16 @@ class HistoryClient:
 
         Raises HistoryUnavailableError if the store fails, or refuses something that all of the trigger's messages share.
         """
-        singles: list[QueuedCommands] = [
+        single_commands: list[QueuedCommands] = [
             (batch.part(index, index + 1), [item], on_replies, on_unconfirmed)
             for batch, items, on_replies, on_unconfirmed in group
             for index, item in enumerate(items)
         ]
-        if middle := len(singles) // 2:
-            for half in (singles[middle:], singles[:middle]):
+        if middle := len(single_commands) // 2:
+            for half in (single_commands[middle:], single_commands[:middle]):
                 self._sent.appendleft((half, Sent(partial(self._replies, half))))
             return
-        [(batch, [item], on_replies, _)] = singles
+        [(batch, [item], on_replies, _)] = single_commands
         [command] = batch.commands()
         if on_replies is _ignore_replies:
             return

@@ -123,7 +123,7 @@ class InFlight:
         self._commit = commit
         self._is_handler_running = is_handler_running
         self._accepted: list[Arrival] = []
-        self._unreported: list[WorkItem] = []
+        self._accepted_to_report: list[WorkItem] = []
         self._settlements: list[tuple[Arrival, Outcome]] = []
         self._after_release: list[tuple[WorkItem, Command]] = []
 
@@ -159,7 +159,7 @@ class InFlight:
             return
         self._accepted.append(item.arrival)
         if self.has_debug_listeners:
-            self._unreported.append(item)
+            self._accepted_to_report.append(item)
 
     def accept_all(self, items: Sequence[WorkItem]) -> None:
         if self.has_debug_listeners or self.detached or self.copy_waiters.callbacks:
@@ -237,7 +237,7 @@ class InFlight:
         # Drop the acknowledgements that were waiting for a handler's transaction, because closing the receiver has released their
         # messages.
         if self.detached:
-            self._accepted, self._unreported = [], []
+            self._accepted, self._accepted_to_report = [], []
         if self._accepted and (self._commit is None or not self._is_handler_running()):
             accepted, self._accepted = self._accepted, []
             needs_commit = self._commit is not None and any(not arrival.settled for arrival in accepted)
@@ -246,8 +246,8 @@ class InFlight:
             self.intake.settle(accepted, ACCEPT)
             if needs_commit and self._commit is not None:
                 self._commit()
-            unreported, self._unreported = self._unreported, []
-            for item in unreported:
+            to_report, self._accepted_to_report = self._accepted_to_report, []
+            for item in to_report:
                 self.emit("acknowledged", item, DETAIL_LEVEL, "is acknowledged")
         if self._settlements:
             settlements, self._settlements = self._settlements, []

@@ -92,9 +92,9 @@ class LaneReasons:
     def begin(self, reason: str, lane: object) -> bool:
         """Record that a lane is suspended or in an outage for `reason`. Return whether it is the first lane with this reason."""
         with self._lock:
-            first = all(existing != reason for existing, _ in self._reasons)
+            is_first = all(existing != reason for existing, _ in self._reasons)
             self._reasons.append((reason, lane))
-            return first
+            return is_first
 
     def end(self, reason: str, lane: object) -> bool:
         """Record that `reason` no longer applies to the lane. Return whether all lanes are now free of suspension or outage

@@ -36,11 +36,15 @@ def with_outgoing(copy: bytes, source: str | None, messages: Sequence[Outgoing],
     """
     if source == SET_SOURCE:
         first, others = _split(copy)
-        return _framed(with_outgoing(first, None, messages)) + others
+        return _with_length_prefix(with_outgoing(first, None, messages)) + others
     header, body = _header_and_body(copy)
     header["follows"] = follows
     header["outgoing"] = [(str(destination), base64.b64encode(encode(content)).decode()) for destination, content in messages]
-    return copy[:_SIGNATURE_BYTES] + _framed(json.dumps(header, ensure_ascii=False).encode("utf-8", "surrogatepass")) + body
+    return (
+        copy[:_SIGNATURE_BYTES]
+        + _with_length_prefix(json.dumps(header, ensure_ascii=False).encode("utf-8", "surrogatepass"))
+        + body
+    )
 
 
 def outgoing_of(parked: ParkedMessage) -> list[Outgoing] | None:
@@ -118,5 +122,5 @@ def _split(data: bytes) -> tuple[bytes, bytes]:
     return data[_LENGTH.size : end], data[end:]
 
 
-def _framed(data: bytes) -> bytes:
+def _with_length_prefix(data: bytes) -> bytes:
     return _LENGTH.pack(len(data)) + data
