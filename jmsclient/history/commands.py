@@ -17,7 +17,7 @@ VERSION = 1
 
 
 FORGOTTEN = "forgotten"
-"""The reason of an entry that an operator has reset, so that its message is New at the next delivery (TR-68)."""
+"""The value of `Entry.reason` after an operator has reset the entry, so that its message is New at the next delivery (TR-68)."""
 DEAD_LETTERED = "dead_lettered"
 """The outcome of an entry whose message was dead-lettered. The dead letter carries the entry's token (TR-70)."""
 LEGACY_FAILED = "failed"
@@ -91,13 +91,17 @@ class Entry:
 
     @property
     def called(self) -> str:
-        """The label that events use for this entry when it is claimed again: its state, `forgotten` or `dead_lettered`."""
+        """The name of this entry's state in events: `forgotten`, `dead_lettered` for a completed entry, or else
+        the state's value.
+        """
         if self.state is State.COMPLETED:
             return DEAD_LETTERED
         return FORGOTTEN if self.reason == FORGOTTEN and self.state is State.RETRYING else self.state.value
 
     def is_left_by(self, failed_run: str) -> bool:
-        """Check whether a dead letter's failed run wrote this entry last, in which case the requeued dead letter may run.
+        """Check whether this entry was last written by the run that dead-lettered the message.
+
+        If it was, the requeued dead letter may be processed again.
 
         Args:
             failed_run: The run token in the dead letter, or an empty string for an older dead letter without a token.
@@ -149,15 +153,18 @@ class Claim(Command):
     owner: str | None = None
     body_hash: bytes | None = None
     decided: bool = False
-    """Whether to claim a parked message that was resolved as New. Only one claim wins. The parked copy stays until completion."""
+    """Whether to claim a parked message that an operator has resolved as New.
+
+    Only one such claim succeeds. The parked copy of the message is kept until the entry is completed.
+    """
     despite_loss: bool = False
     """Whether to claim even if the store has lost data, because the message is known to be New."""
     brief: bool = False
     """Whether the store may reply `KNOWN` for a completed message, instead of returning the full entry."""
     failed_run: str | None = None
-    """The run token that a requeued dead letter carries, or None.
+    """The token of the failed run, if the message is a requeued dead letter, or else None.
 
-    If that run wrote the entry last, the entry is claimed as attempt 1, regardless of its body hash.
+    If that run was the last to write the entry, the claim succeeds as attempt 1, regardless of the entry's body hash.
     """
 
     @property

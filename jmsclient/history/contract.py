@@ -79,9 +79,9 @@ class DocumentHistory(ABC):
     outbox: OutboxStore | None = None
     """The store for the `outgoing` messages of completions, or None if the history does not support `outbox=True`."""
     transaction_standstill: Standstill | None = None
-    """The start and cause of the current stall if handlers are waiting and no transaction can begin, or None.
+    """The start and cause of the current stall, or None. In a stall, handlers are waiting and no transaction can begin.
 
-    The readiness check and the metrics report it.
+    The readiness check and the metrics report the stall.
     """
 
     def check(self, *, strict: bool = False) -> None:  # noqa: B027  # most stores have nothing to check

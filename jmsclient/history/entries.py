@@ -146,7 +146,7 @@ def copy_change(before: StoredEntry | None, after: StoredEntry | None, command: 
 
 
 class _LeaseFields(TypedDict):
-    """The fields that every write of a lease sets."""
+    """The fields of a `StoredEntry` that change whenever its lease is set."""
 
     lease_until: float | None
     updated_at: float

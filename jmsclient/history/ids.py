@@ -11,7 +11,7 @@ SOURCES = ("uuid", "JMSMessageID", "key")
 HASHED_ID_LENGTH = len("sha256:") + 64
 
 
-def stored_id(id: str) -> str:  # noqa: A002  the standard term
+def stored_id(id: str) -> str:  # noqa: A002  # `id` shadows a builtin, but is the standard term
     """Return the stored form of an id (TR-32). An id that is too long or not valid Unicode is hashed, so every store accepts it."""
     raw = id.encode("utf-8", "surrogatepass")
     if (

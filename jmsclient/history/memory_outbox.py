@@ -26,7 +26,10 @@ class _Queue:
     waiting: OrderedDict[int, _Record] = field(default_factory=OrderedDict)
     refused: dict[int, _Record] = field(default_factory=dict)
     held: dict[str, dict[int, _Record]] = field(default_factory=dict)
-    """The messages that are held behind a refused message, by key. Every key with a refused message is present, even if empty."""
+    """The messages that wait behind a refused message, by ordering key.
+
+    Every key that has a refused message is listed, even if no message waits behind it.
+    """
     in_order: bool = True
     """Whether `waiting` is sorted by position. `resolve` appends older messages to its end."""
     owner: str | None = None

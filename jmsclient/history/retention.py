@@ -13,7 +13,10 @@ from jmsclient.events import emit
 def needed_history_ttl(
     *, lease: float, max_deliveries: int, redelivery_delay: float, retry_budget: float, max_outage: float
 ) -> float:
-    """Return the minimum `history_ttl` in seconds: the sum of a lease, each delivery's delay and retries, and a broker outage."""
+    """Return the minimum `history_ttl` in seconds.
+
+    The minimum covers one lease, the redelivery delay and retry time of every delivery, and the longest broker outage.
+    """
     return lease + max_deliveries * (redelivery_delay + retry_budget) + max_outage
 
 

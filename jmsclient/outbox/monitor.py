@@ -101,7 +101,7 @@ class OutboxMonitor:
                 available = self._poll(relays)
                 self.busy = False
                 self._stopped.wait(self._poll_interval if available else self._retry_interval)
-        except BaseException as error:  # noqa: BLE001  # each relay reports the error
+        except BaseException as error:  # noqa: BLE001  # pass the error to every relay
             self.busy, self.counted = False, ()
             for relay in self._relays:
                 relay.fail(error)

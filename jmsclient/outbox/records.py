@@ -89,8 +89,9 @@ def to_record(destination: Destination, content: PlainContent, key: object) -> O
 
 @lru_cache(maxsize=1024)
 def plain_address(uri: str) -> str:
-    """Return the canonical address of a destination URI, which names the outbox queue for its messages that have a key."""
-    with suppress(InvalidDestinationError):  # the relay reports an invalid destination
+    """Return the canonical address of a destination URI. Messages with an ordering key are queued under this address."""
+    # An invalid URI is kept as it is. The relay reports the error when it sends the message.
+    with suppress(InvalidDestinationError):
         uri = parse_destination(uri).address
     return _QUEUE_PREFIX.sub("queue:///", uri).replace("queue:////exchange/", "queue:////exchanges/", 1)
 
@@ -101,7 +102,7 @@ def destination_of(queue: str, row: Row) -> str:
     if envelope.startswith(_ROUTE_PREFIX):
         return envelope[len(_ROUTE_PREFIX) : envelope.find(b"\n")].decode(errors="replace")
     if key and _EXCHANGE.match(queue):
-        with suppress(MessageFormatError):  # `from_record` reports an invalid envelope
+        with suppress(MessageFormatError):  # Ignore an invalid envelope here, because `from_record` raises the error later.
             return str(decode(envelope).header("destination"))
     return queue
 

@@ -55,7 +55,7 @@ class Relay:
         self.sent = 0
         """The number of messages that the broker has confirmed."""
         self.backlog: list[OutboxBacklog] = []
-        """The unsent messages at the last count, about a second ago."""
+        """The counts of unsent messages per destination, refreshed about once a second."""
         self.error: BaseException | None = None
         """The unexpected error that ended the relay."""
         self.triggers = [trigger or APPLICATION]
@@ -72,9 +72,9 @@ class Relay:
         self._retry_at: dict[OutboxQueue, float] = {}
         self._standstills: dict[OutboxQueue, Standstill] = {}
         self._delayed: set[OutboxQueue] = set()
-        """The queues for which a delay has been logged.
+        """The queues for which the event `outbox_delayed` has been emitted.
 
-        A queue stays in the set while its destination accepts only partial batches.
+        A queue is removed once it is empty or a batch is sent without an error, so each delay is reported only once.
         """
         self._next_discovery_at = -math.inf
         self._stop_at = math.inf
@@ -99,7 +99,7 @@ class Relay:
 
     @property
     def send_standstill(self) -> Standstill | None:
-        """The longest current wait for a destination to accept a message, or None (not for applications)."""
+        """The start and cause of the longest current wait for a destination to accept a send, or None (not for applications)."""
         return longest_standstill(self._standstills.copy().values())
 
     def start(self) -> None:
@@ -157,7 +157,9 @@ class Relay:
         self._ended.wake()
 
     def _loop(self) -> None:
-        if self.trigger is not None:  # a relay for all triggers does not wait, because its first round must discover the triggers
+        # A relay for one trigger waits until the monitor finds messages. A relay for all triggers starts at once, because it must
+        # first discover which triggers have messages.
+        if self.trigger is not None:
             self._wakeup.wait()
         while (started := self._clock.monotonic()) < self._stop_at:
             stopping, sent_before = self._stop_at < math.inf, self.sent
@@ -176,7 +178,8 @@ class Relay:
 
     def _idle_time(self) -> float | None:
         """Return the seconds that an idle relay waits for a wakeup from the monitor, or None to wait indefinitely."""
-        # Keep polling, because another relay may send the delayed messages, and this relay must then clear its delay state.
+        # Keep polling while a queue is delayed. Another relay may empty that queue, and this relay must then remove it from
+        # `_delayed`.
         if self._delayed:
             return RETRY_INTERVAL
         return DISCOVERY_INTERVAL if self.trigger is None else None
@@ -197,7 +200,7 @@ class Relay:
         return progressed
 
     def _queues(self) -> list[OutboxQueue]:
-        """List the queues to serve, and clear the delay state of the queues that have become empty."""
+        """Return the queues to send from, and remove the queues that have become empty from `_delayed`."""
         if self.trigger is None and self._clock.monotonic() >= self._next_discovery_at:
             self.triggers = sorted({*self.triggers, *self.store.triggers()})
             self._next_discovery_at = self._clock.monotonic() + DISCOVERY_INTERVAL

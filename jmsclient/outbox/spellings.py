@@ -49,7 +49,11 @@ class SpellingOrder:
         }
 
     def _refused_keys(self, queue: OutboxQueue) -> dict[str, str]:
-        """Map each key that has a refused message under another spelling of this queue's destination URI to that spelling."""
+        """Find the ordering keys that have a refused message under another spelling of this queue's destination URI.
+
+        Returns:
+            That other spelling, by ordering key.
+        """
         if queue.trigger not in self._legacy_queues:
             self._legacy_queues[queue.trigger] = {
                 other for other, _ in self._ages(queue.trigger) if other != _canonical_queue(other)

@@ -25,7 +25,7 @@ def insert(connection: Any, values: Sequence[Any]) -> None:
             return
         try:
             driver_of(connection)
-            connection.commit  # noqa: B018  # a cursor has no `commit`
+            connection.commit  # noqa: B018  # raises AttributeError if a cursor was passed
         except (ConfigurationError, AttributeError):
             raise ConfigurationError(
                 f"connection=<{type(connection).__name__}>: expected the SQLAlchemy Session or Connection, "

@@ -160,7 +160,7 @@ class ClientConnection:
 
     def _handle_response(self, header: dict[str, Any]) -> None:
         pending = self._pending.get(header["answer"])
-        if pending is None:  # the caller timed out or was interrupted
+        if pending is None:  # the caller has stopped waiting for this response, after a timeout or an interrupt
             return
         future, in_order = pending
         if "error" in header:

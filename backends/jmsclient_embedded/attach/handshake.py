@@ -24,8 +24,8 @@ _LOCAL_PARAMETERS = ("store", "attach", "private")
 def greeting(parameters: Mapping[str, str], client_id: str | None, process: int | None = None) -> dict[str, Any]:
     """Build the client's greeting.
 
-    `parameters` come from the client's URL. `process` is the client's process id, which administration shows with the messages that
-    the client holds.
+    `parameters` come from the client's URL. `process` is the client's process id. Administration tools list that id next to the
+    messages that the client holds.
     """
     broker_parameters = {name: value for name, value in parameters.items() if name not in _LOCAL_PARAMETERS}
     return {

@@ -65,7 +65,8 @@ class ServerConnection:
         self._closed_signal = SystemWakeup()
         self._handler: RequestHandler
         self._call_pool = ThreadPool(f"{name}-call")
-        # Sends have their own pool, because all of them may be blocked on a quota that only another request can free.
+        # Sends have their own thread pool. Sends that wait for quota could otherwise occupy every thread and block the request that
+        # would free the quota.
         self._send_pool = ThreadPool(f"{name}-call-send")
         self._tags = itertools.count(1)
         self._receivers: dict[int, ServerReceiver] = {}

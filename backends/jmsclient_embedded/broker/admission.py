@@ -72,7 +72,7 @@ class OngoingSend:
         self.error: JmsClientError | None = None
         """The error that ended the send before all of its messages were enqueued and stored."""
         self.stored = len(contents)
-        """The number of messages, counted from the start of the send, that no failed store write has affected."""
+        """The number of messages, counted from the start of the send, that come before the first failed store write."""
         self.broker_session = broker_session
         self.route = route
         self.future = future

@@ -179,8 +179,8 @@ class Broker:
         append, item = self._pending_puts.append, (dispatch_queue, contents)
         if not dispatch_queue.is_plain:
             return False
-        # No function is called between the check above and this append, so the interpreter cannot switch threads. The broker
-        # therefore cannot accept a message after another thread's call to pause the queue has returned.
+        # The interpreter cannot switch threads between the check above and this append, because no function is called between them.
+        # A message is therefore never accepted after another thread has finished pausing the queue.
         append(item)
         self.executor.drain_pending()
         return True

@@ -208,7 +208,7 @@ class Dispatcher:
         self._schedule_push(consumer)
 
     def _refuse(self, consumer: BrokerConsumer, entries: list[QueueEntry], error: Exception) -> None:
-        """Requeue `entries` and close the consumer, because the broker cannot apply its default outcome (DO-1)."""
+        """Requeue `entries` and close the consumer, because the consumer's default outcome is invalid or unsupported (DO-1)."""
         now = self._clock.monotonic()
         consumer.dispatch_queue.queue.requeue(entries, counted=False, now=now)
         consumer.demand = 0

@@ -51,8 +51,9 @@ class StepFuture(SignalSafeFuture[T]):
 
     def _wake(self) -> None:
         if self._waiter_id == get_ident() and self.wakeup is self._own_wakeup:
-            # The waiting thread completed the future itself and checks it before blocking, so no wakeup is needed. The exception is
-            # an event loop, which installs its own wakeup and runs other steps while it waits.
+            # No wakeup is needed: the waiting thread has completed the future itself, and checks the future before it blocks. An
+            # event loop does need a wakeup, because it runs other steps while it waits. A loop is recognised by its replaced
+            # `wakeup`.
             return
         if self._defer_wake is None:
             self.wakeup.wake()
@@ -174,9 +175,8 @@ class BrokerExecutor:
     def drain_pending(self) -> None:
         """Run the pending work if the lock is free.
 
-        A thread calls this after it adds pending work, and every thread calls it after it releases the lock. If the thread that
-        added the work cannot acquire the lock, the lock holder therefore runs the work after its release, and no work is left
-        behind.
+        A thread calls this after it adds pending work, and again after each release of the lock. No work is left behind: if the
+        adding thread cannot acquire the lock, the lock holder finds the work when it releases the lock.
         """
         while self.pending and self.lock.acquire(blocking=False):
             try:
@@ -242,8 +242,8 @@ class BrokerExecutor:
         inbox = self._inbox
         while inbox:
             with self.lock:
-                # Count the steps before running the pending work. Any pending work that was added before one of these steps then
-                # also runs before that step.
+                # Count the queued steps before running the pending work, so that no step overtakes pending work that was submitted
+                # earlier.
                 count = min(len(inbox), _MAX_STEPS_PER_LOCK)
                 if self._batched or self.pending:
                     self._run_pending()

@@ -17,7 +17,7 @@ from jmsclient_embedded.queues.transaction import SentPart
 from jmsclient_embedded.store.changes import Changes
 
 RETRY_DELAY = 1.0
-"""The seconds until settlements that could not be written are retried. A send triggers the retry earlier."""
+"""The seconds to wait before retrying a failed write of settlements. A new send starts the retry earlier."""
 
 
 @dataclass(frozen=True, slots=True)

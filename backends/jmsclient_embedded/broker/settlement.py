@@ -60,7 +60,8 @@ class Settler:
             delivery = arrival if type(arrival) is UnwrappedDelivery and arrival.entry is None else None
             owner = delivery.owner if delivery is not None else _current_owner(arrival)
             if owner is None:
-                self._report_stale(arrival.receiver.consumer, 1)  # type: ignore[attr-defined]  # always an EmbeddedReceiver
+                # `arrival.receiver` is always an EmbeddedReceiver.
+                self._report_stale(arrival.receiver.consumer, 1)  # type: ignore[attr-defined]
                 continue
             if owner is not last_owner:
                 _accept(last_owner, unwrapped, entries)

@@ -217,10 +217,13 @@ class StoreWriter:
         return batch, None if batch is not None else self._commits.seconds_until_due(now)
 
     def _commit(self, store: Store, executor: BrokerExecutor, batch: WriteBatch) -> tuple[WriteBatch | None, float | None]:
-        """Write one batch in one transaction. Returns the next batch, or else the seconds until a retry is due.
+        """Write one batch in one store transaction, and notify the callers that wait for it.
 
-        A single step then enqueues the messages, completes the futures and takes the next batch, so that a woken thread does not
-        compete with this thread for the lock. Consecutive failures emit only one event.
+        After the write, this thread takes the broker's lock only once: to enqueue the messages, complete the futures and take the
+        next batch. The woken callers therefore do not compete with it for the lock. Consecutive failures emit only one event.
+
+        Returns:
+            The next batch or None, and the seconds until a retry is due or None.
         """
         failure: StoreError | None = None
         try:

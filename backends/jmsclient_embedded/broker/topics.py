@@ -27,7 +27,7 @@ SHARED_KINDS = ("shared", "shared_durable")
 
 @dataclass(eq=False, slots=True)
 class Subscription:
-    """A subscription to a topic. With no-local, `origin` is the connection whose messages it ignores, and otherwise None."""
+    """A subscription to a topic. `origin` is the connection whose messages a no-local subscription ignores, or None."""
 
     dispatch_queue: DispatchQueue
     topic: TopicRoute
@@ -193,7 +193,7 @@ class Topics:
             topic,
             definition,
             durable,
-            # A stored subscription may be older than the length limit for selectors.
+            # No length limit applies, because a stored subscription may have been created before the limit was introduced.
             compile_selector(definition.selector, max_length=None),
             (definition.client_id or origin) if definition.no_local else None,
         )

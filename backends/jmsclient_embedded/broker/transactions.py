@@ -55,7 +55,9 @@ class Transactions:
         )
 
     def _transfer_to_commit(self, dispatch_queue: DispatchQueue, entries: Iterable[QueueEntry]) -> MessageOwner:
-        """Make the commit the owner of `entries`, so that closing the session during the write cannot requeue them."""
+        """Move `entries` to a new `MessageOwner` for the commit, so that closing the session during the write
+        cannot requeue them.
+        """
         number = next(self._dispatcher.id_counter)
         commit_owner = MessageOwner(dispatch_queue.queue, number, f"commit-{number}", transacted=True)
         self._dispatcher.owners[number] = dispatch_queue.queue.owners[number] = commit_owner

@@ -145,7 +145,8 @@ class EmbeddedAdministration(Administration):
             return was_changed
 
         changed = self._call(change)
-        self._call(_noop)  # run an empty step, after which the messages that a pause has recalled are back on their queue
+        # Run an empty broker step, to wait until the messages that the pause has recalled are back on their queue.
+        self._call(_noop)
         return changed
 
     # -- changing messages ------------------------------------------------------------------------------------------

@@ -143,7 +143,7 @@ class UnwrappedDelivery(Arrival):
 
 
 def deliveries(contents: Iterable[PlainContent], receiver: Receiver, owner: MessageOwner) -> list[Arrival]:
-    """Create the first deliveries of `contents` and record them as held by `owner`.
+    """Create an `UnwrappedDelivery` for each message in `contents`, and record that `owner` holds it.
 
     This is a hot path, so it assigns the attributes directly instead of calling the constructor.
     """

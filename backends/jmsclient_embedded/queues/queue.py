@@ -282,7 +282,7 @@ class MessageQueue:
                 entry.marked = entry.transacted = False
                 entry.expires_at = entry.delivery = entry.excluded_owners = entry.unit = None
             else:
-                entry = message  # type: ignore[assignment]  # a QueueEntry; calling `cast` would be too slow here
+                entry = message  # type: ignore[assignment]  # `message` is a QueueEntry, and `cast` is too slow here
             entry.state = _RECEIVE
             entry.owner = owner
             held[entry.sequence] = entry
@@ -350,7 +350,7 @@ class MessageQueue:
         held = owner.held
         size = 0
         for delivery in deliveries:
-            del held[delivery.content.sequence]  # type: ignore[attr-defined]  # always a PlainContent
+            del held[delivery.content.sequence]  # type: ignore[attr-defined]  # `content` is always a PlainContent
             size += delivery.size
         self.stats.pending -= len(deliveries)
         self.stats.bytes_pending -= size
@@ -423,7 +423,7 @@ class MessageQueue:
         self.stats.expired += len(entries)
 
     def remove(self, entries: Sequence[QueueEntry]) -> None:
-        """Remove ownerless messages for an administrator (transition T17). The caller counts them as moved or deleted."""
+        """Remove messages that no consumer holds (transition T17). The caller counts them as moved or deleted."""
         self._remove_waiting(entries)
         self._finish(entries, MessageState.GONE)
         self._check_thresholds()

@@ -129,7 +129,7 @@ class ReadyMessages:
                         if first.remaining:
                             new.appendleft(first)
                     else:
-                        assigned.append(first)  # type: ignore[arg-type]  # not a Texts in this branch
+                        assigned.append(first)  # type: ignore[arg-type]  # `first` is never a `Texts` batch here
                 if not new:
                     self._priority_mask = 0
                 return assigned, []
@@ -248,9 +248,9 @@ class ReadyMessages:
         index, first = next(((index, message) for index, message in enumerate(new) if type(message) is not QueueEntry), (0, None))
 
         def is_unchanged() -> bool:
-            """Return whether all messages without a `QueueEntry` are still in place.
+            """Return whether all messages without a `QueueEntry` are still in the same position on the queue.
 
-            Checking the first such message is enough, because the others cannot change before it does.
+            Only the first such message is checked, because it is always the first to be removed or converted to an entry.
             """
             return (
                 index < len(new) and new[index] is first and (type(first) is not Texts or first.remaining == remaining[first.first])

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
     from jmsclient_embedded.queues.entry import QueueEntry
 
 _MAX_STALE_KEYS = 64
-"""The number of heap keys of removed messages that is always tolerated before the heap is rebuilt."""
+"""The number of stale keys (keys of removed messages) that the heap may always hold without being rebuilt."""
 
 
 class Selection:
@@ -38,7 +38,7 @@ class Selection:
         return self._selector(entry.content, entry.count + 1)
 
     def offer(self, entry: QueueEntry) -> None:
-        """Track a newly visible message if it matches."""
+        """Add a newly visible message to the selection if it matches the selector."""
         if self.matches(entry):
             self._waiting[entry.sequence] = entry
             heappush(self._order, _sort_key(entry))

@@ -35,7 +35,7 @@ class UncommittedMessages:
 
     def release(self, entries: Sequence[QueueEntry]) -> int:
         """Remove messages that are leaving the state `send`, and return their total size in bytes."""
-        if len(self._entries) == len(entries):  # the common case
+        if len(self._entries) == len(entries):  # usually all held messages are released together
             self._entries.clear()
         else:
             for entry in entries:

@@ -99,7 +99,7 @@ def runs(sequences: list[int]) -> list[tuple[int, int]]:
     Messages that are consumed in order form one or two ranges per batch, and SQLite deletes a range with one statement.
     """
     first, last = sequences[0], sequences[-1]
-    if last - first + 1 == len(sequences) and sequences == list(range(first, last + 1)):  # the common case
+    if last - first + 1 == len(sequences) and sequences == list(range(first, last + 1)):  # usually the numbers form a single range
         return [(first, last)]
     ranges: list[tuple[int, int]] = []
     ordered = iter(sorted(sequences))

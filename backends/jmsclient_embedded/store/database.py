@@ -198,7 +198,8 @@ class Store:
         """Close the database, which checkpoints its WAL, and release the lock. Idempotent."""
         try:
             self._connection.close()
-            if not self.is_snapshot:  # the original file of a snapshot still needs the counts in its journal
+            # A snapshot never writes the journal's counts to the original file, so its journal must be kept.
+            if not self.is_snapshot:
                 self.journal.close()
         finally:
             self._lock.release()

@@ -90,7 +90,8 @@ def read(stored: dict[str, Definition]) -> Definitions:
             if kind == "topic":
                 definitions.topics[name] = read_settings(name, plain)
             elif kind == "quota":
-                definitions.quotas[name] = QuotaDefinition(**plain)  # type: ignore[arg-type]  # validated before it was stored
+                # The values were validated before they were stored.
+                definitions.quotas[name] = QuotaDefinition(**plain)  # type: ignore[arg-type]
             elif kind == "subscription":
                 definitions.subscriptions[name] = SubscriptionDefinition(**plain)  # type: ignore[arg-type]
             else:

@@ -60,7 +60,8 @@ def columns(contents: Iterable[PlainContent]) -> list[Columns | None]:
             and type(timestamp) is float
             and -_MAX_TIMESTAMP < timestamp < _MAX_TIMESTAMP
         ):
-            rows.append((body, id_, timestamp, head))  # type: ignore[arg-type]  # the condition ensures str or bytes
+            # The condition above ensures that `body` is str or bytes.
+            rows.append((body, id_, timestamp, head))  # type: ignore[arg-type]
         else:
             rows.append(envelope(content))
     return rows

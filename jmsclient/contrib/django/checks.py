@@ -38,7 +38,8 @@ def check_settings(**_: Any) -> list[Any]:
 def _check_routers(alias: str) -> Iterator[Any]:
     labels_by_database: dict[str, list[str]] = {}
     for model in apps.get_models():
-        # A router may fail without a request or an instance. Writes of such a model are checked at run time.
+        # Skip a model whose database router raises because it needs a request or an instance. The writes of that model are checked
+        # at run time instead.
         with suppress(Exception):
             if (other := router.db_for_write(model)) != alias:
                 labels_by_database.setdefault(other, []).append(model._meta.label)

@@ -73,7 +73,7 @@ class ConnectionMiddleware(Middleware):
             with self._lock:
                 if self._running:
                     self._idle.update(self._owners.keys() & db.connections.all(initialized_only=True))
-                else:  # the worker has stopped, because the handler outlasted the grace period
+                else:  # the worker stopped while this handler was still running
                     db.connections.close_all()
 
     def _sweep(self) -> None:

@@ -1,4 +1,4 @@
-"""Gives a SQL history its connections and its handlers' transactions from an entry of `DATABASES`."""
+"""Provides database connections and handler transactions for a `SqlHistory`, from one of Django's `DATABASES`."""
 
 from __future__ import annotations
 
@@ -108,7 +108,8 @@ class DjangoDatabase:
         raw = None
         committed: list[bool] = []
         try:
-            with _connect_timeout(connection), ExitStack() as end_time_limit:  # Django also connects after a failed rollback
+            # The connect timeout covers the whole block, because Django reconnects after a failed rollback.
+            with _connect_timeout(connection), ExitStack() as end_time_limit:
                 with time_limit(connection, watchdog, limit):
                     block = _begin(connection)
                 with block:
@@ -130,7 +131,7 @@ class DjangoDatabase:
                 raise
             raise error_type(f"database {self._alias!r}: {type(error).__name__}: {error}") from error
         finally:
-            # Without a DjangoWorker, no middleware would close a stale connection.
+            # Close a stale connection here, because a worker other than DjangoWorker has no middleware that does so.
             if connection.vendor == "postgresql" and not connection.in_atomic_block:
                 with suppress(db.Error, HistoryUnavailableError), time_limit(connection, watchdog, limit):
                     connection.close_if_unusable_or_obsolete()
@@ -162,7 +163,8 @@ def _begin(connection: Any) -> ExitStack:
         )
     block = ExitStack()
     with ExitStack() as restore:
-        if connection.vendor == "sqlite":  # a deferred transaction that has read cannot wait for the write lock
+        # Use BEGIN IMMEDIATE, because SQLite does not wait for the write lock in a deferred transaction that has already read.
+        if connection.vendor == "sqlite":
             restore.callback(setattr, connection, "transaction_mode", connection.transaction_mode)
             connection.transaction_mode = "IMMEDIATE"
         block.enter_context(transaction.atomic(connection.alias))

@@ -36,7 +36,7 @@ def send(destination: str | Destination, body: object, *, key: object = None, **
     connection.validate_no_broken_transaction()
     check_outbox_transaction(connection)
     outbox = Outbox(namespace=settings.namespace)
-    # Opening a cursor makes Django connect and run its health, thread and event loop checks.
+    # The cursor is not used. Opening it makes Django connect and run its health, thread and event loop checks.
     with connection.cursor(), transaction.mark_for_rollback_on_error(settings.database), connection.wrap_database_errors:
         try:
             return outbox.send(destination, body, connection=connection.connection, key=key, **options)

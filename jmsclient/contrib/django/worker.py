@@ -52,12 +52,13 @@ class DjangoWorker(Worker):
     @contextmanager
     def _database_resources(self) -> Iterator[None]:
         """Open the outbox while the worker runs, and leave no connection open afterwards."""
-        for problem in check_settings():  # Django runs the system checks only under manage.py
+        for problem in check_settings():  # Run the system checks here, because Django itself runs them only under manage.py.
             if not problem.is_silenced():
                 logger_of("django").warning("%s: %s. %s", problem.id, problem.msg, problem.hint or "")
         with self._connections.around_run(), ExitStack() as stack:
             config = config_of(self)
-            if self._has_outbox and (self._project_settings.relay or config.isolated):  # a test has no separate relay process
+            # Under the `jms` fixture the worker always relays, because a test has no separate relay process.
+            if self._has_outbox and (self._project_settings.relay or config.isolated):
                 config.outbox = Outbox(stack.enter_context(DjangoHistory(self._project_settings.database, namespace=self.name)))
                 stack.callback(setattr, config, "outbox", None)
             yield

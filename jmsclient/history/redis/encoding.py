@@ -56,7 +56,10 @@ class KeyLayout:
         self.entries = f"{PREFIX}:entry:{{{self._namespace}:*"
         """The SCAN pattern that matches the key of every entry."""
         self.all_triggers = f"{PREFIX}:triggers:{{{self._namespace}:*" if is_cluster else f"{PREFIX}:triggers:{self._namespace}"
-        """The key of the set of triggers with parked messages. On a cluster, the SCAN pattern that matches all such sets."""
+        """The Redis key of the set that lists the triggers with parked messages.
+
+        A cluster has one such set per trigger, so there the value is a SCAN pattern that matches all of the sets.
+        """
         self.marks = f"{LOSS_MARK_KEY}:{{{self._namespace}:*"
         """The SCAN pattern that matches every loss mark on a cluster."""
 
@@ -212,7 +215,7 @@ def decode_lookup(fields: Any, ttl_milliseconds: int, now: int) -> Entry | None:
     fields[2], fields[6] = fencing_token or started, updated or started  # a new entry omits these fields
     if state == b"completed":
         fields[3], fields[7] = b"0", outcome or b"done"
-    elif not lease:  # without a lease end, the entry is locked until the key expires (TR-41)
+    elif not lease:  # An entry without a lease expiry time is locked until its key expires (TR-41).
         fields[3] = b"%d" % (now + ttl_milliseconds * 1000 if ttl_milliseconds >= 0 else 2**53)
     return _decode_entry(fields, now)
 

@@ -50,7 +50,7 @@ class ScriptRunner:
         return pending
 
     def requests(self, verb: str, script: str | bytes, call: ScriptCall, connection: Any) -> list[Request]:
-        """Return the script request, followed by the confirmation request that must use the same connection, if any."""
+        """Return the requests to send on one connection: the script call, then WAIT or WAITAOF if writes must be confirmed."""
         server, wait_requests = self.connections.server_info(connection), self.confirmation.requests
         unsupported_reason = self.confirmation.unsupported_reason(server) if wait_requests else None
         if unsupported_reason is not None:

@@ -186,7 +186,8 @@ class RedisHistory(DocumentHistory):
         return sorted(parked, key=lambda message: -message.age)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        if trigger is not None:  # a trigger calls `decided` periodically, even while it is idle
+        # Run the periodic checks here, because a trigger calls this method regularly even while it is idle.
+        if trigger is not None:
             self._check_durability(self._keys.mark(trigger))
         parked: list[ParkedMessage] = []
         for index in self._indexes(trigger):
@@ -236,8 +237,8 @@ class RedisHistory(DocumentHistory):
         if mark not in self._marked_at or time.monotonic() - self._marked_at[mark] < MARK_REFRESH_INTERVAL:
             return
         self._marked_at[mark] = time.monotonic()
-        # Unless replicas confirm this client's writes, run the script only if the loss mark has changed. Running it records an
-        # unconfirmed write, after which workers that do use confirmation treat the next failover as a data loss.
+        # Run the script only if the loss mark has changed, or if replicas confirm this client's writes. Otherwise the script would
+        # record an unconfirmed write, and workers that do use confirmation would then treat the next failover as a data loss.
         if self._confirmation.replicas or self._query(mark, [("HGET", mark, "l")]) != [self._lost_at[mark]]:
             self._call(partial(self._refresh_mark, mark))
 

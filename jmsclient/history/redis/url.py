@@ -89,7 +89,8 @@ def parse_address(url: str, operation_timeout: float = OPERATION_TIMEOUT) -> Add
 
 def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Address:
     parts = urlsplit(url)
-    if "@" in parts.path + parts.fragment or has_misplaced_parameter(parts.path):  # part of a password could be mistaken for a name
+    # Reject a URL in which part of a password could be parsed as a name and then appear in errors.
+    if "@" in parts.path + parts.fragment or has_misplaced_parameter(parts.path):
         raise ValueError
     credentials, at, host_list = parts.netloc.rpartition("@")
     hosts = tuple(_parse_host(host_text, PORTS[kind]) for host_text in host_list.split(","))

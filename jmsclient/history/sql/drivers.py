@@ -160,7 +160,8 @@ def set_savepoint(connection: Any, label: str, preamble: Sequence[str]) -> bool:
     On PostgreSQL, also run the `preamble` statements, and append `label` to `application_name` for this transaction.
 
     Returns:
-        Whether the transaction works on a snapshot, and so cannot write a row that changes after its first query.
+        Whether the isolation level is REPEATABLE READ or SERIALIZABLE. Such a transaction cannot write a row that another
+            transaction has changed since its first query.
     """
     if driver_of(connection) == "sqlite3":
         run(connection, f"SAVEPOINT {SAVEPOINT_NAME}")
@@ -209,7 +210,8 @@ def handler_errors(connection: Any) -> Iterator[None]:
         raise
     if is_lost(raw, connection):
         raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
-    if getattr(raw, "closed", False) or getattr(connection, "closed", False):  # for example by psycopg's `with connection:`
+    # The handler has closed the connection, for example with psycopg's `with connection:`.
+    if getattr(raw, "closed", False) or getattr(connection, "closed", False):
         raise IllegalStateError(TRANSACTION_ENDED)
 
 

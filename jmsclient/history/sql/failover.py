@@ -114,8 +114,9 @@ class FailoverDetector:
             self._latest_witnesses = (_Witness(completion, time.monotonic() + 0.9 * completion.history_ttl),)
 
     def _check(self, *, trust: bool) -> bool:
-        """Update the stored mark and report any new data loss. Return whether the history was cautious."""
-        # Keep the witnesses for the next check, in case this check fails and completions on a new server replace them.
+        """Update the stored mark and report any new data loss. Return whether a data loss was on record and not yet dismissed."""
+        # Save the latest witnesses first. If this check fails, the next check needs them, but completions on a new server may have
+        # replaced them by then.
         latest = self._latest_witnesses
         self._witnesses += tuple(witness for witness in latest if witness not in self._witnesses)
         try:

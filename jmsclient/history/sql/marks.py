@@ -69,7 +69,7 @@ class ServerMark:
     """Whether no entries are assumed to be missing. False from a data loss until `jmsclient history trust` is run."""
 
     def loss_cause(self, server: ServerState, backup_at: float | None) -> str | None:
-        """Describe the event through which `server` may have lost entries since this mark, or return None if none is evident."""
+        """Return the event, such as a failover or restore, that may have lost entries since this mark was written, or None."""
         before = self.server
         if server.database != before.database:
             return "was restored from a dump, copied or recreated"

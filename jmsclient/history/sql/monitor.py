@@ -98,7 +98,7 @@ class TransactionMonitor:
         self._unblock = unblock
         self._wait = raw.wait
         self.idle_timeout = idle_timeout(lease + limit)
-        """The statement with which the transaction must begin."""
+        """The SQL statement that sets the idle timeout. The transaction must run it first."""
         self._waiting_since: float | None = None
         """The time of the last socket activity while the handler waits for the server, or None if it is not waiting."""
         # This lock is held while the monitor uses the connection, so that the monitor never uses it after the handler has returned.

@@ -155,7 +155,7 @@ class SqlOutbox(OutboxStore):
             if not head:
                 return []
             limit = 1 + bisect_left(list(accumulate(size for _, size in head)), BATCH_BYTES)
-            # Select by id, because a second scan of the head would reread its deleted rows.
+            # Select the rows by id, because a second scan from the start of the queue would read the deleted rows again.
             batch = _id_condition([position for position, _ in head[:limit]])
             rows = _run_indexed(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
             blocked = self._blocked_keys(connection, key, list({row[1] for row in rows if row[1]}))
@@ -291,7 +291,10 @@ def _key_index(dialect: str) -> str:
 
 
 def _lock(connection: Any, key: Iterable[str]) -> None:
-    """Lock a queue until the transaction ends, so that no message is held behind a refusal that was just resolved."""
+    """Lock an outbox queue until the transaction ends.
+
+    Without the lock, a message could be held back behind a refused message that another transaction has just resolved.
+    """
     if driver_of(connection) != "sqlite3":
         run(connection, f"{_FORCE_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
 

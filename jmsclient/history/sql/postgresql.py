@@ -80,7 +80,7 @@ def _lock_names(namespace: str, commands: Sequence[Command]) -> str:
 
 
 def _shared_values(command: Command) -> tuple[Any, ...] | None:
-    """Return the values that the upsert needs besides id and token, or None if it cannot perform the command."""
+    """Return the upsert's values for `command`, other than its id and token, or None if the upsert cannot perform it."""
     if isinstance(command, Claim) and not command.decided:
         return (
             command.trigger,

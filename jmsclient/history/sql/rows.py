@@ -48,11 +48,11 @@ FIELDS = tuple(field.name for field in fields(StoredEntry))  # in the order of C
 
 def from_row(row: Sequence[Any]) -> StoredEntry:
     """Return the entry for a row. An unrecognised state becomes `State.UNKNOWN`."""
-    # In format 1, the previous entry that the column `made_over` holds has no decision fields, so a row may be shorter.
+    # A row may have fewer values than FIELDS: in format 1, the previous entry (column `made_over`) has no decision fields.
     values = dict(zip(FIELDS, row, strict=False))
     try:
         values["state"] = State(values["state"])
-    except ValueError:  # written by a later release
+    except ValueError:  # the state was written by a later release
         values["state"] = State.UNKNOWN
     if values["before"] is not None:
         values["before"] = _from_json(values["before"])

@@ -145,7 +145,7 @@ class SqlSource(ABC):
         def connect() -> None:
             try:
                 attempt.set_result(context.run(self._open))
-            except BaseException as error:  # noqa: BLE001  passed to the caller
+            except BaseException as error:  # noqa: BLE001  # the future passes the error to the caller
                 attempt.set_exception(error)
 
         self._connectors.submit(connect)

@@ -75,9 +75,9 @@ class SqliteConnection:
         return self._clock.now() + self._offset
 
     def is_cautious(self, connection: sqlite3.Connection, claim: Claim, now: float) -> bool:
-        """Return whether the file may have lost the entry that this claim did not find (TR-53).
+        """Return whether a data loss could explain why `claim` found no entry (TR-53).
 
-        Losses that other processes have recorded are read only if they can change the outcome of the claim.
+        The losses that other processes have recorded are queried only if they could change the result of the claim.
         """
         if not claim.undeterred:
             self._lost_at = self._read_loss(connection)
@@ -124,7 +124,7 @@ class SqliteConnection:
     def reading(self) -> Iterator[sqlite3.Connection]:
         """Lend a separate connection for a long read. With a write-ahead log, it does not block writers."""
         with self.locked():
-            pass  # only checks that the file is still in place
+            pass  # entering `locked` checks that the file is still in place
         try:
             with closing(connect(self.path, self._timeout)) as connection:
                 yield self._in_current_format(connection)

@@ -56,8 +56,8 @@ MAX_OWN_CONNECTIONS = 8
 DEFAULT_LEASE = 30.0
 SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a shortage of connections before the next shortage is logged."""
-# A call gets one additional time limit for every MESSAGES_PER_LIMIT outgoing messages, and for every BYTES_PER_LIMIT bytes of
-# outgoing messages.
+# A call's time limit grows by one operation timeout for every MESSAGES_PER_TIMEOUT outgoing messages, and for every
+# BYTES_PER_TIMEOUT bytes of outgoing messages.
 MESSAGES_PER_LIMIT = 2000
 BYTES_PER_LIMIT = 4 << 20
 SEPARATE_DATABASES = (
@@ -70,7 +70,7 @@ ENTRIES_NOT_WRITABLE = (
 )
 
 Lender = Callable[[Watchdog, float], AbstractContextManager[Any]]
-"""A function that lends a connection in a transaction. Beginning and ending it each take at most the given seconds."""
+"""A function that lends a connection in a transaction. Its float argument limits the seconds to begin it and to end it."""
 
 
 class SqlHistory(DocumentHistory):
@@ -114,7 +114,7 @@ class SqlHistory(DocumentHistory):
         self._closed = False
         self._prepared = False
         self._may_be_unshared = False
-        """Whether the database is in memory and may not be shared, because no other connection has seen its tables yet."""
+        """Whether the database is in memory and no second connection has seen its tables yet, so it may be private to one."""
         self._may_lack_notices = create
         self._in_snapshot: set[tuple[Key, str]] = set()
         """The key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE."""
@@ -162,7 +162,7 @@ class SqlHistory(DocumentHistory):
         return self._read_parked(tables.UNDECIDED, trigger, NO_ROW_LIMIT)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
-        if trigger is not None:  # a trigger calls `decided` periodically, even while it is idle
+        if trigger is not None:  # Check for a failover here, because a trigger calls this method regularly even while it is idle.
             self.prepare()
             self._failover.watch()
         return self._read_parked(tables.DECIDED, trigger, limit)

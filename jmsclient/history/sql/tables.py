@@ -113,7 +113,10 @@ class StoreClock:
         self._offset: float | None = None
 
     def extra_seconds(self) -> float:
-        """Return the seconds that a subclass adds in `now`, for statements that read the server's clock themselves."""
+        """Return the offset in seconds that a subclass's `now` adds to the server's time.
+
+        Statements that read the server's clock directly must add the same offset.
+        """
         return 0.0
 
     def now(self, connection: Any) -> float:
