@@ -22,7 +22,7 @@ _DEFAULT_SETTINGS = QueueSettings()
 _PAUSES = {f"{pause.value}_paused": pause for pause in PauseKind}
 _SCAN_PARAMETER = "expiration_scan"
 ALLOWED = ("store", "private", "attach", _SCAN_PARAMETER, *_PAUSES, *_TEMPLATE_FIELDS)
-_TRUE_FALSE = {"true": True, "false": False, "default": None}
+_FLAG_VALUES = {"true": True, "false": False, "default": None}
 _KEYWORD_SETTINGS = ("expiration_policy", "delivery_mode_override")
 _READ_AHEAD = {option.value: option for option in DefaultReadAhead if option is not DefaultReadAhead.UNKNOWN}
 
@@ -62,7 +62,7 @@ def parse_parameters(parameters: Mapping[str, str]) -> BrokerParameters:
         private=url_parameters.boolean("private", default=False),
         attach=attach,
         defaults=_parse_template(parameters),
-        startup={pause: url_parameters.choice(name, None, _TRUE_FALSE) for name, pause in _PAUSES.items()},
+        startup={pause: url_parameters.choice(name, None, _FLAG_VALUES) for name, pause in _PAUSES.items()},
         scan_interval=url_parameters.number(_SCAN_PARAMETER, 30.0, "seconds as a number >= 0", lambda value: value >= 0),
     )
 
@@ -81,7 +81,7 @@ def _parse_setting(parameters: Mapping[str, str], name: str) -> object:
         case "float":
             return url_parameters.number(name, None)
         case "bool":
-            return url_parameters.choice(name, None, _TRUE_FALSE)
+            return url_parameters.choice(name, None, _FLAG_VALUES)
         case "DefaultReadAhead":
             return url_parameters.choice(name, None, _READ_AHEAD, f"one of {', '.join(_READ_AHEAD)}")
     text = parameters[name]

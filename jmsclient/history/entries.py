@@ -314,8 +314,8 @@ def _may_park(stored: StoredEntry, command: Park, now: float) -> bool:
         return False
     if stored.state in (State.IN_DOUBT, State.FAILED):
         return True
-    is_free = stored.token == command.token or stored.locked_until <= now or command.reason == IN_PROGRESS
-    return stored.state in UNFINISHED_STATES and is_free
+    is_unlocked = stored.token == command.token or stored.locked_until <= now or command.reason == IN_PROGRESS
+    return stored.state in UNFINISHED_STATES and is_unlocked
 
 
 def _decide(stored: StoredEntry | None, command: Decide, now: float) -> tuple[StoredEntry | None, Reply]:

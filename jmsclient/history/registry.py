@@ -44,24 +44,24 @@ def open_history(url: str, *, namespace: str = "default", operation_timeout: flo
     check_key_part("namespace", namespace)
     if not namespace:
         raise ConfigurationError("namespace='': expected a name; it keeps the entries of unrelated workers apart")
-    scheme, colon, rest = url.partition(":")
+    scheme, colon, location = url.partition(":")
     check_text("the history URL", _ESCAPED_BYTE.sub("", url) if scheme.lower() == "sqlite" else url)
     match scheme.lower() if colon else "":
         case "memory":
-            return _open_memory(rest, namespace)
+            return _open_memory(location, namespace)
         case "sqlite":
-            return _open_sqlite(rest, namespace, operation_timeout)
+            return _open_sqlite(location, namespace, operation_timeout)
         case "redis" | "rediss" | "redis+sentinel" | "rediss+sentinel" | "redis+cluster" | "rediss+cluster":
             return _open_redis(url, namespace, operation_timeout)
         case "postgresql" | "postgres":
-            return _open_postgresql("postgresql:" + rest, namespace, operation_timeout)
-    plugins = {point.name.lower(): point for point in entry_points(group=_ENTRY_POINT_GROUP)}
+            return _open_postgresql("postgresql:" + location, namespace, operation_timeout)
+    plugins = {entry_point.name.lower(): entry_point for entry_point in entry_points(group=_ENTRY_POINT_GROUP)}
     if colon and scheme.lower() in plugins:
         return _open_third_party(plugins[scheme.lower()], url, namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)valkeys?(\+sentinel|\+cluster)?", scheme):
-        return _open_redis(f"{scheme.lower().replace('valkey', 'redis')}:{rest}", namespace, operation_timeout)
+        return _open_redis(f"{scheme.lower().replace('valkey', 'redis')}:{location}", namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)postgres(ql)?\+\w+", scheme):  # SQLAlchemy's URLs name a driver
-        return _open_postgresql("postgresql:" + rest, namespace, operation_timeout)
+        return _open_postgresql("postgresql:" + location, namespace, operation_timeout)
     kinds = ", ".join([URL_FORMS, *(f"{name}:" for name in sorted(plugins))])
     redacted = without_secrets(url)
     kind = f" {scheme!r}" if redacted.startswith(f"{scheme}:") else ""
@@ -73,22 +73,24 @@ def without_secrets(url: str) -> str:
     return redact(url, details=False)
 
 
-def _open_memory(rest: str, namespace: str) -> DocumentHistory:
+def _open_memory(location: str, namespace: str) -> DocumentHistory:
     from jmsclient.history.memory import MemoryHistory
 
-    if rest not in ("", "//"):
+    if location not in ("", "//"):
         raise ConfigurationError(
-            f"history {redact('memory:' + rest)!r}: an in-memory history has no name or options; write memory:"
+            f"history {redact('memory:' + location)!r}: an in-memory history has no name or options; write memory:"
         )
     return MemoryHistory(namespace=namespace)
 
 
-def _open_sqlite(rest: str, namespace: str, operation_timeout: float) -> DocumentHistory:
+def _open_sqlite(location: str, namespace: str, operation_timeout: float) -> DocumentHistory:
     from jmsclient.history.sql.sqlite import SqliteHistory
 
-    path = rest.removeprefix("//")
+    path = location.removeprefix("//")
     if not path or path == ":memory:" or "\0" in path or (_has_credentials(path) and not Path(path).exists()):
-        raise ConfigurationError(f"history {redact('sqlite:' + rest)!r}: expected sqlite:PATH with the path of a file, or memory:")
+        raise ConfigurationError(
+            f"history {redact('sqlite:' + location)!r}: expected sqlite:PATH with the path of a file, or memory:"
+        )
     return SqliteHistory(path, namespace=namespace, operation_timeout=operation_timeout)
 
 
@@ -150,10 +152,10 @@ def _open_redis(url: str, namespace: str, operation_timeout: float) -> DocumentH
     return history
 
 
-def _open_third_party(point: EntryPoint, url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
-    subject = f"history {without_secrets(url)!r}: the entry point {point.value}"
+def _open_third_party(entry_point: EntryPoint, url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
+    subject = f"history {without_secrets(url)!r}: the entry point {entry_point.value}"
     try:
-        factory = point.load()
+        factory = entry_point.load()
     except (ImportError, AttributeError) as error:
         raise ConfigurationError(f"{subject} cannot be loaded ({error}); reinstall its package") from error
     history = factory(url, namespace=namespace, operation_timeout=operation_timeout)

@@ -57,8 +57,8 @@ class OutboxMonitor:
 
     def add(self, relay: WatchedRelay) -> None:
         """Watch a relay's messages. Raises ConfigurationError if the store is not set up."""
-        first = not self._relays
-        if first:
+        is_first_relay = not self._relays
+        if is_first_relay:
             try:
                 self._prepare()
             except ConfigurationError:
@@ -67,15 +67,15 @@ class OutboxMonitor:
                 pass  # the monitor's thread reports the outage
         with self._lock:
             self._relays += (relay,)
-        if first:
+        if is_first_relay:
             self._thread.start()
 
     def remove(self, relay: WatchedRelay, timeout: float) -> None:
         """Stop watching a relay. If it was the last relay, wait up to `timeout` seconds for the query in progress."""
         with self._lock:
-            last = self._relays == (relay,)
+            is_last_relay = self._relays == (relay,)
             self._relays = tuple(other for other in self._relays if other is not relay)
-        if last:
+        if is_last_relay:
             self._stopped.wake()
             if self._ended.wait(timeout):
                 self._thread.join()

@@ -82,8 +82,8 @@ def to_record(destination: Destination, content: PlainContent, key: object) -> O
         return Outgoing(destination.route, "", encode(content))
     stored_key, address, route = _stored_key(str(key)), plain_address(destination.address), destination.route
     exchange = _EXCHANGE.match(address)
-    is_implied = route == (destination.address if exchange else address)
-    prefix = b"" if is_implied else b"%b%b\n" % (_ROUTE_PREFIX, route.encode())
+    is_default_route = route == (destination.address if exchange else address)
+    prefix = b"" if is_default_route else b"%b%b\n" % (_ROUTE_PREFIX, route.encode())
     return Outgoing(exchange[0] if exchange else address, stored_key, prefix + encode(content))
 
 

@@ -139,7 +139,7 @@ class Relay:
 
     def has_work(self) -> bool:
         """Return whether messages wait for a destination that is not blocked. Raises HistoryUnavailableError."""
-        return any(queue not in self._retry_at for queue in self._waiting())
+        return any(queue not in self._retry_at for queue in self._waiting_queues())
 
     def __enter__(self) -> Self:
         self.start()
@@ -189,7 +189,7 @@ class Relay:
         progressed = False
         try:
             self._settle()
-            for queue in self._queues():
+            for queue in self._ready_queues():
                 if self._retry_at.get(queue, -math.inf) <= self._clock.monotonic() < self._stop_at and self._connected():
                     progressed |= self._send_batch(queue)
         except HistoryUnavailableError as error:
@@ -199,18 +199,18 @@ class Relay:
         self.monitor.recovered(self)
         return progressed
 
-    def _queues(self) -> list[OutboxQueue]:
+    def _ready_queues(self) -> list[OutboxQueue]:
         """Return the queues to send from, and remove the queues that have become empty from `_delayed`."""
         if self.trigger is None and self._clock.monotonic() >= self._next_discovery_at:
             self.triggers = sorted({*self.triggers, *self.store.triggers()})
             self._next_discovery_at = self._clock.monotonic() + DISCOVERY_INTERVAL
-        queues = self._waiting()
-        for emptied in self._delayed.difference(queues):
-            self._delayed.remove(emptied)
-            self._unblock(emptied)
+        queues = self._waiting_queues()
+        for empty_queue in self._delayed.difference(queues):
+            self._delayed.remove(empty_queue)
+            self._unblock(empty_queue)
         return self._spellings.ready(queues)
 
-    def _waiting(self) -> list[OutboxQueue]:
+    def _waiting_queues(self) -> list[OutboxQueue]:
         return [OutboxQueue(trigger, name) for trigger in self.triggers for name in self.store.destinations(trigger)]
 
     def _connected(self) -> bool:
@@ -229,10 +229,10 @@ class Relay:
             return False
         if rows is None:
             return False
-        rows, set_aside = self._spellings.split(queue, rows)
+        rows, blocked_positions = self._spellings.split(queue, rows)
         self._standstills.setdefault(queue, Standstill(self._clock, f"the broker has not confirmed a send to {queue.destination}"))
         result = self._sender.send(queue.destination, rows)
-        result.refused |= set_aside
+        result.refused |= blocked_positions
         self.sent += len(result.sent)
         progressed = result.error is None or bool(result.sent or result.refused)
         if progressed:

@@ -47,10 +47,10 @@ class BatchSender:
         next.
         """
         result, deadline = BatchResult(), self._clock.monotonic() + MAX_BATCH_SECONDS
-        for wave in _waves(rows):
-            for destination, part in _by_destination(queue, wave).items():
+        for group in _group_by_key_order(rows):
+            for destination, part in _by_destination(queue, group).items():
                 try:
-                    self._send_wave(destination, part, result, deadline)
+                    self._send_group(destination, part, result, deadline)
                 except JmsClientError as error:
                     result.error = error
                 if self._clock.monotonic() > deadline:
@@ -65,7 +65,7 @@ class BatchSender:
         if senders is not None:
             senders.close()
 
-    def _send_wave(self, destination: str, rows: Sequence[Row], result: BatchResult, deadline: float) -> None:
+    def _send_group(self, destination: str, rows: Sequence[Row], result: BatchResult, deadline: float) -> None:
         sender = None
         contents: list[PlainContent] = []
         try:
@@ -90,9 +90,9 @@ class BatchSender:
                 result.refused.update((row[0], describe_error(error)) for row in unconfirmed)
                 return
             middle = len(unconfirmed) // 2  # bisect to find the messages that the broker refuses
-            self._send_wave(destination, unconfirmed[:middle], result, deadline)
+            self._send_group(destination, unconfirmed[:middle], result, deadline)
             if self._clock.monotonic() <= deadline:
-                self._send_wave(destination, unconfirmed[middle:], result, deadline)
+                self._send_group(destination, unconfirmed[middle:], result, deadline)
         else:
             result.sent += [row[0] for row in rows]
 
@@ -110,15 +110,15 @@ def _by_destination(queue: str, rows: Sequence[Row]) -> dict[str, list[Row]]:
     return parts
 
 
-def _waves(rows: Sequence[Row]) -> list[list[Row]]:
+def _group_by_key_order(rows: Sequence[Row]) -> list[list[Row]]:
     """Group rows so that group n has the n-th message of each key. Messages without a key are all in the first group."""
-    waves: list[list[Row]] = []
-    depths: dict[str, int] = {}
+    groups: list[list[Row]] = []
+    last_group_by_key: dict[str, int] = {}
     for row in rows:
-        depth = 0
+        group_index = 0
         if key := row[1]:
-            depth = depths[key] = depths.get(key, -1) + 1
-        if depth == len(waves):
-            waves.append([])
-        waves[depth].append(row)
-    return waves
+            group_index = last_group_by_key[key] = last_group_by_key.get(key, -1) + 1
+        if group_index == len(groups):
+            groups.append([])
+        groups[group_index].append(row)
+    return groups

@@ -30,9 +30,9 @@ class SpellingOrder:
     def ready(self, queues: list[OutboxQueue]) -> list[OutboxQueue]:
         """Return `queues`, except the queues whose destination has older waiting messages under another spelling of its URI."""
         plain = {queue: _canonical_queue(queue) for queue in queues}
-        pairs = [(variant, queue) for variant, queue in plain.items() if variant != queue and queue in plain]
+        pairs = [(legacy_queue, queue) for legacy_queue, queue in plain.items() if legacy_queue != queue and queue in plain]
         ages = {queue: age for trigger in sorted({queue.trigger for _, queue in pairs}) for queue, age in self._ages(trigger)}
-        delayed = {queue for variant, queue in pairs if ages.get(variant, 0.0) > ages.get(queue, 0.0)}
+        delayed = {queue for legacy_queue, queue in pairs if ages.get(legacy_queue, 0.0) > ages.get(queue, 0.0)}
         return [queue for queue in queues if queue not in delayed]
 
     def split(self, queue: OutboxQueue, rows: Sequence[Row]) -> tuple[list[Row], dict[int, str]]:
@@ -60,10 +60,10 @@ class SpellingOrder:
             }
         legacy_queues = self._legacy_queues[queue.trigger]
         spelling_by_key: dict[str, str] = {}
-        for variant in sorted(other for other in legacy_queues if _canonical_queue(other) == queue):
-            keys = {message.key: variant.destination for message in self._store.refused(variant, NO_LIMIT) if message.key}
-            if not keys and variant.destination not in self._store.destinations(queue.trigger):
-                legacy_queues.remove(variant)
+        for legacy_queue in sorted(other for other in legacy_queues if _canonical_queue(other) == queue):
+            keys = {message.key: legacy_queue.destination for message in self._store.refused(legacy_queue, NO_LIMIT) if message.key}
+            if not keys and legacy_queue.destination not in self._store.destinations(queue.trigger):
+                legacy_queues.remove(legacy_queue)
             spelling_by_key |= keys
         return spelling_by_key
 

@@ -9,8 +9,8 @@ from contextlib import contextmanager
 from typing import Any
 
 from jmsclient.errors import ConfigurationError
-from jmsclient.history.sql.drivers import NO_TABLE, driver_of, run
-from jmsclient.history.sql.outbox import COLUMNS, INSERT, MISSING, ROW
+from jmsclient.history.sql.drivers import NO_TABLE_SQLSTATE, driver_of, run
+from jmsclient.history.sql.outbox import COLUMNS, INSERT, MISSING_TABLES_TEXT, ROW
 
 _SQLALCHEMY_INSERT = f"{INSERT}({', '.join(f':{name}' for name in COLUMNS)})"
 
@@ -67,6 +67,6 @@ def _explain_missing_table() -> Iterator[None]:
         yield
     except Exception as error:
         raw = getattr(error, "orig", error)
-        if "jmsclient_outbox" in str(raw) and (getattr(raw, "sqlstate", None) == NO_TABLE or "no such table" in str(raw)):
-            raise ConfigurationError(MISSING) from error
+        if "jmsclient_outbox" in str(raw) and (getattr(raw, "sqlstate", None) == NO_TABLE_SQLSTATE or "no such table" in str(raw)):
+            raise ConfigurationError(MISSING_TABLES_TEXT) from error
         raise

@@ -31,7 +31,7 @@ RETRY_TIMEOUT = 5.0
 """The seconds to keep retrying while the process that holds the store is starting or exiting."""
 HELLO_TIMEOUT = 10.0
 _RETRY_INTERVAL = 0.05
-_READ_BYTES = 64 * 1024
+_READ_BUFFER_SIZE = 64 * 1024
 
 
 def open_or_attach(
@@ -47,15 +47,15 @@ def open_or_attach(
         try:
             return open_local()
         except StoreInUseError as error:
-            in_use = error
+            in_use_error = error
         try:
             return attach(parameters.store, endpoint, listener)
         # The server is starting or exiting, or its backlog of connections is full.
         except (FileNotFoundError, ConnectionError, BlockingIOError) as error:
             if time.monotonic() >= retry_until:
-                raise _attach_error(in_use, parameters.store, error) from error
+                raise _attach_error(in_use_error, parameters.store, error) from error
         except OSError as error:
-            raise _attach_error(in_use, parameters.store, error) from error
+            raise _attach_error(in_use_error, parameters.store, error) from error
         SystemWakeup().wait(_RETRY_INTERVAL)
 
 
@@ -90,7 +90,7 @@ def attach(store: Path, endpoint: Endpoint, listener: TransportListener) -> Remo
 def _read_hello(sock: socket.socket, reader: FrameReader, store: Path) -> dict[str, Any]:
     frame: Frame | None = None
     while frame is None:
-        data = sock.recv(_READ_BYTES)
+        data = sock.recv(_READ_BUFFER_SIZE)
         if not data:
             raise ConnectionResetError(f"the process that holds store {str(store)!r} closed the connection")
         frame = next(reader.feed(data), None)
@@ -102,6 +102,6 @@ def _read_hello(sock: socket.socket, reader: FrameReader, store: Path) -> dict[s
     return hello
 
 
-def _attach_error(in_use: StoreInUseError, store: Path, error: OSError) -> StoreInUseError:
-    in_use_text = str(in_use).partition(";")[0]
+def _attach_error(in_use_error: StoreInUseError, store: Path, error: OSError) -> StoreInUseError:
+    in_use_text = str(in_use_error).partition(";")[0]
     return StoreInUseError(f"{in_use_text}; attaching to it at {str(socket_path(store))!r} failed: {error.strerror or error}")

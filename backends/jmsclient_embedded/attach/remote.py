@@ -40,7 +40,7 @@ from jmsclient_embedded.local.sender import ensure_message_id
 
 SEND_BYTES = 8 * 1024 * 1024
 """The maximum size of the messages in one send request. A larger message is sent alone."""
-SEND_GRACE = 5.0
+SEND_TIMEOUT_MARGIN = 5.0
 """The seconds to wait beyond a send's own timeouts before treating the server as unresponsive."""
 
 
@@ -186,7 +186,7 @@ class RemoteSender(Sender):
         quota_timeout = connection.clock.remaining(room_deadline)
         deadline = None
         if quota_timeout is not None and confirm_timeout is not None:
-            deadline = connection.clock.deadline(quota_timeout + confirm_timeout + SEND_GRACE)
+            deadline = connection.clock.deadline(quota_timeout + confirm_timeout + SEND_TIMEOUT_MARGIN)
         try:
             sent_ids = yield from as_steps(
                 connection.call, "send", deadline, pieces=pieces, sender=self._number, room=quota_timeout, confirm=confirm_timeout
@@ -215,11 +215,11 @@ def _partial_send_error(error: JmsClientError, ids: list[str], first: int, count
 def _split_into_chunks(pieces: list[bytes]) -> Iterator[list[bytes]]:
     chunk: list[bytes] = []
     size = 0
-    for piece in pieces:
-        if chunk and size + len(piece) > SEND_BYTES:
+    for encoded_message in pieces:
+        if chunk and size + len(encoded_message) > SEND_BYTES:
             yield chunk
             chunk, size = [], 0
-        chunk.append(piece)
-        size += len(piece)
+        chunk.append(encoded_message)
+        size += len(encoded_message)
     if chunk:
         yield chunk

@@ -129,18 +129,18 @@ class RequestHandler:
         self._senders[sender] = session, self._session(session).open_sender(destination, deadline)
 
     def close_sender(self, deadline: float | None, *, sender: int) -> None:
-        record = self._senders.pop(sender, None)
-        if record is not None:
-            record[1].close(deadline)
+        session_and_sender = self._senders.pop(sender, None)
+        if session_and_sender is not None:
+            session_and_sender[1].close(deadline)
 
     def send(
         self, deadline: float | None, *, sender: int, room: float | None, confirm: float | None, pieces: list[bytes]
     ) -> list[str]:
-        record = self._senders.get(sender)
-        if record is None:
+        session_and_sender = self._senders.get(sender)
+        if session_and_sender is None:
             raise IllegalStateError("this sender is closed")
-        messages = [plain_content(envelope.decode(piece)) for piece in pieces]
-        receipts = record[1].send(messages, room_deadline=self._clock.deadline(room), confirm_timeout=confirm)
+        messages = [plain_content(envelope.decode(encoded_message)) for encoded_message in pieces]
+        receipts = session_and_sender[1].send(messages, room_deadline=self._clock.deadline(room), confirm_timeout=confirm)
         return [receipt.message_id for receipt in receipts]
 
     # -- administration --------------------------------------------------------------------------------------------------

@@ -150,15 +150,15 @@ class AttachServer:
     def _disconnect_overdue(self) -> float | None:
         """Disconnect the clients whose greeting is overdue. Returns the seconds until the next greeting is due, or None."""
         now = time.monotonic()
-        waits = []
+        remaining_times = []
         with self._lock:
-            ungreeted = [(client, due) for client, due in self._clients.items() if not client.greeted]
-        for client, due in ungreeted:
-            if due <= now:
+            ungreeted = [(client, greeting_deadline) for client, greeting_deadline in self._clients.items() if not client.greeted]
+        for client, greeting_deadline in ungreeted:
+            if greeting_deadline <= now:
                 client.wire.abort()
             else:
-                waits.append(due - now)
-        return min(waits, default=None)
+                remaining_times.append(greeting_deadline - now)
+        return min(remaining_times, default=None)
 
     def _remove_client(self, client: ServerConnection) -> None:
         with self._lock:

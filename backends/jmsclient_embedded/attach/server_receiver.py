@@ -80,12 +80,12 @@ class ServerReceiver:
         refused = self._take_from(first)
         withdrawn = self.receiver.refuse(refused) or 0
         self.receiver.drain(deadline)  # wait until no thread is inside `delivered`
-        late = self._take_from(first)
-        self.receiver.settle(late, RELEASE)
-        return withdrawn + len(refused) + len(late) - received_count, self._last_tag
+        late_arrivals = self._take_from(first)
+        self.receiver.settle(late_arrivals, RELEASE)
+        return withdrawn + len(refused) + len(late_arrivals) - received_count, self._last_tag
 
-    def _take_from(self, first: int) -> list[Arrival]:
-        return self.take([tag for tag in tuple(self.unsettled) if tag >= first])
+    def _take_from(self, first_tag: int) -> list[Arrival]:
+        return self.take([tag for tag in tuple(self.unsettled) if tag >= first_tag])
 
     def find(self, tags: Sequence[int]) -> list[Arrival]:
         """Return the unsettled deliveries that have these tags."""

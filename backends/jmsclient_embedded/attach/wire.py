@@ -18,8 +18,8 @@ from jmsclient.events import logger_of
 from jmsclient.system.fork import disown_after_fork
 from jmsclient_embedded.attach.frames import Frame, FrameReader, ProtocolError
 
-READ_BYTES = 256 * 1024
-WRITE_BYTES = 1024 * 1024
+READ_BUFFER_SIZE = 256 * 1024
+WRITE_BATCH_BYTES = 1024 * 1024
 """The size at which the writer stops combining queued frames into one write."""
 FLUSH_TIMEOUT = 10.0
 """The seconds that `Wire.end` waits for a peer that does not read."""
@@ -129,7 +129,7 @@ class Wire:
     def _take_outgoing(self) -> bytes:
         parts: list[bytes] = []
         size = 0
-        while self._outgoing and size < WRITE_BYTES:
+        while self._outgoing and size < WRITE_BATCH_BYTES:
             item = self._outgoing.popleft()
             parts.append(item if isinstance(item, bytes) else item())
             size += len(parts[-1])
@@ -138,7 +138,7 @@ class Wire:
     def _read_all(self) -> None:
         error: Exception | None = None
         try:
-            while data := self._socket.recv(READ_BYTES):
+            while data := self._socket.recv(READ_BUFFER_SIZE):
                 for frame in self._reader.feed(data):
                     self._on_frame(frame)
             if self._reader.incomplete:
@@ -152,15 +152,15 @@ class Wire:
             finally:
                 self._thread_ended(socket.SHUT_RDWR)
 
-    def _thread_ended(self, how: int) -> None:
+    def _thread_ended(self, shutdown_mode: int) -> None:
         with self._lock:
             self._running_threads -= 1
-            last = not self._running_threads
+            is_last_thread = not self._running_threads
         try:
-            self._socket.shutdown(how)
+            self._socket.shutdown(shutdown_mode)
         except OSError:
             pass
-        if last:
+        if is_last_thread:
             self._socket.close()
 
     def _join(self, thread: threading.Thread, deadline: float) -> None:

@@ -84,14 +84,14 @@ class OngoingSend:
         self._pending_writes = 0
         self._cancelled = False
 
-    def try_to_enter(self) -> bool:
+    def try_enqueue(self) -> bool:
         """Enqueue as many messages as the quota allows, in order. Returns True if the send no longer needs to wait."""
         if self._cancelled:  # a signal handler interrupted the sender while it submitted the send
             return True
         if self.route.insertion_paused:
             return False
-        first = self.entered
-        self.entered = self._admission.enter(self, self.contents, self._columns, first)
+        start_index = self.entered
+        self.entered = self._admission.enter(self, self.contents, self._columns, start_index)
         if self.entered == len(self.contents):
             self._stop_waiting()
             return True
@@ -119,14 +119,14 @@ class OngoingSend:
 
     def begin_write(self) -> Callable[[JmsClientError | None], None]:
         """Register a store write for part of this send. Returns the callback for its completion, which takes the error or None."""
-        first = self.entered
+        start_index = self.entered
         self._pending_writes += 1
-        return lambda error: self._end_write(first, error)
+        return lambda error: self._end_write(start_index, error)
 
-    def _end_write(self, first: int, error: JmsClientError | None) -> None:
+    def _end_write(self, start_index: int, error: JmsClientError | None) -> None:
         self._pending_writes -= 1
         if error is not None:
-            self.stored = min(self.stored, first)
+            self.stored = min(self.stored, start_index)
             self.fail(error)  # drop the send's remaining messages too, so that they are not enqueued without their predecessors
         self._finish()
 
@@ -170,7 +170,7 @@ class Admission:
         quota = route.quota
         if quota is not None:
             self._check_size(route, quota, send.contents)
-        if (quota is not None and quota.must_wait()) or not send.try_to_enter():
+        if (quota is not None and quota.must_wait()) or not send.try_enqueue():
             assert quota is not None
             if may_wait:
                 send.admitted = send.future.new_sibling()
@@ -192,20 +192,22 @@ class Admission:
                     f"{quota.messages_maximum} messages and {quota.bytes_maximum} bytes (-1: no maximum); nothing was sent"
                 )
 
-    def enter(self, send: OngoingSend, contents: Sequence[Content], columns: Sequence[Columns | None] | None, first: int) -> int:
-        """Enqueue `contents` from index `first` on, as far as the quota allows (transition T4 or T7).
+    def enter(
+        self, send: OngoingSend, contents: Sequence[Content], columns: Sequence[Columns | None] | None, start_index: int
+    ) -> int:
+        """Enqueue `contents` from index `start_index` on, as far as the quota allows (transition T4 or T7).
 
         Returns the total number of the send's messages that are now enqueued.
         """
         quota = send.route.quota
         transaction = send.broker_session.transaction
         if quota is None and transaction is None and isinstance(send.route, DispatchQueue):
-            self._enter_queue(send, send.route, contents, columns)
+            self._enqueue_without_quota(send, send.route, contents, columns)
             return len(contents)
         parts: dict[DispatchQueue, tuple[list[QueueEntry], list[Columns | None]]] = {}
         copies = size = 0
-        index = first
-        for index in range(first, len(contents)):
+        index = start_index
+        for index in range(start_index, len(contents)):
             content = contents[index]
             dispatch_queues = send.route.queues_for(content, send.broker_session.origin)
             message_size = getattr(content, "size", 0)
@@ -231,7 +233,7 @@ class Admission:
             transaction.sent += [SentPart(dispatch_queue, *part) for dispatch_queue, part in parts.items()]
         return index
 
-    def _enter_queue(
+    def _enqueue_without_quota(
         self,
         send: OngoingSend,
         dispatch_queue: DispatchQueue,

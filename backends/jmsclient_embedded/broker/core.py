@@ -111,7 +111,7 @@ class Broker:
         """Whether this process is a forked child of the process that runs the broker."""
         self.client_ids: set[str] = set()
         """The client identifiers of the connections that are open."""
-        self._reported_heads: set[int] = set()
+        self._reported_unit_heads: set[int] = set()
         self._pending_puts: deque[tuple[DispatchQueue, Sequence[Content]]] = deque()
         """The fast-path sends that could not acquire the lock. The thread that holds the lock enqueues their messages."""
         self._scan_interval = scan_interval or math.inf
@@ -152,9 +152,9 @@ class Broker:
         executor = self.executor
         if not executor.runs_inline():
             if executor.backlog < MAX_PENDING_PUTS:
-                executor.post(lambda: self._put_confirmed(dispatch_queue, contents))
+                executor.post(lambda: self._put_deferred(dispatch_queue, contents))
             else:
-                executor.call(lambda: self._put_confirmed(dispatch_queue, contents))
+                executor.call(lambda: self._put_deferred(dispatch_queue, contents))
             return True
         if not executor.lock.acquire(blocking=len(self._pending_puts) >= MAX_PENDING_PUTS):
             return self._defer_put(dispatch_queue, contents)
@@ -210,16 +210,16 @@ class Broker:
         future: StepFuture[None] = StepFuture(self.clock, self._deferred.add_wakeup)
         remaining = self.clock.remaining(room_deadline)
         may_wait = remaining is None or remaining > 0
-        started: list[OngoingSend] = []
+        started_sends: list[OngoingSend] = []
 
         def begin() -> OngoingSend:
             send = OngoingSend(self.admission, route(), contents, columns, broker_session, future)
-            started.append(send)
+            started_sends.append(send)
             self.admission.begin(send, may_wait=may_wait)
             return send
 
         def cancel() -> None:
-            for send in started:
+            for send in started_sends:
                 send.cancel()
 
         try:
@@ -318,7 +318,7 @@ class Broker:
         dispatcher.on_visible(dispatch_queue)
         return True
 
-    def _put_confirmed(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> None:
+    def _put_deferred(self, dispatch_queue: DispatchQueue, contents: Sequence[Content]) -> None:
         """Enqueue the messages of a fast-path send that has already returned to its caller.
 
         If their queue was deleted in the meantime, they go to a new queue of the same name. Messages for a deleted temporary queue
@@ -346,7 +346,7 @@ class Broker:
                 while pending and pending[0][0] is dispatch_queue and type(pending[0][1]) is not Texts:
                     contents += pending.popleft()[1]
             try:
-                self._put_confirmed(dispatch_queue, contents)
+                self._put_deferred(dispatch_queue, contents)
             except Exception:  # the thread that holds the lock did not cause this error, so only log it
                 _logger.exception("messages could not be put on queue %r", dispatch_queue.queue.name)
 
@@ -372,7 +372,7 @@ class Broker:
     def _load(self, store: Store) -> None:
         self.catalogue.load(read(store.definitions()))
         last_sequence = 0
-        exceeded: dict[DispatchQueue, list[QueueEntry]] = {}
+        over_limit_by_queue: dict[DispatchQueue, list[QueueEntry]] = {}
         for row in store.load():
             last_sequence = row.sequence
             # Drop the row if its subscription was deleted while the row was being written.
@@ -382,12 +382,12 @@ class Broker:
             dispatch_queue = self.dispatcher.get_queue(row.queue)
             entry = QueueEntry(row.sequence, row.content, count=row.count, stored=True)
             if row.interrupted and 0 <= self.dispatcher.redelivery_limit(dispatch_queue) < row.count:
-                exceeded.setdefault(dispatch_queue, []).append(entry)
+                over_limit_by_queue.setdefault(dispatch_queue, []).append(entry)
                 continue
             dispatch_queue.queue.add([entry], self.clock.wall())
             self.dispatcher.on_visible(dispatch_queue)
         self.dispatcher.restart_sequence(last_sequence + 1)
-        for dispatch_queue, entries in exceeded.items():
+        for dispatch_queue, entries in over_limit_by_queue.items():
             dispatch_queue.queue.reject_loaded(entries)
             self.dead_letter_router.dead_letter(
                 dispatch_queue, entries, f"{LIMIT_REASON}: the process ended before it was settled", {}
@@ -395,12 +395,12 @@ class Broker:
 
     def _process_due(self) -> None:
         now, wall = self.clock.monotonic(), self.clock.wall()
-        scan = now >= self._next_scan
-        if scan:
+        is_scan_due = now >= self._next_scan
+        if is_scan_due:
             self._next_scan = now + self._scan_interval
         for dispatch_queue in tuple(self.dispatcher.timed_queues):
             queue = dispatch_queue.queue
-            if scan:
+            if is_scan_due:
                 self._scan(dispatch_queue, wall)
             if queue.release_due(now, wall):
                 self.dispatcher.dispatch(dispatch_queue)
@@ -415,8 +415,8 @@ class Broker:
         if queue.settings.unit_of_order is None or not dispatch_queue.ready_consumers or dispatch_queue.consumption_paused:
             return
         for unit, head, waiting in queue.units.heads():
-            if waiting and head.state is MessageState.VISIBLE and head.sequence not in self._reported_heads:
-                self._reported_heads.add(head.sequence)
+            if waiting and head.state is MessageState.VISIBLE and head.sequence not in self._reported_unit_heads:
+                self._reported_unit_heads.add(head.sequence)
                 text = (
                     f"unit of order {unit!r} of {dispatch_queue.destination.address} is blocked: "
                     f"no consumer's selector matches its first message, and {waiting} more are waiting"
@@ -424,7 +424,7 @@ class Broker:
                 self._deferred.add_event(
                     "unit_blocked", text, level=logging.WARNING, queue=queue.name, unit=unit, message_id=head.content.message_id
                 )
-        self._reported_heads &= {
+        self._reported_unit_heads &= {
             head.sequence for timed_queue in self.dispatcher.timed_queues for _, head, _ in timed_queue.queue.units.heads()
         }
 

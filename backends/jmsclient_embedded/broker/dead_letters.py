@@ -40,8 +40,10 @@ class DeadLetterContent(Content):
     def __init__(self, content: Content, properties: Mapping[str, PropertyValue], expiration: float | None) -> None:
         self._content = content._content if isinstance(content, DeadLetterContent) else content
         self._expiration = expiration
-        kept = {name: value for name, value in kept_by_copy(content.properties()).items() if name not in _WORKER_PROPERTIES}
-        self._properties = {**kept, **properties}
+        kept_properties = {
+            name: value for name, value in kept_by_copy(content.properties()).items() if name not in _WORKER_PROPERTIES
+        }
+        self._properties = {**kept_properties, **properties}
         self.kind = content.kind
         self.message_id = content.message_id
 
@@ -184,10 +186,10 @@ class DeadLetterRouter:
         dispatch_queue.queue.stats.moved += len(entries)
         self.transfer(target, [(entry, entry.content) for entry in entries])
 
-    def transfer(self, target: DispatchQueue, moving: Sequence[tuple[QueueEntry, Content]]) -> None:
+    def transfer(self, target: DispatchQueue, entries_and_copies: Sequence[tuple[QueueEntry, Content]]) -> None:
         """Delete the messages' old rows and enqueue them on `target`, in one store transaction."""
-        self._store_writer.delete([entry for entry, _ in moving])
-        for entry, content in moving:
+        self._store_writer.delete([entry for entry, _ in entries_and_copies])
+        for entry, content in entries_and_copies:
             stored = entry.persistent and target.stored and self._store_writer.store is not None
             copy = QueueEntry(self._next_sequence(), content, stored=stored)
             if stored:

@@ -188,9 +188,9 @@ class Dispatcher:
         if settled is not None and settled.error is not None:
             self._refuse(consumer, entries, settled.error)
             return
-        new, is_settled = Arrival.__new__, settled is not None
+        allocate, is_settled = Arrival.__new__, settled is not None
         for entry in entries:  # hot path: assigning attributes is five times faster than a constructor call with keywords
-            arrival = new(Arrival)
+            arrival = allocate(Arrival)
             arrival.receiver = receiver
             arrival.tag = entry
             arrival.content = entry.content

@@ -213,11 +213,11 @@ class BrokerExecutor:
             self._drain_inbox()
             while self._calls:
                 self._call(self._calls.popleft())
-            wait = self._serve_safely()
+            timeout = self._serve_safely()
             if ending:
                 break
             if not self._inbox and not self._calls:
-                self.wakeup.wait(wait)
+                self.wakeup.wait(timeout)
         try:
             self._on_exit()
         finally:

@@ -106,7 +106,7 @@ class GroupCommit:
     def __init__(self) -> None:
         self.next = WriteBatch()
         self.running: WriteBatch | None = None
-        self._not_before = 0.0
+        self._retry_at = 0.0
 
     def begin(self, now: float, *, ignore_backoff: bool) -> WriteBatch | None:
         """Return the next batch to write, or None if there are no changes or a retry is not yet due.
@@ -116,14 +116,14 @@ class GroupCommit:
         batch = self.next
         if not batch.changes:
             return None
-        if now < self._not_before and not ignore_backoff and not batch.has_waiters():
+        if now < self._retry_at and not ignore_backoff and not batch.has_waiters():
             return None
         self.next, self.running = WriteBatch(), batch
         return batch
 
     def seconds_until_due(self, now: float) -> float | None:
         """Return the seconds until `begin` will return a batch, or None if there are no changes."""
-        return max(0.0, self._not_before - now) if self.next.changes else None
+        return max(0.0, self._retry_at - now) if self.next.changes else None
 
     def join(self, future: StepFuture[None]) -> None:
         """Complete `future` once all changes submitted so far are written."""
@@ -137,7 +137,7 @@ class GroupCommit:
     def succeeded(self) -> None:
         """Record that the `running` batch was written successfully."""
         self.running = None
-        self._not_before = 0.0
+        self._retry_at = 0.0
 
     def failed(self, batch: WriteBatch, now: float) -> list[PendingSend | PendingTexts]:
         """Record that `batch` could not be written, and return the sends that fail as a result.
@@ -155,5 +155,5 @@ class GroupCommit:
         self.next.changes = retried.followed_by(self.next.changes)
         self.next.sends[:0] = [send for send in batch.sends if send.done is None]
         self.running = None
-        self._not_before = now + RETRY_DELAY
+        self._retry_at = now + RETRY_DELAY
         return failed

@@ -120,9 +120,9 @@ class ConsumerLifecycle:
             return
         broker_session.consumers.discard(consumer)
         if consumer.browse_cursor is None:
-            for empty in [inherited for inherited in broker_session.inherited if not inherited.held]:
-                broker_session.inherited.remove(empty)
-                self._remove_owner(empty)
+            for empty_owner in [inherited for inherited in broker_session.inherited if not inherited.held]:
+                broker_session.inherited.remove(empty_owner)
+                self._remove_owner(empty_owner)
             owner.name = broker_session.name
             broker_session.inherited.append(owner)
             self.on_queue_released(consumer.dispatch_queue)

@@ -206,10 +206,10 @@ class StoreWriter:
 
     def _write(self, store: Store, executor: BrokerExecutor, *, ignore_backoff: bool) -> float | None:
         """Write all batches that are due. Returns the seconds until the next retry, or None to wait for a wakeup."""
-        batch, wait = executor.perform(lambda: self._begin(ignore_backoff=ignore_backoff))
+        batch, retry_delay = executor.perform(lambda: self._begin(ignore_backoff=ignore_backoff))
         while batch is not None:
-            batch, wait = self._commit(store, executor, batch)
-        return wait
+            batch, retry_delay = self._commit(store, executor, batch)
+        return retry_delay
 
     def _begin(self, *, ignore_backoff: bool) -> tuple[WriteBatch | None, float | None]:
         now = self._clock.monotonic()

@@ -224,20 +224,20 @@ class EmbeddedAdministration(Administration):
         for dispatch_queue in dispatch_queues:
             candidates = [entry for entry in _all_entries(dispatch_queue) if ids is None or entry.content.message_id in ids]
             present_ids.update(entry.content.message_id for entry in candidates)
-            chosen = [entry for entry in candidates if _matches(entry, selection)]
-            removable = [entry for entry in chosen if entry.state in MANAGEABLE]
+            matching = [entry for entry in candidates if _matches(entry, selection)]
+            removable = [entry for entry in matching if entry.state in MANAGEABLE]
             removable.sort(key=lambda entry: entry.sequence)  # keep the messages in send order, whatever their states
-            refused += [(entry.content.message_id, entry.state_name) for entry in chosen if entry.state not in MANAGEABLE]
+            refused += [(entry.content.message_id, entry.state_name) for entry in matching if entry.state not in MANAGEABLE]
             if removable:
                 dispatch_queue.queue.remove(removable)
                 dispose(dispatch_queue, removable)
                 self._broker.dispatcher.dispatch(dispatch_queue)  # The next message in a unit of order may now be visible (IF-34).
                 done += [entry.content.message_id for entry in removable]
-        reported = {message_id for message_id, _ in refused} | set(done)
+        reported_ids = {message_id for message_id, _ in refused} | set(done)
         refused += [
             (message_id, "not selected" if message_id in present_ids else "not there")
             for message_id in sorted(ids or ())
-            if message_id not in reported
+            if message_id not in reported_ids
         ]
         return ManagementResult(done=tuple(done), refused=tuple(refused))
 
@@ -282,9 +282,9 @@ class EmbeddedAdministration(Administration):
             raise InvalidDestinationError(
                 f"{resolved.address}: names that begin with {TEMPORARY_PREFIX} are reserved for the broker"
             )
-        catalogue, checked = self._broker.catalogue, _settings(settings)
+        catalogue, queue_settings = self._broker.catalogue, _settings(settings)
         define = catalogue.define_topic if isinstance(resolved, Topic) else catalogue.define_queue
-        self._call_and_flush(lambda: define(resolved.name, checked))
+        self._call_and_flush(lambda: define(resolved.name, queue_settings))
 
     def create_quota(self, name: str, *, bytes_maximum: int = -1, messages_maximum: int = -1, policy: QuotaPolicy = "fifo") -> None:
         if name is None:

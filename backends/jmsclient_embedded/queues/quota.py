@@ -22,7 +22,7 @@ class Waiter(Protocol):
     def is_paused(self) -> bool:
         """Whether the send is waiting for a pause to end. Such a send does not block the sends behind it."""
 
-    def try_to_enter(self) -> bool:
+    def try_enqueue(self) -> bool:
         """Enqueue as many messages as the quota allows. Returns True if the send no longer needs to wait."""
 
 
@@ -93,7 +93,7 @@ class Quota:
         waiting, self.waiting = self.waiting, deque()
         while waiting:
             waiter = waiting.popleft()
-            if waiter.try_to_enter():
+            if waiter.try_enqueue():
                 continue
             still_waiting.append(waiter)
             if self.policy == "fifo" and not waiter.is_paused:

@@ -61,9 +61,9 @@ class ReadyMessages:
         new, mask = self._new, self._priority_mask
         for entry in entries:
             level = entry.priority
-            level_queue = new[level]
-            if not level_queue or level_queue[-1].sequence < entry.sequence:
-                level_queue.append(entry)
+            priority_deque = new[level]
+            if not priority_deque or priority_deque[-1].sequence < entry.sequence:
+                priority_deque.append(entry)
             else:
                 heappush(self._requeued[level], (entry.sequence, entry))
             mask |= 1 << level
@@ -205,17 +205,17 @@ class ReadyMessages:
     def remove(self, entries: Collection[QueueEntry]) -> None:
         """Remove these messages, wherever they are in the order."""
         new_by_priority = self._entries()
-        levels: dict[int, set[int]] = {}
+        sequences_by_priority: dict[int, set[int]] = {}
         for entry in entries:
-            levels.setdefault(entry.priority, set()).add(entry.sequence)
-        for level, sequences in levels.items():
+            sequences_by_priority.setdefault(entry.priority, set()).add(entry.sequence)
+        for level, sequences in sequences_by_priority.items():
             new, requeued = new_by_priority[level], self._requeued[level]
             if len(sequences) * 8 < len(new):
                 remove_sequences(new, requeued, sequences)
             else:  # for many messages, one pass over the deque is cheaper than a search for each
-                keep = [entry for entry in new if entry.sequence not in sequences]
+                kept_entries = [entry for entry in new if entry.sequence not in sequences]
                 new.clear()
-                new.extend(keep)
+                new.extend(kept_entries)
                 requeued[:] = [item for item in requeued if item[0] not in sequences]
                 heapify(requeued)
             if not new and not requeued:
@@ -244,7 +244,7 @@ class ReadyMessages:
     def _snapshot_of(self, level: int) -> Iterator[QueueEntry]:
         new = self._new[level]
         remaining = {message.first: message.remaining for message in new if type(message) is Texts}
-        waiting = merge(_numbered(list(new), remaining), sorted(self._requeued[level]), key=itemgetter(0))
+        waiting = merge(_with_sequences(list(new), remaining), sorted(self._requeued[level]), key=itemgetter(0))
         index, first = next(((index, message) for index, message in enumerate(new) if type(message) is not QueueEntry), (0, None))
 
         def is_unchanged() -> bool:
@@ -278,7 +278,7 @@ class ReadyMessages:
             yield from (entry for _, entry in requeued)
 
 
-def _numbered(waiting: list[ReadyItem], remaining: dict[int, int]) -> Iterator[tuple[int, ReadyItem]]:
+def _with_sequences(waiting: list[ReadyItem], remaining: dict[int, int]) -> Iterator[tuple[int, ReadyItem]]:
     """Yield each message's sequence number with the item that holds the message.
 
     `remaining` maps the first sequence number of each `Texts` batch to the number of its messages that are still queued.

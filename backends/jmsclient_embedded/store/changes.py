@@ -25,8 +25,8 @@ Statement: TypeAlias = tuple[str, tuple[object, ...]]
 
 _DELETE = "DELETE FROM messages WHERE sequence BETWEEN ? AND ?"
 _UPDATE_COUNT = "UPDATE messages SET count = ? WHERE sequence = ?"
-_DEFINE = "INSERT OR REPLACE INTO queues VALUES (?, ?)"
-_UNDEFINE = "DELETE FROM queues WHERE name = ?"
+_WRITE_DEFINITION = "INSERT OR REPLACE INTO queues VALUES (?, ?)"
+_DELETE_DEFINITION = "DELETE FROM queues WHERE name = ?"
 
 
 _INSERT = {
@@ -79,7 +79,9 @@ class Changes:
         if self.deletes:
             statements += [(_DELETE, run) for run in runs(self.deletes)]
         for name, definition in self.definitions.items():
-            statements.append((_UNDEFINE, (name,)) if definition is None else (_DEFINE, (name, json.dumps(definition))))
+            statements.append(
+                (_DELETE_DEFINITION, (name,)) if definition is None else (_WRITE_DEFINITION, (name, json.dumps(definition)))
+            )
         return statements
 
 

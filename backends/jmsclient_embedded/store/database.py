@@ -116,9 +116,9 @@ class Store:
                         application=APPLICATION_ID, format=FORMAT, identity=uuid.uuid4().hex, redelivery_limit=REDELIVERY_LIMIT
                     )
                 )
-            application = connection.execute("PRAGMA application_id").fetchone()[0]
+            application_id = connection.execute("PRAGMA application_id").fetchone()[0]
             version = connection.execute("PRAGMA user_version").fetchone()[0]
-            KIND.check_format(self.path, application, version)
+            KIND.check_format(self.path, application_id, version)
             if version < FORMAT and not may_migrate("store"):
                 self.is_snapshot = True
                 with closing(connection) as original:

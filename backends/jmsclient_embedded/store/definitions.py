@@ -81,19 +81,19 @@ def _non_default_values(source: QueueSettings | QuotaDefinition | SubscriptionDe
 def read(stored: dict[str, Definition]) -> Definitions:
     """Decode a store's definitions. Raises StoreFormatError for an unknown kind or field."""
     definitions = Definitions()
-    for key, plain in stored.items():
+    for key, json_values in stored.items():
         if not key.startswith(SEPARATOR):
-            definitions.queues[key] = read_settings(key, plain)
+            definitions.queues[key] = read_settings(key, json_values)
             continue
         _, kind, name = key.split(SEPARATOR, 2)
         try:
             if kind == "topic":
-                definitions.topics[name] = read_settings(name, plain)
+                definitions.topics[name] = read_settings(name, json_values)
             elif kind == "quota":
                 # The values were validated before they were stored.
-                definitions.quotas[name] = QuotaDefinition(**plain)  # type: ignore[arg-type]
+                definitions.quotas[name] = QuotaDefinition(**json_values)  # type: ignore[arg-type]
             elif kind == "subscription":
-                definitions.subscriptions[name] = SubscriptionDefinition(**plain)  # type: ignore[arg-type]
+                definitions.subscriptions[name] = SubscriptionDefinition(**json_values)  # type: ignore[arg-type]
             else:
                 raise TypeError(f"unknown kind {kind!r}")
         except TypeError as error:
@@ -101,13 +101,13 @@ def read(stored: dict[str, Definition]) -> Definitions:
     return definitions
 
 
-def read_settings(name: str, plain: Definition) -> QueueSettings:
+def read_settings(name: str, json_values: Definition) -> QueueSettings:
     """Decode the settings of one destination. Raises StoreFormatError if they are invalid."""
-    unknown = plain.keys() - _SETTINGS
+    unknown = json_values.keys() - _SETTINGS
     try:
         if unknown:
             raise ConfigurationError(f"unknown settings {', '.join(sorted(unknown))}")
-        values = dict(plain)
+        values = dict(json_values)
         if "default_read_ahead" in values:
             values["default_read_ahead"] = DefaultReadAhead(values["default_read_ahead"])
         return QueueSettings(**values)  # type: ignore[arg-type]  # QueueSettings validates the values

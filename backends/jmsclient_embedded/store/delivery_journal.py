@@ -26,7 +26,7 @@ _RECORD = struct.Struct("<QQ")
 _MAGIC = b"JMHO"
 _FORMAT = 2
 _OLD_FORMAT, _OLD_RECORD = 1, struct.Struct(">QI")  # a record of format 1 is (sequence, count)
-_FIRST_RECORD, _RECORD_SIZE = _HEADER.size, _RECORD.size
+_FIRST_RECORD_OFFSET, _RECORD_SIZE = _HEADER.size, _RECORD.size
 _GROWTH_BYTES = 1 << 16  # the file grows by this size, which must be a multiple of _RECORD_SIZE
 ROTATE_AT = 1 << 20
 """The size in bytes at which the journal is rewritten without its obsolete records."""
@@ -97,16 +97,16 @@ class DeliveryJournal:
         the deleted rows.
         """
         with self._lock:
-            marks = self._unstored_counts
+            unstored_counts = self._unstored_counts
             for sequence, count in counts.items():
-                if marks.get(sequence, count + 1) <= count:
-                    del marks[sequence]
+                if unstored_counts.get(sequence, count + 1) <= count:
+                    del unstored_counts[sequence]
             for sequence in deleted:
-                marks.pop(sequence, None)
+                unstored_counts.pop(sequence, None)
             # Write from the start of the file again, so that the same few pages are reused.
-            if not marks and self._offset > _FIRST_RECORD:
-                self._map[_FIRST_RECORD : self._offset] = bytes(self._offset - _FIRST_RECORD)
-                self._offset = _FIRST_RECORD
+            if not unstored_counts and self._offset > _FIRST_RECORD_OFFSET:
+                self._map[_FIRST_RECORD_OFFSET : self._offset] = bytes(self._offset - _FIRST_RECORD_OFFSET)
+                self._offset = _FIRST_RECORD_OFFSET
 
     def rotate(self) -> None:
         """Rewrite the journal if it has grown too large. Call this only on the store's thread.
@@ -153,7 +153,7 @@ class DeliveryJournal:
         data = self._header(_FORMAT) + b"".join(
             [_RECORD.pack(sequence, count + 1) for sequence, count in self._unstored_counts.items()]
         )
-        end = _FIRST_RECORD + (1 + (len(data) - _FIRST_RECORD) // _GROWTH_BYTES) * _GROWTH_BYTES
+        end = _FIRST_RECORD_OFFSET + (1 + (len(data) - _FIRST_RECORD_OFFSET) // _GROWTH_BYTES) * _GROWTH_BYTES
         new_path = self._path.with_name(self._path.name + ".new")
         file = -1
         try:
@@ -165,7 +165,7 @@ class DeliveryJournal:
                 file = -1
                 self._replace_while_closed(new_path, len(data), end)
                 return
-            mapped = mmap(file, end)
+            new_map = mmap(file, end)
             new_path.replace(self._path)
         except OSError as error:
             if file >= 0:
@@ -174,7 +174,7 @@ class DeliveryJournal:
             raise StoreError(f"delivery journal {str(self._path)!r} cannot be written: {error}") from error
         if self._file >= 0:
             os.close(self._file)
-        self._file, self._map, self._offset, self._end = file, mapped, len(data), end
+        self._file, self._map, self._offset, self._end = file, new_map, len(data), end
 
     def _replace_while_closed(self, new_path: Path, offset: int, end: int) -> None:
         """Close the journal, replace its file and reopen it. If that raises OSError, the old file stays in use."""
@@ -200,7 +200,7 @@ class DeliveryJournal:
 
 
 def _records(record: struct.Struct, data: bytes) -> Iterable[tuple[int, int]]:
-    return record.iter_unpack(data[_FIRST_RECORD : len(data) - (len(data) - _FIRST_RECORD) % record.size])
+    return record.iter_unpack(data[_FIRST_RECORD_OFFSET : len(data) - (len(data) - _FIRST_RECORD_OFFSET) % record.size])
 
 
 def _write(file: int, data: bytes, offset: int) -> None:

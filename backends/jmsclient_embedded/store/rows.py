@@ -89,9 +89,9 @@ class TextColumns(Sequence[Columns | None]):
             self._rows = columns(self.texts)
         return self._rows[index]
 
-    def numbered(self, first: int) -> Iterator[tuple[int, str, str, float]]:
-        """Iterate over the (sequence, body, id, timestamp) of each message, numbering from `first`."""
-        return zip(count(first), self.texts.bodies, self.texts.ids, repeat(self.texts.timestamp))
+    def numbered(self, first_sequence: int) -> Iterator[tuple[int, str, str, float]]:
+        """Iterate over the (sequence, body, id, timestamp) of each message, numbering from `first_sequence`."""
+        return zip(count(first_sequence), self.texts.bodies, self.texts.ids, repeat(self.texts.timestamp))
 
 
 def text_columns(texts: Texts) -> Sequence[Columns | None]:

@@ -38,7 +38,7 @@ class ConnectionMiddleware(Middleware):
         """The connections that handler threads keep open between calls."""
 
     def around_handler(self, call: HandlerCall) -> AbstractContextManager[None] | AbstractAsyncContextManager[None]:
-        return _async_call(self._limit) if call.is_async else self._plain_call()
+        return _async_call(self._limit) if call.is_async else self._sync_call()
 
     @contextmanager
     def around_run(self) -> Iterator[None]:
@@ -60,7 +60,7 @@ class ConnectionMiddleware(Middleware):
             self._watchdog.close()
 
     @contextmanager
-    def _plain_call(self) -> Iterator[None]:
+    def _sync_call(self) -> Iterator[None]:
         with self._lock:
             self._idle.difference_update(db.connections.all(initialized_only=True))
         db.reset_queries()

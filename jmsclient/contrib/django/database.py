@@ -109,17 +109,17 @@ class DjangoDatabase:
         committed: list[bool] = []
         try:
             # The connect timeout covers the whole block, because Django reconnects after a failed rollback.
-            with _connect_timeout(connection), ExitStack() as end_time_limit:
+            with _connect_timeout(connection), ExitStack() as commit_time_limit:
                 with time_limit(connection, watchdog, limit):
-                    block = _begin(connection)
-                with block:
+                    atomic_block = _begin(connection)
+                with atomic_block:
                     raw = connection.connection
                     connection.on_commit(lambda: committed.append(True))
-                    connection.on_commit(end_time_limit.close)  # the handler's `on_commit` callbacks run without a time limit
+                    connection.on_commit(commit_time_limit.close)  # the handler's `on_commit` callbacks run without a time limit
                     try:
                         yield raw
                     finally:
-                        end_time_limit.enter_context(time_limit(connection, watchdog, limit))
+                        commit_time_limit.enter_context(time_limit(connection, watchdog, limit))
         except Exception as error:
             if committed:
                 logger.exception("an on_commit callback failed; its message stays completed")
@@ -161,14 +161,14 @@ def _begin(connection: Any) -> ExitStack:
             f"database {connection.alias!r} is already in a transaction, so the handler's could not commit; "
             "keep AUTOCOMMIT on, and do not enter atomic() in middleware"
         )
-    block = ExitStack()
-    with ExitStack() as restore:
+    atomic_block = ExitStack()
+    with ExitStack() as cleanup:
         # Use BEGIN IMMEDIATE, because SQLite does not wait for the write lock in a deferred transaction that has already read.
         if connection.vendor == "sqlite":
-            restore.callback(setattr, connection, "transaction_mode", connection.transaction_mode)
+            cleanup.callback(setattr, connection, "transaction_mode", connection.transaction_mode)
             connection.transaction_mode = "IMMEDIATE"
-        block.enter_context(transaction.atomic(connection.alias))
-    return block
+        atomic_block.enter_context(transaction.atomic(connection.alias))
+    return atomic_block
 
 
 def _history_error_class(error: Exception, raw: Any) -> type[HistoryUnavailableError] | None:

@@ -95,18 +95,18 @@ class EvictionCheck:
         """
         self._check_at = time.monotonic() + CHECK_INTERVAL
         policies = {self._policy(pool) for pool in self._connections.servers.pools()}
-        evicting = next((policy for policy in sorted(policies - {None, "noeviction"}, key=str)), None)
+        evicting_policy = next((policy for policy in sorted(policies - {None, "noeviction"}, key=str)), None)
         self._count_evictions(policies)
-        if evicting is not None:
+        if evicting_policy is not None:
             self._check_at = time.monotonic() + min(CHECK_INTERVAL, EVICTING_CHECK_INTERVAL)
             level = logging.ERROR if self.strict else logging.WARNING
-            self._report("history_evicts", evicting, self.warning_text(evicting), level)
+            self._report("history_evicts", evicting_policy, self.warning_text(evicting_policy), level)
         elif None in policies:
             text = f"history {self._display_name}: the eviction policy cannot be read; make sure that it is noeviction"
             self._report("history_policy_unreadable", "", text, logging.WARNING)
         else:
             self._reported_policy = None
-        return evicting
+        return evicting_policy
 
     def warning_text(self, policy: str) -> str:
         return (
@@ -196,11 +196,13 @@ class DataLossReporter:
             return
         with self._lock:
             seen = self._known_loss_times.setdefault(key, set())
-            is_new, is_change = lost_at not in seen and lost_at != TRUSTED, bool(seen) or change == MARK_CHANGED
+            is_new, server_changed = lost_at not in seen and lost_at != TRUSTED, bool(seen) or change == MARK_CHANGED
             seen.add(lost_at)
-        if is_new and (is_change or change == MARK_MISSING):
+        if is_new and (server_changed or change == MARK_MISSING):
             text = (
-                "restarted, failed over or was emptied, and may have lost" if is_change else "is new or was emptied, which deletes"
+                "restarted, failed over or was emptied, and may have lost"
+                if server_changed
+                else "is new or was emptied, which deletes"
             )
             emit(
                 "history",
@@ -208,9 +210,9 @@ class DataLossReporter:
                 f"history {self._display_name} {text} entries, parked messages and unsent outbox messages. "
                 "Until history_ttl has passed, redelivered messages with no entry are In Doubt or go to the resolver. "
                 "If this is a new installation or nothing was lost, run: jmsclient history trust URL",
-                level=logging.WARNING if is_change else logging.INFO,
+                level=logging.WARNING if server_changed else logging.INFO,
                 history=self._display_name,
-                reason="changed" if is_change else "missing",
+                reason="changed" if server_changed else "missing",
             )
 
 

@@ -324,10 +324,10 @@ class ScriptCall:
         self._templates: list[EncodedTemplate] = []
         self._entries: list[str | bytes] = []
         self._runs: list[tuple[int, Sequence[str | bytes]]] = []
-        numbers: dict[int, int] = {}
+        template_numbers: dict[int, int] = {}
         for batch in batches:
             command = batch.like
-            number = numbers.get(id(command))
+            number = template_numbers.get(id(command))
             trigger = self._triggers.setdefault(command.trigger, len(self._triggers) + 1)
             prefix, template = cache.get(batch, keys, trigger)
             tokens: Sequence[str | bytes] = batch.tokens
@@ -336,13 +336,13 @@ class ScriptCall:
                 number, tokens = len(self._templates), list(map(_pack_completion, batch.tokens, batch.outgoing))
             elif number is None:
                 self._templates.append(template)
-                number = numbers[id(command)] = len(self._templates)
+                number = template_numbers[id(command)] = len(self._templates)
             self._runs.append((number, tokens))
             if "".join(batch.ids).isascii():  # the usual case; the client packs str faster than bytes
                 self._entries += [prefix + id_ for id_ in batch.ids]
             else:
-                raw = prefix.encode()
-                self._entries += [raw + id_.encode("utf-8", "surrogatepass") for id_ in batch.ids]
+                encoded_prefix = prefix.encode()
+                self._entries += [encoded_prefix + id_.encode("utf-8", "surrogatepass") for id_ in batch.ids]
 
     def request(self, verb: str, script: str | bytes, run_id: str, *, confirmation: int) -> tuple[Any, ...]:
         """Return the EVAL or EVALSHA request, in the layout that the header of `redis.lua` describes.

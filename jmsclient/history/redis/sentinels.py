@@ -55,7 +55,7 @@ class SentinelWatcher:
                 self._started = True
                 for host in set(self._address.hosts):
                     threading.Thread(target=self._watch, args=(host,), name="jmsclient-sentinel", daemon=True).start()
-            self._changed.wait_for(self._is_settled, self._address.settings["socket_timeout"])
+            self._changed.wait_for(self._is_lookup_finished, self._address.settings["socket_timeout"])
             if self._current is None:
                 reasons = "; ".join(map(str, self._reports.values())) or "no response"
                 raise MasterNotFoundError(f"no Sentinel names a master for {self._address.service!r}: {reasons}")
@@ -75,7 +75,7 @@ class SentinelWatcher:
         """Stop the threads without waiting for them."""
         self._closed.set()
 
-    def _is_settled(self) -> bool:
+    def _is_lookup_finished(self) -> bool:
         if self._current is None:
             return self._reports.keys() == set(self._address.hosts)
         return not self._is_promoting()
@@ -91,8 +91,8 @@ class SentinelWatcher:
         with self._changed:
             self._reports[host] = report
             newest = max(self._valid_reports(), key=lambda candidate: candidate.epoch, default=None)
-            failing = time.monotonic() - self._failed_at < 2 * POLL_INTERVAL
-            if newest is not None and (self._current is None or newest.epoch >= self._current.epoch or failing):
+            failed_recently = time.monotonic() - self._failed_at < 2 * POLL_INTERVAL
+            if newest is not None and (self._current is None or newest.epoch >= self._current.epoch or failed_recently):
                 self._current = newest
             self._changed.notify_all()
 
@@ -120,13 +120,15 @@ class SentinelWatcher:
         state = client.sentinel_masters().get(self._address.service)
         if state is None:
             raise MasterNotFoundError("the Sentinel does not monitor this service")
-        master = listed = (state["ip"], int(state["port"]))
+        master = listed_master = (state["ip"], int(state["port"]))
         failing_over = "failover_in_progress" in state["flags"]
         if failing_over:  # SENTINEL MASTERS lists the old master until all replicas are reconfigured
             with suppress(redis.exceptions.NoPermissionError):
                 name, port = client.execute_command("SENTINEL", "GET-MASTER-ADDR-BY-NAME", self._address.service)
                 master = (name.decode(), int(port))
-        unelected = state["is_odown"] and state.get("failover-state") == "wait_start"
+        awaits_leader_election = state["is_odown"] and state.get("failover-state") == "wait_start"
         return _Report(
-            master=master, epoch=int(state["config-epoch"]), promoting=failing_over and master == listed and not unelected
+            master=master,
+            epoch=int(state["config-epoch"]),
+            promoting=failing_over and master == listed_master and not awaits_leader_election,
         )

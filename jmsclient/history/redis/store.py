@@ -401,11 +401,11 @@ class RedisHistory(DocumentHistory):
         """Return the keys of the indexes of parked messages, for one trigger or for all triggers."""
         if trigger is not None:
             return [self._keys.index(trigger)]
-        sets: list[bytes | str] = [self._keys.all_triggers]
+        set_keys: list[bytes | str] = [self._keys.all_triggers]
         if self._servers.is_cluster:
             pools = self._call(self._servers.pools)
-            sets = sorted({key for pool in pools for keys in self._scan_server(pool, self._keys.all_triggers) for key in keys})
-        member_lists = [self._query(key_set, [("SMEMBERS", key_set)])[0] for key_set in sets]
+            set_keys = sorted({key for pool in pools for keys in self._scan_server(pool, self._keys.all_triggers) for key in keys})
+        member_lists = [self._query(set_key, [("SMEMBERS", set_key)])[0] for set_key in set_keys]
         for members in member_lists:
             if isinstance(members, Exception):
                 raise translate_error(self._display_name, members) from members

@@ -92,7 +92,7 @@ def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Addres
     # Reject a URL in which part of a password could be parsed as a name and then appear in errors.
     if "@" in parts.path + parts.fragment or has_misplaced_parameter(parts.path):
         raise ValueError
-    credentials, at, host_list = parts.netloc.rpartition("@")
+    credentials, at_sign, host_list = parts.netloc.rpartition("@")
     hosts = tuple(_parse_host(host_text, PORTS[kind]) for host_text in host_list.split(","))
     path = parts.path.strip("/").split("/") if parts.path.strip("/") else []
     service = path.pop(0) if kind == "sentinel" else ""
@@ -100,7 +100,9 @@ def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Addres
     if path or (database and not database.isdigit()) or (kind == "cluster" and database) or (not kind and len(hosts) > 1):
         raise ValueError
     query, sentinel, confirm = _split_query(parts.query)
-    plain = urlunsplit((scheme, f"{credentials}{at}{host_list.partition(',')[0]}", f"/{database}" if database else "", query, ""))
+    plain = urlunsplit(
+        (scheme, f"{credentials}{at_sign}{host_list.partition(',')[0]}", f"/{database}" if database else "", query, "")
+    )
     settings: dict[str, Any] = dict(parse_url(plain))  # type: ignore[no-untyped-call,unused-ignore]
     settings = _with_enforced_settings(settings, operation_timeout)
     _validate_settings(settings)
@@ -132,7 +134,7 @@ def _parse_host(text: str, default_port: int) -> Host:
 
 def _split_query(query: str) -> tuple[str, dict[str, Any], ConfirmPolicy]:
     """Split a query into the options for redis-py, the Sentinel credentials and the confirmation policy."""
-    rest: list[tuple[str, str]] = []
+    client_options: list[tuple[str, str]] = []
     sentinel: dict[str, Any] = {}
     confirm = ConfirmPolicy()
     for name, value in parse_qsl(query, keep_blank_values=True):
@@ -143,8 +145,8 @@ def _split_query(query: str) -> tuple[str, dict[str, Any], ConfirmPolicy]:
         elif name in ("sentinel_username", "sentinel_password"):
             sentinel[name.removeprefix("sentinel_")] = value
         else:
-            rest.append((name, value))
-    return urlencode(rest), sentinel, confirm
+            client_options.append((name, value))
+    return urlencode(client_options), sentinel, confirm
 
 
 def _with_enforced_settings(settings: dict[str, Any], operation_timeout: float) -> dict[str, Any]:

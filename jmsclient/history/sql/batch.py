@@ -35,8 +35,8 @@ class EntryBatch:
         self._store_clock = store_clock
         self._outbox = outbox
         self._in_snapshot = in_snapshot
-        self._sqlite = driver_of(connection) == "sqlite3"
-        self._writer = _SQLITE_WRITER if self._sqlite else _POSTGRESQL_WRITER
+        self._is_sqlite = driver_of(connection) == "sqlite3"
+        self._writer = _SQLITE_WRITER if self._is_sqlite else _POSTGRESQL_WRITER
         # For PostgreSQL, rows are read in advance and writes are buffered, to save round trips. SQLite does not use these buffers.
         self._rows: dict[Key, StoredEntry | None] = {}
         self._statements: list[str] = []
@@ -60,7 +60,7 @@ class EntryBatch:
             if reply := shortcuts.claim_new(self._connection, self._key(claim), claim, self._store_clock, preamble):
                 reply.cautious = cautious[0]
                 return [reply]
-        elif not self._sqlite:
+        elif not self._is_sqlite:
             offset = self._store_clock.extra_seconds()
             replies = postgresql.lock_and_upsert(
                 self._connection, self._namespace, commands, preamble=preamble, clock_offset=offset
@@ -83,7 +83,7 @@ class EntryBatch:
 
     def complete(self, completion: Complete, preamble: Sequence[str]) -> bool:
         """Run the `preamble` statements and apply a completion. Return False if another owner holds the entry."""
-        if self._sqlite:
+        if self._is_sqlite:
             for statement in preamble:
                 run(self._connection, statement)
         # At SERIALIZABLE, an UPDATE's predicate locks would make handlers with neighbouring ids fail. Such handlers use the upsert
@@ -106,24 +106,26 @@ class EntryBatch:
 
     def _load(self, keys: Sequence[Key]) -> float:
         """Prepare to read these entries, and return the store's time."""
-        if not self._sqlite:
+        if not self._is_sqlite:
             self._rows.update(postgresql.read(self._connection, [*keys, *map(tables.renewal_key, keys)]))
         return self._store_clock.now(self._connection)
 
     def _apply(self, key: Key, command: Command, now: float, cautious: bool) -> tuple[Reply, bool]:
         """Return the command's reply, and whether it changed the entry."""
-        before = self._read(key, now)
-        after, reply = apply(before, command, now, cautious=cautious)
-        if after is before:
+        old_entry = self._read(key, now)
+        new_entry, reply = apply(old_entry, command, now, cautious=cautious)
+        if new_entry is old_entry:
             return reply, False
-        if isinstance(command, Renew) and after is not None and (key, command.token) in self._in_snapshot:
-            key, after = tables.renewal_key(key), replace(after, expires_at=after.locked_until)
-        self._rows[key] = after
-        self._writer.save(self._write, tables.encode_key(self._connection, key), command, before=before, after=after, now=now)
+        if isinstance(command, Renew) and new_entry is not None and (key, command.token) in self._in_snapshot:
+            key, new_entry = tables.renewal_key(key), replace(new_entry, expires_at=new_entry.locked_until)
+        self._rows[key] = new_entry
+        self._writer.save(
+            self._write, tables.encode_key(self._connection, key), command, before=old_entry, after=new_entry, now=now
+        )
         return reply, True
 
     def _write(self, statement: str, values: Sequence[Any]) -> Sequence[Any]:
-        if self._sqlite:
+        if self._is_sqlite:
             return run(self._connection, statement, values).rows
         self._statements.append(statement)
         self._values += values
@@ -138,7 +140,7 @@ class EntryBatch:
         return stored
 
     def _read_row(self, key: Key, now: float) -> StoredEntry | None:
-        if self._sqlite:
+        if self._is_sqlite:
             rows = run(self._connection, tables.SELECT, key).rows
             stored = from_row(rows[0]) if rows else None
         else:

@@ -18,17 +18,17 @@ EXPECTED_SOURCE = "a SQLAlchemy Engine, or a function that returns a sqlite3 or 
 
 SAVEPOINT_NAME = "jmsclient_handler"
 RELEASE_SAVEPOINT = f"RELEASE SAVEPOINT {SAVEPOINT_NAME}"
-NO_SAVEPOINT = ("3B001", "25P01")
+NO_SAVEPOINT_SQLSTATES = ("3B001", "25P01")
 """PostgreSQL's SQLSTATE codes for an unknown savepoint and for a missing transaction."""
-ABORTED = "25P02"
+ABORTED_SQLSTATE = "25P02"
 ACTIVE, IN_TRANSACTION, IN_FAILED_TRANSACTION = 1, 2, 3
 """libpq's transaction states."""
 _PSYCOPG2_BROKEN = 2
-TRANSACTION_ENDED = (
+TRANSACTION_ENDED_TEXT = (
     "the handler committed or rolled back the history's transaction, so its work and the history "
     "entry could not be committed together; to roll back, raise an exception instead"
 )
-NO_TABLE = "42P01"
+NO_TABLE_SQLSTATE = "42P01"
 MISSING_TABLES_ADVICE = (
     "; the history tables do not exist: create them with jmsclient.history.sql_tables.schema, or pass create=True. "
     "If they were dropped, restore a backup, or processed messages may run again when redelivered"
@@ -180,9 +180,9 @@ def checking_savepoint(connection: Any) -> Iterator[None]:
         yield
     except errors_of(connection) as error:
         raw = driver_error(error)
-        if sqlstate(raw) in NO_SAVEPOINT or "no such savepoint" in str(raw):
-            raise IllegalStateError(TRANSACTION_ENDED) from error
-        if sqlstate(raw) == ABORTED:
+        if sqlstate(raw) in NO_SAVEPOINT_SQLSTATES or "no such savepoint" in str(raw):
+            raise IllegalStateError(TRANSACTION_ENDED_TEXT) from error
+        if sqlstate(raw) == ABORTED_SQLSTATE:
             raise IllegalStateError(
                 "the handler caught a database error and returned, but the error has aborted its transaction; "
                 "run a statement that may fail inside a savepoint"
@@ -212,7 +212,7 @@ def handler_errors(connection: Any) -> Iterator[None]:
         raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
     # The handler has closed the connection, for example with psycopg's `with connection:`.
     if getattr(raw, "closed", False) or getattr(connection, "closed", False):
-        raise IllegalStateError(TRANSACTION_ENDED)
+        raise IllegalStateError(TRANSACTION_ENDED_TEXT)
 
 
 def check_encoding(connection: Any) -> None:
@@ -247,6 +247,6 @@ class history_errors:  # noqa: N801  # a class, because a generator-based contex
         if error is None or not isinstance(error, (*errors_of(self._connection), UnicodeEncodeError)):
             return
         cause = driver_error(error)
-        tables_missing = "jmsclient_" in str(cause) and (sqlstate(cause) == NO_TABLE or "no such table" in str(cause))
+        tables_missing = "jmsclient_" in str(cause) and (sqlstate(cause) == NO_TABLE_SQLSTATE or "no such table" in str(cause))
         text = f"the history's database: {type(error).__name__}: {error}{MISSING_TABLES_ADVICE if tables_missing else ''}"
         raise (DatabaseDisconnectedError(text) if is_lost(self._raw, self._connection) else history_error(text, error)) from error

@@ -131,7 +131,7 @@ class FailoverDetector:
         self._supported, self._check_at = True, time.monotonic() + CHECK_INTERVAL
         if observation is not None:
             self._witnesses = latest
-            self._adopt(observation)
+            self._apply_observation(observation)
         return was_cautious
 
     def _update(self, connection: Any, *, trust: bool) -> tuple[_Observation | None, bool]:
@@ -186,7 +186,7 @@ class FailoverDetector:
             for key, token in tokens.items()
         )
 
-    def _adopt(self, observation: _Observation) -> None:
+    def _apply_observation(self, observation: _Observation) -> None:
         last, mark, age = self._last_observation, observation.mark, observation.now - observation.mark.lost_at
         is_new = age < LOSS_REPORT_PERIOD if last is None else mark.lost_at != last.mark.lost_at
         if is_new:  # the new loss explains any missing completion, so do not report it a second time

@@ -28,8 +28,8 @@ _READ = """SELECT date_part('epoch', clock_timestamp()), clock_offset, boot_id,
         ARRAY(SELECT pid FROM pg_stat_get_wal_senders() ORDER BY pid)
     FROM CAST('jmsclient_entries' AS regclass) AS entries, pg_control_system() LEFT JOIN (
         SELECT * FROM jmsclient_clock WHERE left(boot_id, 1) = '{' ORDER BY clock_offset DESC LIMIT 1) AS mark ON true"""
-_MAY_READ_LABEL = "SELECT has_function_privilege('pg_stat_file(text, boolean)', 'EXECUTE')"
-_READ_LABEL = "SELECT coalesce(date_part('epoch', (pg_stat_file('backup_label.old', true)).modification), 0)"
+_MAY_READ_BACKUP_LABEL = "SELECT has_function_privilege('pg_stat_file(text, boolean)', 'EXECUTE')"
+_READ_BACKUP_TIME = "SELECT coalesce(date_part('epoch', (pg_stat_file('backup_label.old', true)).modification), 0)"
 _WRITE = "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (?, ?)"
 
 
@@ -70,17 +70,17 @@ class ServerMark:
 
     def loss_cause(self, server: ServerState, backup_at: float | None) -> str | None:
         """Return the event, such as a failover or restore, that may have lost entries since this mark was written, or None."""
-        before = self.server
-        if server.database != before.database:
+        old_server = self.server
+        if server.database != old_server.database:
             return "was restored from a dump, copied or recreated"
-        if server.timeline != before.timeline:
+        if server.timeline != old_server.timeline:
             # If the mark was written after this server started, it arrived by replication. The server was then one of the standbys
             # that commits waited for.
-            was_synchronous = before.durability == ON_STANDBYS and self.written_at >= server.started_at
+            was_synchronous = old_server.durability == ON_STANDBYS and self.written_at >= server.started_at
             return None if was_synchronous else "failed over or was recovered to an earlier time"
         if None not in (backup_at, self.backup_at) and backup_at not in (0, self.backup_at):
             return "was restored from a base backup"
-        if before.durability == NOT_DURABLE and server.recovered_to not in (None, before.recovered_to):
+        if old_server.durability == NOT_DURABLE and server.recovered_to not in (None, old_server.recovered_to):
             return "crashed with synchronous_commit off"
         return None
 
@@ -114,7 +114,7 @@ def write_mark(connection: Any, mark: ServerMark) -> None:
 
 def read_backup_time(connection: Any) -> float | None:
     """Return the server's `ServerMark.backup_at`, which only a privileged role can read."""
-    return run(connection, _READ_LABEL).rows[0][0] if run(connection, _MAY_READ_LABEL).rows[0][0] else None
+    return run(connection, _READ_BACKUP_TIME).rows[0][0] if run(connection, _MAY_READ_BACKUP_LABEL).rows[0][0] else None
 
 
 def _durability(commit_mode: str, standby_names: str, standbys: int) -> int:
@@ -122,8 +122,8 @@ def _durability(commit_mode: str, standby_names: str, standbys: int) -> int:
     if commit_mode == "off":
         return NOT_DURABLE
     count = re.match(r"(?i)\s*(?:any|first)?\s*(\d+)\s*\(", standby_names)
-    awaited = int(count[1]) if count else 1
-    return ON_STANDBYS if commit_mode != "local" and standby_names.strip() and standbys <= awaited else ON_DISK
+    required_standbys = int(count[1]) if count else 1
+    return ON_STANDBYS if commit_mode != "local" and standby_names.strip() and standbys <= required_standbys else ON_DISK
 
 
 def _known_fields(kind: type, stored: dict[str, Any]) -> dict[str, Any]:

@@ -28,9 +28,9 @@ from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
 
 UNREACHABLE_TIMEOUT = 60.0
 """The seconds that a handler's statement may remain unanswered while the monitor cannot query the server."""
-_FROM_LABELLED = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
-_SELECT_WAIT_TYPES = f"SELECT wait_event_type {_FROM_LABELLED} AND wait_event_type IS DISTINCT FROM 'Client'"
-_TERMINATE = f"SELECT pg_terminate_backend(pid) {_FROM_LABELLED} AND usename = session_user"
+_FROM_LABELLED_SESSIONS = "FROM pg_stat_activity WHERE datname = current_database() AND right(application_name, 26) = ANY (?)"
+_SELECT_WAIT_TYPES = f"SELECT wait_event_type {_FROM_LABELLED_SESSIONS} AND wait_event_type IS DISTINCT FROM 'Client'"
+_TERMINATE = f"SELECT pg_terminate_backend(pid) {_FROM_LABELLED_SESSIONS} AND usename = session_user"
 _SELECT_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
     WHERE wait_event_type = 'Client' AND strpos(application_name, 'jmsclient:') > 0
     AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE wait_event_type = 'Lock')"""
@@ -111,7 +111,7 @@ class TransactionMonitor:
         timer = self._watchdog.after(TICK, self._start)
         # Wrap `wait`, through which all of psycopg's I/O goes. The connection's status is the same whether the handler is waiting
         # for the server or is slow to read its rows.
-        self._raw.wait = lambda steps, *more, **options: self._wait(self._tracked(steps), *more, **options)
+        self._raw.wait = lambda steps, *args, **options: self._wait(self._tracked(steps), *args, **options)
         try:
             yield
         finally:
@@ -163,18 +163,18 @@ class TransactionMonitor:
     def _run(self) -> None:
         pinged_at = confirmed_at = time.monotonic()
         while self._watching:
-            now, since = time.monotonic(), self._waiting_since
-            if since is None:
+            now, waiting_since = time.monotonic(), self._waiting_since
+            if waiting_since is None:
                 if now >= pinged_at + self._lease / 4 and self._ping():
                     pinged_at = now
-            elif now >= (last_alive_at := max(since, confirmed_at)) + self._limit:
+            elif now >= (last_alive_at := max(waiting_since, confirmed_at)) + self._limit:
                 try:
-                    alive = self._is_alive(since)
+                    alive = self._is_alive(waiting_since)
                     confirmed_at = now
                 except HistoryUnavailableError:
                     alive = now < last_alive_at + max(self._lease, UNREACHABLE_TIMEOUT)
                 with self._lock:
-                    if not alive and self._watching and self._waiting_since == since:
+                    if not alive and self._watching and self._waiting_since == waiting_since:
                         disconnect(self._raw)
             time.sleep(TICK)
 

@@ -19,7 +19,9 @@ from jmsclient.history.sql.drivers import Result, driver_of, run
 from jmsclient.history.sql.notices import Transaction
 
 TABLES = ("jmsclient_outbox", "jmsclient_outbox_leases")
-MISSING = "the outbox tables do not exist; call Outbox.create_tables(), or run jmsclient.outbox.schema(dialect) in a migration"
+MISSING_TABLES_TEXT = (
+    "the outbox tables do not exist; call Outbox.create_tables(), or run jmsclient.outbox.schema(dialect) in a migration"
+)
 COLUMNS = ("namespace", "trigger_id", "destination", "order_key", "envelope", "stored_at")
 INSERT = f"INSERT INTO jmsclient_outbox ({', '.join(COLUMNS)}) VALUES "
 ROW = "(?, ?, ?, ?, ?, ?)"
@@ -121,7 +123,7 @@ class SqlOutbox(OutboxStore):
     def prepare(self) -> None:
         if not self._exists():
             if not self._may_create:
-                raise ConfigurationError(MISSING)
+                raise ConfigurationError(MISSING_TABLES_TEXT)
             with self._writing() as connection:
                 _create(connection)
         elif self._may_create:
@@ -149,14 +151,14 @@ class SqlOutbox(OutboxStore):
             now = self._now(connection)
             if not run(connection, _LEASE, (*key, owner, now + lease, now)).count:
                 return None
-            head = _run_indexed(
+            head_rows = _run_indexed(
                 connection, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT ?", (*key, BATCH_MESSAGES)
             ).rows
-            if not head:
+            if not head_rows:
                 return []
-            limit = 1 + bisect_left(list(accumulate(size for _, size in head)), BATCH_BYTES)
+            limit = 1 + bisect_left(list(accumulate(size for _, size in head_rows)), BATCH_BYTES)
             # Select the rows by id, because a second scan from the start of the queue would read the deleted rows again.
-            batch = _id_condition([position for position, _ in head[:limit]])
+            batch = _id_condition([position for position, _ in head_rows[:limit]])
             rows = _run_indexed(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
             blocked = self._blocked_keys(connection, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
@@ -202,7 +204,7 @@ class SqlOutbox(OutboxStore):
             _lock(connection, key)
             _run_indexed(connection, f"{action} WHERE {_REFUSED} AND id = ?", (*key, message.position))
             if message.key:
-                self._by_key(connection, requeue, key, "held", [message.key])
+                self._run_for_keys(connection, requeue, key, "held", [message.key])
 
     def _blocked_keys(self, connection: Any, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
         """Return the members of `keys` that are blocked by a refused message."""
@@ -211,15 +213,17 @@ class SqlOutbox(OutboxStore):
             return set()
         parts = (keys[start : start + _KEYS_PER_QUERY] for start in range(0, len(keys), _KEYS_PER_QUERY))
         select = "SELECT order_key FROM jmsclient_outbox"
-        return {key for part in parts for (key,) in self._by_key(connection, select, queue, "refused", part).rows}
+        return {key for part in parts for (key,) in self._run_for_keys(connection, select, queue, "refused", part).rows}
 
-    def _by_key(self, connection: Any, statement: str, queue: Sequence[str], state: str, keys: Sequence[str]) -> Result:
+    def _run_for_keys(self, connection: Any, statement: str, queue: Sequence[str], state: str, keys: Sequence[str]) -> Result:
         """Run a statement on the refused or held messages with these keys."""
         if not self._has_key_index(connection):
             condition = f"{_QUEUE} AND state = ? AND order_key IN ({', '.join('?' * len(keys))})"
             return _run_indexed(connection, f"{statement} WHERE {condition}", (*queue, state, *keys))
-        indexed = _INDEX_FORMATS[_dialect(connection)].format
-        condition = f"state <> 'waiting' AND {indexed(_KEY_EXPRESSION)} IN ({', '.join([indexed('?')] * len(keys))})"
+        index_expression = _INDEX_FORMATS[_dialect(connection)].format
+        condition = (
+            f"state <> 'waiting' AND {index_expression(_KEY_EXPRESSION)} IN ({', '.join([index_expression('?')] * len(keys))})"
+        )
         return _run_indexed(
             connection, f"{statement} WHERE {condition}", [" ".join((*queue, state, key)) for key in keys], _KEY_INDEX
         )

@@ -71,7 +71,7 @@ class SqlSource(ABC):
         self._watchdog = watchdog
         self._limit = limit
         self._process = os.getpid()
-        self._connectors = _connector_pool()
+        self._connect_threads = _connector_pool()
         self._handler_connections: set[Any] = set()
         """The connections that handlers are using."""
 
@@ -112,7 +112,7 @@ class SqlSource(ABC):
 
     def close(self) -> None:
         """Close the idle connections and stop the threads that open connections."""
-        self._connectors.shutdown(TICK)
+        self._connect_threads.shutdown(TICK)
 
     def _connect(self, *, for_handler: bool) -> Any:
         """Return a connection. If the server has no free connection, wait within the time limit.
@@ -135,7 +135,7 @@ class SqlSource(ABC):
         return connection
 
     def _reset_after_fork(self) -> None:
-        self._process, self._connectors = os.getpid(), _connector_pool()
+        self._process, self._connect_threads = os.getpid(), _connector_pool()
 
     def _open_in_time(self) -> Any | None:
         """Run `_open` on another thread with a timeout, because the application's function or engine cannot be interrupted."""
@@ -148,7 +148,7 @@ class SqlSource(ABC):
             except BaseException as error:  # noqa: BLE001  # the future passes the error to the caller
                 attempt.set_exception(error)
 
-        self._connectors.submit(connect)
+        self._connect_threads.submit(connect)
         try:
             return attempt.result(self._limit)
         except BaseException as error:
@@ -339,7 +339,7 @@ class EngineSource(SqlSource):
     def __init__(self, engine: Any, watchdog: Watchdog, limit: float) -> None:
         super().__init__(watchdog, limit)
         self._engine = engine
-        self._busy_until = 0.0
+        self._recently_used_until = 0.0
         """The time until which the pool counts as recently used. A commit extends it, and a failure resets it."""
         self._attempts: set[object] = set()
 
@@ -349,7 +349,7 @@ class EngineSource(SqlSource):
         No round trip is needed for SQLite, or for a recently used pool that has an idle connection and does not ping it.
         """
         pool = self._engine.pool
-        idle = time.monotonic() < self._busy_until and hasattr(pool, "checkedin") and pool.checkedin()
+        idle = time.monotonic() < self._recently_used_until and hasattr(pool, "checkedin") and pool.checkedin()
         ready = idle and not getattr(pool, "_pre_ping", False)
         return self._open() if ready or self._engine.dialect.name == "sqlite" else None
 
@@ -396,7 +396,7 @@ class EngineSource(SqlSource):
 
     def _commit(self, connection: Any) -> None:
         connection.commit()
-        self._busy_until = time.monotonic() + TICK
+        self._recently_used_until = time.monotonic() + TICK
 
     def _release(self, connection: Any) -> None:
         with contextlib.suppress(*errors_of(connection)), contextlib.closing(connection):
@@ -405,7 +405,7 @@ class EngineSource(SqlSource):
 
     def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
         """Return a failed connection to the pool. If it was lost, SQLAlchemy's rollback has already invalidated the whole pool."""
-        self._busy_until = 0.0
+        self._recently_used_until = 0.0
         if driver_of(raw) != "sqlite3" and (raw.closed or not reusable):
             connection.invalidate()
         self._release(connection)

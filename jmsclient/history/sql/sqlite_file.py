@@ -43,7 +43,7 @@ _SCHEMA = (
         PRIMARY KEY (namespace, trigger_id, source, id))""",
     "CREATE TABLE boot (boot_id TEXT NOT NULL, clock_offset REAL NOT NULL)",
 )
-_FROM_FORMAT_1 = tuple(
+_MIGRATE_FROM_FORMAT_1 = tuple(
     f"ALTER TABLE entries ADD COLUMN {column}" for column in ("decision TEXT", "decided_by TEXT", "decided_at REAL")
 )
 _FORMAT_1_VIEW = """CREATE TEMP VIEW IF NOT EXISTS entries AS
@@ -124,7 +124,7 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
         else:
             KIND.check_format(path, application, version)
             if migrate and version < FORMAT:
-                for statement in _FROM_FORMAT_1:
+                for statement in _MIGRATE_FROM_FORMAT_1:
                     connection.execute(statement)
                 connection.execute(f"PRAGMA user_version = {FORMAT}")
         if migrate:

@@ -58,13 +58,13 @@ SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a shortage of connections before the next shortage is logged."""
 # A call's time limit grows by one operation timeout for every MESSAGES_PER_TIMEOUT outgoing messages, and for every
 # BYTES_PER_TIMEOUT bytes of outgoing messages.
-MESSAGES_PER_LIMIT = 2000
-BYTES_PER_LIMIT = 4 << 20
-SEPARATE_DATABASES = (
+MESSAGES_PER_TIMEOUT = 2000
+BYTES_PER_TIMEOUT = 4 << 20
+SEPARATE_DATABASES_TEXT = (
     "SqlHistory: each connection opens a separate database, as with sqlite:///:memory:, so entries would not be shared; "
     "connect to a file, or use history='memory:', which lasts only as long as the process"
 )
-ENTRIES_NOT_WRITABLE = (
+ENTRIES_NOT_WRITABLE_TEXT = (
     "the handler's transaction cannot write jmsclient_entries, although the history can; "
     "if the handler sets a role or search_path, reset it before returning"
 )
@@ -137,9 +137,9 @@ class SqlHistory(DocumentHistory):
             return []
         self.prepare()
         self._failover.watch()
-        flush = not all(map(self._is_expendable, commands))
+        flush = not all(map(self._may_skip_flush, commands))
         preamble = [tables.timeout_statements(self._timeout)] if flush else [tables.timeout_statements(self._timeout), NO_FLUSH]
-        with self._connection(self._limit_for(commands), flush=flush) as connection:
+        with self._connection(self._timeout_for(commands), flush=flush) as connection:
             replies = self._batch(connection).exchange(
                 commands, preamble, self._failover.since_loss(connection, commands, preamble)
             )
@@ -219,16 +219,16 @@ class SqlHistory(DocumentHistory):
     def lent_transaction(self, lend: Lender, completion: Complete | None) -> Iterator[HistoryTransaction]:
         """Open a transaction like `transaction`, but on a connection that a framework lends (not for applications)."""
         self.prepare()
-        block, connection, handler_context = self._begin(lend, completion)
+        transaction_context, connection, handler_context = self._begin(lend, completion)
         try:
-            with block, handler_context:
+            with transaction_context, handler_context:
                 yield HistoryTransaction(connection)
         except DatabaseDisconnectedError:
             self._disconnected_at = time.monotonic()
             raise
         except HistorySetupError as error:
             if self._is_postgresql and "jmsclient_entries" in str(error) and self._may_update_entries():
-                raise IllegalStateError(ENTRIES_NOT_WRITABLE) from error
+                raise IllegalStateError(ENTRIES_NOT_WRITABLE_TEXT) from error
             raise
         self._failover.record_completion(completion)
 
@@ -312,7 +312,7 @@ class SqlHistory(DocumentHistory):
             with handler_errors(connection), monitor.watching() if monitor else nullcontext():
                 yield
             with (
-                self._watchdog.limit(raw, self._limit_for([completion])),
+                self._watchdog.limit(raw, self._timeout_for([completion])),
                 history_errors(connection),
                 checking_savepoint(connection),
             ):
@@ -410,10 +410,10 @@ class SqlHistory(DocumentHistory):
     def _lease_of(self, completion: Complete | None) -> float:
         return (self._leases.get(completion.trigger) if completion else None) or DEFAULT_LEASE
 
-    def _limit_for(self, commands: Iterable[Command | None]) -> float:
+    def _timeout_for(self, commands: Iterable[Command | None]) -> float:
         """Return the seconds that these commands may take."""
         sizes = [len(message.envelope) for command in commands if isinstance(command, Complete) for message in command.outgoing]
-        return self._limit * (1 + len(sizes) // MESSAGES_PER_LIMIT + sum(sizes) // BYTES_PER_LIMIT)
+        return self._limit * (1 + len(sizes) // MESSAGES_PER_TIMEOUT + sum(sizes) // BYTES_PER_TIMEOUT)
 
     def _report_shortage(self, error: Exception) -> None:
         self.transaction_standstill = self.transaction_standstill or Standstill(SYSTEM_CLOCK, str(error))
@@ -422,7 +422,7 @@ class SqlHistory(DocumentHistory):
         if is_new:
             emit("history", "connections_exhausted", f"handlers wait for a free connection: {error}", level=logging.WARNING)
 
-    def _is_expendable(self, command: Command) -> bool:
+    def _may_skip_flush(self, command: Command) -> bool:
         """Return whether this command may be lost in a power failure, so that it needs no flush to disk.
 
         That is true for the claim of a handler that runs in a transaction. The handler's commit flushes the claim too, and until
@@ -484,7 +484,7 @@ class SqlHistory(DocumentHistory):
             self._may_be_unshared = tables.is_in_memory(connection)
             self._store_clock.now(connection)
         if self._may_be_unshared and not self._is_shared_between_threads():
-            raise ConfigurationError(SEPARATE_DATABASES)
+            raise ConfigurationError(SEPARATE_DATABASES_TEXT)
         self._may_be_unshared = False
         self._prepared = True
 

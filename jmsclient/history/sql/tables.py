@@ -66,17 +66,17 @@ def schema(dialect: str) -> list[str]:
     """
     blob = "BYTEA" if dialect == "postgresql" else "BLOB"
     key = "namespace TEXT NOT NULL, trigger_id TEXT NOT NULL, source TEXT NOT NULL, id TEXT NOT NULL"
-    primary = "PRIMARY KEY (namespace, trigger_id, source, id)"
+    primary_key = "PRIMARY KEY (namespace, trigger_id, source, id)"
     return [
         f"""CREATE TABLE IF NOT EXISTS jmsclient_entries ({key},
         state TEXT NOT NULL, token TEXT NOT NULL, fencing_token BIGINT NOT NULL, lease_until DOUBLE PRECISION,
         attempt INTEGER NOT NULL, started_at DOUBLE PRECISION NOT NULL, updated_at DOUBLE PRECISION NOT NULL,
         expires_at DOUBLE PRECISION NOT NULL, made_over TEXT, left_by TEXT, outcome TEXT, reason TEXT, owner TEXT,
         body_hash {blob}, copies INTEGER NOT NULL, version INTEGER NOT NULL, decision TEXT, decided_by TEXT,
-        decided_at DOUBLE PRECISION, {primary})""",
+        decided_at DOUBLE PRECISION, {primary_key})""",
         "CREATE INDEX IF NOT EXISTS jmsclient_entries_expire ON jmsclient_entries (expires_at)",
         f"""CREATE TABLE IF NOT EXISTS jmsclient_parked ({key}, parked_at DOUBLE PRECISION NOT NULL,
-        delivery_count INTEGER NOT NULL, envelope {blob} NOT NULL, {primary})""",
+        delivery_count INTEGER NOT NULL, envelope {blob} NOT NULL, {primary_key})""",
         "CREATE TABLE IF NOT EXISTS jmsclient_clock (boot_id TEXT NOT NULL, clock_offset DOUBLE PRECISION NOT NULL)",
         notices.CREATE,
     ]

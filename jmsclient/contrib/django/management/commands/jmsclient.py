@@ -29,7 +29,7 @@ class Command(BaseCommand):
         if command in ("run", "config"):
             arguments.insert(0, WORKER)
         with (
-            _environment(_variables(command)),
+            _patched_environment(_environment_variables(command)),
             redirect_stdout(options.get("stdout") or sys.stdout),
             redirect_stderr(options.get("stderr") or sys.stderr),
         ):
@@ -48,7 +48,7 @@ def _without_django_options(arguments: tuple[str, ...]) -> list[str]:
     return parser.parse_known_args(arguments)[1]
 
 
-def _variables(command: str) -> dict[str, str]:
+def _environment_variables(command: str) -> dict[str, str]:
     settings = project_settings()
     history = settings.history
     if command == "outbox" and connection_for(settings.database).vendor in VENDORS:
@@ -64,12 +64,12 @@ def _variables(command: str) -> dict[str, str]:
 
 
 @contextmanager
-def _environment(variables: dict[str, str]) -> Iterator[None]:
-    with ExitStack() as restore:
+def _patched_environment(variables: dict[str, str]) -> Iterator[None]:
+    with ExitStack() as cleanup:
         for name, value in variables.items():
             if name in os.environ:
-                restore.callback(os.environ.update, {name: os.environ[name]})
+                cleanup.callback(os.environ.update, {name: os.environ[name]})
             else:
-                restore.callback(os.environ.pop, name, None)
+                cleanup.callback(os.environ.pop, name, None)
             os.environ[name] = value
         yield
