@@ -51,12 +51,28 @@ def assert_usage_error(result: object, *expected: str) -> None:
             id="unknown property",
         ),
         pytest.param(
-            ["send", "queue:///orders?readAheadAllowed=MAYBE", "x", "--url", STORE], ["MAYBE", "AS_DEST"], id="RA-2 bad value"
+            ["send", "queue:///orders?readAheadAllowed=MAYBE", "x", "--url", STORE],
+            ["MAYBE", "AS_DEST"],
+            id="bad property value in URI",
+            marks=pytest.mark.rule("RA-2"),
         ),
-        pytest.param(["send", "orders", "x", "--url", STORE, "--time-to-live", "-1"], ["'-1'", "seconds"], id="IF-1 negative time"),
-        pytest.param(["send", "orders", "x", "--url", STORE, "--time-to-live", "nan"], ["'nan'", "seconds"], id="IF-1 NaN"),
         pytest.param(
-            ["send", "orders", "x", "--url", STORE, "--delivery-delay", "soon"], ["'soon'", "seconds"], id="IF-1 no number"
+            ["send", "orders", "x", "--url", STORE, "--time-to-live", "-1"],
+            ["'-1'", "seconds"],
+            id="negative time",
+            marks=pytest.mark.rule("IF-1"),
+        ),
+        pytest.param(
+            ["send", "orders", "x", "--url", STORE, "--time-to-live", "nan"],
+            ["'nan'", "seconds"],
+            id="NaN time",
+            marks=pytest.mark.rule("IF-1"),
+        ),
+        pytest.param(
+            ["send", "orders", "x", "--url", STORE, "--delivery-delay", "soon"],
+            ["'soon'", "seconds"],
+            id="non-numeric time",
+            marks=pytest.mark.rule("IF-1"),
         ),
         pytest.param(["send", "orders", "x", "--url", STORE, "--property", "uuid"], ["'uuid'", "NAME=VALUE"], id="property"),
         pytest.param(["send", "orders", "x", "--url", STORE, "--property", "n:int=x"], ["'n:int=x'", "int"], id="property value"),

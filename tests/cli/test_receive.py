@@ -208,7 +208,7 @@ def test_store_opens_despite_stale_socket_of_killed_worker(jmsclient: CommandLin
         pytest.param(["orders", "--url", STORE], ["'shop.db'", "there is no store"], id="no such store"),
         pytest.param(["orders", "--follow", "--timeout", "1", "--url", STORE], ["--follow", "--timeout"], id="two ends"),
         pytest.param(["orders", "--all", "--count", "1", "--url", STORE], ["--all", "--count"], id="two counts"),
-        pytest.param(["orders", "--timeout", "nan", "--url", STORE], ["'nan'"], id="IF-1 NaN"),
+        pytest.param(["orders", "--timeout", "nan", "--url", STORE], ["'nan'"], id="NaN timeout", marks=pytest.mark.rule("IF-1")),
         pytest.param(["queue:orders", "--url", STORE], ["'queue:orders'", "queue:///NAME"], id="malformed destination"),
     ],
 )

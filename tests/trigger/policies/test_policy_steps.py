@@ -257,204 +257,259 @@ ONCE = Retry(1, first=10.0)
 SUSPENDS = {"retry": ONCE, "on_retry_failure": "suspend"}
 
 SCENARIOS = {
-    "new": ({}, empty_history, ["run"], "completed: done", []),
-    "duplicate": ({}, completed_before, [], "accept", ["duplicate"]),
-    "tr35-in-progress": ({}, ELSEWHERE, [], "later: 5 s", ["in_progress"]),
-    "tr35-in-progress-is-in-doubt": ({"in_progress": "in_doubt"}, ELSEWHERE, ["park"], "accept", ["in_doubt", "parked"]),
-    "tr69-in-progress": ({}, claimed_by(this_process()), [], "later: 5 s", ["in_progress"]),
-    "tr69-its-owner-is-dead": ({}, claimed_by(DEAD_PROCESS), ["abandon"], "later: 5 s", ["owner_died", "in_progress"]),
-    "tr34-parked": ({}, ABANDONED, ["park"], "accept", ["in_doubt", "parked"]),
-    "tr34-acknowledged": ({"in_doubt": "acknowledge"}, ABANDONED, [], "accept", ["in_doubt"]),
-    "tr34-redelivered": ({"in_doubt": "redeliver"}, ABANDONED, [], "retry in 1 s", ["in_doubt"]),
-    "tr34-run": ({"in_doubt": "run"}, ABANDONED, ["run"], "completed: done", ["in_doubt"]),
-    "tr34-dead-lettered": ({"in_doubt": "dead_letter"}, ABANDONED, ["copy to errors"], "accept", ["in_doubt", "dead_lettered"]),
-    "tr58-delivered-too-often": (
+    "new": ("TR-34", {}, empty_history, ["run"], "completed: done", []),
+    "duplicate": ("TR-34", {}, completed_before, [], "accept", ["duplicate"]),
+    "in-progress-is-deferred": ("TR-35", {}, ELSEWHERE, [], "later: 5 s", ["in_progress"]),
+    "in-progress-treated-as-in-doubt": (
+        "TR-35",
+        {"in_progress": "in_doubt"},
+        ELSEWHERE,
+        ["park"],
+        "accept",
+        ["in_doubt", "parked"],
+    ),
+    "claim-owner-alive": ("TR-69", {}, claimed_by(this_process()), [], "later: 5 s", ["in_progress"]),
+    "claim-owner-dead": ("TR-69", {}, claimed_by(DEAD_PROCESS), ["abandon"], "later: 5 s", ["owner_died", "in_progress"]),
+    "in-doubt-parked": ("TR-34", {}, ABANDONED, ["park"], "accept", ["in_doubt", "parked"]),
+    "in-doubt-acknowledged": ("TR-34", {"in_doubt": "acknowledge"}, ABANDONED, [], "accept", ["in_doubt"]),
+    "in-doubt-redelivered": ("TR-34", {"in_doubt": "redeliver"}, ABANDONED, [], "retry in 1 s", ["in_doubt"]),
+    "in-doubt-run": ("TR-34", {"in_doubt": "run"}, ABANDONED, ["run"], "completed: done", ["in_doubt"]),
+    "in-doubt-dead-lettered": (
+        "TR-34",
+        {"in_doubt": "dead_letter"},
+        ABANDONED,
+        ["copy to errors"],
+        "accept",
+        ["in_doubt", "dead_lettered"],
+    ),
+    "delivery-limit-dead-lettered": (
+        "TR-58",
         {"count": 101},
         empty_history,
         ["release", "copy to errors"],
         "completed: dead_lettered",
         ["delivery_limit", "dead_lettered"],
     ),
-    "tr58-acknowledged": (
+    "delivery-limit-acknowledged": (
+        "TR-58",
         {"count": 101, "options": TriggerOptions(on_max_deliveries="acknowledge")},
         empty_history,
         [],
         "completed: delivery_limit",
         ["delivery_limit"],
     ),
-    "tr45-dead-lettered": (
+    "failure-dead-lettered": (
+        "TR-45",
         {"handler": [FATAL]},
         empty_history,
         ["run", "release", "copy to errors"],
         "completed: dead_lettered",
         ["handler_failed", "dead_lettered"],
     ),
-    "tr45-no-room-for-the-copy": (
+    "connection-lost-while-dead-lettering": (
+        "TR-45",
         {"handler": [FATAL], "copy": ConnectionLostError("gone")},
         empty_history,
         ["run", "release", "copy to errors"],
         "retry",
         ["handler_failed", "dead_letter_failed"],
     ),
-    "tr45-rejected": (
+    "failure-rejected": (
+        "TR-45",
         {"handler": [FATAL], "error_destination": None, "rejects": True},
         empty_history,
         ["run", "release"],
         "dead_letter",
         ["handler_failed", "dead_lettered"],
     ),
-    "tr45-no-such-queue": (
+    "missing-error-queue-parked": (
+        "TR-45",
         {"handler": [FATAL], "copy": NO_QUEUE},
         empty_history,
         ["run", "release", "copy to errors", "park"],
         "accept",
         ["handler_failed", "error_destination_refused", "parked"],
     ),
-    "tr45-no-such-queue-rejected": (
+    "missing-error-queue-rejected": (
+        "TR-45",
         {"handler": [FATAL], "copy": NO_QUEUE, "rejects": True},
         empty_history,
         ["run", "release", "copy to errors", "release"],
         "dead_letter",
         ["handler_failed", "error_destination_refused", "dead_lettered"],
     ),
-    "tr45-no-such-queue-and-nothing-durable": (
+    "missing-error-queue-without-durable-history": (
+        "TR-45",
         {"handler": [FATAL], "copy": NO_QUEUE, "durable": False, "stops": True},
         empty_history,
         ["run", "release", "copy to errors", "pause 1"],
         "release",
         ["handler_failed", "error_destination_refused", "dead_letter_failed"],
     ),
-    "tr45-no-such-queue-in-doubt": (
+    "missing-error-queue-for-in-doubt-message": (
+        "TR-45",
         {"in_doubt": "dead_letter", "copy": NO_QUEUE},
         ABANDONED,
         ["copy to errors", "park"],
         "accept",
         ["in_doubt", "error_destination_refused", "parked"],
     ),
-    "tr45-nowhere-to-go": (
+    "no-error-destination": (
+        "TR-45",
         {"handler": [FATAL], "error_destination": None},
         empty_history,
         ["run", "park"],
         "accept",
         ["handler_failed", "parked"],
     ),
-    "tr45-on-its-own-error-destination": (
+    "error-destination-is-source-queue": (
+        "TR-45",
         {"handler": [FATAL], "error_destination": ORDERS},
         empty_history,
         ["run", "release"],
         "retry",
         ["handler_failed"],
     ),
-    "tr45-redelivered": (
+    "failure-redelivered": (
+        "TR-45",
         {"handler": [FATAL], "on_error": "redeliver"},
         empty_history,
         ["run", "release"],
         "retry",
         ["handler_failed"],
     ),
-    "tr45-acknowledged": (
+    "failure-acknowledged": (
+        "TR-45",
         {"handler": [FATAL], "on_error": "acknowledge"},
         empty_history,
         ["run"],
         "completed: given_up",
         ["handler_failed"],
     ),
-    "tr39-lease-lost": ({}, taken_over_during_run, ["run", "release"], "lease_lost", ["handler_failed"]),
-    "tr57-tried-again": ({"handler": [BUSY], "retry": ONCE}, empty_history, RETRY_ONCE, "completed: done", ["retrying"]),
-    "tr57-stopped-meanwhile": (
+    "lease-lost": ("TR-39", {}, taken_over_during_run, ["run", "release"], "lease_lost", ["handler_failed"]),
+    "retry-succeeds": ("TR-57", {"handler": [BUSY], "retry": ONCE}, empty_history, RETRY_ONCE, "completed: done", ["retrying"]),
+    "stop-during-retry-delay": (
+        "TR-57",
         {"handler": [BUSY], "retry": ONCE, "stops": True},
         empty_history,
         ["run", "release", "pause 10", "release"],
         "release",
         ["retrying"],
     ),
-    "tr57-used-up": (
+    "retries-exhausted": (
+        "TR-57",
         {"handler": [BUSY, BUSY], "retry": ONCE},
         empty_history,
         [*RETRY_ONCE, "release", "copy to errors"],
         "completed: dead_lettered",
         ["retrying", "handler_failed", "dead_lettered"],
     ),
-    "tr57-used-up-by-another-worker": (
+    "retries-exhausted-by-another-worker": (
+        "TR-57",
         {"handler": [BUSY], "retry": Retry(2)},
         tried_before(2),
         ["run", "release", "copy to errors"],
         "completed: dead_lettered",
         ["handler_failed", "dead_lettered"],
     ),
-    "tr57-used-up-suspends": (
+    "exhausted-retries-suspend-trigger": (
+        "TR-57",
         {"handler": [BUSY, BUSY], **SUSPENDS},
         empty_history,
         [*RETRY_ONCE, "suspended", "release"],
         "release",
         ["retrying"],
     ),
-    "tr55-resolved-to-be-new": ({"resolver": Status.NEW}, ABANDONED, ["resolve", "claim", "run"], "completed: done", ["resolved"]),
-    "tr55-resolved-to-be-a-duplicate": (
+    "resolver-returns-new": (
+        "TR-55",
+        {"resolver": Status.NEW},
+        ABANDONED,
+        ["resolve", "claim", "run"],
+        "completed: done",
+        ["resolved"],
+    ),
+    "resolver-returns-duplicate": (
+        "TR-55",
         {"resolver": (Status.DUPLICATE, "it is in the books")},
         ABANDONED,
         ["resolve"],
         "completed: resolver: duplicate",
         ["resolved"],
     ),
-    "tr55-in-doubt-for-the-resolver-too": (
+    "resolver-returns-in-doubt": (
+        "TR-55",
         {"resolver": Status.IN_DOUBT},
         ABANDONED,
         ["resolve", "park"],
         "accept",
         ["resolved", "in_doubt", "parked"],
     ),
-    "tr55-no-status": ({"resolver": "new"}, ABANDONED, ["resolve", "park"], "accept", ["resolver_failed", "in_doubt", "parked"]),
-    "tr56-resolver-too-slow": (
+    "resolver-returns-invalid-result": (
+        "TR-55",
+        {"resolver": "new"},
+        ABANDONED,
+        ["resolve", "park"],
+        "accept",
+        ["resolver_failed", "in_doubt", "parked"],
+    ),
+    "resolver-times-out": (
+        "TR-56",
         {"resolver": TimeoutError},
         ABANDONED,
         ["resolve", "park"],
         "accept",
         ["resolver_timed_out", "in_doubt", "parked"],
     ),
-    "tr56-resolver-fails-for-now": (
+    "resolver-raises-transient-error": (
+        "TR-56",
         {"resolver": BUSY, **SUSPENDS},
         ABANDONED,
         ["resolve", "suspended"],
         "release",
         ["resolver_failed"],
     ),
-    "tr36-not-recorded": (
+    "completion-not-recorded": (
+        "TR-36",
         {"handler": [UnrecordedError("no answer")]},
         empty_history,
         ["run", "release", "pause 0", "claim", "run"],
         "completed: done",
         ["not_recorded"],
     ),
-    "tr36-another-recorded-it": (
+    "lease-lost-before-completion": (
+        "TR-36",
         {"handler": [UnrecordedError("taken over", lease_lost=True)]},
         empty_history,
         ["run"],
         "lease_lost",
         [],
     ),
-    "tr36-what-it-sent-is-in-doubt": (
+    "send-in-doubt": (
+        "TR-36",
         {"handler": [SendInDoubtError("?")]},
         empty_history,
         ["run", "release"],
         "retry",
         ["send_in_doubt"],
     ),
-    "tr37-rolled-back-by-the-handler": (
+    "rolled-back-by-handler": (
+        "TR-37",
         {"handler": [RolledBackError("asked for")], "transacted": True},
         empty_history,
         ["run", "release"],
         "retry",
         [],
     ),
-    "tr37-rolled-back-by-the-provider": (
+    "rolled-back-by-provider": (
+        "TR-37",
         {"handler": [TransactionRolledBackError("lost")], "transacted": True, "committing": True},
         empty_history,
         ["run", "release"],
         "settled",
         ["commit_rolled_back"],
     ),
-    "tr37-commit-in-doubt": (
+    "commit-in-doubt": (
+        "TR-37",
         {"handler": [TransactionInDoubtError("?")], "transacted": True, "committing": True},
         empty_history,
         ["run"],
@@ -462,9 +517,13 @@ SCENARIOS = {
         ["commit_in_doubt"],
     ),
 }
+"""Each scenario has a rule number, driver settings, a setup function, and the expected steps, outcome and events."""
 
 
-@pytest.mark.parametrize(("settings", "before", "steps", "end", "events"), SCENARIOS.values(), ids=SCENARIOS)
+@pytest.mark.parametrize(
+    ("settings", "before", "steps", "end", "events"),
+    [pytest.param(*values, id=name, marks=pytest.mark.rule(rule)) for name, (rule, *values) in SCENARIOS.items()],
+)
 def test_policy_produces_expected_steps_outcome_and_events(
     settings: dict[str, Any],
     before: Callable[[PolicyDriver], None],
@@ -498,19 +557,22 @@ def test_claim_of_dead_process_is_abandoned_after_five_seconds() -> None:
 
 
 ENTRIES = {
-    "tr45-dead-lettered": "failed",  # the pipeline writes `completed` later, when it applies the outcome
-    "tr45-redelivered": "retrying",
-    "tr45-nowhere-to-go": "in_doubt",
-    "tr57-stopped-meanwhile": "retrying",
-    "tr57-used-up-suspends": "retrying",
-    "tr36-what-it-sent-is-in-doubt": "retrying",
-    "tr37-commit-in-doubt": "processing",
+    "failure-dead-lettered": "failed",  # the pipeline writes `completed` later, when it applies the outcome
+    "failure-redelivered": "retrying",
+    "no-error-destination": "in_doubt",
+    "stop-during-retry-delay": "retrying",
+    "exhausted-retries-suspend-trigger": "retrying",
+    "send-in-doubt": "retrying",
+    "commit-in-doubt": "processing",
 }
 
 
-@pytest.mark.parametrize(("name", "state"), ENTRIES.items())
+@pytest.mark.parametrize(
+    ("name", "state"),
+    [pytest.param(name, state, id=name, marks=pytest.mark.rule(SCENARIOS[name][0])) for name, state in ENTRIES.items()],
+)
 def test_policy_leaves_expected_history_state_before_final_action(name: str, state: str) -> None:
-    settings, before, *_ = SCENARIOS[name]
+    _, settings, before, *_ = SCENARIOS[name]
     driver = PolicyDriver(**settings)
     before(driver)
     driver.process()
