@@ -6,12 +6,14 @@ import json
 import re
 import signal
 import time
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 import pytest
 
 from jmsclient import connect
+from tests.support.waiting import wait_until
 
 if TYPE_CHECKING:
     from tests.support.cli import CommandLine
@@ -334,11 +336,8 @@ def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: 
 
     second = jmsclient.start("run", "app:worker")  # The cancelled handler may have had its effect, so its message becomes In Doubt.
     second.wait_for("begun never begun")
-    deadline = time.monotonic() + 60.0
-    while "abandoned" not in (listed := jmsclient("in-doubt", "list", "--history", "sqlite:history.db", "--format", "json")).stdout:
-        assert time.monotonic() < deadline, listed.stdout + listed.stderr
-        time.sleep(0.3)
-    assert listed.stdout.count("abandoned") == 1
+    list_in_doubt = partial(jmsclient, "in-doubt", "list", "--history", "sqlite:history.db", "--format", "json")
+    assert wait_until(lambda: list_in_doubt().stdout.count("abandoned"), message=list_in_doubt) == 1
     second.signal(signal.SIGTERM)
     second.signal(signal.SIGTERM)
     second.wait_for_exit(60)

@@ -12,7 +12,6 @@ import subprocess
 import sys
 import tarfile
 import threading
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from uuid import uuid4
@@ -21,6 +20,7 @@ import pytest
 
 from jmsclient.history import open_history
 from jmsclient.history.commands import Complete, Outgoing
+from tests.support.waiting import wait_until
 
 HERE = Path(__file__).parent
 ROOT = HERE.parents[1]
@@ -50,11 +50,13 @@ class WorkerProcess:
 
     def wait_for_lines(self, *expected: str) -> None:
         """Wait until the worker has printed all the expected lines, in any order."""
-        end = time.monotonic() + 60.0
-        while missing := [line for line in expected if line not in self.output]:
-            assert time.monotonic() < end, f"missing: {missing}; said: {self.output}"
-            assert self.process.poll() is None, f"it ended; said: {self.output}"
-            time.sleep(0.01)
+
+        def missing_lines() -> list[str]:
+            missing = [line for line in expected if line not in self.output]
+            assert not missing or self.process.poll() is None, f"the worker exited; output: {self.output}"
+            return missing
+
+        wait_until(lambda: not missing_lines(), message=lambda: f"missing: {missing_lines()}; output: {self.output}")
 
     def kill(self) -> None:
         self.process.kill()

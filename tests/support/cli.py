@@ -7,7 +7,6 @@ import os
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -17,6 +16,7 @@ import pytest
 
 from jmsclient.system.lifeline import spawn
 from tests.support.fork_server import run_python
+from tests.support.waiting import wait_until
 
 STORE = "embedded:?store=shop.db"
 HOLDER = f"""
@@ -58,11 +58,14 @@ class RunningCommand:
 
     def wait_for(self, text: str, times: int = 1, timeout: float = 60.0) -> None:
         """Wait until the output contains `text` at least `times` times."""
-        deadline = time.monotonic() + timeout
-        while self.text().count(text) < times:
-            assert self.process.poll() is None, f"ended with {self.process.returncode} before saying {text!r}:\n{self.text()}"
-            assert time.monotonic() < deadline, f"did not say {text!r} {times} times:\n{self.text()}"
-            time.sleep(0.02)
+
+        def is_printed() -> bool:
+            if self.text().count(text) >= times:
+                return True
+            assert self.process.poll() is None, f"exited with {self.process.returncode} before printing {text!r}:\n{self.text()}"
+            return False
+
+        wait_until(is_printed, timeout, message=lambda: f"did not print {text!r} {times} times:\n{self.text()}")
 
     def signal(self, number: signal.Signals) -> None:
         if self.lifeline is None:

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import re
-import time
 import urllib.error
 import urllib.request
 
 from tests.support.cli import RunningCommand
+from tests.support.waiting import wait_until
 
 TOKEN = "0123456789abcdef-ada"
 TOKENS = {"JMSCLIENT_HTTP_TOKENS": f"ada:{TOKEN}"}
@@ -29,7 +29,8 @@ def get(url: str, **headers: str) -> tuple[int, str]:
 
 
 def wait_for_status(url: str, status: int, word: str) -> None:
-    deadline = time.monotonic() + 60
-    while (response := get(url))[0] != status or not response[1].startswith((f"{word}\n", f"{word}: ")):
-        assert time.monotonic() < deadline, f"expected {word!r}, found {response}"
-        time.sleep(0.02)
+    def has_status() -> bool:
+        actual_status, body = get(url)
+        return actual_status == status and body.startswith((f"{word}\n", f"{word}: "))
+
+    wait_until(has_status, message=lambda: f"expected {word!r}, found {get(url)}")

@@ -7,22 +7,15 @@ import jmsclient
 from jmsclient.history import open_history
 from jmsclient.web.health_source import WorkerHealthSource
 from jmsclient.worker import health
+from tests.support.waiting import wait_until
 
 
 def test_readiness_reports_the_cause_of_a_long_history_outage(monkeypatch):
     def refuse(*_):
         raise jmsclient.HistoryUnavailableError("connection refused")
 
-    async def until_readiness_is(expected):
-        async with asyncio.timeout(30):
-            while await health_source.readiness() != expected:
-                await asyncio.sleep(0.01)
-
-    async def observe():
-        monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 3600.0)
-        await until_readiness_is("history")
-        monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 0.0)
-        await until_readiness_is("history: connection refused")
+    def readiness():
+        return asyncio.run(health_source.readiness())
 
     url = f"embedded:{uuid4().hex}?private=yes"
     with open_history("memory:") as history, jmsclient.connect(url) as connection:
@@ -33,4 +26,7 @@ def test_readiness_reports_the_cause_of_a_long_history_outage(monkeypatch):
             for method in ("exchange", "lookup_many"):
                 monkeypatch.setattr(history, method, refuse)
             connection.create_session().create_producer("orders").send("tea")
-            asyncio.run(observe())
+            monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 3600.0)
+            wait_until(lambda: readiness() == "history", message=readiness)
+            monkeypatch.setattr(health, "STANDSTILL_TIMEOUT", 0.0)
+            wait_until(lambda: readiness() == "history: connection refused", message=readiness)

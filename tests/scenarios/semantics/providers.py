@@ -108,7 +108,7 @@ class Provider:
         """Let time pass in steps of `step` seconds until the condition holds."""
         end = time.monotonic() + self.timeout
         while not condition():
-            assert time.monotonic() < end, "it never came to be"
+            assert time.monotonic() < end, "the condition did not become true in time"
             self.wait(step)
             time.sleep(0.001)
 

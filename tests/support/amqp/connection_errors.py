@@ -13,6 +13,7 @@ import pytest
 from jmsclient.errors import JmsClientError
 from jmsclient.transport.contract import Transport
 from jmsclient.transport.registry import find_backend, parse_url
+from tests.support.waiting import wait_until
 
 SECRET = "s3cret/@:%41+"
 QUOTED = "s3cret%2F%40%3A%2541%2B"
@@ -36,10 +37,11 @@ def refused(url: str, timeout: float = TIMEOUT) -> JmsClientError:
     with pytest.raises(JmsClientError) as caught:
         connect(url, timeout)
     assert time.monotonic() - start < timeout + 5.0
-    end = time.monotonic() + 20
-    while leftover := {thread for thread in set(threading.enumerate()) - before if thread.name.startswith("jmsclient")}:
-        assert time.monotonic() < end, leftover
-        time.sleep(0.01)
+
+    def leftover_threads() -> set[threading.Thread]:
+        return {thread for thread in set(threading.enumerate()) - before if thread.name.startswith("jmsclient")}
+
+    wait_until(lambda: not leftover_threads(), 20, message=leftover_threads)
     error: BaseException | None = caught.value
     while error is not None:
         assert SECRET not in repr(error)

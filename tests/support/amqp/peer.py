@@ -11,12 +11,12 @@ import contextlib
 import socket
 import struct
 import threading
-import time
 from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
 from jmsclient_amqp.primitives import NULL, Described, binary, described, encode_list, encode_map, read, symbol, symbols, text, uint
+from tests.support.waiting import wait_until
 
 OPEN, BEGIN, ATTACH, FLOW, TRANSFER, DISPOSITION, DETACH, END, CLOSE = range(0x10, 0x19)
 SASL = b"AMQP\x03\x01\x00\x00"
@@ -139,11 +139,7 @@ class Conversation:
         return [frame for frame in self.frames if frame.code == code]
 
     def wait_for(self, condition: Callable[[], Any], description: str) -> Any:
-        end = time.monotonic() + 30
-        while not (result := condition()):
-            assert time.monotonic() < end, f"{description}; received {[hex(frame.code) for frame in self.frames]}"
-            time.sleep(0.002)
-        return result
+        return wait_until(condition, 30, message=lambda: f"{description}; received {[hex(frame.code) for frame in self.frames]}")
 
     def receiving_link(self) -> Link:
         """Wait until the client has a receiving link with credit, and return that link."""

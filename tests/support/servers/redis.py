@@ -14,6 +14,8 @@ from typing import Any
 
 import redis
 
+from tests.support.waiting import wait_until
+
 START_TIMEOUT = 20.0
 
 
@@ -97,10 +99,11 @@ def free_port() -> int:
 
 def retry_until(condition: Any, timeout: float = 30.0) -> None:
     """Wait until `condition` returns true. Redis and OS errors count as false, because a server may still be starting."""
-    end = time.monotonic() + timeout
-    while True:
-        with contextlib.suppress(redis.exceptions.RedisError, OSError):
-            if condition():
-                return
-        assert time.monotonic() < end, "the condition did not come true in time"
-        time.sleep(0.02)
+
+    def is_true() -> bool:
+        try:
+            return bool(condition())
+        except (redis.exceptions.RedisError, OSError):
+            return False
+
+    wait_until(is_true, timeout)

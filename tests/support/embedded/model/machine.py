@@ -117,7 +117,7 @@ class BrokerMachine(RuleBasedStateMachine):
             self.broker.flush(None)
             if self.broker.executor.call(self._is_idle):
                 break
-            assert time.monotonic() < end, "it does not come to rest"
+            assert time.monotonic() < end, "the broker does not become idle"
         before, self.scanned_at = self.scanned_at, self.broker._next_scan
         return before != self.scanned_at
 
