@@ -37,7 +37,7 @@ def test_invalid_timeout_raises_value_error_naming_the_value(timeout: object) ->
     assert repr(timeout) in str(caught.value)
 
 
-def test_deadlines_are_monotonic_times_and_none_stays_none() -> None:
+def test_deadline_is_monotonic_time_or_none_for_unlimited_timeout() -> None:
     deadline = SYSTEM_CLOCK.deadline(10.0)
     assert deadline is not None
     assert 9.0 < (SYSTEM_CLOCK.remaining(deadline) or 0.0) <= 10.0

@@ -32,7 +32,7 @@ def test_other_namespaces_are_listed_while_they_have_messages(shared_url):
         assert names[1] not in ours.outbox.other_namespaces()
 
 
-def test_group_of_completions_keeps_its_order(history, monkeypatch):
+def test_outgoing_messages_of_batched_completions_keep_their_order(history, monkeypatch):
     monkeypatch.setattr("jmsclient.history.sql.outbox.EXACT_COUNT", 10)
     bodies = [b" 1 \n\0\xff%d" % n for n in range(200)]
     messages = [Outgoing(QUEUE.destination, "", body) for body in bodies]

@@ -100,7 +100,7 @@ def test_resume_action_does_not_restart_a_stopping_worker(shop: Shop) -> None:
 @pytest.mark.rule("OP-9")
 @pytest.mark.usefixtures("every_run_is_long")
 @pytest.mark.parametrize("kind", ["async", "batch"])
-def test_long_run_location_is_found_for_async_and_batch_handlers(shop: Shop, kind: str) -> None:
+def test_status_shows_code_location_of_slow_async_and_batch_handlers(shop: Shop, kind: str) -> None:
     started = threading.Event()
 
     async def charge() -> None:

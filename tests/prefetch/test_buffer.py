@@ -80,7 +80,7 @@ def test_request_count_adapts_to_recent_message_sizes() -> None:
 
 
 @pytest.mark.rule("RA-9")
-def test_large_messages_mark_earlier_demand_as_excessive() -> None:
+def test_buffer_is_over_requested_when_large_messages_follow_small_messages() -> None:
     """Demand that was sized for small messages is withdrawn when large messages arrive, and then requested for the new size."""
     buffer = create_buffer(window=1000, window_bytes=100_000)
     buffer.plan_request()
@@ -244,7 +244,7 @@ def test_remove_keeps_order_of_removed_and_remaining_messages(kept: list[bool]) 
 @pytest.mark.rule("IF-17")
 @pytest.mark.parametrize("refill", [1, 50, 75, 100, "empty"])
 @given(steps=st.lists(st.tuples(st.sampled_from(["arrive", "pop", "plan"]), st.integers(1, 20)), max_size=60))
-def test_granted_and_buffered_never_exceed_the_window(refill: Any, steps: list[tuple[str, int]]) -> None:
+def test_demand_plus_buffered_messages_never_exceeds_the_window(refill: Any, steps: list[tuple[str, int]]) -> None:
     buffer = create_buffer(window=12, refill=refill)
     for step, count in steps:
         if step == "plan":

@@ -41,7 +41,7 @@ def balanced(intake: Intake) -> bool:
 
 
 @pytest.mark.rule("RA-12")
-def test_no_demand_before_start_and_after_stop(receiver: Any, create_intake: IntakeFactory) -> None:
+def test_intake_has_no_demand_before_start_or_after_stop(receiver: Any, create_intake: IntakeFactory) -> None:
     intake = create_intake(window=4)
     receiver.put()
     assert receiver.requests == []
@@ -298,7 +298,7 @@ def test_timed_out_drain_requests_window_on_new_connection(receiver: Any) -> Non
 
 
 @pytest.mark.rule("IF-18")
-def test_timed_out_drain_replaces_messages_consumed_during_drain(receiver: Any, create_intake: IntakeFactory) -> None:
+def test_timed_out_drain_renews_demand_for_messages_consumed_during_drain(receiver: Any, create_intake: IntakeFactory) -> None:
     intake = create_intake(window=4)
     intake.start()
     for _ in range(4):

@@ -159,7 +159,7 @@ def test_keyword_case_and_whitespace_are_ignored(selects: Selects) -> None:
     assert selects("nOt a\tiS\r\nNull\fAnD\n a bEtWeEn 1 aNd 2 Or fAlSe", {"a": 1})
 
 
-def test_header_fields_have_the_values_of_jms(selects: Selects) -> None:
+def test_header_fields_evaluate_to_their_jms_values(selects: Selects) -> None:
     headers = {
         "message_id": "ID:1",
         "timestamp": 1_700_000_000.123,

@@ -23,20 +23,20 @@ from jmsclient.options import WorkerOptions
 PACE = float(os.environ.get("CHAOS_PACE", "0.005"))
 SETTINGS = json.loads(os.environ.get("CHAOS_SETTINGS", "{}"))
 OUT = os.environ.get("CHAOS_OUT")
-AHEAD = float(os.environ.get("CHAOS_AHEAD", "0"))
-LONGEST = 600.0
+CLOCK_OFFSET = float(os.environ.get("CHAOS_AHEAD", "0"))
+MAX_RUN_TIME = 600.0
 
 
-def set_the_clock(ahead: float) -> None:
+def skew_wall_clock(offset: float) -> None:
     """Every clock that says the time of day; those that measure how long something takes are right on every machine."""
-    right, right_ns = time.time, time.time_ns
-    time.time = lambda: right() + ahead
-    time.time_ns = lambda: right_ns() + int(ahead * 1e9)
+    real_time, real_time_ns = time.time, time.time_ns
+    time.time = lambda: real_time() + offset
+    time.time_ns = lambda: real_time_ns() + int(offset * 1e9)
 
 
 def main(url: str, queue: str, history_url: str, trigger: str, journal: str, effects: str) -> None:
-    if AHEAD:
-        set_the_clock(AHEAD)
+    if CLOCK_OFFSET:
+        skew_wall_clock(CLOCK_OFFSET)
     history = open_history(history_url)
     worker = Worker(url, history=history, grace=5.0, options=WorkerOptions(journal=journal))
     settings = {"name": trigger, "lease": 1.0, "concurrency": 4, **SETTINGS}
@@ -61,7 +61,7 @@ def main(url: str, queue: str, history_url: str, trigger: str, journal: str, eff
 
     with worker:
         print("running", flush=True)
-        worker.wait(LONGEST)
+        worker.wait(MAX_RUN_TIME)
 
 
 if __name__ == "__main__":

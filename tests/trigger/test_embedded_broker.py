@@ -51,7 +51,7 @@ def test_failed_message_is_dead_lettered_and_completed_in_history(tmp_path: Path
 
 
 @pytest.mark.rule("TR-67")
-def test_copy_in_progress_waits_at_broker_then_is_duplicate() -> None:
+def test_copy_of_running_message_waits_at_broker_then_counts_as_duplicate() -> None:
     history = open_history("memory:")
     claim = history.claim(Q, "1", source="uuid", token="somebody", lease=2.0)
     ran: list[str] = []

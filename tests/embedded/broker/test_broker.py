@@ -252,7 +252,7 @@ def test_redelivery_delay_ignores_wall_clock(connect: Connect) -> None:
 
 
 @pytest.mark.rule("IF-3")
-def test_delivery_time_follows_wall_clock_jumps_without_repeating(connect: Connect) -> None:
+def test_wall_clock_jump_delivers_delayed_message_and_jump_back_has_no_effect(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
     _, sink = client.receiver(demand=5)

@@ -275,7 +275,7 @@ def test_sends_keep_order_in_overflowing_rabbitmq_queue(rabbitmq42_url):
 
 
 @pytest.mark.real
-def test_handler_sends_more_than_artemis_address_holds(artemis_url):
+def test_sends_keep_order_in_overflowing_artemis_address(artemis_url):
     assert receive_split(artemis_url, f"full.{uuid.uuid4().hex}", 1500) == list(range(1500))
 
 

@@ -444,7 +444,7 @@ def test_unexpected_sender_error_is_raised_in_pipeline(gated_send: GatedSend, cl
         copies.tick()
 
 
-def test_stopped_sender_starts_no_further_dead_letter(gated_send: GatedSend, clock: ManualClock) -> None:
+def test_stopped_sender_does_not_send_queued_dead_letters(gated_send: GatedSend, clock: ManualClock) -> None:
     wakes: list[int] = []
     copies = DeadLetterSender("t", clock, gated_send, lambda: wakes.append(1))
     for body in ("a", "b"):

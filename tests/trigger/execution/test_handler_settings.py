@@ -257,7 +257,7 @@ def test_sync_decorator_on_async_handler_requires_functools_wraps(jms, finish):
 
 @each_kind
 @pytest.mark.parametrize("transacted", [False, True])
-def test_failed_and_unparsable_messages_fail_alone(jms, kind, transacted):
+def test_failed_or_unparsable_message_does_not_fail_other_messages(jms, kind, transacted):
     def handle(delivery):
         delivery.send("out", delivery.message.body)
         if delivery.message.body == "bad":

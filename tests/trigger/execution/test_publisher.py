@@ -215,7 +215,7 @@ def test_history_transaction_commits_only_after_send_confirmation(shop, tmp_path
 
 @pytest.mark.real
 @pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")
-def test_many_handlers_send_to_overflowing_rabbitmq_queue(rabbitmq42_url, events):
+def test_concurrent_sends_to_overflowing_rabbitmq_queue_all_arrive(rabbitmq42_url, events):
     import pika
 
     source, target, ran = f"orders-{uuid.uuid4().hex}", f"invoices-{uuid.uuid4().hex}", []

@@ -172,7 +172,7 @@ def test_next_worker_retries_decided_message_after_stop(backend: ScriptedBackend
 
 @pytest.mark.rule("TR-34", "TR-45")
 @pytest.mark.parametrize("on_error", ["redeliver", "dead_letter"])
-def test_failed_decided_message_is_parked_again_without_error_destination(
+def test_message_decided_new_is_parked_again_on_failure_without_error_destination(
     history: DocumentHistory, on_error: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker = Worker(history=history)
@@ -194,7 +194,9 @@ def test_failed_decided_message_is_parked_again_without_error_destination(
 
 
 @pytest.mark.rule("TR-45")
-def test_failed_decided_message_is_dead_lettered_and_completed(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_message_decided_new_is_dead_lettered_and_completed_if_handler_fails(
+    backend: ScriptedBackend, history: DocumentHistory
+) -> None:
     worker = Worker(backend.url, history=history)
 
     @worker.trigger(Q, error_destination="queue:///errors")

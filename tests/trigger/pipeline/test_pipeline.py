@@ -225,7 +225,9 @@ def test_in_doubt_message_is_parked_once_with_full_copy(backend: ScriptedBackend
 
 
 @pytest.mark.rule("TR-35")
-def test_copy_in_progress_is_deferred_then_duplicate(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_copy_of_running_message_is_deferred_then_acknowledged_as_duplicate(
+    backend: ScriptedBackend, history: DocumentHistory
+) -> None:
     """The scripted backend cannot delay a release, so the client holds the copy unsettled (TR-67)."""
     claim = history.claim(Q, "1", source="uuid", lease=2.0)
     ran: list[str] = []

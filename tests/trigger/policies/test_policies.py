@@ -116,7 +116,7 @@ def test_in_progress_message_can_be_treated_as_in_doubt(
 
 
 @pytest.mark.rule("TR-36")
-def test_abandoned_retry_option_reruns_message_and_reports_it(
+def test_abandoned_message_is_rerun_and_reported_with_retry_option(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)

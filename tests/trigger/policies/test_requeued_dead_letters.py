@@ -194,7 +194,7 @@ def test_message_dead_lettered_by_provider_is_new_when_requeued(backend: Scripte
 
 
 @pytest.mark.rule("TR-70")
-def test_rejection_reaches_provider_before_history(backend: ScriptedBackend) -> None:
+def test_rejection_is_sent_to_provider_before_history_is_updated(backend: ScriptedBackend) -> None:
     """In the opposite order, a crash between the two steps would make the failed message run again."""
     settled_before: list[int] = []
 
