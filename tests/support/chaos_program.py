@@ -1,9 +1,14 @@
-"""Run as a program by the tests of chaos: a worker on a queue, until it is killed.
+"""A worker program for the chaos tests. It consumes a queue until it is killed.
 
-Arguments: URL of the provider, queue, history (a URL), trigger name, journal, effects (a file, or a URL of PostgreSQL: then the
-handler takes the history's transaction). In the environment: CHAOS_PACE, seconds that a handler runs on average; CHAOS_SETTINGS,
-more settings of the trigger, JSON; CHAOS_OUT, a queue that the handler sends each body to; CHAOS_AHEAD, how many seconds this
-machine's clock is wrong.
+The arguments are the provider URL, the queue, the history URL, the trigger name, the journal path and the target of the handler's
+effects. That target is a file or a PostgreSQL URL. With PostgreSQL, the handler writes in the history's transaction.
+
+The program reads these environment variables:
+
+- CHAOS_PACE is the average run time of a handler, in seconds.
+- CHAOS_SETTINGS holds additional trigger settings as JSON.
+- CHAOS_OUT names a queue to which the handler sends each body.
+- CHAOS_AHEAD is the offset of this process's wall clock, in seconds.
 """
 
 from __future__ import annotations
@@ -28,7 +33,10 @@ MAX_RUN_TIME = 600.0
 
 
 def skew_wall_clock(offset: float) -> None:
-    """Every clock that says the time of day; those that measure how long something takes are right on every machine."""
+    """Shift this process's wall clock by `offset` seconds.
+
+    Monotonic clocks are unchanged, because clock skew does not affect them.
+    """
     real_time, real_time_ns = time.time, time.time_ns
     time.time = lambda: real_time() + offset
     time.time_ns = lambda: real_time_ns() + int(offset * 1e9)

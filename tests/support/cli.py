@@ -51,7 +51,7 @@ class RunningCommand:
     process: subprocess.Popen[bytes]
     output: Path
     lifeline: BinaryIO | None = None
-    """Replaces signals on Windows, which cannot send Ctrl-C to a single process."""
+    """A pipe to the process that replaces signals on Windows, which cannot send Ctrl-C to a single process."""
 
     def text(self) -> str:
         return self.output.read_text(encoding="utf-8")

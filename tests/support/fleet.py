@@ -17,7 +17,9 @@ from jmsclient.exporters.journal_check import JournalCheck, Report
 
 PROGRAM = Path(__file__).with_name("chaos_program.py")
 IDLE_SECONDS = 2.5
-"""The seconds without journal writes after which workers count as idle. Longer than a lease and than a claim's wait for it."""
+"""The seconds without journal writes after which workers count as idle. This exceeds the time that a message waits for a lease to
+expire.
+"""
 
 
 class Fleet:

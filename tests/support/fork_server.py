@@ -33,7 +33,7 @@ PRELOADED_MODULES = (
     "jmsclient_embedded.attach.server",
 )
 PYTHON = (sys.executable, "-W", "error", "-W", "ignore:jmsclient needs the GIL")
-"""Warnings are errors, except the one that would keep every test from running on free-threaded Python."""
+"""The Python command. Warnings are errors, except the GIL warning, which would fail every test on free-threaded Python."""
 TIMEOUT = 100
 """Seconds that a program may take before it is killed."""
 

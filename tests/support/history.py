@@ -96,7 +96,8 @@ SQLITE_COLUMNS = {"version": "version", "state": "state", "lease": "lease_until"
 
 def trust(history: RedisHistory, *, since: float = 0.0) -> None:
     """Record `since` (Unix time) as the time of the store's last data loss. The default ends cautious mode."""
-    history.complete("mark", "1", token="mark", history_ttl=0.001)  # creates the loss mark if it is missing
+    # A write creates the record of the last data loss if that record is missing.
+    history.complete("mark", "1", token="mark", history_ttl=0.001)
     history._servers._client.hset(history._keys.mark("mark"), "l", int(since * 1_000_000))
 
 

@@ -1,4 +1,4 @@
-"""Scales the number of random cases: all of them with JMSCLIENT_REQUIRE_REAL=1, as in CI, and a fifth in the quick tests."""
+"""Scales the number of random test cases. All cases run with JMSCLIENT_REQUIRE_REAL=1, as in CI, and otherwise a fifth of them."""
 
 from __future__ import annotations
 

@@ -59,7 +59,8 @@ class SignalInjector:
         signal.setitimer(signal.ITIMER_REAL, random.uniform(*self._delay_range), REPEAT_INTERVAL)
 
     def disarm(self) -> None:
-        self._armed = False  # This comes first, because no signal handler runs before a plain assignment.
+        # Clear the flag first, because a signal handler can run before a call but not before a plain assignment.
+        self._armed = False
         signal.setitimer(signal.ITIMER_REAL, 0)
 
     def interrupts_call(self, call: Callable[[], object]) -> bool:

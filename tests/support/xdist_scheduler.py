@@ -18,7 +18,10 @@ from xdist.scheduler.protocol import Scheduling
 from xdist.workermanage import WorkerController
 
 BROKERS = {"RabbitMQ": re.compile("(?i)rabbitmq"), "Broker-J and Classic": re.compile("(?i)broker[-_]?j|classic")}
-"""The test groups other than Artemis. Their tests mostly wait, so all three groups run in parallel."""
+"""The name patterns of the test groups other than Artemis.
+
+Broker tests mostly wait, so these groups and Artemis run in parallel.
+"""
 
 
 class BrokerGroupScheduling(LoadFileScheduling):

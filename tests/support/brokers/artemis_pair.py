@@ -1,4 +1,4 @@
-"""An Artemis primary and its backup on a shared store. Only the active one listens."""
+"""An Artemis primary and its backup on a shared store. Only the active broker listens."""
 
 from __future__ import annotations
 

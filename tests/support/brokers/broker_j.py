@@ -86,7 +86,7 @@ class BrokerJ(Broker):
         return [str(self.home / "bin" / "qpid-server"), "-icp", str(self.folder / "initial.json")]
 
     def ready(self) -> bool:
-        if self.logged("VHT-1005") or self.logged("Exception"):  # it logs "ready" even if its virtual host failed
+        if self.logged("VHT-1005") or self.logged("Exception"):  # Broker-J logs "ready" even if its virtual host failed.
             raise AssertionError(f"{self.name} is broken:\n{self.log.read_text(errors='replace')[-4000:]}")
         return self.logged("BRK-1004") and listening(self.port)
 

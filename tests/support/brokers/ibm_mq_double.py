@@ -1,4 +1,4 @@
-"""Builds the test double for IBM MQ. `java/ibm_mq/IbmMqDouble.java` lists its switches, and says which parts are IBM's code."""
+"""Builds the test double for IBM MQ. `java/ibm_mq/IbmMqDouble.java` documents its options and which parts are IBM's code."""
 
 from __future__ import annotations
 
@@ -7,7 +7,9 @@ from pathlib import Path
 from tests.support.brokers.jms_providers import build, fetch
 
 URL = "ibmmq://app@unused.invalid/QM1?channel=APP.SVRCONN&factory=IbmMqDouble"
-"""Needs `classpath()` in CLASSPATH. The queues are inside the process that connects, so the host is never contacted."""
+"""The double's URL, which needs `classpath()` in CLASSPATH. The queues are in the connecting process, so the host is never
+contacted.
+"""
 
 
 def classpath() -> str:

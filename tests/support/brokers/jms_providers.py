@@ -49,7 +49,7 @@ def fetch(coordinates: str, packaging: str = "jar") -> Path:
 
 @_cache_lock()
 def build(sources: Path, libraries: Sequence[str]) -> Path:
-    """Return a folder with the classes of the Java files below `sources`. Each version of them is compiled once."""
+    """Compile the Java files below `sources`, unless this version of the files is cached, and return the folder of the classes."""
     files = sorted(sources.rglob("*.java"))
     folder = cache() / f"{sources.name}-{hashlib.sha256(b''.join(map(Path.read_bytes, files))).hexdigest()[:12]}"
     if not folder.exists():
@@ -64,7 +64,7 @@ def jvm_url(broker: Broker, parameters: dict[str, object]) -> str:
 
 
 class ArtemisCore(Artemis):
-    """Artemis over its core protocol, with jakarta.jms and a short URL."""
+    """Artemis, accessed over its core protocol with jakarta.jms and a vendor URL scheme."""
 
     name = "core"
 
@@ -80,7 +80,7 @@ class ArtemisCore(Artemis):
 
 
 class QpidJms(Artemis):
-    """Artemis through Qpid JMS, a client that prefetches, by its factory class."""
+    """Artemis, accessed through the prefetching Qpid JMS client. The URL names the connection factory class."""
 
     name = "qpid_jms"
 
@@ -122,7 +122,7 @@ class ClassicOpenWire(Classic):
 
 
 class OpenMq(Broker):
-    """Eclipse OpenMQ, the reference implementation of Jakarta Messaging, by its factory class."""
+    """Eclipse OpenMQ, the reference implementation of Jakarta Messaging. The URL names the connection factory class."""
 
     name = "openmq"
 

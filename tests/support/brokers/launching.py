@@ -81,7 +81,7 @@ def unpacked(file: Path, name: str, strip: int = 1) -> Path:
                     tar.extract(member, part, filter="data")
         try:
             part.rename(target)
-        except OSError:  # another process was faster
+        except OSError:  # another process unpacked the archive first
             shutil.rmtree(part)
     return target
 
@@ -107,7 +107,8 @@ def compiled(pom: Path, source: Path, name: str) -> str:
 def conda_prefix(package: str, version: str) -> Path:
     """Install a conda-forge package into the cache, once, and return its prefix."""
     prefix = cache() / f"{package}-{version}"
-    complete = prefix / ".complete"  # a prefix cannot be renamed into place
+    # A marker file shows that the installation is complete, because a conda prefix cannot be renamed into place.
+    complete = prefix / ".complete"
     if not complete.exists():
         shutil.rmtree(prefix, ignore_errors=True)
         command = [need("micromamba"), "create", "-qy", "-p", str(prefix), "--override-channels", "-c", "conda-forge"]

@@ -49,7 +49,8 @@ class RabbitMQ(Broker):
         return {
             "HOME": str(folder),
             "RABBITMQ_DEFAULT_USER": self.user,
-            "RABBITMQ_DEFAULT_PASS": self.password,  # in the configuration file, a colon would end a tag
+            # The password is set here because the configuration file would treat its colon as the end of a tag.
+            "RABBITMQ_DEFAULT_PASS": self.password,
             "ERL_EPMD_PORT": str(self._mapper_port),
             "ERL_EPMD_ADDRESS": "127.0.0.1",
             "ERL_MAX_PORTS": "4096",

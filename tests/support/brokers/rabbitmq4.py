@@ -21,7 +21,8 @@ PACKAGES = "rabbitmq-server,dash,bash,coreutils,sed,grep,mawk,util-linux,procps,
 NODE_FOLDER = Path("/node")
 """The path of the test run's folder inside the chroot."""
 
-# Runs in its own mount namespace, so that nothing stays mounted. Arguments: the run's folder, the release, and the command.
+# A shell script that enters the chroot. It runs in its own mount namespace, so that nothing stays mounted. Its arguments are the
+# test run's folder, the release's folder and the command.
 _ENTER = (
     f'mount --bind "$1" "$2{NODE_FOLDER}" && mount -t proc proc "$2/proc"'
     ' && root=$2 && shift 2 && exec chroot "$root" /usr/bin/env "$@"'
@@ -61,7 +62,7 @@ def _unpacked_release() -> Path:
     _complete(root)
     try:
         root.rename(target)
-    except OSError:  # another process was faster
+    except OSError:  # another process unpacked the release first
         shutil.rmtree(root)
     part.rmdir()
     return target

@@ -16,7 +16,7 @@ TOPICS = ("T0", "T1")
 """Each destination has the JNDI name `jms/NAME`. The server's own name for a queue is `jms.queue.NAME`."""
 _SUBSYSTEMS = ("logging", "elytron", "io", "naming", "remoting", "undertow", "messaging-activemq", "transactions", "jca", "ee",
                "request-controller", "security-manager", "discovery")  # fmt: skip
-"""The parts that remote JMS needs. Without the others, the server starts in a third of the time."""
+"""The subsystems that remote JMS needs. Without the other subsystems, the server starts in a third of the time."""
 _EXTENSIONS = (*_SUBSYSTEMS, "connector", "security.manager")
 
 

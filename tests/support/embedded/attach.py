@@ -1,4 +1,4 @@
-"""Helpers for testing a store's socket: a holder in the test process, and clients that attach to it."""
+"""Helpers for testing a store's socket. The test process holds the store open, and clients attach to it through the socket."""
 
 from __future__ import annotations
 

@@ -66,9 +66,10 @@ class PostgresqlProxy:
         _close(*sockets)
 
     def silence_next(self, timeout: float) -> Silence | None:
-        """Silence the next connection that reaches a step which has not been silenced yet. Return None on timeout.
+        """Make the next connection that reaches a new step stop responding. Return None on timeout.
 
-        Each COMMIT step is silenced twice: first after the server has received it, and then before.
+        A step is new until a connection has been silenced at it. Each COMMIT step is silenced twice: first after the server has
+        received the statement, and then before.
         """
         self._armed = silences = queue.SimpleQueue()
         try:

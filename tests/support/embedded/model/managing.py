@@ -59,7 +59,7 @@ class ManagingSteps(ReceivingSteps):
             len(timed_out) > 1
             or any(message.expires_at is not None for model_queue in self.model.all_queues() for message in model_queue.messages)
         ):
-            return  # the order of a send timeout and another timeout or an expiry is unspecified
+            return  # If a send timeout and another timeout or an expiry fall into the same step, their order is unspecified.
         self.clock.jump_wall(jump)
         self.clock.advance(seconds)
         for send in timed_out:

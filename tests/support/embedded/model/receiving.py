@@ -130,7 +130,9 @@ class ReceivingSteps(SendingSteps):
             self.apply_to_model(no_change)
 
     def receiver_with_messages(self, number: int) -> ReceiverPair | None:
-        """Return a receiver that holds messages. If none does, open a receiver and send to it first, which a pause may prevent."""
+        """Return a receiver that holds messages. If there is no such receiver, open a receiver and send messages to it. Return None
+        if it gets no message, for example because of a pause.
+        """
         if not any(receiver.held() for receiver in self.participants.receivers):
             queue = DEFINED_QUEUES[number % 3]
             self.open_receiver(number, queue, transacted=number > 4, colour=None, demand=3)

@@ -260,7 +260,10 @@ class DeliveryModel:
             self.grant(queue)
 
     def limit(self, queue: ModelQueue) -> int:
-        """Return the redelivery limit: ten by default, and none for an error destination or a queue that is its own (IF-13)."""
+        """Return the redelivery limit, which is ten by default (IF-13).
+
+        An error destination has no limit (-1) by default. A queue that is its own error destination never has a limit.
+        """
         if queue.settings.error_destination == queue.name:
             return -1
         if queue.settings.redelivery_limit is not None:
