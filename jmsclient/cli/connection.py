@@ -57,5 +57,8 @@ def open_connection(url: str | None, command: str, **options: Any) -> Connection
 
 
 def is_store_owner(connection: Connection) -> bool:
-    """Return whether this process holds the embedded store, in which case the broker's pauses end when the command exits."""
+    """Return whether this process holds the embedded store.
+
+    If so, the broker runs in this process, and a destination that the command pauses is resumed when the command exits.
+    """
     return core_of(connection).transport.in_process

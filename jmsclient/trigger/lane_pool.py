@@ -24,7 +24,7 @@ from jmsclient.trigger.pipeline.loop import Pipeline
 from jmsclient.trigger.state.lane_group import LaneGroup
 
 IDLE_TIMEOUT = 20.0
-"""Seconds between the checks that stop the spare lanes that were not needed since the previous check."""
+"""Seconds between checks for unused lanes. Each check stops the spare lanes that were not needed since the previous check."""
 CLOSE_INTERVAL = 0.1
 """Seconds between checks whether a stopping lane has ended."""
 

@@ -21,7 +21,8 @@ from jmsclient.events import emit
 class HostedRun:
     """One `async with` block of the worker `name`. Create and await it on the application's event loop.
 
-    `run` runs the worker until it stops. It calls its argument as soon as `request_stop` can take effect.
+    The function `run` runs the worker until it stops. `run` receives a callback, which it must call as soon as `request_stop` can
+    take effect.
     """
 
     def __init__(self, name: str, run: Callable[[Callable[[], None]], None], request_stop: Callable[[float | None], None]) -> None:

@@ -39,9 +39,10 @@ Lifespan = AbstractContextManager[Any] | AbstractAsyncContextManager[Any]
 
 
 class WorkerConfig:
-    """The configuration from which a worker starts. It holds no resources, and reads the settings again at each call.
+    """The configuration from which a worker starts. It holds no resources, and does not cache the settings that it reads.
 
-    The constructor takes the arguments of `Worker`. It and the methods that read settings raise ConfigurationError.
+    The constructor takes the arguments of `Worker`. The constructor and the methods that read settings may raise
+    ConfigurationError.
     """
 
     def __init__(

@@ -369,7 +369,8 @@ class WorkerRun:
         self._stop_triggers(grace)
         stop_started = self._clock.monotonic()
         triggers = list(self.triggers.values())
-        reports = tuple(trigger.join() for trigger in triggers)  # if this is interrupted, the next call closes the rest
+        # If this wait is interrupted, the next call of `_close` closes the remaining resources.
+        reports = tuple(trigger.join() for trigger in triggers)
         self._watchdog.stop()
         heartbeat, self._heartbeat = self._heartbeat, None
         if heartbeat is not None:

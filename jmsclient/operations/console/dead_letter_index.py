@@ -119,14 +119,17 @@ class DeadLetterIndex:
         return {"items": rows[:MAX_REASONS], "complete": complete, "read": len(self), "more": truncated}
 
     def groups(self, *, wait_for_scan: bool) -> list[FailureGroup]:
-        """Return the groups that have been read so far. With `wait_for_scan`, wait until the scan has finished."""
+        """Return the dead letters that have been read so far, grouped by failure.
+
+        `wait_for_scan` waits until all have been read.
+        """
         wait([self._ensure_scan(rescan=False)], None if wait_for_scan else SCAN_TIMEOUT)
         return list(self._groups.copy().values())
 
     def groups_with(self, keys: Collection[MessageKey], reason: str) -> list[FailureGroup]:
-        """Return all groups. Scan again first if the index lacks the group `reason` or one of `keys`.
+        """Return all groups of dead letters. Scan again first if no group has this `reason`, or if one of `keys` is missing.
 
-        The index can lack them if the web page loaded its list from a console in another process.
+        The index can lack a group or a key if the web page loaded its list from a console in another process.
 
         Raises:
             JmsClientError: The broker cannot be read, so it is unknown whether the messages still exist.

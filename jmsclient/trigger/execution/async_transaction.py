@@ -94,7 +94,10 @@ class AsyncHandlerTransaction(HandlerTransaction):
         self._pending_sends = self._state.begin_sends()
 
     def is_in_session_call(self) -> bool:
-        """Return whether the handler has ended, so that its call only waits for the session's pending sends."""
+        """Return whether the handler has ended.
+
+        The rest of its call then runs in the session, which waits for the pending sends.
+        """
         return self._state is not None and not self._state.in_use
 
     def wait_for_sends(self) -> None:

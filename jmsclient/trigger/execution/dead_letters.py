@@ -37,15 +37,15 @@ FAILED_RUN = "JMS_jmsclient_failed_run"
 """The property with the history token of the failed run. The token identifies a dead letter that is requeued later (TR-70)."""
 MAX_ERROR_LENGTH = 500
 CAPACITY_TIMEOUT = 30.0
-"""Seconds that a copy may wait for send capacity.
+"""Seconds that a dead letter may wait for send capacity.
 
-The time counts from when the copy was queued, so that the waits of several blocked copies do not add up.
+The time counts from when the dead letter was queued, so that the waits of several blocked dead letters do not add up.
 """
 
 SendCopy = Callable[[Destination, Message, dict[str, Any], float | None], None]
 """Sends a message with additional properties and waits for the confirmation. The last argument is a monotonic deadline."""
 OnDone = Callable[[JmsClientError | None], None]
-"""Called with None when all messages of a copy are confirmed, or else with the error."""
+"""A callback that receives None once the broker has confirmed a dead letter (every member, for a join set), or else the error."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,7 +85,7 @@ class DeadLetterSender:
         threading.Thread(target=self._run, name=f"jmsclient-{self._name}-copies", daemon=True).start()
 
     def tick(self) -> None:
-        """Call the callbacks of the finished copies. Re-raises any error that is not a JmsClientError."""
+        """Call the `done` callback of each dead letter whose send has ended. Re-raises any error that is not a JmsClientError."""
         while self._results:
             copy, error = self._results.popleft()
             if error is not None and not isinstance(error, JmsClientError):
@@ -93,7 +93,7 @@ class DeadLetterSender:
             copy.done(error)
 
     def stop(self) -> None:
-        """Drop the queued copies without waiting. A send in progress ends when its session is closed."""
+        """Drop the queued dead letters without waiting. A send in progress ends when its session is closed."""
         with self._lock:
             self._waiting.clear()
 

@@ -296,7 +296,8 @@ class HandlerExecutor:
                 await self._loop.off_loop(self._send_and_commit, call, arguments.items)
         except BaseException as error:  # noqa: BLE001  # any error, including cancellation, is the result of the call
             try:
-                # Roll back before failing the call, because this waits for a commit that a cancellation has left running.
+                # Roll back before failing the call, because the rollback waits for any commit that is still running after a
+                # cancellation.
                 if transaction is not None:
                     await self._loop.off_loop(transaction.failed, error, uninterruptible=True)
             finally:

@@ -39,7 +39,10 @@ _INSTALLED_PATHS = (_LIBRARY_PATH, sysconfig.get_path("stdlib"), sysconfig.get_p
 
 
 def source_lines(calls: Sequence[CallRecord]) -> list[str]:
-    """Return the function, file and line of each call. A task on a blocked event loop gets the line that blocks the loop."""
+    """Return the current function, file and line of each call.
+
+    If a task's event loop is blocked, return the line that blocks the loop.
+    """
     tasks = _task_stacks({call.task for call in calls if call.task is not None})
     threads = thread_stacks() if any(call.task not in tasks for call in calls) else {}
     return [_describe(tasks[call.task] if call.task in tasks else threads.get(call.thread, [])) for call in calls]

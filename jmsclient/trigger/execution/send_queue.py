@@ -289,7 +289,7 @@ def _begin_attempt(backlog: SendBacklog, mode: SendMode) -> None:
 
 
 def _refuse(publication: Publication, cause: JmsClientError) -> None:
-    """Fail the received message whose send was refused. The other messages of its batch continue."""
+    """Fail the received message whose outgoing message the broker refused. The other messages of its batch continue."""
     token = publication.attempted[0].token
     error = _unconfirmed(publication, SendInDoubtError, cause) if publication.may_have_sent(token) else cause
     if not publication.refuse(token, error):

@@ -40,7 +40,7 @@ class SendWatch:
 
     @property
     def standstill(self) -> Standstill | None:
-        """The longest wait for a confirmation."""
+        """The longest current wait for the broker to confirm a send, or None."""
         with self._lock:
             self._expire()
             return longest_standstill(wait.standstill for wait in self._waits.values())

@@ -78,7 +78,10 @@ class HandlerLoop:
             self._loop.stop(timeout)
 
     def run_from_thread(self, awaitable: Awaitable[object]) -> None:
-        """Run the awaitable that a plain decorator returned, in the calling thread's context, and wait for it."""
+        """Run an awaitable on the event loop, in the calling thread's context, and wait for it.
+
+        The awaitable comes from an async handler that is wrapped in a plain (not async) decorator.
+        """
         context, result = contextvars.copy_context(), Future[None]()
 
         async def run() -> None:

@@ -34,7 +34,10 @@ from jmsclient.trigger.state.work_item import ResolverCall
 IDLE_TIMEOUT = 20.0
 """Seconds without a call after which a call thread ends."""
 CLOCK_INTERVAL = 0.1
-"""Seconds between checks of an async handler's deadline. The event loop's own timers would ignore a test's clock."""
+"""Seconds between checks of an async handler's deadline.
+
+The deadline is polled, because the event loop's own timers would ignore a test's clock.
+"""
 
 
 class HandlerAbandonedError(JmsClientError):

@@ -99,7 +99,9 @@ class AdmissionControl:
         self._claim_batcher.submit(arrivals)
 
     def could_take(self) -> bool:
-        """Return whether another `take` would take or request a message, because a slot has become free since the last one."""
+        """Return whether another `take` would take or request a message, because a handler has become free since
+        the last `take`.
+        """
         if self.is_paused() or self.free_slots() <= 0:
             return False
         if self.throttle is not None and self.throttle.wake_at is not None:

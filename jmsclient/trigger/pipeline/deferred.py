@@ -59,7 +59,7 @@ class DeferredMessages:
         return len(self._copies) + len(self._failed)
 
     def _pause_if_full(self) -> bool:
-        """Return whether the limit is reached. If so, stop fetching until a message is due."""
+        """Return whether the maximum number of messages is deferred. If so, stop fetching until a message is due."""
         if len(self) < self._max_size:
             return False
         self._intake.stop()

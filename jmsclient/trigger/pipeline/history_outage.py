@@ -1,7 +1,7 @@
 """Applies the `history_unavailable` setting while the history is not responding.
 
-With `suspend`, the trigger takes no messages. With `run`, it decides like a trigger without a history, so a redelivery is still not
-run unchecked. `run`, `in_doubt` and `resolver` decide at once and emit an event per message.
+With `suspend`, the trigger takes no messages. With `run`, `in_doubt` or `resolver`, it classifies each message at once and emits an
+event for it. `run` classifies messages as a trigger without a history does, so it does not treat a redelivery as New.
 
 The history is probed until it responds, and then receives the writes that it missed. The result of a finished call is kept until
 then, however long the outage lasts.
@@ -129,10 +129,10 @@ class HistoryOutage:
             self._settle_overdue(self._clock.monotonic())
 
     def _record_cause(self, error: HistoryUnavailableError, is_first: bool) -> None:
-        """Record the error as the cause of the lane's stall.
+        """Record the error as the reason why the lane is waiting for the history.
 
-        An outage may begin with another error, such as a lost connection. If the database then responds but accepts no writes, log
-        this once, because it needs a different remedy.
+        The reason can change during an outage. If the database responds again but accepts no writes, log that once, because it
+        needs a different remedy than a lost connection.
         """
         standstills = self._suspension.lane_group.history_standstills
         standstills.setdefault(self, Standstill(self._clock, "")).cause = str(error)

@@ -18,8 +18,8 @@ from jmsclient.trigger.state.work_item import WorkItem
 class Leases:
     """Schedules and sends one lane's lease renewals.
 
-    `WorkItem.renew_at` is the time of a message's next renewal. It is None if there is none, and infinite while a renewal is in
-    progress.
+    `WorkItem.renew_at` is the time of a message's next renewal. It is None if no renewal is scheduled, and infinite while a renewal
+    is in progress.
     """
 
     def __init__(self, context: TriggerContext, in_flight: InFlight) -> None:

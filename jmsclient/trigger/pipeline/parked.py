@@ -47,7 +47,7 @@ class DecidedCopies(Receiver):
         self._blocked = False
 
     def __bool__(self) -> bool:
-        """Return whether a copy is waiting and is not known to be blocked."""
+        """Return whether a decided copy is waiting for a handler, and is not known to be blocked by an earlier message."""
         return bool(self._waiting) and not self._blocked
 
     @property

@@ -175,7 +175,7 @@ class Disposal:
         return (yield from self._copy(item, destinations, reason)) or FinalAction.ACCEPT
 
     def loop_of(self, item: WorkItem) -> DeadLetterLoop:
-        """Return the record of the message's passages through dead letter exchanges."""
+        """Return a `DeadLetterLoop`, which shows how often the message has passed through dead letter exchanges."""
         return DeadLetterLoop(item.arrival, self._declaration.name, self._declaration.destination)
 
     def _loop_has_ended(self, item: WorkItem) -> bool:
@@ -355,10 +355,10 @@ class Disposal:
     def redeliver(
         self, item: WorkItem, error: BaseException | None, wait: float = 0.0, reason: str = "handler_failed"
     ) -> PolicySteps:
-        """Release the message for a planned redelivery after `wait` seconds, which is New at any delivery count (TR-46).
+        """Release the message for redelivery after `wait` seconds. The redelivery is New, whatever its delivery count (TR-46).
 
-        The delivery counts even if no handler saw the message, because an unreadable message would otherwise be redelivered
-        forever.
+        The release raises the delivery count even if no handler saw the message, because an unreadable message would otherwise be
+        redelivered forever.
         """
         if self._in_flight.stopping:
             return (yield from self.postpone(item))
@@ -480,7 +480,7 @@ def _origin(item: WorkItem, source: Destination) -> str:
 
 
 def _keep_failed_run(item: WorkItem) -> None:
-    """Reuse the history token that a requeued dead letter carries, if it ran during a history outage (TR-70).
+    """Reuse the history token of a requeued dead letter whose handler ran during a history outage (TR-70).
 
     The history entry still has that token. A new dead letter with a different token would count as a Duplicate when it is requeued.
     """

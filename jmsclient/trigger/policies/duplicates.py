@@ -409,7 +409,7 @@ class DuplicatePolicy:
             self._counters.abandoned += 1
 
     def _report_decision(self, item: WorkItem) -> None:
-        """Count and log the decision on a parked message, with the name of its author."""
+        """Count and log the decision on a parked message, with the name of the user who made the decision."""
         entry = item.entry
         assert entry is not None
         self._counters.decided += 1

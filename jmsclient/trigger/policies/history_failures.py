@@ -28,8 +28,9 @@ The message is then redelivered instead of being rerun in place, so that the del
 """
 MAX_RERUN_DELAY = 5.0
 STANDSTILL_ATTEMPT = 3
-"""The first attempt whose failed transaction is reported as a stall. Earlier failures may be an outage, which is reported
-separately.
+"""The attempt number from which a failed history transaction is reported as a stall of the trigger.
+
+Earlier failures may be caused by a history outage, which is reported separately.
 """
 
 

@@ -22,7 +22,8 @@ from jmsclient.trigger.state.work_item import WorkItem
 class JoinPolicy:
     """Adds messages to join sets.
 
-    `in_doubt` handles a message whose slot is taken. `on_set_complete` is called when a set may be complete.
+    `in_doubt` handles a message whose set already has a message from the same destination. `on_set_complete` is called when a set
+    may be complete.
     """
 
     def __init__(

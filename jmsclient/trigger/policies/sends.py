@@ -79,7 +79,10 @@ class SendPolicy:
             self._emit("send_after_commit", item, logging.WARNING, f"{text}, with outbox=True to send only after the commit")
 
     def send_again(self, item: WorkItem) -> PolicySteps:
-        """Send the messages that are stored with a claimed copy, in place of running its handler."""
+        """Resend the outgoing messages that are stored with a parked message, instead of running its handler again.
+
+        The parked message must have been claimed.
+        """
         assert item.parked is not None
         outgoing = outgoing_of(item.parked)
         if outgoing is None:
@@ -94,5 +97,5 @@ class SendPolicy:
 
 
 def is_being_sent_again(item: WorkItem) -> bool:
-    """Return whether the message's entry was claimed to send its stored messages, and is not completed."""
+    """Return whether a worker has claimed the message to resend its stored outgoing messages, and has not completed it."""
     return item.entry is not None and item.entry.decision == SEND_AGAIN and item.entry.state is State.PROCESSING

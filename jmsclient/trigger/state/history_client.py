@@ -90,7 +90,7 @@ class HistoryClient:
         """
         start, count = 0, len(items)
         while self._command_count + count - start >= self._send_threshold:
-            # `end` equals `start` if background writes already fill the group.
+            # `end` equals `start` if the queued background writes have already reached the send threshold.
             end = start + max(0, int(self._send_threshold) - self._command_count)
             if end > start:
                 self._enqueue(batch.part(start, end), items[start:end], on_replies, on_unconfirmed)
@@ -223,7 +223,7 @@ class HistoryClient:
 
 
 def _has_new_data(command: Command) -> bool:
-    """Return whether a command stores new data of its message.
+    """Return whether a command stores new data about its message.
 
     Other commands contain only the message's key, which the store has already accepted.
     """

@@ -83,7 +83,10 @@ def check_can_send_again(parked: ParkedMessage) -> None:
 
 
 def send_again(history: DocumentHistory, parked: ParkedMessage, by: str) -> None:
-    """Record that a worker is to send the stored messages. Raises IllegalStateError and HistoryUnavailableError."""
+    """Record the decision to resend the outgoing messages that are stored with a parked message.
+
+    Raises IllegalStateError and HistoryUnavailableError.
+    """
     if not by:
         raise ConfigurationError("by='': specify who decides; the name is stored with the message")
     check_can_send_again(parked)

@@ -34,7 +34,7 @@ class RateLimiter:
             return granted
 
     def refund(self, unused: int) -> None:
-        """Return permits that started no handler."""
+        """Give back permits that were acquired but not used to start a handler."""
         with self._lock:
             self.next_at -= unused / self.per_second
 

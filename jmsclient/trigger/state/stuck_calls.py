@@ -15,7 +15,7 @@ class StuckCalls:
 
     def __init__(self) -> None:
         self.abandoned: dict[object, Sequence[WorkItem]] = {}
-        """The messages of each abandoned thread that is still alive."""
+        """For each abandoned handler thread that is still alive, the messages that it is handling."""
         self.deadlines: dict[object, float] = {}
         """The deadline of each call that the trigger still waits for."""
 
