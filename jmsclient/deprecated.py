@@ -238,7 +238,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "run_listening": "_run_until_stopped",
         "run_only": "_config.run_only",
         "settings": "_config.settings",
-        "started": "_run.started",
+        "started": "_run.started_at",
         "transport": "_run.transport",
         "url": "_config.url",
     },

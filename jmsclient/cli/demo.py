@@ -53,7 +53,7 @@ class DemoEndpoints:
 
     url: str
     queue: str
-    errors: str
+    error_queue: str
     receive_timeout: float
 
     @classmethod
@@ -65,7 +65,7 @@ class DemoEndpoints:
 
     def environment(self) -> dict[str, str]:
         """Return the worker's settings as environment variables, because other users could read a password on its command line."""
-        return {"DEPARTURES_BROKER": self.url, "DEPARTURES_QUEUE": self.queue, "DEPARTURES_ERRORS": self.errors}
+        return {"DEPARTURES_BROKER": self.url, "DEPARTURES_QUEUE": self.queue, "DEPARTURES_ERRORS": self.error_queue}
 
 
 @dataclass(frozen=True, slots=True)
@@ -228,7 +228,7 @@ def reconcile(
     journal_check = JournalCheck()
     journal_check.read((folder / "journal.jsonl").read_text(encoding="utf-8").splitlines())
     parked = {item.id for item in history.in_doubt(TRIGGER)}
-    unconsumed, dead_lettered = (drain_queue(endpoints, queue) for queue in (endpoints.queue, endpoints.errors))
+    unconsumed, dead_lettered = (drain_queue(endpoints, queue) for queue in (endpoints.queue, endpoints.error_queue))
     ids = [departure_id(row) for row in rows]
     return DemoResult(
         departures=len(rows),

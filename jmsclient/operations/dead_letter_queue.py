@@ -63,7 +63,7 @@ class DeadLetterQueue:
         self._transacted = capabilities.transactions and (self._receives_by_id or not capabilities.commit_takes_delivered)
         self._supports_drain = transport.capabilities.drain == "yes"
         self._wakeup = self._clock.wakeup()
-        self._ids = MessageIds()
+        self._id_generator = MessageIds()
         self._received: list[Arrival] = []
         self._marked_ids: list[str | None] | None = None
         self._intake = self._new_intake(PREFETCH)
@@ -219,7 +219,7 @@ class DeadLetterQueue:
     def _copies(self, messages: Sequence[Message], target: Destination, delay: float) -> list[PlainContent]:
         now = self._clock.wall()
         copies = [
-            faithful_copy(message.content, target.address, self._ids.next, self._untrusted_origin_properties(message))
+            faithful_copy(message.content, target.address, self._id_generator.next, self._untrusted_origin_properties(message))
             for message in messages
         ]
         for copy in copies:

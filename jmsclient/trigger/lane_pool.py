@@ -33,16 +33,16 @@ OpenLane = Callable[[int, LaneGroup], Lane]
 
 
 class LanePool:
-    """Opens and closes the lanes of one destination, at most one per entry in `numbers`. Thread-safe.
+    """Opens and closes the lanes of one destination, at most one per entry in `lane_numbers`. Thread-safe.
 
     The first lane of an elastic pool is permanent, and the others are spare. In any other pool, all lanes are permanent.
     """
 
     def __init__(
-        self, trigger: str, numbers: Sequence[int], open_lane: OpenLane, group: LaneGroup, clock: Clock, *, is_elastic: bool
+        self, trigger: str, lane_numbers: Sequence[int], open_lane: OpenLane, group: LaneGroup, clock: Clock, *, is_elastic: bool
     ) -> None:
         self._trigger = trigger
-        self._numbers = numbers
+        self._lane_numbers = lane_numbers
         self._open_lane = open_lane
         self._group = replace(group, occupied=self._record_load) if is_elastic else group
         self._clock = clock
@@ -79,7 +79,7 @@ class LanePool:
 
     def open(self) -> None:
         """Open and start the permanent lanes. If the transport raises, the caller must close those already in `lanes`."""
-        for number in self._numbers[: 1 if self._is_elastic else None]:
+        for number in self._lane_numbers[: 1 if self._is_elastic else None]:
             lane = self._open_lane(number, self._group)
             self._lanes = {**self._lanes, number: lane}
             lane.start()
@@ -105,7 +105,7 @@ class LanePool:
 
     def _record_load(self) -> None:
         """Update the peak load, and open a spare lane if one is needed. Called by a pipeline whose lane is occupied."""
-        if self._peak == len(self._numbers):
+        if self._peak == len(self._lane_numbers):
             return
         occupied = self._count_occupied()
         with self._lock:
@@ -125,7 +125,7 @@ class LanePool:
     def _needs_lane(self) -> bool:
         if self._is_frozen or self._is_suspended or self._group.suspended.oldest is not None:
             return False
-        return len(self._lanes) < len(self._numbers) and len(self._lanes) - len(self._stopping) <= self._peak
+        return len(self._lanes) < len(self._lane_numbers) and len(self._lanes) - len(self._stopping) <= self._peak
 
     def _run(self) -> None:
         check_at, may_add = self._clock.monotonic() + IDLE_TIMEOUT, True
@@ -147,7 +147,7 @@ class LanePool:
 
     def _add(self) -> bool:
         """Open a spare lane. Return False if that failed."""
-        number = next(number for number in self._numbers if number not in self._lanes)
+        number = next(number for number in self._lane_numbers if number not in self._lanes)
         try:
             lane = self._open_lane(number, replace(self._group, begins_suspended_by=None, begins_exhausted=False))
             with self._lock:

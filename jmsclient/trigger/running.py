@@ -385,7 +385,7 @@ class RunningTrigger:
             if self._is_closing:
                 raise IllegalStateError(f"trigger {self.declaration.name!r}: its worker has stopped")
             if self._disabled:
-                self._open(actor if APPLICATION in suspended else None, exhausted=RETRY_FAILURE in suspended)
+                self._open(actor if APPLICATION in suspended else None, retries_exhausted=RETRY_FAILURE in suspended)
                 self._repeat_stop()
                 self._disabled = False
                 self._emit("enabled", f"is enabled by {actor}", actor)
@@ -398,16 +398,16 @@ class RunningTrigger:
         """
         hung_items = [item for item, _ in self.running_for(0.0) if item.token in tokens]
         for item in hung_items:
-            item.freed = True
+            item.freed_by_operator = True
         if hung_items and not self._disabled:
             self.disable(actor=actor)
             self._enable(actor, suspended=self._lane_group.suspended)
 
-    def _open(self, suspended_by: str | None, *, exhausted: bool = False) -> None:
+    def _open(self, suspended_by: str | None, *, retries_exhausted: bool = False) -> None:
         """Open all lanes. If one fails to open, close the others and re-raise."""
-        declaration, numbers = self.declaration, range(len(self._counters))
+        declaration, lane_numbers = self.declaration, range(len(self._counters))
         pool_size = declaration.concurrency if declaration.transacted else 1
-        self._lane_group = replace(self._new_lane_group(), begins_suspended_by=suspended_by, begins_exhausted=exhausted)
+        self._lane_group = replace(self._new_lane_group(), begins_suspended_by=suspended_by, begins_exhausted=retries_exhausted)
 
         def open_lane(number: int, group: LaneGroup) -> Lane:
             return self._open_lane(number, self._counters[number], group)
@@ -415,13 +415,13 @@ class RunningTrigger:
         pools = tuple(
             LanePool(
                 declaration.name,
-                numbers[first : first + pool_size],
+                lane_numbers[first : first + pool_size],
                 open_lane,
                 self._lane_group,
                 self._clock,
                 is_elastic=self._is_elastic(),
             )
-            for first in numbers[::pool_size]
+            for first in lane_numbers[::pool_size]
         )
         try:
             for pool in pools:

@@ -79,7 +79,7 @@ class WorkerRun:
     ) -> None:
         self.process = os.getpid()
         self.thread = thread
-        self.started = 0.0
+        self.started_at = 0.0
         """The time of the start, by `time.monotonic`."""
         self.stopping = False
         self.triggers = Triggers()
@@ -143,7 +143,7 @@ class WorkerRun:
         """Open everything, or leave nothing open. Raises StoppedEarly and the errors of `Worker.start`."""
         settings = self._config.settings()
         self._default_grace = settings["grace"]
-        self.started = time.monotonic()
+        self.started_at = time.monotonic()
         if settings["journal"] is not None:
             self._journal = SharedJournal(settings["journal"])
             self._journal.start()

@@ -77,7 +77,7 @@ class OperatorRequest(TypedDict):
 class ReportingRun(Protocol):
     """The members of `WorkerRun` that are needed to compute its status."""
 
-    started: float
+    started_at: float
 
     @property
     def triggers(self) -> Mapping[str, RunningTrigger]: ...
@@ -88,12 +88,12 @@ class ReportingRun(Protocol):
 
 def run_id(run: ReportingRun) -> str:
     """Return an id that is unique among all runs of all workers."""
-    return f"{this_process()}#{run.started}"
+    return f"{this_process()}#{run.started_at}"
 
 
 def status_of(run: ReportingRun) -> ProcessStatus:
     """Return the status of a worker in this process. Does not block."""
-    uptime = time.monotonic() - run.started
+    uptime = time.monotonic() - run.started_at
     return ProcessStatus(
         run=run_id(run),
         owner=this_process(),

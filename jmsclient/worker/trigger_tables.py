@@ -50,7 +50,7 @@ class TriggerTables:
 
     def of(self, definition: TriggerDefinition) -> dict[str, TableValue]:
         """Return the values that the tables set for a trigger, by key, even if the code overrides them."""
-        return matching(self.values, *_names(definition))
+        return matching(self.values, *_table_names(definition))
 
     def source(self, definition: TriggerDefinition) -> SettingsSource:
         """Return the `history` and `concurrency` that the tables set for a trigger, which override the worker-wide settings."""
@@ -95,7 +95,7 @@ class TriggerTables:
 
     def unmatched(self, definitions: Iterable[TriggerDefinition]) -> list[str]:
         """Return a warning for each table that matches no trigger. This is not an error, because workers may share a file."""
-        names = [name for definition in definitions for name in _names(definition)]
+        names = [name for definition in definitions for name in _table_names(definition)]
         warnings = {}
         for entry in self.values:
             if not entry.matches(*names):
@@ -105,6 +105,6 @@ class TriggerTables:
         return list(warnings.values())
 
 
-def _names(definition: TriggerDefinition) -> tuple[str, ...]:
+def _table_names(definition: TriggerDefinition) -> tuple[str, ...]:
     name = str(definition.settings["name"])
     return (name, definition.destination.name) if name == definition.destination.address else (name,)

@@ -58,17 +58,17 @@ class WorkerProcesses:
         """
         trigger = request["trigger"]
         processes, failures = self._deployment.query_processes(request)
-        reached = {process.status["run"] for process in processes if process.runs(trigger)}
+        directly_reached_runs = {process.status["run"] for process in processes if process.runs(trigger)}
         try:
             remote_processes = {
                 run: process
                 for run, process in self.from_heartbeats().items()
-                if run not in reached and process.state != "dead" and process.runs(trigger)
+                if run not in directly_reached_runs and process.state != "dead" and process.runs(trigger)
             }
             remote_failures = self._post(request, remote_processes) if remote_processes else []
         except JmsClientError as error:
             remote_processes, remote_failures = {}, [f"other workers may not have received the command ({error})"]
-        if not reached and len(remote_failures) >= len(remote_processes):
+        if not directly_reached_runs and len(remote_failures) >= len(remote_processes):
             raise IllegalStateError("; ".join(failures + remote_failures) or "no worker runs this trigger")
         return failures + remote_failures
 

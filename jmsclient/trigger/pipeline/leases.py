@@ -80,7 +80,7 @@ class Leases:
             self._next_renewal = deadline
 
     def _renew(self, item: WorkItem, now: float) -> None:
-        if item.freed or (item.renew_until is not None and now >= item.renew_until):
+        if item.freed_by_operator or (item.renew_until is not None and now >= item.renew_until):
             item.renew_at = None
             return
         in_flight = self._in_flight

@@ -152,7 +152,7 @@ class Pipeline:
     def running_for(self, min_seconds: float) -> list[tuple[WorkItem, float]]:
         """Return the messages whose handler has been running for at least `min_seconds`, each with its running time."""
         now, items = self._clock.monotonic(), self._parts.in_flight.running.copy().values()
-        running = (item for item in items if item.call.state is RUNNING and not item.freed)
+        running = (item for item in items if item.call.state is RUNNING and not item.freed_by_operator)
         return [(item, now - item.started) for item in running if item.started <= now - min_seconds]
 
     # -- requests (any thread may call these) -----------------------------------------------------------------------

@@ -88,7 +88,7 @@ class WorkItem:
     failed_run: str | None = None
     """For a requeued dead letter, the history token of the run that failed. Empty if the dead letter has no token."""
     fencing_token: int = 0
-    freed: bool = False
+    freed_by_operator: bool = False
     """Whether an operator has released the message while its handler is still running (OP-11)."""
     history_lost: bool = False
     """Whether the claim found no entry in a store that may have lost data (TR-53)."""
