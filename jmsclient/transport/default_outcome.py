@@ -15,8 +15,8 @@ _UNSUPPORTED_OUTCOMES = frozenset(("declared",))
 """The valid AMQP outcomes that do not apply to a message delivery."""
 _MODIFIED = "modified"
 FAILED = "failed"
-ELSEWHERE = "undeliverable-here"
-_FLAGS = frozenset((FAILED, ELSEWHERE))
+UNDELIVERABLE_HERE = "undeliverable-here"
+_FLAGS = frozenset((FAILED, UNDELIVERABLE_HERE))
 
 
 @dataclass(frozen=True, slots=True)

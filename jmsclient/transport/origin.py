@@ -103,13 +103,13 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
     return Origin(destination, by_worker=False)
 
 
-def unproven_properties(content: Content, queue: Destination | None = None, **evidence: bool) -> tuple[str, ...]:
+def unproven_properties(content: Content, queue: Destination | None = None, **origin_options: bool) -> tuple[str, ...]:
     """Return the names of the origin properties that cannot be trusted, because no worker is known to have set them.
 
     Remove them when the dead letter is moved, so that its copy is not mistaken for a message that a worker dead-lettered.
     """
     try:
-        by_worker = origin_of(content, queue, **evidence).by_worker
+        by_worker = origin_of(content, queue, **origin_options).by_worker
     except JmsClientError:
         by_worker = False
     return () if by_worker else (ORIGINAL_DESTINATION, TRIGGER)

@@ -70,7 +70,7 @@ class ReceivingLink(Link):
         self._limit = 0  # the delivery-count up to which the peer may send
         # The highest value that `_limit` has had. After credit is withdrawn, the peer may still send up to this delivery-count
         # until it receives the withdrawal.
-        self._highest_limit = 0
+        self._highest_delivery_limit = 0
         self._excess_frames = 0
         self._draining = False
         self._runs: list[ReceivedRun] = []
@@ -120,7 +120,7 @@ class ReceivingLink(Link):
 
     def _set_credit(self, credit: int) -> None:
         self._limit = self.count + credit
-        self._highest_limit = max(self._highest_limit, self._limit)
+        self._highest_delivery_limit = max(self._highest_delivery_limit, self._limit)
         self._excess_frames = 0
         self.session.engine.pending_flows[self] = None
 
@@ -132,7 +132,7 @@ class ReceivingLink(Link):
     def _on_either_attach(self) -> None:
         if self.remote_state is not FRESH and self.local_state is OPEN:
             credit, self.count = self.credit, 0 if self.remote is None else self.remote.initial_delivery_count or 0
-            self._highest_limit = self._limit = self.count
+            self._highest_delivery_limit = self._limit = self.count
             if credit:
                 self._set_credit(credit)
 
@@ -226,7 +226,7 @@ class ReceivingLink(Link):
 
     def _count_excess_frames(self, frames: int) -> None:
         """Count frames beyond the granted credit, and fail the link after `MAX_EXCESS_FRAMES`. Some brokers miscount credit."""
-        if self.count > self._highest_limit or (self.count == self._highest_limit and self._parts):
+        if self.count > self._highest_delivery_limit or (self.count == self._highest_delivery_limit and self._parts):
             self._excess_frames += frames
             if self._excess_frames > MAX_EXCESS_FRAMES:
                 self.fail(Condition(TRANSFER_LIMIT_EXCEEDED, f"{self._excess_frames} transfers beyond the credit of this link"))

@@ -10,7 +10,7 @@ from functools import lru_cache
 from typing import Final
 
 from jmsclient.transport.contract import Outcome, Verb
-from jmsclient.transport.default_outcome import ELSEWHERE, FAILED, DefaultOutcome
+from jmsclient.transport.default_outcome import FAILED, UNDELIVERABLE_HERE, DefaultOutcome
 from jmsclient_amqp.engine.delivery_states import ACCEPT, RELEASE, DeliveryState, modified, rejected
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.products.profiles import ProductProfile
@@ -47,7 +47,7 @@ def state_of_default(outcome: DefaultOutcome, product: ProductProfile) -> Delive
     if outcome.flags is None or not product.modified:
         return RELEASE
     return modified(
-        failed=FAILED in outcome.flags, undeliverable=ELSEWHERE in outcome.flags and product.supports_undeliverable_here
+        failed=FAILED in outcome.flags, undeliverable=UNDELIVERABLE_HERE in outcome.flags and product.supports_undeliverable_here
     )
 
 

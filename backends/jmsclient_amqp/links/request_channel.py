@@ -49,7 +49,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
         self._max_open = max_open
         self._links: ChannelLinks | None = None
         self._queued: deque[tuple[SignalSafeFuture[ResponseT], RequestT]] = deque()
-        self._open: dict[str, SignalSafeFuture[ResponseT]] = {}  # the unanswered requests, by request id
+        self._open_requests: dict[str, SignalSafeFuture[ResponseT]] = {}  # the unanswered requests, by request id
         self._unsettled: dict[int, str] = {}  # request ids by delivery number
 
     @abstractmethod
@@ -92,7 +92,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
 
     def pop_future(self, request_id: str) -> SignalSafeFuture[ResponseT] | None:
         """Remove an open request and return its future, or None if the id is unknown."""
-        future = self._open.pop(request_id, None)
+        future = self._open_requests.pop(request_id, None)
         if future is not None:
             self.context.untrack(future)
         return future
@@ -122,7 +122,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
         self._send_queued()
 
     def _has_sendable(self) -> bool:
-        return bool(self._queued) and len(self._open) != self._max_open
+        return bool(self._queued) and len(self._open_requests) != self._max_open
 
     def _send_queued(self) -> None:
         if not self._has_sendable():
@@ -136,7 +136,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
             while self._has_sendable() and links.requests.credit:
                 future, request = self._queued.popleft()
                 request_id = self.context.link_name("request")
-                self._open[request_id] = future
+                self._open_requests[request_id] = future
                 links.responses.grant(1)
                 number = self.transfer(links, request_id, request)
                 if number is not None:
@@ -152,8 +152,8 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
 
     def _fail_oldest(self, error: Exception, count: int | None = None) -> None:
         """Fail all open requests, and then queued requests until `count` have failed. If `count` is None, fail all requests."""
-        futures = [*self._open.values()]
-        self._open.clear()
+        futures = [*self._open_requests.values()]
+        self._open_requests.clear()
         while self._queued and len(futures) != count:
             futures.append(self._queued.popleft()[0])
         for future in futures:

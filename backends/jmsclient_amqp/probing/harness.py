@@ -93,7 +93,7 @@ class ProbeReceiver:
         self._token = harness.token
         self._wakeup = harness.clock.wakeup()
         self._received: list[Arrival] = []
-        self._taken = 0
+        self._returned_count = 0
         self.error: Exception | None = None
         self.extra_credit = 0
         """The credit that the I/O thread grants as soon as the first messages arrive, while the rest are still in transit."""
@@ -133,13 +133,13 @@ class ProbeReceiver:
         if credit != 0:
             self.receiver.request(credit or count)
         deadline = self._clock.deadline(timeout)
-        while len(self._received) < self._taken + count and self.error is None:
+        while len(self._received) < self._returned_count + count and self.error is None:
             remaining = self._clock.remaining(deadline)
             if remaining is not None and remaining <= 0:
                 break
             self._wakeup.wait(remaining)
-        arrivals = self._received[self._taken : self._taken + count]
-        self._taken += len(arrivals)
+        arrivals = self._received[self._returned_count : self._returned_count + count]
+        self._returned_count += len(arrivals)
         foreign = [arrival for arrival in arrivals if arrival.content.properties().get(MARKER_PROPERTY) != self._token]
         if foreign:
             self.receiver.settle(foreign, RELEASE)
@@ -152,7 +152,7 @@ class ProbeReceiver:
     def drain(self, timeout: float) -> list[Arrival]:
         """Drain the link, and return all messages that arrived before the broker's response."""
         self.receiver.drain(self._clock.deadline(timeout))
-        return self.take(len(self._received) - self._taken, 0.0, credit=0)
+        return self.take(len(self._received) - self._returned_count, 0.0, credit=0)
 
     def settle(self, arrivals: list[Arrival], outcome: Outcome) -> None:
         """Settle the messages, and wait until the broker has processed the settlement."""

@@ -101,14 +101,14 @@ class SessionResources:
         if not self.lingering:
             return
         served_receiver = self.guard.serving
-        needed = [
+        still_in_use = [
             (intake, receiver)
             for intake, receiver in self.lingering
             if self.unacknowledged.has_unsettled_from(receiver.present) or receiver is served_receiver
         ]
-        unneeded = [pair for pair in self.lingering if pair not in needed]
-        self.lingering = tuple(needed)
-        for intake, _ in unneeded:
+        closable = [pair for pair in self.lingering if pair not in still_in_use]
+        self.lingering = tuple(still_in_use)
+        for intake, _ in closable:
             intake.close_receiver(self.request_deadline())
 
     def close_in_background(self, call: Callable[[], object], deadline: float | None) -> None:

@@ -19,7 +19,7 @@ class DeliveryRecorder:
         self._intake = intake
         self._queue = intake.queue
         self._announced: Arrival | None = None
-        self._announce_error: ConnectionLostError | None = None
+        self._announcement_error: ConnectionLostError | None = None
 
     def record(self, arrival: Arrival) -> bool:
         """Record a delivery, and return whether the message may be delivered.
@@ -28,9 +28,9 @@ class DeliveryRecorder:
         """
         if arrival is self._announced:
             self._announced = None
-            if self._announce_error is not None and not self._intake.drop_lost():
-                raise self._announce_error
-            return self._announce_error is None
+            if self._announcement_error is not None and not self._intake.drop_lost():
+                raise self._announcement_error
+            return self._announcement_error is None
         try:
             arrival.receiver.handing_over((arrival,))
         except ConnectionLostError:
@@ -49,11 +49,11 @@ class DeliveryRecorder:
     def announce(self, arrival: Arrival) -> WaitSteps[None]:
         """Notify the broker that a buffered message is about to be delivered, so that `record` does not have to block."""
         self.retract()
-        self._announce_error = None
+        self._announcement_error = None
         try:
             yield from as_steps(arrival.receiver.handing_over, (arrival,))
         except ConnectionLostError as error:
-            self._announce_error = error
+            self._announcement_error = error
         else:
             arrival.handed_over = True
         self._announced = arrival

@@ -90,7 +90,7 @@ class ListenerDelivery:
         else:
             if self._failures.ongoing_errors:
                 self._failures.ongoing_errors.clear()
-            if feed.manual_acknowledge or feed.transacted or self._recovered:
+            if feed.manual_acknowledge or feed.transacted or self._listener_called_recover:
                 return
             if feed.batcher is not None and not arrival.settled:
                 feed.accept(arrival)
@@ -105,7 +105,7 @@ class ListenerDelivery:
         return [] if self._feed.manual_acknowledge else self._feed.recover(current, delay)
 
     @property
-    def _recovered(self) -> bool:
+    def _listener_called_recover(self) -> bool:
         """Whether the listener called `recover` during the call that is ending."""
         return self._current is None
 
@@ -121,7 +121,7 @@ class ListenerDelivery:
         failure = self._failures.record(arrival, error)
         if feed.transacted:
             outcome = "is still part of the transaction"  # the application decides whether to commit or roll back
-        elif self._recovered:
+        elif self._listener_called_recover:
             outcome = "will be redelivered because the listener called recover()"
         elif arrival.settled:
             outcome = "was already acknowledged" if feed.manual_acknowledge else "is lost because it was acknowledged on arrival"

@@ -165,10 +165,10 @@ class ReconnectingReceiver(Receiver):
                 session.transport.force_reconnect(session, inner_session, error)
             raise
         with session.transport.lock:
-            is_needed = self.is_missing() and session.inner is inner_session
-            if is_needed:
+            should_install = self.is_missing() and session.inner is inner_session
+            if should_install:
                 self.install(inner, inner_sink)
-        if is_needed:
+        if should_install:
             self.notify_sink(None)
             self.check_early_close()
         else:

@@ -83,7 +83,7 @@ class ReconnectingSender(Sender):
                 opened = yield from self._reopen(messages, room_deadline)
             assert opened is not None
             inner, batch = None if batch is None else batch.inner, None
-            was_empty, session.has_work = not session.has_work, True
+            transaction_was_empty, session.has_work = not session.has_work, True
             try:
                 if inner is not None:
                     return (yield from as_steps(inner.finish, room_deadline=room_deadline, confirm_timeout=confirm_timeout))
@@ -94,7 +94,7 @@ class ReconnectingSender(Sender):
                         # No connection loss was reported, so assume that only the sender failed, and let the next send reopen it.
                         self._opened = None
                     raise self._unsent_error(messages, error) from error
-                if was_empty:
+                if transaction_was_empty:
                     session.reset_transaction()
                 elif session.transacted:
                     raise self._rollback_error(error) from error

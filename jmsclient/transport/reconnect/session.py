@@ -43,7 +43,7 @@ class ReopenedSession:
         self._session = session
         self._inner = inner
         self._refusal = refusal
-        self._opened: dict[ReconnectingReceiver, tuple[Receiver, BackendSink]] = {}
+        self._opened_receivers: dict[ReconnectingReceiver, tuple[Receiver, BackendSink]] = {}
         self.refused_receivers: dict[ReconnectingReceiver, JmsClientError] = {}
         """The receivers that the broker refused permanently, with their errors."""
         self.unavailable_receivers: dict[ReconnectingReceiver, JmsClientError] = {}
@@ -59,7 +59,7 @@ class ReopenedSession:
             try:
                 if self._inner is None:
                     raise self._refusal or UnsupportedFeatureError("this session could not be opened again")
-                self._opened[receiver] = receiver.open(self._inner, step_deadline())
+                self._opened_receivers[receiver] = receiver.open(self._inner, step_deadline())
             except (ConnectionLostError, RequestTimeoutError):
                 raise
             except JmsClientError as error:
@@ -84,7 +84,7 @@ class ReopenedSession:
         session.inner, session.refusal = inner, self._refusal
         closers: list[Callable[[float | None], Any]] = []
         installed = []
-        for receiver, (inner_receiver, inner_sink) in self._opened.items():
+        for receiver, (inner_receiver, inner_sink) in self._opened_receivers.items():
             if receiver in session.receivers:
                 receiver.install(inner_receiver, inner_sink)
                 installed.append(receiver)

@@ -214,15 +214,15 @@ class ReconnectingTransport(Transport):
         step_timeout = STEP_TIMEOUT if len(endpoints) > 1 else None
         for _ in range(self._policy.attempts):
             self._retry_wakeup.wait(self._backoff.next())
-            started = self.clock.monotonic()
+            round_started_at = self.clock.monotonic()
             for endpoint in endpoints:
                 if self.final_error is not None:
                     return
                 attempts += 1
                 # The last endpoint is the broker that was lost. It may still be frozen, so it gets half the time.
-                limit = step_timeout / 2 if step_timeout and endpoint is endpoints[-1] else step_timeout
+                endpoint_step_timeout = step_timeout / 2 if step_timeout and endpoint is endpoints[-1] else step_timeout
                 try:
-                    self._connect(endpoint, self.clock.deadline(self._timeout), limit)
+                    self._connect(endpoint, self.clock.deadline(self._timeout), endpoint_step_timeout)
                 except Exception as failure:  # noqa: BLE001  # a bug in a backend must not stop the attempts
                     last_error = failure
                     if self.final_error is None:
@@ -230,7 +230,7 @@ class ReconnectingTransport(Transport):
                 else:
                     self._log_when_stable()
                     return
-            if step_timeout is not None and self.clock.monotonic() - started >= step_timeout / 2:
+            if step_timeout is not None and self.clock.monotonic() - round_started_at >= step_timeout / 2:
                 step_timeout *= 1.5
         self._give_up(last_error, attempts)
 
@@ -362,7 +362,7 @@ class ReconnectingTransport(Transport):
                 with self.opening_gate.enter(deadline):
                     inner = transport.open_session(transacted=transacted, deadline=deadline)
             except ConnectionLostError:
-                if not self.wait(lambda held=transport: self.present is not held, self.loss_report_deadline(deadline)):  # type: ignore[misc]
+                if not self.wait(lambda failed=transport: self.present is not failed, self.loss_report_deadline(deadline)):  # type: ignore[misc]
                     raise
                 continue
             with self.lock:
