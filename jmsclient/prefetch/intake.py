@@ -310,7 +310,7 @@ class Intake:
         finally:
             with self._lock:
                 self._active_drains -= 1
-            # Refill even after a timeout, because the drain suppressed all requests, even after a reconnect.
+            # Refill the window even if the drain failed. No request was sent while the drain ran, not even on a new connection.
             self.top_up()
         return True
 

@@ -20,13 +20,15 @@ MIN_CHECK_INTERVAL = 0.001
 
 
 class OverdueReleaser:
-    """Releases one buffer's overdue messages. It refers to the intake but not to the buffer's owner, which can be collected.
+    """Releases the messages that have waited too long in the buffer of one consumer or trigger.
+
+    It holds no reference to that consumer or trigger, which can therefore be garbage collected.
 
     Args:
         intake: The intake whose messages are released.
         capabilities: Returns the current broker's capabilities.
-        *limits: Message ages in seconds that the owner enforces itself. They determine the check times. 0 means no limit.
-        area: The area of the emitted events.
+        *limits: Further age limits in seconds, or 0 for none. The caller enforces them, and `next_check` takes them into account.
+        area: The category of the emitted events, such as "consumer".
         owner: The description of the consumer or trigger in event texts.
         fields: Additional fields of the events.
     """

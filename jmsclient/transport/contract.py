@@ -125,7 +125,8 @@ class TransportSession(ABC):
         """
         return True
 
-    def enlist(self, arrival: Arrival) -> None:  # noqa: B027  # optional, because a backend receives the accept itself
+    # Not abstract, because a backend also receives the accept and so need not override this method.
+    def enlist(self, arrival: Arrival) -> None:  # noqa: B027
         """Record that the core is about to accept a delivery in the open transaction.
 
         Args:

@@ -79,7 +79,7 @@ class Backoff:
 
     @property
     def stable_time(self) -> float:
-        """The number of seconds for which the connection or receiver must stay open to count as stable."""
+        """Seconds that the connection or receiver must stay open before its next loss counts as a new outage."""
         return max(MIN_STABLE_TIME, self._last_delay)
 
     def next(self) -> float:

@@ -91,7 +91,8 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
     if source is None or others:
         raise InvalidDestinationError("the broker moved it here, and has no reliable record of its queue")
     destination = plain_destination(Queue(source).address)
-    # Earlier releases copied the broker's records, so a property and a record that disagree may each be forged or outdated.
+    # Earlier jmsclient versions copied the broker's records into the dead letters that they sent. So if the origin property and the
+    # broker's record disagree, either may be forged or outdated.
     if (
         isinstance(stated_origin, str)
         and FAILED_AT in properties
@@ -104,9 +105,10 @@ def origin_of(content: Content, queue: Destination | None = None, *, hidden_move
 
 
 def unproven_properties(content: Content, queue: Destination | None = None, **origin_options: bool) -> tuple[str, ...]:
-    """Return the names of the origin properties that cannot be trusted, because no worker is known to have set them.
+    """Return the names of the properties to remove from a dead letter before it is moved to another queue.
 
-    Remove them when the dead letter is moved, so that its copy is not mistaken for a message that a worker dead-lettered.
+    These properties state that a worker dead-lettered the message. Unless `origin_of` confirms that, a sender may have forged them,
+    and the moved copy could be mistaken for a worker's dead letter. `origin_options` are passed to `origin_of`.
     """
     try:
         by_worker = origin_of(content, queue, **origin_options).by_worker

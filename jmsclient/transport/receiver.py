@@ -48,7 +48,7 @@ class Arrival:
     order_key: str | None
     """The cached result of a trigger's `order_by` function. The attribute is unset until the trigger calls that function."""
     exceeded_limit: str
-    """A description of the limit that was exceeded while a trigger computed `order_key`. Otherwise the attribute is unset."""
+    """The error text if the message exceeded a limit while a trigger computed `order_key`. Unset for all other messages."""
 
     def __init__(
         self,
@@ -125,10 +125,10 @@ class ReceiverSpec:
     no_local: bool = False
     pre_settled: bool = False
     takes_all: bool = False
-    """The core settles every message on arrival, because it reads ahead from a non-persistent destination.
+    """Whether the client settles every message on arrival, because it reads ahead from a non-persistent destination.
 
-    A backend with a reliable drain may then pre-settle, unless it reports its own read ahead default, which can still change
-    the decision.
+    If so, a backend with a reliable drain may pre-settle the messages. It must not if it reports `Receiver.default_read_ahead`,
+    because that value can still turn read ahead off.
     """
     default_outcome: str | None = "accepted"
     resume: object = field(default=None, compare=False, repr=False)
@@ -139,9 +139,9 @@ class ReceiverSpec:
     If so, the backend must not limit the receiver to `Capabilities.max_unsettled` messages.
     """
     read_ahead: bool = False
-    """The core takes non-persistent messages on arrival, so a backend may acknowledge them before it delivers them.
+    """Whether the client reads ahead. If so, a backend may acknowledge non-persistent messages before it delivers them.
 
-    If the receiver reports its own read ahead default, that can still change the decision.
+    `Receiver.default_read_ahead` can still turn read ahead on or off once the receiver is open.
     """
     pool_role: Literal["first", "spare"] | None = None
     """The receiver's role in a pool of receivers on one source, or None outside a pool.
@@ -164,7 +164,10 @@ class Receiver(ABC):
     redelivery_delay = 0.0
     """The destination's minimum redelivery delay in seconds, if known."""
     may_drop_released = False
-    """Whether the broker may delete messages that are released too often, and the queue had messages when the receiver opened."""
+    """Whether receiving and releasing the queue's messages could cause the broker to delete them.
+
+    It is True if the queue drops messages that are released too often, and the queue was not empty when the receiver opened.
+    """
     release_counts = False
     """Whether this destination marks a released message as redelivered or counts it towards a delivery limit, even if the
     connection declares `release_without_count`.

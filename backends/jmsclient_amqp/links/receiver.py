@@ -575,7 +575,9 @@ class AmqpReceiver(Receiver):
 
     @property
     def needs_detach(self) -> bool:
-        """Whether the link needs an explicit detach when the session closes, because it uses a separate or shared AMQP session."""
+        """Whether the link must be detached when its JMS session closes, because the AMQP session that carries it
+        would stay open.
+        """
         return self.link.own_session is not None or self._context.sessions.shared
 
     def release_all(self) -> None:

@@ -208,7 +208,7 @@ class ConnectionCore(Context):
         return self._counters.totals((consumer.destination.address, consumer.intake.counters) for consumer in consumers)
 
     def delete_temporary(self, destination: Destination) -> None:
-        if self.closed:  # the destination was deleted with the connection
+        if self.closed:  # closing the connection has already deleted its temporary destinations
             return
         self.check_open()
         self.transport.ready(self._request_deadline())

@@ -24,7 +24,7 @@ class SessionAcknowledger:
         self._session = session
         self._consumers = consumers
 
-    # -- acknowledging on a thread ----------------------------------------------------------------------------------
+    # -- acknowledgement for the synchronous API --------------------------------------------------------------------
 
     def acknowledge(self) -> None:
         """Acknowledge all delivered messages and wait for the broker."""
@@ -54,7 +54,7 @@ class SessionAcknowledger:
     def _flush(self) -> None:
         self._session.transport_session.flush(self._session.request_deadline())
 
-    # -- acknowledging on an event loop -----------------------------------------------------------------------------
+    # -- acknowledgement for the asyncio API ------------------------------------------------------------------------
 
     def accept(self, arrival: Arrival | None) -> bool:
         """Accept the messages that acknowledging `arrival` covers, or all of the session's messages if it is None.
@@ -124,7 +124,7 @@ class SessionAcknowledger:
                 delay, own_arrivals, partial(retry_if_connected, self._session.transport_session, own_arrivals)
             )
 
-    # -- shared steps -----------------------------------------------------------------------------------------------
+    # -- helpers for the synchronous and asyncio APIs ---------------------------------------------------------------
 
     def _scope_of(self, arrival: Arrival) -> Literal["ignore", "message", "session"]:
         """Return the scope of this message's acknowledgement. Raises IllegalStateError if the session is closed."""

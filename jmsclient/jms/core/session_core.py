@@ -1,7 +1,7 @@
-"""`SessionCore`: the session behind `Session` and `aio.Session`. It assembles the parts and owns the session's lifecycle.
+"""`SessionCore`: the implementation of `Session` and `aio.Session`. It creates the session's components and manages its lifecycle.
 
-Consumers, producers and unacknowledged messages refer to the core, so it lives as long as any of them. Its parts do not refer back
-to it, so it is closed as soon as the application has dropped them all (RA-25).
+Consumers, producers and unacknowledged messages refer to the core, so it lives as long as any of them. Its components do not refer
+back to it, so it is closed as soon as the application has dropped all references to it (RA-25).
 
 Rules RA-20, RA-21, RA-24, RA-25, IF-14, IF-27, IF-36, IF-37; Jakarta Messaging 3.1 section 6.2.
 """

@@ -43,8 +43,8 @@ class SessionDispatcher:
         guard.owner = guard.dispatcher.ident or 0 if owns and guard.dispatcher is not None else 0
         self._session.wakeup.wake()
         pause = SystemWakeup()
-        # Wait until the dispatcher releases the try-lock. Otherwise the application's next call on the session could fail because
-        # the session is busy.
+        # Wait until the dispatcher has taken its message and released the `SessionGuard`. Otherwise the application's next call on
+        # the session could fail because the session is busy.
         while guard.dispatcher_taking and not guard.owner:
             pause.wait(POLL_INTERVAL)
 

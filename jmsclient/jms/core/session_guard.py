@@ -41,7 +41,9 @@ class SessionGuard:
         self.serving: Receiver | None = None
         """The receiver whose message the dispatcher is delivering, or None. It is set until the listener returns."""
         self.dispatcher_taking = False
-        """Whether the dispatcher is holding the try-lock to take a message. The lock is released before the listener is called."""
+        """Whether the dispatcher holds the `active_thread` lock to take a message. It releases the lock before calling the
+        listener.
+        """
 
     def run(self, call: Callable[[], T]) -> T:
         """Run `call` with the try-lock held.
@@ -92,7 +94,7 @@ class SessionGuard:
         return self._context.failure is not None
 
     def busy_error(self) -> IllegalStateError:
-        """Return the error for a thread that finds the try-lock held."""
+        """Return the error for a call that is made while another call is using the session."""
         if self.owner not in (0, get_ident()):
             return self.owner_error()
         return IllegalStateError(

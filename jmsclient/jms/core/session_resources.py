@@ -90,7 +90,7 @@ class SessionResources:
         """Wait until the broker has requeued the released messages. If messages were requested before that, they could overtake the
         released messages.
         """
-        with suppress(JmsClientError):  # a failed flush can only affect the order of redelivery
+        with suppress(JmsClientError):  # Ignore the error, because a failed flush can only affect the order of redelivery.
             self.transport_session.flush(self.request_deadline())
 
     def close_lingering(self) -> None:

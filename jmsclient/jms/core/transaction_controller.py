@@ -21,7 +21,10 @@ from jmsclient.jms.core.session_resources import SessionResources
 
 
 class TransactionController:
-    """Ends a session's transactions. The `…_in_steps` methods are for an event loop and do not take the try-lock."""
+    """Commits and rolls back a session's transactions.
+
+    The `…_in_steps` methods are for an event loop, and do not acquire the session's `SessionGuard`.
+    """
 
     def __init__(self, session: SessionResources, consumers: SessionConsumers) -> None:
         self._session = session
@@ -37,7 +40,7 @@ class TransactionController:
             session.background.call(session.close_lingering)
 
     def commit_in_steps(self) -> WaitSteps[None]:
-        """Return the steps of `commit`."""
+        """Commit as a generator of wait steps, so that an event loop can run the commit without blocking."""
         self._check_commit()
         self._guard.check_open()
         yield from as_steps(self._commit)
@@ -49,13 +52,15 @@ class TransactionController:
             self._guard.run(lambda: self._session.background.call(self._rollback))
 
     def rollback_in_steps(self) -> WaitSteps[None]:
-        """Return the steps of `rollback`."""
+        """Roll back as a generator of wait steps, so that an event loop can run the rollback without blocking."""
         if self._needs_rollback():
             self._guard.check_open()
             yield from as_steps(self._rollback)
 
     def force_rollback(self) -> None:
-        """Roll back without taking the try-lock. The caller must ensure that no other thread is using the session."""
+        """Roll back without acquiring the session's `SessionGuard`. The caller must ensure that no other thread is using the
+        session.
+        """
         if not self._connection_lost():
             self._guard.check_open()
             self._session.background.call(self._rollback)

@@ -104,7 +104,7 @@ class _Page:
     def delivered(self, batch: list[Arrival]) -> None:
         self.arrivals.extend(batch)
         unsettled = [arrival for arrival in batch if not arrival.settled]
-        if unsettled:  # the backend expects a settlement, and a browser must not consume the messages
+        if unsettled:  # Release these messages, because the backend expects a settlement and a browser must not consume them.
             unsettled[0].receiver.settle(unsettled, RELEASE)
         self.remaining_bytes -= sum(arrival.size for arrival in batch)
         if self.remaining_bytes < 0:

@@ -287,7 +287,10 @@ class ConsumerCore:
         self.owner.update_delivery()  # if a listener was set during the close, the remaining messages are delivered to it
 
     def _close_after_call(self) -> CloseReport:
-        """Defer a close that a listener requested until the listener returns. Return the `CloseReport` that is expected."""
+        """Defer a close that a listener requested until the listener returns.
+
+        The returned report already counts the buffered messages that the listener has yet to receive as delivered.
+        """
         self._end_after_call = True
         report = self._report()
         remaining = self.intake.buffered if self._delivering_remaining else 0

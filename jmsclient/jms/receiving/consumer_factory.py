@@ -54,7 +54,10 @@ class ConsumerRequest:
 
 
 def checked_selector(selector: str | None, capabilities: Capabilities) -> str | None:
-    """Return the selector's text, or None if it is blank. An invalid selector is rejected even if the broker has no selectors."""
+    """Validate a selector and return its text, or None if it is blank.
+
+    Raises InvalidSelectorError for invalid syntax, and otherwise UnsupportedFeatureError if the broker does not support selectors.
+    """
     compiled_selector = compile_selector(selector)
     if compiled_selector is not None and not capabilities.selectors:
         raise UnsupportedFeatureError("selector: this broker does not support selectors; filter in the application")

@@ -42,11 +42,14 @@ class ConsumerReader(ABC):
 
     @abstractmethod
     def retry_current(self) -> None:
-        """Have the current messages redelivered, because their processing may have failed (IF-39)."""
+        """Have the message that each `for` loop is processing redelivered, because its processing may have failed (IF-39)."""
 
     @abstractmethod
     def recover_current(self, delay: float) -> list[Arrival]:
-        """Stop tracking the current messages, and return those that the session must release. Runs in the background."""
+        """Stop tracking the messages that `for` loops are processing, and return those that the session must release.
+
+        Runs on the background executor.
+        """
 
 
 class BlockingReader(ConsumerReader):
@@ -54,7 +57,7 @@ class BlockingReader(ConsumerReader):
 
     def __init__(self, feed: ConsumerFeed) -> None:
         self.active = False
-        """Whether a receive is in progress. It is set and cleared together with the try-lock."""
+        """Whether a receive is in progress. It is set and cleared together with `SessionGuard.active_thread`."""
         self._feed = feed
         self._session = feed.session
         self._guard = feed.session.guard

@@ -1,7 +1,8 @@
-"""Redelivers a message whose listener raised, with a delay that grows from the second failure on. Each attempt is counted.
+"""Redelivers a message whose listener raised, with a delay that grows from the second failure on.
 
-If the broker cannot delay the message, the client holds it unsettled, up to half a window of such messages at once. With a window
-of one, queue order is kept: the following messages wait until the failed one is released, and are released after it.
+Each attempt increments the delivery count. If the broker cannot delay the message, the client holds it unsettled. Such messages may
+fill at most half of the prefetch window. With a window of one, queue order is kept: the following messages wait until the failed
+message is released, and are released after it.
 
 Rules IF-12, IF-16, RA-15, TR-67.
 """

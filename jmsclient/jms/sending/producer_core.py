@@ -137,7 +137,8 @@ class ProducerCore:
         texts: list[object] = []
         for body in bodies:
             texts.append(body)
-            if type(body) is not str or traced:  # a `Texts` batch can carry neither other body types nor trace properties
+            # A `Texts` batch holds only strings and has no trace properties, so build ordinary contents instead.
+            if type(body) is not str or traced:
                 messages = build_contents(chain(texts, bodies), self.defaults, self._ids, self._clock.wall())
                 for content in messages if self._settings.values else ():
                     self._settings.resolve_reply_to(content)

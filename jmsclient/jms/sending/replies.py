@@ -113,8 +113,8 @@ class PendingRequest:
 class ReplyQueue:
     """The temporary queue that a connection's requests share. Thread-safe.
 
-    A responder correlates by the request's correlation id, by a webMethods tag, or by its message id. The message id is known only
-    when the send returns, so an unmatched reply is kept until all sends that began before its arrival have returned.
+    A reply is matched to a request by the request's correlation id, webMethods tag or message id. The message id is known only when
+    the send returns, so an unmatched reply is kept until all sends that began before its arrival have returned.
     """
 
     def __init__(self, create_session: Callable[[AcknowledgeMode], SessionCore]) -> None:

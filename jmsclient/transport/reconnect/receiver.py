@@ -28,7 +28,7 @@ class RenewableSink(Sink, Protocol):
     """Whether the sink accepts no more messages, in which case its receiver must not be reopened."""
 
     def renewed(self) -> None:
-        """Handle a change of `receiver.present` to a new receiver or to None.
+        """Handle the loss or the replacement of the backend receiver. `Receiver.present` is now None or the new receiver.
 
         Outstanding demand is lost, and the broker has requeued the kept messages. This call is idempotent, may come from any
         thread, returns quickly and never raises.
