@@ -106,7 +106,7 @@ FORWARDERS: dict[str, dict[str, str]] = {
         "connection": "_connection",
         "consumer_closed": "_core.consumer_closed",
         "consumer_type": "_consumer_type",
-        "consumers": "_core.consumers.snapshot",
+        "consumers": "_open_consumers",
         "context": "_core.context",
         "dead_error": "_core.guard.fork_error",
         "delivered": "_core.delivered",

@@ -13,6 +13,7 @@ from jmsclient.jms.core.closing import PER_CALL, Timeout, close_in_thread
 from jmsclient.jms.core.session_core import SessionCore
 from jmsclient.jms.producer import MessageProducer
 from jmsclient.jms.receiving.browser_core import open_browser
+from jmsclient.jms.receiving.consumer_core import ConsumerCore
 from jmsclient.jms.receiving.consumer_factory import consumer_spec, delete_subscription, open_consumer, subscription_spec
 from jmsclient.jms.receiving.listener_delivery import MessageListener
 from jmsclient.jms.sending.producer_core import ProducerCore
@@ -31,7 +32,7 @@ class Session:
 
     _core: SessionCore
 
-    # These three attributes and `_connection` exist only as targets of deprecated names in `jmsclient.deprecated`.
+    # These three attributes, `_connection` and `_open_consumers` exist only as targets of names in `jmsclient.deprecated`.
     _consumer_type = MessageConsumer
     _producer_type = MessageProducer
     _close_in_thread = staticmethod(close_in_thread)
@@ -39,6 +40,7 @@ class Session:
     def __init__(self, core: SessionCore, connection: object) -> None:
         self._core = core
         self._connection = connection
+        self._consumers: weakref.WeakValueDictionary[ConsumerCore, MessageConsumer] = weakref.WeakValueDictionary()
         self.acknowledge_mode = core.acknowledge_mode
         """The session's `AcknowledgeMode`."""
         self.transacted = core.transacted
@@ -217,10 +219,16 @@ class Session:
     def _open_consumer(
         self, spec: ReceiverSpec, listener: MessageListener | None, prefetch: int | None, options: ConsumerOptions | None
     ) -> MessageConsumer:
-        consumer = MessageConsumer(open_consumer(self._core, spec, prefetch, options))
+        core = open_consumer(self._core, spec, prefetch, options)
+        consumer = self._consumers[core] = MessageConsumer(core)
         if listener is not None:
             consumer.listener = listener
         return consumer
+
+    @property
+    def _open_consumers(self) -> tuple[MessageConsumer, ...]:
+        """The open consumers. One that has a listener stays open after the application drops it, and gets a new object."""
+        return tuple(self._consumers.get(core) or MessageConsumer(core) for core in self._core.consumers)
 
     def unsubscribe(self, name: str) -> None:
         """Delete a durable subscription, shared or not, and its messages.

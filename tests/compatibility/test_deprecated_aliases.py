@@ -48,6 +48,17 @@ def test_deprecated_session_connection_returns_the_connection():
         assert connection.create_session().connection is connection
 
 
+def test_session_lists_its_open_consumers():
+    with jmsclient.connect("embedded:?private=yes") as connection, pytest.deprecated_call():
+        session = connection.create_session()
+        held = session.create_consumer("held")
+        session.create_consumer("closed").close()
+        session.create_consumer("listening", listener=print)
+        first, second = session.consumers
+        assert first is held
+        assert second.listener is print
+
+
 def test_overrides_accumulate_and_replace_the_modules_settings():
     worker = jmsclient.Worker("embedded:")
 
