@@ -218,6 +218,7 @@ def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
         wait_until(lambda: worker.triggers[Q].counters["in_progress"] == 2)
         assert ran.done == passed
         history.complete(Q, "a0", source="uuid", token=claim.token)
+        wait_until(lambda: clock.waiters)  # the counter rises before the next check is scheduled
         clock.advance(5.0)
         wait_until(lambda: len(backend.settlements) == 3)
     warnings = [event for event in events if event.name == "order_waits"]
