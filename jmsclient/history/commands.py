@@ -274,12 +274,22 @@ class Forget(Command):
 class Join(Command):
     """Adds a message to the join set named by `id`. Idempotent.
 
-    A set has one slot per `place`, which holds a `member` (a message id) and its `envelope`. When `needed` slots are filled, the
-    set counts as decided New, and one worker runs it. The command fails if the slot is occupied, the set has run, or `expires`
-    seconds have passed since its first member arrived. An expired set may be parked.
+    A join set collects the messages that one handler call processes together. It has one slot for each message. When enough slots
+    are filled, the set counts as a parked message that was decided as New, and one worker runs it.
 
-    The entry's `body_hash` lists the members, with one `line` each. Its parked copy is the concatenation of each member's `frame`.
-    With `failed_run`, the first requeued member of a dead-lettered set restarts the set.
+    The command fails if the slot is occupied, or if the set has already run or has expired. An expired set may be parked.
+
+    The set is stored as one entry. The entry's `body_hash` holds each member's `line`, and its parked copy is the concatenation of
+    each member's `frame`.
+
+    Attributes:
+        place: The name of the slot to fill.
+        member: The id of the message.
+        envelope: The encoded message.
+        needed: The number of members that complete the set.
+        expires: The seconds from the arrival of the first member until an incomplete set expires.
+        failed_run: The token of the failed run, if the message is a requeued dead letter. The first requeued member of a
+            dead-lettered set restarts the set.
     """
 
     place: str

@@ -227,7 +227,11 @@ class Session:
 
     @property
     def _open_consumers(self) -> tuple[MessageConsumer, ...]:
-        """The open consumers. One that has a listener stays open after the application drops it, and gets a new object."""
+        """The session's open consumers.
+
+        A consumer with a listener stays open after the application drops its `MessageConsumer`. This property then creates a new
+        `MessageConsumer` for it.
+        """
         return tuple(self._consumers.get(core) or MessageConsumer(core) for core in self._core.consumers)
 
     def unsubscribe(self, name: str) -> None:

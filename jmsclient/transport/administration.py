@@ -113,7 +113,7 @@ class MessageHolder:
     since: float | None = None
     """The time of the last delivery to the client, in Unix seconds."""
     outcomes: tuple[str, ...] = ()
-    """The outcomes that `recover_stuck` supports for this client, starting with the usual outcome."""
+    """The outcomes that `recover_stuck` supports for this client. The command line and the console use the first outcome."""
     ends: Literal["nothing", "consumer", "connection"] = "nothing"
     """The client's resource that `recover_stuck` must close to recover the messages: its consumer, its connection or nothing."""
 

@@ -155,7 +155,7 @@ class TransportSession(ABC):
         raise UnsupportedFeatureError("this broker does not support transactions")
 
     def rollback(self, *, redelivery_delay: float, deadline: float | None) -> None:
-        """Discard the transaction's sends, and requeue its accepted messages in place with incremented counts.
+        """Discard the transaction's sends, and requeue its accepted messages in place with incremented delivery counts.
 
         Other deliveries and demand do not change; the core drains the receivers first. The next transaction starts empty.
 
@@ -216,7 +216,8 @@ class TransportSession(ABC):
     def close(self, deadline: float | None) -> None:
         """Close the session with its receivers and senders, and roll back an open transaction. Idempotent.
 
-        All unsettled deliveries are requeued without delay, and counted only if `handed_over`.
+        All unsettled deliveries are requeued without delay. A message's delivery count is incremented only if its
+        `Arrival.handed_over` is set.
 
         Args:
             deadline: The monotonic time at which to stop waiting.
@@ -276,7 +277,7 @@ class Transport(ABC):
 
         Raises:
             NotAQueueError: The broker may confirm a message that it routes nowhere.
-            JmsClientError: No sender can be opened there.
+            JmsClientError: No sender can be opened for the destination.
         """
         if isinstance(destination, Topic):
             raise NotAQueueError.of(destination)

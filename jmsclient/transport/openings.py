@@ -48,9 +48,9 @@ class OpeningGate:
 
     @contextmanager
     def enter(self, deadline: float | None) -> Iterator[None]:
-        """Return a context manager to hold while opening an object.
+        """Return a context manager to hold while opening a session, receiver or sender.
 
-        It may block, and raises RequestTimeoutError at the deadline.
+        Entering it may block, and raises RequestTimeoutError at the deadline.
         """
         exclusive = self._one_at_a_time
         if exclusive and not self._wait(self._take_token, deadline):

@@ -48,7 +48,10 @@ class Arrival:
     order_key: str | None
     """The cached result of a trigger's `order_by` function. The attribute is unset until the trigger calls that function."""
     exceeded_limit: str
-    """The error text if the message exceeded a limit while a trigger computed `order_key`. Unset for all other messages."""
+    """The text of the MessageLimitError that a trigger's `order_by` function raised for this message.
+
+    The attribute is unset if the function raised no such error.
+    """
 
     def __init__(
         self,
@@ -218,7 +221,9 @@ class Receiver(ABC):
 
     # Not abstract, because most backends need no override.
     def handing_over(self, arrivals: Sequence[Arrival]) -> None:  # noqa: B027
-        """Record deliveries so that they count even if the process is killed. Called only with `records_hand_over`.
+        """Record that the application is about to see deliveries, so that their delivery counts rise even if the process is killed.
+
+        The core calls this only if the backend declares `Capabilities.records_hand_over`.
 
         Args:
             arrivals: Persistent deliveries that the application is about to see.
@@ -248,16 +253,16 @@ class Receiver(ABC):
         return 0
 
     def refuse(self, arrivals: Sequence[Arrival]) -> int | None:
-        """Atomically requeue deliveries that do not fit the buffer, and all later ones, in order and uncounted.
+        """Atomically requeue the deliveries that do not fit in the buffer, and all later deliveries.
 
-        Called only inside `Sink.delivered`.
+        The messages keep their order and their delivery counts. The core calls this only inside `Sink.delivered`. If the backend
+        does not support it, the messages stay delivered, and the backend must limit the excess in another way.
 
         Args:
-            arrivals: The end of the current batch.
+            arrivals: The last deliveries of the current batch.
 
         Returns:
-            The amount of cancelled demand, excluding `arrivals`. None if unsupported: they stay delivered, and the backend must
-            bound the excess in another way.
+            The amount of cancelled demand, excluding `arrivals`, or None if the backend does not support this call.
         """
         return None
 
@@ -265,8 +270,8 @@ class Receiver(ABC):
     def close(self, deadline: float | None) -> None:
         """Close the receiver. Idempotent. Nothing is delivered after it returns.
 
-        Unsettled deliveries stay with the session if `close_returns_unsettled` is "at_session_end". Otherwise they are
-        requeued, and counted only if `handed_over`.
+        Unsettled deliveries stay with the session if `close_returns_unsettled` is "at_session_end". Otherwise they are requeued,
+        and a message's delivery count is incremented only if its `Arrival.handed_over` is set.
 
         Args:
             deadline: The monotonic time at which to stop waiting.

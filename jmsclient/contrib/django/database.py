@@ -38,7 +38,7 @@ def connection_for(alias: str) -> Any:
 
 
 def supported_connection(alias: str) -> Any:
-    """Return this thread's Django connection. Raises ConfigurationError if its engine cannot hold the tables."""
+    """Return this thread's Django connection. Raises ConfigurationError unless the database is PostgreSQL or SQLite."""
     connection = connection_for(alias)
     if connection.vendor not in VENDORS:
         raise ConfigurationError(

@@ -154,7 +154,7 @@ class PersistenceCheck:
         self._check_permit = threading.Semaphore()
 
     def check(self) -> None:
-        """Check the servers, unless an earlier check has succeeded. Raises one of REDIS_ERRORS."""
+        """Warn if a server has no persistence. Does nothing once a check has finished. Raises one of REDIS_ERRORS."""
         if not self._check_permit.acquire(blocking=False):
             return
         try:

@@ -61,7 +61,7 @@ class KeyLayout:
         A cluster has one such set per trigger, so there the value is a SCAN pattern that matches all of the sets.
         """
         self.marks = f"{LOSS_MARK_KEY}:{{{self._namespace}:*"
-        """The SCAN pattern that matches every loss mark on a cluster."""
+        """The SCAN pattern that matches a cluster's loss marks, which are the keys that record each trigger's last data loss."""
 
     def tag(self, trigger: str) -> str:
         return f"{{{self._namespace}:{escaped(trigger)}}}"

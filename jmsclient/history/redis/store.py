@@ -205,7 +205,10 @@ class RedisHistory(DocumentHistory):
         return self._lost_at.get(self._keys.mark(trigger))
 
     def trust(self, triggers: Iterable[str] = ()) -> bool:
-        """Clear the loss mark. A single server has one mark for all namespaces, and a cluster has one mark per trigger."""
+        """Reset the loss marks, which are the Redis keys that record the last data loss.
+
+        A single server has one mark for all namespaces, and a cluster has one mark per trigger.
+        """
         keys: set[str | bytes] = {self._keys.mark(trigger) for trigger in (*triggers, "")}
         if self._servers.is_cluster:
             keys = {self._keys.mark(trigger) for trigger in triggers}

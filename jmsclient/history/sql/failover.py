@@ -68,7 +68,7 @@ class FailoverDetector:
         self._check_lock = threading.Lock()
         self._supported = True
         self._last_observation: _Observation | None = None
-        self._cautious_since = -math.inf  # a monotonic time
+        self._cautious_since = -math.inf  # the monotonic time of the latest data loss
         self._witnesses: tuple[_Witness, ...] = ()
         self._latest_witnesses: tuple[_Witness, ...] = ()
         self._check_at = -math.inf
@@ -109,14 +109,14 @@ class FailoverDetector:
         return None
 
     def record_completion(self, completion: Complete | None) -> None:
-        """Remember a committed completion as a witness, whose absence would prove a loss."""
+        """Remember a committed completion as a witness: if its entry disappears before it expires, data was lost."""
         if completion is not None:
             self._latest_witnesses = (_Witness(completion, time.monotonic() + 0.9 * completion.history_ttl),)
 
     def _check(self, *, trust: bool) -> bool:
         """Update the stored mark and report any new data loss. Return whether a data loss was on record and not yet dismissed."""
-        # Save the latest witnesses first. If this check fails, the next check needs them, but completions on a new server may have
-        # replaced them by then.
+        # Save the most recent completions (the witnesses) first. If this check fails, the next check needs them, but completions on
+        # a new server may have replaced them by then.
         latest = self._latest_witnesses
         self._witnesses += tuple(witness for witness in latest if witness not in self._witnesses)
         try:

@@ -148,7 +148,10 @@ class TransactionMonitor:
         return (yield from steps)
 
     def _stop_timer_in_pipeline(self) -> None:
-        """Stop the server's idle timer until the next sync, with a flush request. A query would consume the handler's results."""
+        """Send a flush request, which stops the server's idle timer until psycopg's pipeline next syncs.
+
+        A query cannot be used for this, because it would consume the handler's results.
+        """
         self._raw.pgconn.send_flush_request()
         self._raw.pgconn.flush()
 

@@ -45,7 +45,9 @@ _to_json = json.JSONEncoder(ensure_ascii=False, separators=(",", ":")).encode
 def lock_and_upsert(
     connection: Any, namespace: str, commands: Sequence[Command], *, preamble: Sequence[str], clock_offset: float
 ) -> list[Reply | None]:
-    """Run the `preamble` statements, lock all entries, and perform the common transitions, in one round trip.
+    """Run the `preamble` statements, lock all entries, and upsert the simple commands, in one round trip.
+
+    The upsert can claim a new id, and can complete a claim that has the completion's token.
 
     Returns:
         The reply to each command, or None for a command that the caller still has to apply.

@@ -114,7 +114,9 @@ class SqlHistory(DocumentHistory):
         self._closed = False
         self._prepared = False
         self._may_be_unshared = False
-        """Whether the database is in memory and no second connection has seen its tables yet, so it may be private to one."""
+        """Whether the database is in memory and may be private to one connection, because no second connection has seen its tables
+        yet.
+        """
         self._may_lack_notices = create
         self._in_snapshot: set[tuple[Key, str]] = set()
         """The key and token of each claim whose handler runs at REPEATABLE READ or SERIALIZABLE."""
@@ -217,7 +219,10 @@ class SqlHistory(DocumentHistory):
 
     @contextmanager
     def lent_transaction(self, lend: Lender, completion: Complete | None) -> Iterator[HistoryTransaction]:
-        """Open a transaction like `transaction`, but on a connection that a framework lends (not for applications)."""
+        """Open a transaction like `transaction`, but on a connection that `lend` provides.
+
+        This method is for framework integrations such as the Django app. Applications do not call it.
+        """
         self.prepare()
         transaction_context, connection, handler_context = self._begin(lend, completion)
         try:

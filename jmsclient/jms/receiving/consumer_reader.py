@@ -94,7 +94,10 @@ class BlockingReader(ConsumerReader):
             guard.active_thread = 0
 
     def take(self, timeout: float | None) -> Arrival | None:
-        """Wait for a message and make it pending. Return None after the timeout or on a close. The caller holds the try-lock.
+        """Wait for a message, store it in `ConsumerFeed.pending` and return it.
+
+        Return None if the timeout expires or the consumer is closed. The caller must hold the session's try-lock
+        (`SessionGuard.active_thread`).
 
         For speed, the clock is read only before a wait and after an expired message. The check after an expired message is needed
         because a broker whose clock is behind may keep sending expired messages.

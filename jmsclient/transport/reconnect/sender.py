@@ -47,7 +47,8 @@ class ReconnectingSender(Sender):
         )
 
     @property
-    def most_ahead(self) -> int:  # type: ignore[override]  # an attribute in `Sender`, but here it depends on the connection
+    # `Sender` declares a plain attribute, but this wrapper needs a property because the value depends on the connection.
+    def most_ahead(self) -> int:  # type: ignore[override]
         """The backend's limit on pipelined bytes, or 0 while pipelining is impossible.
 
         It is 0 while a batch from an earlier connection still has to be resent, because later messages must not overtake that
