@@ -283,9 +283,9 @@ class DocumentHistory(ABC):
         Raises:
             HistoryUnavailableError: The store failed or did not respond in time.
         """
-        names = (id, stored_id(id))
-        undecided = next((parked for parked in self.in_doubt(trigger) if parked.id in names), None)
-        return undecided or next((parked for parked in self.decided(trigger, limit=NO_LIMIT) if parked.id in names), None)
+        id_forms = (id, stored_id(id))
+        undecided = next((parked for parked in self.in_doubt(trigger) if parked.id in id_forms), None)
+        return undecided or next((parked for parked in self.decided(trigger, limit=NO_LIMIT) if parked.id in id_forms), None)
 
     def decide(
         self,
@@ -316,15 +316,17 @@ class DocumentHistory(ABC):
         if not by:
             raise ConfigurationError("by='': specify who decides; the name is stored with the message")
         if source is None:
-            names = (id, stored_id(id))
-            listed = [parked for parked in (*self.in_doubt(trigger), *self.decided(trigger, limit=NO_LIMIT)) if parked.id in names]
+            id_forms = (id, stored_id(id))
+            listed = [
+                parked for parked in (*self.in_doubt(trigger), *self.decided(trigger, limit=NO_LIMIT)) if parked.id in id_forms
+            ]
             sources = sorted({parked.source for parked in listed})
             if len(sources) > 1:
                 raise ConfigurationError(f"{id!r} is parked under {len(sources)} id sources; give source= ({', '.join(sources)})")
             if listed:
                 id, source = listed[0].id, listed[0].source  # noqa: A001
-        for name in dict.fromkeys((stored_id_from_listing(id), stored_id(id))):
-            command = Decide(trigger=trigger, id=name, source=source or "JMSMessageID", token="", decision=decision, by=by)
+        for id_form in dict.fromkeys((stored_id_from_listing(id), stored_id(id))):
+            command = Decide(trigger=trigger, id=id_form, source=source or "JMSMessageID", token="", decision=decision, by=by)
             if self.exchange([command])[0].done:
                 return
         raise IllegalStateError(f"no message {id!r} of trigger {trigger!r} is In Doubt: it may have been settled meanwhile")

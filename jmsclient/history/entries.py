@@ -346,14 +346,14 @@ def _join(stored: StoredEntry | None, command: Join, now: float) -> tuple[Stored
     if not is_open or command.prefix in members or (stored is not None and stored.version != VERSION):
         return stored, Reply(done=False, entry=before)
     members += command.line[1:]
-    complete = members.count(b"\n") - 1 >= command.needed
-    waiting = stored or replace(_recreated_entry(command, now), state=State.IN_DOUBT, attempt=0, expires_at=math.inf)
+    is_complete = members.count(b"\n") - 1 >= command.needed
+    join_set = stored or replace(_recreated_entry(command, now), state=State.IN_DOUBT, attempt=0, expires_at=math.inf)
     joined = replace(
-        waiting,
+        join_set,
         body_hash=members,
-        lease_until=now if complete else stored.lease_until if stored else now + command.expires,
-        decision="new" if complete else "join",
-        decided_by="join" if complete else None,
+        lease_until=now if is_complete else stored.lease_until if stored else now + command.expires,
+        decision="new" if is_complete else "join",
+        decided_by="join" if is_complete else None,
         decided_at=now,
         updated_at=now,
     )

@@ -34,15 +34,15 @@ def forget(
     if not by:
         raise ConfigurationError("by='': specify who makes this change; the name is stored with the entry")
     sources = SOURCES if source is None else (source,)
-    keys = [(name, id_source) for name in dict.fromkeys((stored_id(id), stored_id_from_listing(id))) for id_source in sources]
+    keys = [(id_form, id_source) for id_form in dict.fromkeys((stored_id(id), stored_id_from_listing(id))) for id_source in sources]
     entries = zip(keys, history.lookup_many(trigger, keys), strict=True)
-    matches = [(name, id_source, entry) for (name, id_source), entry in entries if entry is not None]
+    matches = [(id_form, id_source, entry) for (id_form, id_source), entry in entries if entry is not None]
     if len(matches) > 1:
         raise ConfigurationError(f"{id!r} is recorded under {len(matches)} id sources; give source= ({', '.join(sources)})")
     if not matches:
         raise IllegalStateError(f"no record of {id!r} in trigger {trigger!r}: it already counts as New")
-    ((name, id_source, entry),) = matches
-    command = Forget(trigger=trigger, id=name, source=id_source, token="", by=by, history_ttl=history_ttl)
+    ((id_form, id_source, entry),) = matches
+    command = Forget(trigger=trigger, id=id_form, source=id_source, token="", by=by, history_ttl=history_ttl)
     if entry.state is not State.COMPLETED or not history.exchange([command])[0].done:
         raise IllegalStateError(f"{id!r} of trigger {trigger!r} is not completed: {_advice(entry)}")
 

@@ -62,10 +62,10 @@ def open_history(url: str, *, namespace: str = "default", operation_timeout: flo
         return _open_redis(f"{scheme.lower().replace('valkey', 'redis')}:{location}", namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)postgres(ql)?\+\w+", scheme):  # SQLAlchemy's URLs name a driver
         return _open_postgresql("postgresql:" + location, namespace, operation_timeout)
-    kinds = ", ".join([URL_FORMS, *(f"{name}:" for name in sorted(plugins))])
+    expected_forms = ", ".join([URL_FORMS, *(f"{name}:" for name in sorted(plugins))])
     redacted = without_secrets(url)
-    kind = f" {scheme!r}" if redacted.startswith(f"{scheme}:") else ""
-    raise ConfigurationError(f"history {redacted!r}: unsupported scheme{kind}; expected {kinds}")
+    quoted_scheme = f" {scheme!r}" if redacted.startswith(f"{scheme}:") else ""
+    raise ConfigurationError(f"history {redacted!r}: unsupported scheme{quoted_scheme}; expected {expected_forms}")
 
 
 def without_secrets(url: str) -> str:

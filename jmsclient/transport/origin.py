@@ -121,8 +121,8 @@ def _moves(content: Content) -> Iterator[_Move]:
     wire = content.wire_details()
     annotations: Mapping[str, Any] = {} if wire is None else wire.annotations
     for fields in (content.properties(), annotations):
-        for names in _ARTEMIS_MOVE_KEYS:
-            address, queue, routing_type = map(fields.get, names)
+        for move_keys in _ARTEMIS_MOVE_KEYS:
+            address, queue, routing_type = map(fields.get, move_keys)
             if address is not None or queue is not None:
                 yield _artemis_move(address, queue, routing_type)
         if (queue := fields.get(_RABBITMQ_SOURCE_QUEUE_KEY)) is not None:

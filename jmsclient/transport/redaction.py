@@ -49,12 +49,12 @@ def has_misplaced_parameter(value: str) -> bool:
 
 
 def _redact_url(url: str, details: bool) -> str:
-    local = _LOCAL_SCHEME.match(url)
-    scheme = local or _SCHEME.match(url)
+    local_scheme = _LOCAL_SCHEME.match(url)
+    scheme = local_scheme or _SCHEME.match(url)
     if scheme is None:
         return HIDDEN
     visible, rest = scheme[0], url[scheme.end() :]
-    if not local and "@" in rest and not _at_sign_is_in_query(rest):
+    if not local_scheme and "@" in rest and not _at_sign_is_in_query(rest):
         credentials, _, rest = rest.rpartition("@")
         visible += _redact_credentials(visible, credentials) if details else HIDDEN
         # The `@` may be part of a password parameter. The rest of that password would then be mistaken for the host.
@@ -62,7 +62,7 @@ def _redact_url(url: str, details: bool) -> str:
             return visible
         visible += "@"
     location, _, query = rest.partition("?")
-    if not (_PATH if local else _LOCATION).fullmatch(location):
+    if not (_PATH if local_scheme else _LOCATION).fullmatch(location):
         return visible + HIDDEN
     return visible + location + (_redact_query(query) if details else "")
 

@@ -165,8 +165,8 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
         case Complete():
             return (command.outcome,)
         case Release():
-            to = "" if command.to is None else command.to.value
-            return to, _microseconds(command.lease), _encode_optional(command.reason)
+            new_state = "" if command.to is None else command.to.value
+            return new_state, _microseconds(command.lease), _encode_optional(command.reason)
         case Renew() | Abandon():
             return (_microseconds(command.lease),)
         case Park():

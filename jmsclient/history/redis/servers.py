@@ -155,8 +155,8 @@ class Cluster(Servers):
             return self._client
 
     def _connect(self) -> Any:
-        node = cast(Any, ClusterNode)  # redis-py has no type annotations for this class
-        nodes = [node(host, port) for host, port in self._address.hosts]
+        node_class = cast(Any, ClusterNode)  # redis-py has no type annotations for this class
+        nodes = [node_class(host, port) for host, port in self._address.hosts]
         return RedisCluster(startup_nodes=nodes, **self._address.settings)
 
 

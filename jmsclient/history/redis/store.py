@@ -177,11 +177,11 @@ class RedisHistory(DocumentHistory):
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
         parked: list[ParkedMessage] = []
-        started: int | None = None
+        listed_at: int | None = None
         for index in self._indexes(trigger):
             server_time, keys = self._query(index, [("TIME",), ("ZRANGE", index, 0, -1)])
             # Use the same time for all triggers, so that the ages of their messages are comparable.
-            started = now = self._microseconds(server_time) if started is None or self._servers.is_cluster else started
+            listed_at = now = self._microseconds(server_time) if listed_at is None or self._servers.is_cluster else listed_at
             parked += self._read_parked(index, keys, now, is_undecided)
         return sorted(parked, key=lambda message: -message.age)
 

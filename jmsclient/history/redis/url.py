@@ -100,10 +100,10 @@ def _parse(url: str, scheme: str, kind: str, operation_timeout: float) -> Addres
     if path or (database and not database.isdigit()) or (kind == "cluster" and database) or (not kind and len(hosts) > 1):
         raise ValueError
     query, sentinel, confirm = _split_query(parts.query)
-    plain = urlunsplit(
+    single_server_url = urlunsplit(
         (scheme, f"{credentials}{at_sign}{host_list.partition(',')[0]}", f"/{database}" if database else "", query, "")
     )
-    settings: dict[str, Any] = dict(parse_url(plain))  # type: ignore[no-untyped-call,unused-ignore]
+    settings: dict[str, Any] = dict(parse_url(single_server_url))  # type: ignore[no-untyped-call,unused-ignore]
     settings = _with_enforced_settings(settings, operation_timeout)
     _validate_settings(settings)
     if kind:

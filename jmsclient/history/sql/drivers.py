@@ -139,12 +139,12 @@ def errors_of(connection: Any) -> tuple[type[BaseException], ...]:
 @contextmanager
 def atomic(connection: Any) -> Iterator[None]:
     """Run the block in the connection's transaction, or in a new one if the connection would commit each statement."""
-    raw, sqlite = raw_connection(connection), driver_of(connection) == "sqlite3"
-    autocommit = getattr(raw, "autocommit", None) is True or (sqlite and raw.isolation_level is None)
-    if not autocommit or (raw.in_transaction if sqlite else raw.info.transaction_status):
+    raw, is_sqlite = raw_connection(connection), driver_of(connection) == "sqlite3"
+    autocommit = getattr(raw, "autocommit", None) is True or (is_sqlite and raw.isolation_level is None)
+    if not autocommit or (raw.in_transaction if is_sqlite else raw.info.transaction_status):
         yield
         return
-    run(connection, "BEGIN IMMEDIATE" if sqlite else "BEGIN ISOLATION LEVEL READ COMMITTED")
+    run(connection, "BEGIN IMMEDIATE" if is_sqlite else "BEGIN ISOLATION LEVEL READ COMMITTED")
     try:
         yield
     except BaseException:

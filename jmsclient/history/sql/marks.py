@@ -88,8 +88,8 @@ class ServerMark:
 def read_mark(connection: Any, preamble: Sequence[str] = ()) -> tuple[float, ServerState, ServerMark | None]:
     """Run the `preamble` statements, and return the server's time, its state and the current mark."""
     [row] = run_script(connection, [*preamble, _READ])
-    now, number, text, database, timeline, started_at, recovered_to, table_file, commit_mode, names, standbys = row
-    durability = _durability(commit_mode, names, len(standbys))
+    now, number, mark_json, database, timeline, started_at, recovered_to, table_file, commit_mode, standby_names, standbys = row
+    durability = _durability(commit_mode, standby_names, len(standbys))
     server = ServerState(
         database=database,
         timeline=timeline,
@@ -99,9 +99,9 @@ def read_mark(connection: Any, preamble: Sequence[str] = ()) -> tuple[float, Ser
         durability=durability,
         standbys=standbys if durability == ON_STANDBYS else [],
     )
-    if text is None:
+    if mark_json is None:
         return now, server, None
-    stored = json.loads(text)
+    stored = json.loads(mark_json)
     stored |= {"number": number, "server": ServerState(**_known_fields(ServerState, stored["server"]))}
     return now, server, ServerMark(**_known_fields(ServerMark, stored))
 

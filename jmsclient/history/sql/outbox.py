@@ -70,25 +70,25 @@ def schema(dialect: str) -> list[str]:
     """
     if dialect not in ("postgresql", "sqlite"):
         raise ConfigurationError(f"dialect={dialect!r}: the outbox supports 'postgresql' and 'sqlite'")
-    queue = "namespace TEXT NOT NULL, trigger_id TEXT NOT NULL, destination TEXT NOT NULL"
-    columns = f"""{queue}, state TEXT NOT NULL DEFAULT 'waiting', order_key TEXT NOT NULL,
+    queue_columns = "namespace TEXT NOT NULL, trigger_id TEXT NOT NULL, destination TEXT NOT NULL"
+    columns = f"""{queue_columns}, state TEXT NOT NULL DEFAULT 'waiting', order_key TEXT NOT NULL,
         stored_at DOUBLE PRECISION NOT NULL, reason TEXT"""
     order = "(namespace, trigger_id, state, destination, id)"
-    leases = f"""CREATE TABLE IF NOT EXISTS jmsclient_outbox_leases ({queue}, owner TEXT NOT NULL,
+    create_leases = f"""CREATE TABLE IF NOT EXISTS jmsclient_outbox_leases ({queue_columns}, owner TEXT NOT NULL,
         lease_until DOUBLE PRECISION NOT NULL, PRIMARY KEY (namespace, trigger_id, destination))"""
     create = "CREATE TABLE IF NOT EXISTS jmsclient_outbox"
     if dialect == "sqlite":
         return [
             f"{create} (id INTEGER PRIMARY KEY AUTOINCREMENT, {columns}, envelope BLOB NOT NULL)",
             f"CREATE INDEX IF NOT EXISTS jmsclient_outbox_order ON jmsclient_outbox {order}",
-            leases,
+            create_leases,
             _key_index(dialect),
         ]
     # Deleted rows slow down reading a queue's head, so vacuum after a fixed number of rows, regardless of the table's size.
     vacuum = "WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000)"
     return [
         f"{create} (id BIGINT GENERATED ALWAYS AS IDENTITY, {columns}, envelope BYTEA NOT NULL, PRIMARY KEY {order}) {vacuum}",
-        leases,
+        create_leases,
         _key_index(dialect),
     ]
 

@@ -55,8 +55,8 @@ def _connect_error(error: Exception) -> HistoryUnavailableError:
     quotes_input = type(error).__name__ == "ProgrammingError" or any(mark in text for mark in ("=", "@", "://"))
     if quotes_input:
         text = f"{type(error).__name__} (its text may contain a password and is hidden); check the connection string"
-    kind = ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
-    failure = kind(f"cannot connect to the history's database: {text}")
+    error_class = ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
+    failure = error_class(f"cannot connect to the history's database: {text}")
     failure.__cause__ = None if quotes_input else error
     return failure
 

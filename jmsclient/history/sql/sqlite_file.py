@@ -114,7 +114,7 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
     KIND.check_name(connection, path)
     connection.execute("BEGIN IMMEDIATE")
     try:
-        application = connection.execute("PRAGMA application_id").fetchone()[0]
+        application_id = connection.execute("PRAGMA application_id").fetchone()[0]
         version = connection.execute("PRAGMA user_version").fetchone()[0]
         if not connection.execute("SELECT count(*) FROM sqlite_master").fetchone()[0]:
             for statement in _SCHEMA:
@@ -122,7 +122,7 @@ def prepare(connection: sqlite3.Connection, path: Path, clock: BootClock, *, mig
             connection.execute(f"PRAGMA application_id = {APPLICATION_ID}")
             connection.execute(f"PRAGMA user_version = {FORMAT}")
         else:
-            KIND.check_format(path, application, version)
+            KIND.check_format(path, application_id, version)
             if migrate and version < FORMAT:
                 for statement in _MIGRATE_FROM_FORMAT_1:
                     connection.execute(statement)
@@ -157,8 +157,8 @@ def _offset(connection: sqlite3.Connection, clock: BootClock) -> float:
     row = connection.execute("SELECT boot_id, clock_offset FROM boot").fetchone()
     if row is not None and row[0] == clock.boot_id:
         return float(row[1])
-    last = connection.execute("SELECT max(updated_at) FROM entries").fetchone()[0] or 0.0
-    now = max(last, clock.wall())
+    last_updated_at = connection.execute("SELECT max(updated_at) FROM entries").fetchone()[0] or 0.0
+    now = max(last_updated_at, clock.wall())
     offset = now - clock.now()
     connection.execute("DELETE FROM boot")
     connection.execute("INSERT INTO boot VALUES (?, ?)", (clock.boot_id, offset))

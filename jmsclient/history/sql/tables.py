@@ -93,10 +93,10 @@ def missing(connection: Any, names: Sequence[str] = NAMES) -> bool:
 
 def create(connection: Any, statements: Sequence[str] = ()) -> None:
     """Run the given CREATE statements, or by default create all missing tables. Processes may call this concurrently."""
-    postgresql = driver_of(connection) != "sqlite3"
-    if postgresql:
+    is_postgresql = driver_of(connection) != "sqlite3"
+    if is_postgresql:
         run(connection, "SELECT pg_advisory_xact_lock(5064)")
-    for statement in statements or schema("postgresql" if postgresql else "sqlite"):
+    for statement in statements or schema("postgresql" if is_postgresql else "sqlite"):
         run(connection, statement)
 
 
@@ -130,8 +130,8 @@ class StoreClock:
         rows = run(connection, "SELECT boot_id, clock_offset FROM jmsclient_clock").rows
         if rows and rows[0][0] == self._clock.boot_id:
             return float(rows[0][1])
-        last = run(connection, "SELECT max(updated_at) FROM jmsclient_entries").rows[0][0] or 0.0
-        now = max(float(last), self._clock.wall())
+        last_updated_at = run(connection, "SELECT max(updated_at) FROM jmsclient_entries").rows[0][0] or 0.0
+        now = max(float(last_updated_at), self._clock.wall())
         run(connection, "DELETE FROM jmsclient_clock")
         run(connection, "INSERT INTO jmsclient_clock VALUES (?, ?)", (self._clock.boot_id, now - self._clock.now()))
         # The machine has rebooted, so all lease holders are dead.
