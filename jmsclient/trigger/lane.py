@@ -214,7 +214,10 @@ def _check_timeout(declaration: Declaration) -> None:
 
 
 def _with_window(declaration: Declaration, capabilities: Capabilities) -> Declaration:
-    """Fit the trigger's window to the provider. Raises ConfigurationError if it needs more messages than a receiver can hold."""
+    """Return the declaration with its window (`prefetch`) adjusted to the provider's capabilities.
+
+    Raises ConfigurationError if the trigger needs more messages than a receiver can hold.
+    """
     if declaration.transacted and capabilities.commit_takes_delivered:
         return replace(declaration, prefetch=1)
     limit, needed = capabilities.max_unsettled, declaration.prefetch or declaration.capacity

@@ -24,7 +24,7 @@ from jmsclient.trigger.pipeline.loop import Pipeline
 from jmsclient.trigger.state.lane_group import LaneGroup
 
 IDLE_TIMEOUT = 20.0
-"""Seconds between checks for unused lanes. Each check stops the spare lanes that were not needed since the previous check."""
+"""Seconds between checks for unused lanes. Each check stops the on-demand lanes that were not needed since the previous check."""
 CLOSE_INTERVAL = 0.1
 """Seconds between checks whether a stopping lane has ended."""
 
@@ -35,7 +35,8 @@ OpenLane = Callable[[int, LaneGroup], Lane]
 class LanePool:
     """Opens and closes the lanes of one destination, at most one per entry in `lane_numbers`. Thread-safe.
 
-    The first lane of an elastic pool is permanent, and the others are spare. In any other pool, all lanes are permanent.
+    If `is_elastic`, only the first lane is permanent. The others, called spare lanes, open and close as the load changes. Otherwise
+    all lanes are permanent.
     """
 
     def __init__(
@@ -54,7 +55,7 @@ class LanePool:
         self._closed_buffers: Counter[str] = Counter()
         self._thread: threading.Thread | None = None
         self._peak = 0
-        """The highest number of lanes that were occupied at once since the last check."""
+        """The highest number of lanes that had a message at the same time, since the last check for unused lanes."""
         self._is_suspended = group.begins_suspended_by is not None or group.begins_exhausted
         self._is_frozen = False
 
@@ -104,7 +105,7 @@ class LanePool:
         self._wakeup.wake()
 
     def _record_load(self) -> None:
-        """Update the peak load, and open a spare lane if one is needed. Called by a pipeline whose lane is occupied."""
+        """Update the peak load, and open another lane if one is needed. Called by the pipeline of a lane that has a message."""
         if self._peak == len(self._lane_numbers):
             return
         occupied = self._count_occupied()
@@ -146,7 +147,7 @@ class LanePool:
                 self._wakeup.wait(CLOSE_INTERVAL if self._stopping else self._clock.remaining(check_at))
 
     def _add(self) -> bool:
-        """Open a spare lane. Return False if that failed."""
+        """Open and start an additional lane. Return False if that failed."""
         number = next(number for number in self._lane_numbers if number not in self._lanes)
         try:
             lane = self._open_lane(number, replace(self._group, begins_suspended_by=None, begins_exhausted=False))
@@ -165,7 +166,7 @@ class LanePool:
         return True
 
     def _stop_surplus(self) -> None:
-        """Stop the idle spare lanes that exceed the recent peak load, and reset the peak. Requires the lock."""
+        """Stop the idle on-demand lanes that exceed the recent peak load, and reset the peak. Requires the lock."""
         spare = [number for number in tuple(self._lanes)[1:] if number not in self._stopping]
         idle = [number for number in reversed(spare) if self._lanes[number].pipeline.is_idle]
         for number in idle[: 0 if self._is_frozen else max(0, len(spare) - self._peak)]:

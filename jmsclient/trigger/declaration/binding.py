@@ -187,7 +187,7 @@ Call: TypeAlias = Callable[[Message, Delivery], Any] | BatchCall
 
 
 class SetCall:
-    """Calls the handler of an AND join with a complete set (TR-63).
+    """Calls the handler of an AND join with a complete join set: one message from each destination (TR-63).
 
     Each parameter is either the set's single `Delivery` or a `list` with one element per destination.
     """

@@ -1,4 +1,4 @@
-"""Join settings, and the message sets that joins read from the history.
+"""Join settings, and join sets. A join set holds the messages that share an activation id, and is stored in the history.
 
 An OR join runs the handler for every message. An XOR join runs it for the first message with each activation id, and an AND join
 for the complete set of messages with that id. An AND or XOR message is checked for duplicates, stored in its set and acknowledged
@@ -57,9 +57,10 @@ class JoinSpec:
 
 
 def members(entry: Entry | None) -> list[str]:
-    """Return the slots of a join set that hold a message, in the order in which the messages joined.
+    """Return the names of a join set's filled slots, in the order in which their messages joined.
 
-    An AND join has one slot per destination address, and an XOR join has a single slot.
+    A slot is the place for one message in the set. An AND join has one slot per destination, named by its address. An XOR join has
+    a single slot.
     """
     lines = (entry.body_hash if entry is not None else None) or b""
     return [unquote(line.split(b" ")[0].decode()) for line in lines.splitlines() if line]
@@ -71,7 +72,7 @@ class SetContent(Content):
     __slots__ = ("activation", "kind", "members", "message_id")
 
     def __init__(self, activation: str, copy: bytes) -> None:
-        """Decode the stored members. Raises MessageFormatError if they are unreadable."""
+        """Decode the set's messages from `copy`, their stored form. Raises MessageFormatError if they are unreadable."""
         self.activation = activation
         self.message_id = activation
         self.kind = MessageKind.STREAM
@@ -88,7 +89,7 @@ class SetContent(Content):
 
 
 def messages(message: Message) -> Sequence[Message]:
-    """Return the members if the message represents a join set, or else the message alone."""
+    """Return the messages of the join set that `message` represents. For an ordinary message, return only that message."""
     content = message.content
     if not isinstance(content, SetContent):
         return (message,)
@@ -96,7 +97,7 @@ def messages(message: Message) -> Sequence[Message]:
 
 
 def with_source(envelope: bytes, source: Destination, join: JoinSpec) -> bytes:
-    """Return a member's envelope with its destination header set to `source`, the destination that it was consumed from.
+    """Return the encoded message `envelope` with its destination header set to `source`, from which the join consumed it.
 
     A topic `source` may be a wildcard. The header then keeps the topic that the message was published to, unless that topic is
     another of the join's destinations. This is safe, because no dead letter is sent to a topic.

@@ -291,7 +291,7 @@ class Declaration:
 
     @property
     def order_key(self) -> str | None:
-        """The property, expression or function that messages are ordered by (TR-71)."""
+        """The name of the property, expression or function that messages are ordered by, or None (TR-71)."""
         if callable(self.order_by):
             return f"{getattr(self.order_by, '__name__', 'order_by')}()"
         return GROUP_ID if self.order_by is True else self.order_by or None

@@ -96,7 +96,7 @@ class AsyncHandlerTransaction(HandlerTransaction):
     def is_in_session_call(self) -> bool:
         """Return whether the handler has ended.
 
-        The rest of its call then runs in the session, which waits for the pending sends.
+        After that, the call only waits for the session's pending sends, which counts as being in a session call.
         """
         return self._state is not None and not self._state.in_use
 

@@ -1,7 +1,8 @@
 """Sends dead letters in the background, so that a full error destination does not block the trigger.
 
-Copies are sent in order, on a thread that exists while any are pending. That thread never uses the history or settles a message: it
-passes its results to the pipeline. `send`, `tick` and `stop` require the pipeline lock.
+A dead letter is a copy of the failed message. Dead letters are sent in order, on a thread that exists while any are pending. That
+thread never uses the history or settles a message: it passes its results to the pipeline. `send`, `tick` and `stop` require the
+pipeline lock.
 
 Rules: TR-45.
 """
@@ -125,7 +126,10 @@ def _sent_to(message: Message) -> str | None:
 
 
 def dead_letter_id(message: Message) -> tuple[str, str] | None:
-    """Return the history id of a dead letter and its source. Raises MessageFormatError if the properties cannot be decoded."""
+    """Return a dead letter's history id, and the source of that id (such as "key" or "uuid"). Return None if it has no id.
+
+    Raises MessageFormatError if the properties cannot be decoded.
+    """
     key = message.content.properties().get(KEY)
     return (stored_id_from_listing(key), "key") if key and isinstance(key, str) else history_id(message.content)
 

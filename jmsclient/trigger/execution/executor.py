@@ -135,7 +135,7 @@ class HandlerExecutor:
 
     @property
     def prefers_inline(self) -> bool:
-        """Whether handlers are so fast that the pipeline should call `run_inline` instead of `start`."""
+        """Whether handlers are so fast that the pipeline should run them itself (`run_inline` instead of `start`)."""
         return self._threads.inline_mode.active
 
     def run_inline(self, ready: Sequence[WorkItem | ResolverCall], resume_loop: ResumeLoop) -> bool:
@@ -156,7 +156,7 @@ class HandlerExecutor:
         self._threads.serve()
 
     def on_idle(self) -> None:
-        """Leave inline mode, because the pipeline has no more work."""
+        """Stop running fast handlers on the pipeline's thread (`InlineMode`), because the pipeline has no more work."""
         self._threads.inline_mode.deactivate()
 
     @property
@@ -186,7 +186,10 @@ class HandlerExecutor:
             self._loop.stop(timeout)
 
     def _create_jobs(self, ready: Sequence[WorkItem | ResolverCall]) -> Sequence[Job]:
-        """Group messages into calls, and give each call a new record. The calls count as started."""
+        """Return a job with a new `CallRecord` for each message or batch, and add the jobs to `busy`.
+
+        Resolver calls pass through.
+        """
         chain = self._chain
         if instruments.tracer is not chain.tracer or instruments.log_context is not chain.log_context:
             chain.rebuild()
@@ -306,7 +309,8 @@ class HandlerExecutor:
     async def _resolve_async(self, call: ResolverCall) -> None:
         assert self._declaration.resolver is not None
         try:
-            # The pipeline stops waiting at `resolver_timeout`. Cancel the call shortly afterwards, to free its slot.
+            # The pipeline stops waiting at `resolver_timeout`. Cancel the call shortly afterwards, so that it no longer counts
+            # against the concurrency limit.
             async with asyncio.timeout(self._declaration.options.resolver_timeout + CLEANUP_TIMEOUT):
                 call.result = await await_contained(self._declaration.resolver(call.request))
         except BaseException as error:  # noqa: BLE001  # any error of the resolver is the result of the call

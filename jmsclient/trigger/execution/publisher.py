@@ -188,7 +188,10 @@ class Publisher:
         return refused
 
     def _publication(self, call: CallRecord) -> Publication:
-        """Create the call's publication, and start its send spans in the handler's context. The send queue ends the spans."""
+        """Create the `Publication` that tracks the call's outgoing messages.
+
+        Their tracing spans start here, in the handler's context. The send queue ends the spans.
+        """
         publication = Publication(call.outgoing)
         # The sends of commit callbacks follow work that has already committed. If the broker refuses such a send, the received
         # message must be parked instead of failed.

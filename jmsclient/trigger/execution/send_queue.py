@@ -2,7 +2,8 @@
 
 A `Publication` holds the messages of one call. Each destination has a backlog and at most one batch in flight, which preserves the
 order. A few threads share the backlogs. `SendMode` keeps the messages of one call in order even if the broker refuses one message
-and accepts the next. The queue needs no size limit, because a handler's slot stays occupied until its publication is done.
+and accepts the next. The queue needs no size limit, because a call counts against the trigger's concurrency limit until its
+publication is done.
 """
 
 from __future__ import annotations
@@ -86,7 +87,10 @@ class SendQueue:
         self._closed = False
 
     def submit(self, publications: Sequence[Publication], on_done: Callable[[Publication], None]) -> None:
-        """Queue publications in order. `on_done` is called once for each, under the queue's lock, and must not block."""
+        """Queue the outgoing messages of these handler calls (one `Publication` per call), in order.
+
+        `on_done` is called once for each publication, under the queue's lock, and must not block.
+        """
         with self._lock:
             self._submit(publications, on_done)
 
@@ -97,9 +101,9 @@ class SendQueue:
         self._wake()
 
     def withdraw(self, publications: Sequence[Publication], *, force: bool = False) -> None:
-        """Stop sending these publications.
+        """Stop sending the messages of these publications.
 
-        A publication in flight ends when its attempt does. With `force`, it ends at once and is in doubt.
+        A publication that is being sent ends when that send attempt does. With `force`, it ends at once and is in doubt.
         """
         with self._lock:
             self._withdraw(publications, force)
@@ -159,7 +163,10 @@ class SendQueue:
                 return
 
     def _retire(self, wakeup: Wakeup) -> bool:
-        """Remove the current thread, unless it has just been woken."""
+        """Remove the current thread from the queue's sender threads, unless it has just been woken.
+
+        Return whether it was removed.
+        """
         with self._lock:
             if wakeup not in self._idle:
                 return False
@@ -189,10 +196,13 @@ class SendQueue:
         text = f"trigger {self._trigger!r} cannot send to {address} ({error}); it keeps the messages and retries"
         emit("trigger", "send_delayed", text, level=logging.WARNING, trigger=self._trigger, destination=address)
 
-    # -- under the lock ---------------------------------------------------------------------------------------------
+    # -- methods that require the lock ------------------------------------------------------------------------------
 
     def _next_backlog(self) -> SendBacklog | None:
-        """Return the backlog that is due first, among those that a thread may take."""
+        """Return the destination backlog whose next send is due first, or None.
+
+        Skip a backlog that is being sent. Also skip one that needs a retry, if only the thread reserved for first attempts is left.
+        """
         backlogs = self._backlogs.values()
         may_retry = sum([backlog.error is not None for backlog in backlogs if backlog.sending]) < MAX_THREADS - 1
         available = [backlog for backlog in backlogs if not backlog.sending and (may_retry or backlog.error is None)]
@@ -249,7 +259,7 @@ class SendQueue:
         return is_blocked
 
     def _retry_or_finish(self, publication: Publication, error: BaseException, *, in_doubt: bool, shared: bool) -> bool:
-        """Return True if the publication gets another attempt, and otherwise end it."""
+        """Handle a failed send attempt. Return True if the publication is to be retried. Otherwise end it with an error."""
         permanent = is_permanent(error)
         publication.maybe_sent |= in_doubt
         if not isinstance(error, JmsClientError):  # a bug in a backend, or a simulated crash
@@ -281,7 +291,7 @@ class SendQueue:
 
 
 def _begin_attempt(backlog: SendBacklog, mode: SendMode) -> None:
-    """Choose the waiting publications that the next attempt sends."""
+    """Move the publications for the next send attempt from `backlog.waiting` to `backlog.sending`, and choose their messages."""
     count = 1 if backlog.waiting[0].one_at_a_time else len(backlog.waiting)
     backlog.sending, backlog.waiting = backlog.waiting[:count], backlog.waiting[count:]
     for publication in backlog.sending:

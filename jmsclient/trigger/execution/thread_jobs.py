@@ -40,7 +40,7 @@ class ThreadJobs:
         self.tasks: set[asyncio.Task[Any]] = set()
 
     def are_running(self) -> bool:
-        """Return whether a thread is known to work for the handler."""
+        """Return whether work that the handler started is known to be still running on another thread."""
         coroutines = (self._handler, *(task.get_coro() for task in self.tasks))
         return bool(self.futures) or any(map(_waits_for_thread, coroutines))
 

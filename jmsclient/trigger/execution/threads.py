@@ -1,9 +1,10 @@
-"""Runs plain handlers on threads that start on demand, or inline while they are fast.
+"""Runs plain (not async) handlers on threads that start on demand or, while they are fast, inline on the pipeline's thread.
 
-A thread switch costs more than a very short handler. After several groups of calls that each finish within 1 ms, the pipeline's
-thread runs handlers itself, until a call is slow or no work is left.
+A thread switch costs more than a very short handler. A *group* is the handler calls that the pipeline starts together. After
+several groups that each finish within 1 ms, the pipeline's thread runs handlers itself (*inline mode*), until a call is slow or no
+work is left.
 
-Meanwhile one handler thread, the watcher, checks the pipeline's thread every 10 ms. If that thread is still in the same call, or
+Meanwhile one handler thread, the *watcher*, checks the pipeline's thread every 10 ms. If that thread is still in the same call, or
 has spent too long on one group, the two threads swap roles. The concurrency limit therefore holds, and a slow call delays others
 only briefly. Timing uses the real clock because it measures this process.
 
@@ -23,15 +24,16 @@ from jmsclient.trigger.execution.batch import Job
 from jmsclient.trigger.execution.call_chain import CallChain
 
 FAST_GROUP_SECONDS = 0.001
-"""Seconds within which a group of calls must finish to count as fast."""
+"""Seconds within which a group of handler calls (those that were started together) must finish to count as fast."""
 MIN_FAST_GROUPS = 4
-"""The number of consecutive fast groups after which the pipeline's thread runs handlers inline."""
+"""The number of consecutive fast groups of handler calls after which the pipeline's thread runs the handlers itself."""
 CHECK_INTERVAL = 0.01
-"""Seconds between the watcher's checks of the pipeline's thread."""
+"""Seconds between the checks by which a handler thread (the watcher) detects a slow call on the pipeline's thread."""
 MAX_CHECKS_PER_GROUP = 10
-"""The number of checks during one group after which the watcher takes over the loop, even if each call is fast.
+"""The number of `CHECK_INTERVAL` periods that the pipeline's thread may spend on handler calls that it started together.
 
-A long group would otherwise delay lease renewals and stop requests.
+A handler thread then takes over the pipeline's loop, even if each call is fast. A long run of calls would otherwise delay lease
+renewals and stop requests.
 """
 IDLE_TIMEOUT = 20.0
 """Seconds without work after which a handler thread ends."""
@@ -45,9 +47,10 @@ again.
 
 
 class InlineMode:
-    """Decides whether handlers run on the pipeline's thread.
+    """Decides whether handlers run inline, that is, on the pipeline's thread.
 
-    The watcher thread calls `take_over`. The thread that currently runs the pipeline calls all other methods.
+    The handler thread that watches for slow inline calls (the watcher) calls `take_over`. The thread that currently runs the
+    pipeline calls all other methods.
     """
 
     def __init__(self, timer: Callable[[], float] = time.perf_counter) -> None:
@@ -55,13 +58,13 @@ class InlineMode:
         self.active = False
         """Whether the pipeline's thread runs the next group of handler calls itself."""
         self.calls = 0
-        """The number of inline calls started so far. The watcher uses it to detect progress."""
+        """A counter that rises with each handler call on the pipeline's thread, so that another thread can detect progress."""
         self.groups = 0
         self._fast_groups = 0
         self._dispatched_at: float | None = None
         self._lock = threading.Lock()  # guards `running_thread`
         self.running_thread: int | None = None
-        """The id of the pipeline's thread while it runs a group inline, or None."""
+        """The id of the pipeline's thread while it runs handler calls itself, or None."""
 
     def on_dispatched(self) -> None:
         """Start timing a group of calls that is passed to the handler threads."""
@@ -69,7 +72,10 @@ class InlineMode:
             self._dispatched_at = self._timer()
 
     def on_group_finished(self) -> bool:
-        """Record that all dispatched calls have finished. Return True if inline mode is now active and needs a watcher."""
+        """Record that all calls on the handler threads have finished.
+
+        Return True if the pipeline's thread is to run the next calls itself. A handler thread must then watch for slow calls.
+        """
         if self._dispatched_at is None:
             return False
         seconds, self._dispatched_at = self._timer() - self._dispatched_at, None
@@ -78,7 +84,7 @@ class InlineMode:
         return self.active
 
     def deactivate(self) -> None:
-        """Leave inline mode, because no work is left or a handler was slow."""
+        """Stop running handlers on the pipeline's thread, because no work is left or a handler was slow."""
         self.active = False
         self._fast_groups = 0
 
@@ -91,9 +97,9 @@ class InlineMode:
             self.running_thread = threading.get_ident()
 
     def leave(self) -> bool:
-        """Record that the current thread has finished its inline group.
+        """Record that the current thread has finished the handler calls that it began with `enter`.
 
-        Return False if the watcher has taken over the pipeline meanwhile. The caller must then not touch the pipeline's state.
+        Return False if another thread has taken over the pipeline meanwhile. The caller must then not touch the pipeline's state.
         """
         with self._lock:
             if self.running_thread != threading.get_ident():
@@ -105,7 +111,7 @@ class InlineMode:
         return True
 
     def take_over(self) -> bool:
-        """Take the pipeline over from a thread that is slow in an inline call. Return False if no group is running."""
+        """Take over the pipeline from its thread, which is in a slow handler call. Return False if that thread is in no call."""
         with self._lock:
             if self.running_thread is None:
                 return False
@@ -128,9 +134,9 @@ class HandlerThreads:
 
     A thread starts when a job finds no free thread, and ends after `IDLE_TIMEOUT` seconds without work.
 
-    Any free thread takes the next job, so no thread is idle while a job waits (TR-62). A group of jobs wakes one thread. If that
-    thread leaves jobs in the queue, it wakes the next thread before it runs its own job. Handlers that block thus get a thread
-    each, while fast handlers do not cost a wakeup each.
+    Any free thread takes the next job, so no thread is idle while a job waits (TR-62). Jobs that are queued together wake one
+    thread. If that thread leaves jobs in the queue, it wakes the next thread before it runs its own job. Handlers that block thus
+    get a thread each, while fast handlers do not cost a wakeup each.
 
     If `is_adaptive`, the pipeline's thread runs the handlers itself while they are fast (`InlineMode`).
     """
@@ -152,10 +158,10 @@ class HandlerThreads:
         self.inline_mode = InlineMode()
         self._jobs: deque[Job] = deque()  # needs no lock, because append and popleft are atomic
         self._inline_jobs: deque[Job] = deque()
-        """The jobs of the current `run_inline` group that have not started.
+        """The jobs of the current `run_inline` call that have not started.
 
-        Only a thread that has taken over the pipeline may take from this queue. Otherwise the concurrency limit could be exceeded,
-        and no thread might be left as the watcher.
+        Apart from that call, only a thread that has taken over the pipeline may take from this queue. Otherwise the concurrency
+        limit could be exceeded, and no thread might be left to watch for slow calls.
         """
         self._resume_loop: ResumeLoop | None = None  # set by the latest `run_inline`
         self._commands: queue.SimpleQueue[ThreadCommand] = queue.SimpleQueue()
@@ -188,7 +194,10 @@ class HandlerThreads:
             self._wake()
 
     def on_all_finished(self) -> None:
-        """Record that all started jobs have finished, and start a watcher if inline mode begins."""
+        """Record that all started jobs have finished.
+
+        If the pipeline's thread is to run the next handlers itself, make a handler thread watch it for slow calls.
+        """
         if self._is_adaptive and self.inline_mode.on_group_finished():
             self._send_command(ThreadCommand.WATCH)
 
@@ -302,7 +311,7 @@ class HandlerThreads:
             self._wake_pipeline()
 
     def _share_inline_jobs(self) -> None:
-        """After a takeover, move the inline jobs that have not started to the shared queue."""
+        """After taking over the loop, move the jobs that `run_inline` has not started to the handler threads' queue."""
         inline_jobs = self._inline_jobs
         while inline_jobs:
             try:
@@ -313,7 +322,7 @@ class HandlerThreads:
             self._wake()
 
     def _watch(self) -> ThreadCommand:
-        """Watch the pipeline's thread in inline mode, and take over its loop if a call is slow.
+        """Watch the pipeline's thread while it runs handlers itself, and take over its loop if a call is slow.
 
         Return this thread's next command.
         """

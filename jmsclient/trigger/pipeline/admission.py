@@ -23,11 +23,11 @@ from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 
 class AdmissionControl:
-    """Takes one message for each free handler slot.
+    """Takes as many messages as the handlers have capacity for.
 
-    A slot is occupied by a message in `claim_batcher`, `ready`, `executor` or `sends`. Messages come from `decided`, `deferred` and
-    the buffer, in that order. `one_per_commit` is true if a commit would also consume a prefetched message. The lane then fetches
-    only between transactions.
+    Each unit of that capacity is a *slot*. A slot is occupied by a message in `claim_batcher`, `ready`, `executor` or `sends`.
+    Messages come from `decided`, `deferred` and the buffer, in that order. `one_per_commit` is true if a commit would also consume
+    a prefetched message. The lane then fetches only between transactions.
     """
 
     def __init__(

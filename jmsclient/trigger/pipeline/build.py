@@ -41,6 +41,7 @@ from jmsclient.trigger.state.lane_group import LaneGroup
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 MAX_DURATIONS = 500
+"""The number of recent handler call durations that a lane keeps."""
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)

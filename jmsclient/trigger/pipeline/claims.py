@@ -29,7 +29,7 @@ from jmsclient.trigger.state.in_flight import InFlight
 from jmsclient.trigger.state.work_item import WorkItem, body_hash, history_id, is_usable_id
 
 MAX_GROUP_SIZE = 64
-"""The maximum number of messages that are prepared before their claims go to the history client."""
+"""The maximum number of messages whose claims are collected before they are passed to the history client together."""
 
 
 class ClaimBatcher:
@@ -62,19 +62,22 @@ class ClaimBatcher:
         self._checks_persistent = context.history is not None
         self._checks_all = context.history is not None and declaration.non_persistent == "check"
         self._max_deliveries = 0 if duplicate_policy.join_spec is not None else duplicate_policy.max_deliveries
-        """The highest delivery count at which a New message goes straight to a handler. Zero if messages must join a set first."""
+        """The highest delivery count at which a New message goes straight to a handler. Zero for an AND or XOR join."""
         self._id_from = None if declaration.id_from is None else key_function("id_from", declaration.id_from)
         self._body_check = declaration.options.body_check
         self._reads_identity = self._id_from is not None or (callable(self._body_check) and context.history is not None)
         self._computes_keys = self._reads_identity or declaration.order_key is not None
         self._runs_in_doubt = declaration.in_doubt == "run"
         self._may_take_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._runs_in_doubt
-        """Whether a claim may take over an abandoned run. For a join this is safe, because joining a set is idempotent."""
+        """Whether a claim may take over an abandoned run.
+
+        For a join this is safe, because adding a message to a join set is idempotent.
+        """
 
     def submit(self, arrivals: Iterable[Arrival]) -> None:
-        """Claim the messages that need a history check, in groups with equal id source and delivery count.
+        """Claim the messages that need a history check, and classify the other messages at once.
 
-        Decide on the other messages at once.
+        Consecutive messages are claimed together if they have the same delivery count and the same id source (such as "uuid").
         """
         group: list[WorkItem] = []
         source, count = None, 0
@@ -122,7 +125,9 @@ class ClaimBatcher:
         return True
 
     def _business_key(self, arrival: Arrival) -> tuple[str, str]:
-        """Return the history id that `id_from` gives a message, and its source. Raises MessageFormatError if there is none."""
+        """Return the history id that `id_from` gives a message, and the id source "key". Raises MessageFormatError if there is no
+        id.
+        """
         assert self._id_from is not None
         arrival.content.properties()  # raise now if the properties are unreadable, because later steps assume that they can be read
         try:
@@ -133,7 +138,7 @@ class ClaimBatcher:
             raise MessageFormatError(f"id_from raised {type(error).__name__}: {describe_error(error)}") from error
         if not is_usable_id(key):
             raise MessageFormatError("id_from: the key is a placeholder such as the nil UUID, or is not valid text")
-        # Prefix the destination, because the members of a set, such as an order and its payment, may have the same key.
+        # Prefix the destination, because the messages of a join set, such as an order and its payment, may have the same key.
         if self._declaration.join is not None:
             key = f"{self._declaration.destination.address} {key}"
         return stored_id(key), "key"

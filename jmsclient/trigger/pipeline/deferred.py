@@ -1,6 +1,7 @@
 """Holds unsettled messages outside the buffer.
 
-These are copies of running messages, which are checked again later, and failed messages that wait to be released.
+There are two kinds. A *copy* is another delivery of a message that is still running, and is checked against the history again
+later. A failed message waits to be released.
 
 Requires the pipeline lock. Rules: IF-12, TR-67.
 """
@@ -27,8 +28,8 @@ class DeferredMessages:
 
     At most half the window may wait. Any further message is released at once, and fetching pauses until a message is due.
 
-    A copy of a message that runs in this trigger is due as soon as that run ends. `hold_limit` is the broker's limit in seconds for
-    unacknowledged messages. A message is released after half that time, counted from its arrival (RA-15).
+    Another delivery of a message that runs in this trigger is due as soon as that run ends. `hold_limit` is the broker's limit in
+    seconds for unacknowledged messages. A message is released after half that time, counted from its arrival (RA-15).
     """
 
     def __init__(
@@ -46,13 +47,15 @@ class DeferredMessages:
         self._sequence = count()
         self._copies: list[tuple[float, int, Arrival, Key]] = []
         self._failed: list[tuple[float, int, WorkItem, Outcome]] = []
-        self._ended_keys: deque[Key] = deque()  # the keys of copies whose original delivery has ended; any thread may append
+        # The history keys of running messages that have ended while another delivery waited for them. Any thread may append.
+        self._ended_keys: deque[Key] = deque()
         self._reported_ids: deque[str | None] = deque(maxlen=context.declaration.window)
         """The ids of the messages for which `order_waits` has been emitted."""
         self._rechecked_tokens: deque[str] = deque(maxlen=context.declaration.window)
-        """The tokens of runs that had already ended when a copy arrived, so that the copy was rechecked at once.
+        """The tokens of runs that had already ended when another delivery of their message was deferred.
 
-        Such a run may have left its entry in progress. The copy then waits normally, as it would for another worker's run.
+        That delivery is rechecked at once, but only once per run, because the run may have left its entry in progress. The delivery
+        then waits normally, as it would for another worker's run.
         """
 
     def __len__(self) -> int:
@@ -134,7 +137,10 @@ class DeferredMessages:
             self._intake.start()
 
     def deadlines(self, *, can_take: bool) -> list[float]:
-        """Return the times at which messages become due. `can_take` is whether a handler is free to take a due copy."""
+        """Return the times at which messages become due.
+
+        `can_take` is whether a handler is free for a message that is rechecked.
+        """
         deadlines = [self._failed[0][0]] if self._failed else []
         if not self._copies:
             return deadlines
@@ -170,9 +176,9 @@ class DeferredMessages:
         )
 
     def _has_just_ended(self, item: WorkItem) -> bool:
-        """Return whether this copy waits for a handler run of this trigger that has ended since the history reported it as running.
+        """Return whether the run that this delivery waits for has ended since the history reported it as running.
 
-        The result is True at most once per run.
+        Only runs of this trigger count. The result is True at most once per run.
         """
         entry = item.entry
         if (
@@ -191,13 +197,13 @@ class DeferredMessages:
         self._wake()
 
     def _expedite_unblocked_copies(self, now: float) -> None:
-        """Make each deferred copy due now if the delivery that it waits for has left the trigger."""
+        """Make each deferred delivery due now if the running delivery that it waits for has left the trigger."""
         ended = {self._ended_keys.popleft() for _ in range(len(self._ended_keys))}
         self._copies = [(now if key in ended else due, order, arrival, key) for due, order, arrival, key in self._copies]
         heapq.heapify(self._copies)
 
     def _take_matching(self, predicate: Callable[[Arrival], bool]) -> list[Arrival]:
-        """Remove and return the copies that satisfy `predicate`, in the order in which they are due."""
+        """Remove and return the deliveries that wait to be rechecked and satisfy `predicate`, earliest first."""
         removed = sorted((entry for entry in self._copies if predicate(entry[2])), key=lambda entry: entry[:2])
         self._copies = [entry for entry in self._copies if not predicate(entry[2])]
         heapq.heapify(self._copies)

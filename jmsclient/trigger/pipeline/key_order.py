@@ -1,7 +1,7 @@
 """Implements `order_by`: messages with the same key run in order, and different keys run concurrently.
 
-A message with a busy key stays in the buffer, so there is no second queue. Busy keys are recomputed in each loop iteration, so
-a key cannot stay busy after its message has left.
+A key is *busy* while an earlier message with that key is unfinished. A message with a busy key stays in the buffer, so there is no
+second queue. Busy keys are recomputed in each loop iteration, so a key cannot stay busy after its message has left.
 
 Requires the pipeline lock. Rules: TR-71.
 """
@@ -25,7 +25,7 @@ MayRun = Callable[[Arrival], bool]
 
 
 class KeyOrder:
-    """Selects the buffered messages whose `order_by` key is not busy."""
+    """Selects the buffered messages that may run, because no earlier message with the same `order_by` key is unfinished."""
 
     def __init__(
         self,
@@ -47,7 +47,7 @@ class KeyOrder:
     def create_filter(self) -> MayRun:
         """Return a predicate for whether a message may run now.
 
-        Call the predicate on messages in order, because each accepted message makes its key busy.
+        Call the predicate on messages in order, because each accepted message blocks the later ones with the same key.
         """
         in_flight = self._in_flight
         items = (*self._claim_batcher.waiting.values(), *in_flight.running.values())

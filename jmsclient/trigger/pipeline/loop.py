@@ -1,11 +1,11 @@
-"""A trigger's main loop: claim → decide → run → send → complete → settle, one group at a time.
+"""A trigger's main loop: claim → decide → run → send → complete → settle, for several messages at a time.
 
-Only the holder of the pipeline lock uses the buffer, history and timers. Each iteration takes messages for the free handlers,
-sends completions and claims in one history call, settles, starts handlers and collects results. A completion never waits for
-another message. `policies/` handles the exceptional cases, and `build.py` creates the parts.
+Only the holder of the pipeline lock uses the buffer, history and timers. Each iteration takes messages for the free handlers, sends
+completions and claims in one history call, settles, starts handlers and collects results. A completion never waits for another
+message. `policies/` handles the exceptional cases, and `build.py` creates the parts.
 
-Each unsettled message is in exactly one place: the buffer (or the history, if parked), `ClaimBatcher.waiting`,
-`InFlight.running`, `DeferredMessages`, or `Shutdown` (if it arrived after demand was withdrawn).
+Each unsettled message is in exactly one place: the buffer (or the history, if parked), `ClaimBatcher.waiting`, `InFlight.running`,
+`DeferredMessages`, or `Shutdown` (if it arrived after demand was withdrawn).
 
 Rules: TR-28, TR-37, TR-59, TR-61 to TR-66.
 """
@@ -146,7 +146,7 @@ class Pipeline:
 
     @property
     def rerun_standstill(self) -> Standstill | None:
-        """The current stall, if handlers are being rerun because their history transactions keep failing, or else None."""
+        """The `Standstill` (cause and duration) of handler reruns after repeatedly failed history transactions, or None."""
         return self._parts.failure_policy.history_policy.standstill
 
     def running_for(self, min_seconds: float) -> list[tuple[WorkItem, float]]:

@@ -56,7 +56,10 @@ class DecidedCopies(Receiver):
         return bool(self._active) and any(not self._active.isdisjoint(pair) for pair in self._predecessors.items())
 
     def tick(self, now: float) -> None:
-        """Poll for decided copies if a poll is due. The result replaces the waiting copies, so that none becomes stale."""
+        """Poll for decided copies if a poll is due.
+
+        The result replaces those that wait for a handler, so that none becomes stale.
+        """
         self._blocked = False
         if self._history is None or now < self._poll_at or self._in_flight.stopping:
             return
@@ -80,7 +83,7 @@ class DecidedCopies(Receiver):
         return decided
 
     def poll_now(self) -> None:
-        """Poll in the next loop iteration, because a copy may have a new decision."""
+        """Poll in the next loop iteration, because a parked message may have a new decision."""
         self._poll_at = 0.0
 
     def deadlines(self) -> list[float]:
@@ -108,12 +111,12 @@ class DecidedCopies(Receiver):
         return taken
 
     def _waits_for_predecessor(self, parked: ParkedMessage) -> bool:
-        """Return whether the copy's sends have to wait for those of the previous message of its batch."""
+        """Return whether the parked message's stored sends have to wait for those of the previous message of its batch."""
         predecessor = self._predecessors.get((parked.id, parked.source))
         if predecessor is None or self._history is None:
             return False
         if predecessor not in self._pending:
-            with suppress(HistoryUnavailableError):  # the copy waits for the next poll
+            with suppress(HistoryUnavailableError):  # the parked message waits for the next poll
                 if not has_sends_pending(self._history.lookup_many(self._declaration.name, [predecessor])[0]):
                     return False
             self._pending.add(predecessor)
@@ -125,7 +128,7 @@ class DecidedCopies(Receiver):
         try:
             is_set = parked.source == SET_SOURCE
             content = SetContent(parked.id, parked.envelope) if is_set else decode(parked.envelope)
-        except MessageFormatError as error:  # the copy stays in `_active`, so the error is logged only once
+        except MessageFormatError as error:  # the key stays in `_active`, so the error is logged only once
             name = self._declaration.name
             text = f"trigger {name!r}: the parked copy of {parked.id!r} cannot be read: {error}"
             emit("trigger", "parked_unreadable", text, level=logging.ERROR, trigger=name, id=parked.id)
@@ -137,10 +140,13 @@ class DecidedCopies(Receiver):
     # -- the `Receiver` interface -------------------------------------------------------------------------------------
 
     def request(self, count: int) -> None:
-        """Do nothing, because `tick` polls for copies."""
+        """Do nothing, because `tick` polls for parked messages."""
 
     def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
-        """Mark the copies as inactive. The next poll finds them again unless they were completed."""
+        """Record that this lane no longer processes these parked messages.
+
+        The next poll finds them again unless they were completed.
+        """
         for arrival in arrivals:
             arrival.settled = True
             key = arrival.tag.id, arrival.tag.source

@@ -1,7 +1,7 @@
 """Holds messages whose handlers have returned until their outgoing messages are confirmed.
 
-Each call keeps its handler slot, its lease and its `order_by` key meanwhile. That bounds memory and the number of In Doubt messages
-after a kill. Requires the pipeline lock.
+Meanwhile each call still counts against the concurrency limit, and keeps its lease and its `order_by` key. That bounds memory and
+the number of In Doubt messages after a kill. Requires the pipeline lock.
 
 Rules: TR-37, TR-71.
 """

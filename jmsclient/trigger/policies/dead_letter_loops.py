@@ -1,7 +1,8 @@
 """Recognizes messages that reach a trigger through a RabbitMQ dead letter exchange, either after a delay or in a retry loop.
 
-RabbitMQ 4 adds a *death* record to a message each time it dead-letters the message. The copies that a worker sends have no such
-records, so the worker counts their rounds through the loop in a property.
+In a retry loop, the exchange routes a failed message back to its queue. RabbitMQ 4 adds a *death* record to a message each time it
+dead-letters the message. A dead letter that a worker sends itself has no such records, so the worker counts its rounds through the
+loop in a property.
 
 Rules: TR-58.
 """
@@ -64,7 +65,7 @@ class DeadLetterLoop:
         return sum(count for count in counts if isinstance(count, int) and 0 < count < 1 << 31)
 
     def has_ended(self, max_deliveries: int) -> bool:
-        """Return whether the message is in a loop, and this was its last permitted delivery."""
+        """Return whether the message is in a dead letter retry loop, and this was its last permitted delivery."""
         rounds, deliveries = self.rounds, 1 if self.may_be_first_delivery else self._arrival.delivery_count
         return rounds > 0 and rounds + deliveries >= max_deliveries
 

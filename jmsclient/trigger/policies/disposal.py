@@ -115,7 +115,7 @@ class Disposal:
             self._destinations.append(fallback)
         self._has_fallback = fallback is not None
         self._refusals: dict[Destination, tuple[float, JmsClientError]] = {}
-        """For each destination that refused a copy, the time until which it is skipped and its error.
+        """For each destination that refused a dead letter, the time until which it is skipped and its error.
 
         Such a destination is skipped because some brokers close the connection at every refusal.
         """
@@ -188,7 +188,7 @@ class Disposal:
     def _reject_or_park(
         self, item: WorkItem, reason: str, error: BaseException | None = None, refusal: JmsClientError | None = None
     ) -> PolicySteps:
-        """Reject the message so that the broker dead-letters it, or else park it, because no queue accepts a copy."""
+        """Reject the message so that the broker dead-letters it, or else park it, because no queue accepts its dead letter."""
         if item.parked is None and self._may_reject():
             yield from self.release(item, State.FAILED)
             return self._reject(item, reason, error)
@@ -446,7 +446,7 @@ class Disposal:
 
 
 def _is_permanent(error: BaseException | None) -> bool:
-    """Return whether a send fails until the configuration changes: the queue is missing or forbidden, or cannot take the copy."""
+    """Return whether a send fails until the configuration changes: the queue is missing or forbidden, or rejects this message."""
     return error is not None and (isinstance(error, (ConfigurationError, *_MESSAGE_ERRORS)) or _is_permanent(error.__cause__))
 
 
@@ -507,7 +507,7 @@ def _parked_id(item: WorkItem, reason: str) -> str | None:
 
 
 def _digest(item: WorkItem) -> str:
-    """Return a short hash that is equal for all copies of a message, so that the message is parked only once."""
+    """Return a short hash of the body, which is equal for all deliveries of a message, so that the message is parked only once."""
     try:
         return (item.body_hash or body_hash(item.message)).hex()[:16]
     except MessageFormatError:

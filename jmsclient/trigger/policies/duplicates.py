@@ -84,7 +84,7 @@ class DuplicatePolicy:
         self.join_spec: JoinSpec | None = (
             declaration.join if declaration.join is not None and declaration.join.collects_sets else None
         )
-        """The trigger's AND or XOR join, or None. With such a join, messages are added to sets instead of being run."""
+        """The trigger's AND or XOR join, or None. With such a join, each message is stored in a join set instead of being run."""
         self.max_deliveries = maxsize if self.disposal.consumes_error_destination else declaration.max_deliveries
         """The highest delivery count at which a message still runs (TR-58)."""
 
@@ -313,7 +313,7 @@ class DuplicatePolicy:
             item.resolved = True
             decided = item.parked is not None
             return (yield from self._claim_again(item, take_over=True, despite_loss=True, decided=decided))
-        # Record the resolver's result, so that later copies need no resolver call.
+        # Record the resolver's result, so that later deliveries of the message need no resolver call.
         if isinstance(decision, Duplicate) and item.entry is not None:
             _adopt_claim(item)
             return MarkCompleted("resolver: duplicate")
@@ -360,7 +360,7 @@ class DuplicatePolicy:
         # Keep a message parked after a timeout under any policy, because its handler may still be running.
         timed_out = reason == "parked" and item.entry is not None and item.entry.reason == "timeout"
         policy = self._declaration.policy if item.parked is None and not timed_out else "park"
-        # A member of a join cannot run alone, and another message has its slot in the set.
+        # A message of a join cannot run alone, and its join set already has another message from the same destination.
         if policy == "run" and reason == "join_taken":
             policy = "park"
         if reason != "parked":

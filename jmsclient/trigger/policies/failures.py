@@ -124,7 +124,7 @@ class FailurePolicy:
             return (yield from self._disposal.park(item, "timeout"))
         if policy == "acknowledge":
             return MarkCompleted("given_up")
-        # Dead-lettering completes the entry, so that no worker can take over the claim for a copy of the message.
+        # Dead-lettering completes the entry, so that no worker can take over the claim for another delivery of the message.
         return (yield from self._disposal.dead_letter(item, f"{IN_DOUBT}timeout", error))
 
     # -- retries (TR-57) -----------------------------------------------------------------------------------------------
@@ -159,8 +159,8 @@ class FailurePolicy:
     def _retry(self, item: WorkItem, error: BaseException) -> PolicySteps:
         """Run the message again after a delay, without settling it (TR-57). If its retries are exhausted, suspend the trigger.
 
-        During the delay, the entry is `retrying` and keeps its lease. A copy on another worker therefore waits, and a crash leaves
-        the message New instead of In Doubt.
+        During the delay, the entry is `retrying` and keeps its lease. A delivery of the same message to another worker therefore
+        waits, and a crash leaves the message New instead of In Doubt.
         """
         in_flight, declaration = self._in_flight, self._declaration
         retry = declaration.retry

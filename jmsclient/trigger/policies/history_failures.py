@@ -42,11 +42,17 @@ class HistoryFailurePolicy:
         self._in_flight = in_flight
         self._disposal = disposal
         self._stalled: tuple[Standstill, int, float] | None = None
-        """The current stall, the count of completed messages at its start, and the time at which it expires."""
+        """The `Standstill` of repeatedly failed history transactions, or None.
+
+        It is stored with the `completed` counter at the last failure, and the time at which the standstill expires.
+        """
 
     @property
     def standstill(self) -> Standstill | None:
-        """The current stall, if history transactions keep failing and no message completes, or else None. Thread-safe."""
+        """The `Standstill` (cause and duration) while history transactions keep failing and no message completes, or None.
+
+        Thread-safe.
+        """
         if (stalled := self._stalled) is None:
             return None
         standstill, completed, expires_at = stalled
@@ -55,7 +61,7 @@ class HistoryFailurePolicy:
         )
 
     def refused(self, item: WorkItem, command: Command | None, error: HistoryDataError) -> PolicySteps:
-        """Dead-letter a message whose key, copy or outgoing messages the history cannot store.
+        """Dead-letter a message whose key, parked copy or outgoing messages the history cannot store.
 
         `on_error` does not apply, because the handler has not failed.
         """

@@ -1,4 +1,4 @@
-"""Decides how a message is added to the set of an AND or XOR join.
+"""Decides how a message of an AND or XOR join is added to its join set, the stored messages with the same activation id.
 
 Rules: TR-63, TR-70.
 """
@@ -47,7 +47,7 @@ class JoinPolicy:
         self._on_set_complete = on_set_complete
 
     def join(self, item: WorkItem, join: JoinSpec) -> PolicySteps:
-        """Add the message to the set of its activation id, instead of running it.
+        """Add the message to the join set for its activation id, instead of running it.
 
         A worker finds a complete set when it polls for decided copies, and runs the set once. A set that expires is parked.
         """
@@ -79,7 +79,7 @@ class JoinPolicy:
         return MarkCompleted("joined")
 
     def _slot(self, item: WorkItem, join: JoinSpec) -> str:
-        """Return the address of the destination that the message came from, which is its slot in an AND set.
+        """Return the address of the destination that the message came from. An AND join set holds one message per address.
 
         For a parked copy, read the address from its header, because the lane of any destination may process the copy.
         """

@@ -100,7 +100,10 @@ class CallRecord:
     publication: Publication | None = None
     """The progress of sending `outgoing`. None if an outbox or a broker transaction handles the messages."""
     predecessor: tuple[str, str] | None = None
-    """The id and source of the previous message in the batch whose sends are also unconfirmed and must be sent first."""
+    """The history id and id source of an earlier message of the batch, or None.
+
+    That message also has unconfirmed outgoing messages, which must be resent before those of this record.
+    """
     follow_up: CallRecord | None = None
     """The record for sends from the transaction's commit callbacks. The pipeline continues with it after the call has ended."""
     is_follow_up = False
@@ -140,7 +143,7 @@ class CallRecord:
             self.error = error
 
     def outgoing_of(self, token: str) -> Sequence[OutgoingMessage]:
-        """Return the outgoing messages of one message of the call, once the call has ended."""
+        """Return the outgoing messages that were sent for the received message with this token. The call must have ended."""
         return self._by_token.get(token, ()) if self.outgoing else ()
 
     def part_of(self, token: str) -> CallRecord:

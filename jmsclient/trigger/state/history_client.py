@@ -1,8 +1,9 @@
 """Batches a trigger's history commands and passes each reply to its callback.
 
-An unconfirmed command is resent with the same token, which is idempotent. An unconfirmed claim may instead be reported to its
-caller. That claim is then released once the store responds, in case it did succeed. If the store refuses a group of commands, the
-group is halved until the refused command is found, so that only its message fails.
+The commands that go to the store in one call are a *group*. An unconfirmed command is resent with the same token, which is
+idempotent. An unconfirmed claim may instead be reported to its caller. That claim is then released once the store responds, in case
+it did succeed. If the store refuses a group, the group is halved until the refused command is found, so that only its message
+fails.
 
 Requires the pipeline lock. Rules: TR-38, TR-39, TR-50, TR-53.
 """
@@ -47,7 +48,7 @@ DEAD_OWNER_DELAY = 5.0
 """The number of seconds within which a dead process's last writes are sure to have reached the history (TR-69)."""
 MAX_BACKGROUND_WRITES = 1000
 MIN_GROUP_SIZE = 64
-"""The number of queued commands at which a group is sent without waiting for `exchange`.
+"""The number of queued commands at which they are sent to the store without waiting for `exchange`.
 
 The threshold doubles with each call in flight, up to `MAX_GROUP_SIZE`.
 """
@@ -57,7 +58,7 @@ MAX_CALLS_IN_FLIGHT = 8
 
 
 class HistoryClient:
-    """Queues one lane's history commands, and sends them in groups."""
+    """Queues one lane's history commands, and sends many of them in each call to the store."""
 
     def __init__(self, history: DocumentHistory, clock: Clock) -> None:
         self._history = history
@@ -73,7 +74,7 @@ class HistoryClient:
         return self._command_count + len(self._sent)
 
     def add(self, command: Command, item: WorkItem, on_reply: OnReply, on_unconfirmed: OnUnconfirmed | None = None) -> None:
-        """Queue a command about a message for the next group.
+        """Queue a command about a message for the next call to the store.
 
         `on_reply` receives the item and the reply, and may add further commands. For a claim, `on_unconfirmed` is called instead if
         the store does not respond.
@@ -179,9 +180,10 @@ class HistoryClient:
             )
 
     def _isolate_refusal(self, group: list[QueuedCommands], error: HistoryDataError, on_refused: OnRefused | None) -> None:
-        """Resend the halves of a refused group, or report its only command.
+        """Find the command that made the store refuse this group of commands, by resending each half of the group.
 
-        Raises HistoryUnavailableError if the store fails, or refuses something that all of the trigger's messages share.
+        If the group has only one command, pass it to `on_refused`. Raises HistoryUnavailableError if the store fails, or refuses
+        something that all of the trigger's messages share.
         """
         single_commands: list[QueuedCommands] = [
             (batch.part(index, index + 1), [item], on_replies, on_unconfirmed)
@@ -208,7 +210,10 @@ class HistoryClient:
         return self._history.begin([queued[0] for queued in group]).replies()
 
     def _requeue_unconfirmed(self, group: list[QueuedCommands]) -> None:
-        """Requeue a group that the store did not confirm, and all groups sent after it. Call their `on_unconfirmed` callbacks."""
+        """Requeue the commands of a store call that was not confirmed, and of all later calls.
+
+        Call their `on_unconfirmed` callbacks.
+        """
         queued_later, self._waiting, self._command_count = self._waiting, [], 0
         for other, sent in self._sent:
             sent.abandon()
@@ -307,7 +312,7 @@ class HistoryCommands:
         return Park(**self.key(item), history_ttl=self._ttl, envelope=envelope, reason=reason, delivery_count=count, owner=owner)
 
     def join(self, item: WorkItem, join: JoinSpec, activation: str, slot: str, envelope: bytes) -> Join:
-        """Return the command that stores a copy of the message in a slot of its activation's set."""
+        """Return the command that stores the message in the join set for `activation`. `slot` names its place in that set."""
         return Join(
             trigger=self._trigger,
             id=stored_id(activation),

@@ -89,7 +89,7 @@ class InFlight:
             context: The lane's settings and services.
             intake: The lane's buffer, through which messages are settled.
             unseen: The messages that no handler had seen when the connection was lost.
-            copy_waiters: Tracks the copies in any lane that wait for a running message (TR-67).
+            copy_waiters: Tracks the deliveries in any lane that wait for a running delivery of the same message (TR-67).
             peer: Returns the connected broker, for tracing.
             flush: Waits until the broker has processed the settlements.
             commit: In a transacted lane, commits the messages that were accepted without a handler.
@@ -169,7 +169,7 @@ class InFlight:
         running = self.running
         for item in items:
             running.pop(id(item), None)
-        if self.copy_waiters.callbacks:  # another lane registered a waiting copy after the check above
+        if self.copy_waiters.callbacks:  # another lane deferred a delivery after the check above
             for item in items:
                 self._notify_copies(item)
         self._accepted += [item.arrival for item in items]
@@ -229,7 +229,7 @@ class InFlight:
         self._settlements.append((arrival, outcome))
 
     def _notify_copies(self, item: WorkItem) -> None:
-        """Notify the deferred copies of this message that they need not wait any longer."""
+        """Notify the deferred deliveries of the same message, in any lane, that this delivery has ended."""
         self.copy_waiters.notify((item.id, item.source))
 
     def settle(self) -> None:
@@ -261,7 +261,7 @@ class InFlight:
 
     @contextmanager
     def _keeping_order(self, heads: Sequence[Arrival]) -> Iterator[None]:
-        """Ensure that `heads`, which the block releases, are redelivered before the messages behind them (TR-62, TR-71).
+        """Ensure that the ordered messages `heads`, which the block releases, are redelivered before later messages (TR-62, TR-71).
 
         Those later messages are released too, because they would otherwise run first. A serial trigger releases its whole buffer,
         and other triggers the messages with the same keys. Fetching resumes only after the broker has requeued them all.
@@ -307,7 +307,7 @@ class InFlight:
                 write_later = partial(self._context.history.write_later, command)
                 self._context.history.add(command, item, lambda item, reply: None, write_later)
 
-    # -- completing in the history ------------------------------------------------------------------------------------
+    # -- completions and leases in the history ------------------------------------------------------------------------
 
     def owner_died(self, entry: Entry) -> bool:
         """Return whether the entry's owner is known to be dead while its lease still has a long time to run (TR-69)."""
@@ -324,7 +324,7 @@ class InFlight:
             self._context.history.add(unclaimed_completion(self._context.declaration, item), item, self._on_completion_reply)
             return
         if not item.claimed:
-            # Record the completion later, so that a later copy of the message is a Duplicate.
+            # Record the completion later, so that another delivery of the message is a Duplicate.
             if item.unrecorded and self._context.history is not None and item.id is not None:
                 self._context.history.write_later(self._context.commands.complete(item, outcome), item)
             self._acknowledge_completed(item, recorded=False)
@@ -333,7 +333,7 @@ class InFlight:
         self._context.history.add(self._context.commands.complete(item, outcome), item, self._on_completion_reply)
 
     def complete_all(self, items: Sequence[WorkItem]) -> None:
-        """Complete the messages of successful calls, in groups with the same id source."""
+        """Complete the messages of successful calls. Consecutive messages with the same id source share one `CommandBatch`."""
         group: list[WorkItem] = []
         for item in items:
             if item.call.state is RECORDED or not item.claimed:

@@ -17,7 +17,7 @@ Key = tuple[str | None, str | None]
 
 
 class CopyWaiters:
-    """Notifies deferred copies when the message that they wait for leaves any lane of the trigger. Thread-safe.
+    """Notifies deferred deliveries (copies) when the running delivery of their message leaves any lane of the trigger. Thread-safe.
 
     Two lanes can race. The lane with the original first removes the message and then checks for callbacks. The lane with the copy
     first registers its callback and then checks whether the original is still running. At least one lane therefore sees the other's
@@ -134,7 +134,7 @@ class LaneGroup:
     suspended: LaneReasons = field(default_factory=LaneReasons)
     outages: LaneReasons = field(default_factory=LaneReasons)
     history_standstills: dict[object, Standstill] = field(default_factory=dict)
-    """The stall of each lane that is waiting for the history. A lane changes only its own entry."""
+    """The cause and duration of each lane's current wait for the history. A lane changes only its own entry."""
     copy_waiters: CopyWaiters = field(default_factory=CopyWaiters)
     rate_limiter: RateLimiter | None = None
     stuck_calls: StuckCalls = field(default_factory=StuckCalls)

@@ -40,7 +40,7 @@ class OutgoingMessage:
 
 
 class PublicationPart:
-    """The unconfirmed messages of a publication for one destination, in order."""
+    """The unconfirmed messages that one handler call sends to one destination, in order."""
 
     __slots__ = ("destination", "messages", "span")
 

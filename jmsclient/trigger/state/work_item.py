@@ -42,7 +42,7 @@ def is_usable_id(text: str) -> bool:
 
 
 def history_id(content: Content) -> tuple[str, str] | None:
-    """Return a message's history id and the source of that id, or None if it has no usable id (TR-32).
+    """Return a message's history id and the source of that id ("uuid" or "JMSMessageID"), or None if it has no usable id (TR-32).
 
     The `uuid` property takes precedence over JMSMessageID. Raises MessageFormatError if the properties cannot be decoded.
     """
@@ -69,7 +69,8 @@ def body_hash(message: Message, parts: bool | Callable[[Message], bytes | str] =
 class WorkItem:
     """The state of one delivery. `call` holds the result of its handler call.
 
-    `id` and `source` are None if the message has no id or is not checked. While `claimed` is true, `token` identifies the claim.
+    `id` is the message's id in the history, and `source` names where that id came from, such as "uuid". Both are None if the
+    message has no usable id. While `claimed` is true, `token` identifies the claim.
     """
 
     # The defaults are class attributes, so that an instance stores only the values that change.
