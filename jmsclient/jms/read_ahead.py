@@ -169,7 +169,7 @@ class ReadAhead:
 
     @property
     def refused(self) -> int:
-        """The number of fetched messages that were refused without delivery."""
+        """Always 0. Backends refuse filtered and undecodable messages before they reach the buffer."""
         return self._intake.counters.refused
 
     @property
