@@ -204,7 +204,8 @@ def _check_timeout(declaration: Declaration) -> None:
     """Reject `timeout` with a SQLite history transaction, because an abandoned handler would keep the database locked."""
     if declaration.timeout is None or declaration.history is None or not declaration.same_transaction:
         return
-    # Skip the check if the database is down. Such a database is not a SQLite file, and the trigger will start suspended.
+    # Skip the check if the database is down. A database that can be down is not a SQLite file, and the trigger will start
+    # suspended.
     with suppress(HistoryUnavailableError):
         if declaration.history.has_single_writer():
             raise ConfigurationError(

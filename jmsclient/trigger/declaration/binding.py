@@ -204,7 +204,7 @@ class SetCall:
 
 
 def _set_element_type(hint: Any) -> Any:
-    """Return the type that each message is converted to for this annotation of a join handler.
+    """Return the type to which each message of a join set is converted, given the annotation of a handler's parameter.
 
     `Delivery` is returned unchanged, because all messages of a join set share one delivery.
     """

@@ -69,7 +69,7 @@ class MessageArguments:
         self.items: Sequence[WorkItem] = (item,)
 
     def close(self) -> SendRequests:
-        """Mark the delivery's handler as returned, and return the sends that it queued."""
+        """Record that the handler has returned, and return the sends that it queued."""
         token = self.items[0].token
         return [(token, pending) for pending in self._delivery.mark_returned()]
 

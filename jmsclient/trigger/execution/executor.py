@@ -186,9 +186,9 @@ class HandlerExecutor:
             self._loop.stop(timeout)
 
     def _create_jobs(self, ready: Sequence[WorkItem | ResolverCall]) -> Sequence[Job]:
-        """Return a job with a new `CallRecord` for each message or batch, and add the jobs to `busy`.
+        """Return a job with a new `CallRecord` for each message or batch, and count the jobs in `busy`.
 
-        Resolver calls pass through.
+        Resolver calls are already jobs, and are returned unchanged.
         """
         chain = self._chain
         if instruments.tracer is not chain.tracer or instruments.log_context is not chain.log_context:

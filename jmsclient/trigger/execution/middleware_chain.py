@@ -37,7 +37,10 @@ class WorkCall(HandlerCall):
 
 
 class MiddlewareChain:
-    """Wraps `execute` and `execute_async` in middleware, the first outermost. Resolver calls pass through."""
+    """Wraps `execute` and `execute_async` in middleware.
+
+    The first middleware in the list is the outermost. Resolver calls bypass the middleware.
+    """
 
     def __init__(
         self,
@@ -102,7 +105,10 @@ class MiddlewareChain:
         )
 
     def _record_result(self, record: CallRecord, result: BaseException | None) -> None:
-        """Record the error that left the middleware, or None, as the call's result, unless that could lose or repeat a message."""
+        """Record the middleware's outcome as the call's result, unless that could lose or repeat a message.
+
+        `result` is the error that the outermost middleware raised, or None if it raised none.
+        """
         if result is None or record.error is not None:
             record.overrule(result)
         elif record.state in (COMMITTED, RECORDED):

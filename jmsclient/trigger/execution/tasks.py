@@ -88,7 +88,7 @@ class HandlerLoop:
             try:
                 await (await_contained(awaitable) if asyncio.iscoroutine(awaitable) else awaitable)
                 result.set_result(None)
-            except BaseException as error:  # noqa: BLE001  raised on the calling thread
+            except BaseException as error:  # noqa: BLE001  # the error is re-raised on the calling thread
                 result.set_exception(error)
 
         tasks: list[asyncio.Task[None]] = []  # keeps the task alive, because the event loop holds only weak references

@@ -283,7 +283,7 @@ class HandlerThreads:
         """Start a thread. If the system refuses, the existing threads do the work. Requires the lock."""
         number = self._unused_numbers[-1]
         name = f"jmsclient-{self._name}-handler-{number}"
-        # A daemon, because a handler that never returns must not keep the process alive after the grace period.
+        # Use a daemon thread, because a handler that never returns must not keep the process alive after the grace period.
         thread = threading.Thread(target=self._serve, args=(IDLE_TIMEOUT,), name=name, daemon=True)
         # Register the thread before it starts, so that `owns_current_thread` is true from its first job.
         self._threads[thread] = number

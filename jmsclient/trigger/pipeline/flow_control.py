@@ -49,7 +49,7 @@ class PrefetchPacer:
             buffer.max_prefetched = declaration.batch + declaration.capacity if rate_limiter is None else rate_limiter.burst_size
 
     def update(self, now: float, free: int) -> None:
-        """Update the prefetch limit just before `free` handlers take messages from the buffer."""
+        """Update the prefetch limit just before the handlers take up to `free_slots` messages from the buffer."""
         buffer = self._buffer
         waiting = len(buffer.queue)
         taken = buffer.fetched - waiting
@@ -170,7 +170,9 @@ class FlowControl:
             self._intake.request_window()
 
     def request_more(self, free: int) -> None:
-        """Request `free` more messages if the window allows, because all buffered messages are blocked while handlers are idle."""
+        """Request `free_slots` more messages if the window allows, because all buffered messages are blocked while handlers are
+        idle.
+        """
         buffer = self._intake.buffer
         buffer.max_prefetched = max(buffer.max_prefetched, len(buffer.queue) + free)
         self._intake.top_up()

@@ -31,7 +31,7 @@ class HistoryStatus:
     def add_unclaimed(self, item: WorkItem) -> None:
         """Remember a message whose claim the history did not confirm.
 
-        Release a parked copy instead, because the history keeps it.
+        If the message is a parked copy, release it instead, because the history still stores that copy.
         """
         if item.parked is not None:
             self._in_flight.release(item, RELEASE)

@@ -58,7 +58,7 @@ class DecidedCopies(Receiver):
     def tick(self, now: float) -> None:
         """Poll for decided copies if a poll is due.
 
-        The result replaces those that wait for a handler, so that none becomes stale.
+        The polled copies replace the copies that are waiting for a handler, so that no waiting copy becomes stale.
         """
         self._blocked = False
         if self._history is None or now < self._poll_at or self._in_flight.stopping:

@@ -67,7 +67,7 @@ class PendingSends:
         self._queue.withdraw(list(self._jobs), force=force)
 
     def _record_per_message(self, items: Sequence[WorkItem], publication: Publication) -> None:
-        """Give each message of a call the result of its own sends."""
+        """Give each received message of a call its own `CallRecord`, which holds the result of that message's sends."""
         previous = None
         for item in items:
             call = item.call = item.call.part_of(item.token)

@@ -35,7 +35,7 @@ class Throttle:
         """The time at which to try again, if the last iteration was throttled."""
 
     def acquire_permits(self, now: float, free: int) -> int:
-        """Acquire permits for up to `free` messages, and return how many the rate limit allows."""
+        """Acquire permits for up to `free_slots` messages, and return how many the rate limit allows."""
         if self._limiter is None or free <= 0:
             return free
         self._permits = self._limiter.acquire(now, free)
@@ -44,7 +44,9 @@ class Throttle:
         return self._permits
 
     def limit_to_batches(self, now: float, free: int) -> int:
-        """Return how many of `free` messages to take from the buffer: only full batches, until `batch_wait` is over."""
+        """Return how many messages to take from the buffer, at most `free_slots`. Allow only full batches until `batch_wait` is
+        over.
+        """
         buffered = self._in_flight.intake.buffered
         if not self._batch_wait or self._in_flight.stopping:
             return free

@@ -21,7 +21,7 @@ from jmsclient.trigger.state.in_flight import InFlight
 RESERVED_FRACTION = 0.2
 """The final fraction of the grace period, in which no handler starts.
 
-A handler that is cut off would leave its message In Doubt.
+A handler that is still running when the grace period ends would leave its message In Doubt.
 """
 DURATION_MARGIN = 1.5
 """The safety factor for starting a handler: the time left must be at least this multiple of the handler's usual duration."""

@@ -74,7 +74,7 @@ class DeadLetterLoop:
         return [] if any(death.get("queue") == _EXIT_QUEUE.name for death in self._deaths) else [_EXIT_QUEUE]
 
     def dead_letter_properties(self) -> dict[str, PropertyValue]:
-        """Return the properties that record one more round through the loop on the message's dead letter."""
+        """Return the properties to add to the message's dead letter. They count one more pass through the retry loop."""
         return {ROUNDS: self.rounds + 1} if self._is_rabbitmq else {}
 
     def replacement_properties(self) -> dict[str, PropertyValue]:

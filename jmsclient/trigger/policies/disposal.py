@@ -267,7 +267,7 @@ class Disposal:
             if _is_invalid_message(refusal):
                 continue  # do not skip this destination in future, because it may accept other messages
             if isinstance(refusal.__cause__, NotAQueueError):
-                continue  # an exchange routed this message nowhere, but may route the next
+                continue  # a RabbitMQ exchange routed this message to no queue, but may route the next message
             if not isinstance(refusal, NotAQueueError):
                 self._refusals[destination] = (self._clock.monotonic() + MAX_COPY_DELAY, refusal)
             elif len(destinations) > 1:

@@ -50,7 +50,10 @@ REDELIVERY_DELAY = 1.0
 
 
 class DuplicatePolicy:
-    """Classifies messages. Creates `Disposal`, `FailurePolicy` and `JoinPolicy` from its arguments."""
+    """Classifies each message as New, Duplicate or In Doubt, and decides what happens to it.
+
+    The constructor also creates the lane's `Disposal`, `FailurePolicy` and `JoinPolicy`.
+    """
 
     def __init__(
         self,

@@ -153,7 +153,7 @@ class CallRecord:
         return part
 
     def send_after_commit(self, message: OutgoingMessage) -> None:
-        """Add a message that a commit callback sends to `follow_up`, the record for sends after the commit."""
+        """Add a commit callback's outgoing message to `follow_up`, the record for sends after the commit."""
         if self.follow_up is None:
             self.follow_up = CallRecord()
             self.follow_up.state, self.follow_up.is_follow_up, self.follow_up.outgoing = RETURNED, True, []

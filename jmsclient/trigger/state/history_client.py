@@ -252,7 +252,7 @@ def _ignore_replies(_: Sequence[WorkItem], __: Sequence[Reply]) -> None:
 
 
 class HistoryCommands:
-    """Builds the history commands of one trigger. `worker` is the owner that claims record."""
+    """Builds the history commands of one trigger. Each claim records `worker` as its owner."""
 
     def __init__(self, declaration: Declaration, worker: str = "") -> None:
         self._trigger = declaration.name
