@@ -78,7 +78,7 @@ class RunningTrigger:
         self._clock = clock
         self._is_elastic = is_elastic
         self._counters = [Counters() for _ in lane_declarations(declaration)]
-        self._swept_at_start = self._swept_at_reset = self._swept
+        self._swept_at_start = self._swept_at_reset = self._swept_entries
         self._state_lock = threading.Lock()  # guards the set of lanes; held while the trigger is being disabled or enabled
         self._disabled = False
         self._on_failed = on_failed
@@ -232,13 +232,13 @@ class RunningTrigger:
     @property
     def counters(self) -> dict[str, float]:
         """The counters since the start or `reset_counters`. Times are seconds. `sweeper_removed` covers the whole history."""
-        swept = self._swept - self._swept_at_reset
+        swept = self._swept_entries - self._swept_at_reset
         return {**total([counters.as_dict() for counters in self._counters]), "sweeper_removed": swept}
 
     @property
     def totals(self) -> dict[str, float]:
         """The counters since the start, unaffected by `reset_counters`."""
-        swept = self._swept - self._swept_at_start
+        swept = self._swept_entries - self._swept_at_start
         return {**total([counters.since_start() for counters in self._counters]), "sweeper_removed": swept}
 
     @property
@@ -285,11 +285,11 @@ class RunningTrigger:
         Returns:
             The previous values.
         """
-        previous, self._swept_at_reset = self._swept_at_reset, self._swept
+        previous, self._swept_at_reset = self._swept_at_reset, self._swept_entries
         return {**total([counters.reset() for counters in self._counters]), "sweeper_removed": self._swept_at_reset - previous}
 
     @property
-    def _swept(self) -> int:
+    def _swept_entries(self) -> int:
         history = self.declaration.history
         return 0 if history is None else history.swept
 

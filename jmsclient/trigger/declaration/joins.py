@@ -71,10 +71,10 @@ class SetContent(Content):
 
     __slots__ = ("activation", "kind", "members", "message_id")
 
-    def __init__(self, activation: str, copy: bytes) -> None:
+    def __init__(self, activation_id: str, copy: bytes) -> None:
         """Decode the set's messages from `copy`, their stored form. Raises MessageFormatError if they are unreadable."""
-        self.activation = activation
-        self.message_id = activation
+        self.activation = activation_id
+        self.message_id = activation_id
         self.kind = MessageKind.STREAM
         self.members: list[EnvelopeContent] = [decode(frame) for frame in split_frames(copy)]
 

@@ -22,7 +22,7 @@ from jmsclient.trigger.middleware import HandlerCall, Middleware
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 FIELDS = ("jms_trigger", "jms_message_id", "jms_attempt")
-_CALL: ContextVar[tuple[str, Job] | None] = ContextVar("jmsclient_call", default=None)
+_CURRENT_JOB: ContextVar[tuple[str, Job] | None] = ContextVar("jmsclient_call", default=None)
 
 
 class HandlerLogFilter(logging.Filter):
@@ -41,7 +41,7 @@ class HandlerLogFilter(logging.Filter):
         instruments.log_context = True
 
     def filter(self, record: logging.LogRecord) -> bool:
-        call = _CALL.get()
+        call = _CURRENT_JOB.get()
         for name, value in zip(FIELDS, self._defaults if call is None else _fields(*call), strict=False):
             vars(record).setdefault(name, value)
         return True
@@ -60,15 +60,15 @@ class LogContext:
         self._execute_async = execute_async
 
     def execute(self, job: Job) -> None:
-        token = _CALL.set((self._trigger, job))
+        token = _CURRENT_JOB.set((self._trigger, job))
         try:
             self._execute(job)
         finally:
-            _CALL.reset(token)
+            _CURRENT_JOB.reset(token)
 
     async def execute_async(self, job: Job) -> None:
         """Run the job. The variable needs no reset, because each job has its own task and context."""
-        _CALL.set((self._trigger, job))
+        _CURRENT_JOB.set((self._trigger, job))
         await self._execute_async(job)
 
 

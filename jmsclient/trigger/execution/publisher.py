@@ -27,7 +27,14 @@ from jmsclient.message import Message, PlainContent
 from jmsclient.message.copies import faithful_copy, keep_identity
 from jmsclient.transport.contract import NotAQueueError, Transport, TransportSession
 from jmsclient.trigger.delivery import PendingMessage
-from jmsclient.trigger.execution.send_queue import ATTEMPT_TIMEOUT, FIRST_DELAY, MAX_DELAY, SEND_TIMEOUT, SendMode, SendQueue
+from jmsclient.trigger.execution.send_queue import (
+    ATTEMPT_TIMEOUT,
+    FIRST_RETRY_DELAY,
+    MAX_RETRY_DELAY,
+    SEND_TIMEOUT,
+    SendMode,
+    SendQueue,
+)
 from jmsclient.trigger.execution.send_watch import SendWatch
 from jmsclient.trigger.execution.transaction import RolledBackError
 from jmsclient.trigger.state.call_record import SENDING, CallRecord
@@ -168,7 +175,7 @@ class Publisher:
                     raise
                 if not delay:
                     self.queue.warn_of_delay(part.destination, error)
-            delay = next_delay(delay, FIRST_DELAY, MAX_DELAY)
+            delay = next_delay(delay, FIRST_RETRY_DELAY, MAX_RETRY_DELAY)
             self._clock.wakeup().wait(delay)
 
     def _find_refused(self, senders: SenderCache, part: PublicationPart) -> dict[str, BaseException] | None:

@@ -29,7 +29,7 @@ MAX_THREADS = 4
 ATTEMPT_TIMEOUT = 0.5
 """Seconds that one send attempt waits for credit or a connection before it frees its thread for other destinations."""
 SEND_TIMEOUT = 30.0
-FIRST_DELAY, MAX_DELAY = 0.02, 1.0
+FIRST_RETRY_DELAY, MAX_RETRY_DELAY = 0.02, 1.0
 REFUSAL_TIMEOUT = 60.0
 """Seconds for which a message is retried if the broker's refusal does not indicate whether it is temporary."""
 
@@ -253,7 +253,7 @@ class SendQueue:
         backlog.waiting[:0] = to_retry
         is_blocked = bool(to_retry) and error is not None and not is_permanent(error)
         backlog.error = error if is_blocked else None
-        backlog.delay = next_delay(backlog.delay, FIRST_DELAY, MAX_DELAY) if is_blocked and not confirmed else 0.0
+        backlog.delay = next_delay(backlog.delay, FIRST_RETRY_DELAY, MAX_RETRY_DELAY) if is_blocked and not confirmed else 0.0
         backlog.retry_at = self._clock.monotonic() + backlog.delay
         self._drop_if_empty(backlog)
         return is_blocked

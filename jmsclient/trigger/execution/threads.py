@@ -124,8 +124,8 @@ class InlineMode:
 class ThreadCommand(Enum):
     """A request to a waiting handler thread."""
 
-    WORK = "work"
-    WATCH = "watch"
+    RUN_JOBS = "work"
+    WATCH_PIPELINE = "watch"
     END = "end"
 
 
@@ -199,7 +199,7 @@ class HandlerThreads:
         If the pipeline's thread is to run the next handlers itself, make a handler thread watch it for slow calls.
         """
         if self._is_adaptive and self.inline_mode.on_group_finished():
-            self._send_command(ThreadCommand.WATCH)
+            self._send_command(ThreadCommand.WATCH_PIPELINE)
 
     def run_inline(self, jobs: Sequence[Job], resume_loop: ResumeLoop) -> bool:
         """Run the jobs on the calling thread, which runs the pipeline's loop.
@@ -248,7 +248,7 @@ class HandlerThreads:
                 if self._retire():
                     return
                 continue
-            if command is ThreadCommand.WATCH:
+            if command is ThreadCommand.WATCH_PIPELINE:
                 command = self._watch()
             if command is ThreadCommand.END:
                 self._commands.put(command)  # pass the command on to the next thread
@@ -270,7 +270,7 @@ class HandlerThreads:
     def _wake(self) -> None:
         if not self._waking:
             self._waking = True
-            self._send_command(ThreadCommand.WORK)
+            self._send_command(ThreadCommand.RUN_JOBS)
 
     def _send_command(self, command: ThreadCommand) -> None:
         with self._lock:
@@ -338,7 +338,7 @@ class HandlerThreads:
                 if (calls == last_calls or checks >= MAX_CHECKS_PER_GROUP) and mode.take_over():
                     self._share_inline_jobs()
                     assert self._resume_loop is not None
-                    return ThreadCommand.END if self._resume_loop() else ThreadCommand.WORK
+                    return ThreadCommand.END if self._resume_loop() else ThreadCommand.RUN_JOBS
                 last_calls, last_groups = calls, groups
             else:
                 if command is ThreadCommand.END:
@@ -348,4 +348,4 @@ class HandlerThreads:
                 # Clear the flag before `active` is read again, so that no wakeup is lost. The command itself can be ignored,
                 # because the pipeline's thread runs the jobs while inline mode is active.
                 self._waking = False
-        return ThreadCommand.WORK
+        return ThreadCommand.RUN_JOBS

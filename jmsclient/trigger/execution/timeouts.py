@@ -33,7 +33,7 @@ from jmsclient.trigger.state.work_item import ResolverCall
 
 IDLE_TIMEOUT = 20.0
 """Seconds without a call after which a call thread ends."""
-CLOCK_INTERVAL = 0.1
+DEADLINE_CHECK_INTERVAL = 0.1
 """Seconds between checks of an async handler's deadline.
 
 The deadline is polled, because the event loop's own timers would ignore a test's clock.
@@ -147,7 +147,7 @@ class HandlerTimeout:
 
         If a thread is still working for the handler, abandon the call instead, because cancellation does not stop a thread.
         """
-        loop, limit = asyncio.get_running_loop(), asyncio.timeout(None)
+        loop, timeout_scope = asyncio.get_running_loop(), asyncio.timeout(None)
         deadline = self._clock.monotonic() + self._seconds
         handle: asyncio.TimerHandle
         has_running_thread = False
@@ -155,18 +155,18 @@ class HandlerTimeout:
         def check() -> None:
             nonlocal handle, has_running_thread
             if (remaining := deadline - self._clock.monotonic()) > 0:
-                handle = loop.call_later(min(remaining, CLOCK_INTERVAL), check)
+                handle = loop.call_later(min(remaining, DEADLINE_CHECK_INTERVAL), check)
             else:
-                limit.reschedule(loop.time())
+                timeout_scope.reschedule(loop.time())
                 has_running_thread = thread_jobs.are_running()
 
-        handle = loop.call_later(min(self._seconds, CLOCK_INTERVAL), check)
+        handle = loop.call_later(min(self._seconds, DEADLINE_CHECK_INTERVAL), check)
         try:
             with tracking_thread_jobs(loop, coroutine) as thread_jobs:
-                async with limit:
+                async with timeout_scope:
                     await await_contained(coroutine)
         except Exception as error:
-            if not limit.expired():
+            if not timeout_scope.expired():
                 raise
             traceback = (error.__cause__ or error).__traceback__  # the cancellation's traceback shows where the handler waited
             if has_running_thread or thread_jobs.are_running():

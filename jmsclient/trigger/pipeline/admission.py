@@ -74,22 +74,22 @@ class AdmissionControl:
             throttle.wake_at = None
         if self.is_paused():
             return
-        free = self.free_slots() if throttle is None else throttle.acquire_permits(now, self.free_slots())
+        free_slots = self.free_slots() if throttle is None else throttle.acquire_permits(now, self.free_slots())
         may_run = None if self._key_order is None else self._key_order.create_filter()
         if self._may_take_decided() and (not self.one_per_commit or self._flow_control.pause_fetching()):
-            for arrival in self._decided.take(free, may_run):
+            for arrival in self._decided.take(free_slots, may_run):
                 self._claim_batcher.submit_parked(arrival)
-                free = min(free - 1, self.free_slots())
-        if free > 0:
-            self._flow_control.request(now, free)
-        arrivals = self._deferred.take(now, free)
+                free_slots = min(free_slots - 1, self.free_slots())
+        if free_slots > 0:
+            self._flow_control.request(now, free_slots)
+        arrivals = self._deferred.take(now, free_slots)
         if throttle is not None and not arrivals:
-            free = throttle.limit_to_batches(now, free)
-        if free > len(arrivals) and not self._is_buffer_blocked():
+            free_slots = throttle.limit_to_batches(now, free_slots)
+        if free_slots > len(arrivals) and not self._is_buffer_blocked():
             if self._key_order is None or may_run is None:
-                arrivals += self._flow_control.set_hold_deadlines(self._intake.take(free - len(arrivals)))
+                arrivals += self._flow_control.set_hold_deadlines(self._intake.take(free_slots - len(arrivals)))
             else:
-                arrivals += self._key_order.take(free - len(arrivals), may_run)
+                arrivals += self._key_order.take(free_slots - len(arrivals), may_run)
         if self._in_flight.stopping:
             arrivals = self._shutdown.filter_taken(arrivals)
         if self.one_per_commit and arrivals:

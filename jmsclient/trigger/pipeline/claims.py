@@ -65,8 +65,8 @@ class ClaimBatcher:
         """The highest delivery count at which a New message goes straight to a handler. Zero for an AND or XOR join."""
         self._id_from = None if declaration.id_from is None else key_function("id_from", declaration.id_from)
         self._body_check = declaration.options.body_check
-        self._reads_identity = self._id_from is not None or (callable(self._body_check) and context.history is not None)
-        self._computes_keys = self._reads_identity or declaration.order_key is not None
+        self._has_identity_function = self._id_from is not None or (callable(self._body_check) and context.history is not None)
+        self._computes_keys = self._has_identity_function or declaration.order_key is not None
         self._runs_in_doubt = declaration.in_doubt == "run"
         self._may_take_over = duplicate_policy.join_spec is not None or declaration.runs_abandoned or self._runs_in_doubt
         """Whether a claim may take over an abandoned run.
@@ -117,7 +117,9 @@ class ClaimBatcher:
         Return whether the message is being dead-lettered.
         """
         size_error = getattr(arrival, "exceeded_limit", None)
-        if size_error is None and (not self._reads_identity or may_compute_key(arrival, self._duplicate_policy.max_deliveries)):
+        if size_error is None and (
+            not self._has_identity_function or may_compute_key(arrival, self._duplicate_policy.max_deliveries)
+        ):
             return False
         item, policy = WorkItem(arrival, message, None, None, self._new_token()), self._duplicate_policy.failure_policy
         steps = policy.key_not_computed(item) if size_error is None else policy.no_key(item, MessageLimitError(size_error))

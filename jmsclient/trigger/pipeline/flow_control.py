@@ -48,7 +48,7 @@ class PrefetchPacer:
         if self.is_active:
             buffer.max_prefetched = declaration.batch + declaration.capacity if rate_limiter is None else rate_limiter.burst_size
 
-    def update(self, now: float, free: int) -> None:
+    def update(self, now: float, free_slots: int) -> None:
         """Update the prefetch limit just before the handlers take up to `free_slots` messages from the buffer."""
         buffer = self._buffer
         waiting = len(buffer.queue)
@@ -58,7 +58,9 @@ class PrefetchPacer:
             self._taken_last_period = taken - self._taken_at_start if elapsed < 2 * PACING_PERIOD else 0
             self._period_start, self._taken_at_start = now, taken
         limit = max(self._min_prefetch, self._taken_last_period, taken - self._taken_at_start)
-        buffer.max_prefetched = (limit if self._max_prefetch is None else min(limit, self._max_prefetch)) + max(0, free - waiting)
+        buffer.max_prefetched = (limit if self._max_prefetch is None else min(limit, self._max_prefetch)) + max(
+            0, free_slots - waiting
+        )
 
 
 class FlowControl:
@@ -169,12 +171,12 @@ class FlowControl:
         if self._intake.idle or (self._max_hold and not self._intake.buffered):
             self._intake.request_window()
 
-    def request_more(self, free: int) -> None:
+    def request_more(self, free_slots: int) -> None:
         """Request `free_slots` more messages if the window allows, because all buffered messages are blocked while handlers are
         idle.
         """
         buffer = self._intake.buffer
-        buffer.max_prefetched = max(buffer.max_prefetched, len(buffer.queue) + free)
+        buffer.max_prefetched = max(buffer.max_prefetched, len(buffer.queue) + free_slots)
         self._intake.top_up()
 
     def set_hold_deadlines(self, arrivals: list[Arrival]) -> list[Arrival]:

@@ -168,11 +168,11 @@ class Pipeline:
     def resume(self, actor: str) -> None:
         """End the suspension, if it was requested by the application or caused by exhausted retries (TR-59)."""
 
-        def end() -> None:
+        def end_suspension() -> None:
             for reason in (RETRY_FAILURE, APPLICATION):
                 self._parts.suspension.end(reason, f"requested by {actor}", actor=actor)
 
-        self.post(end)
+        self.post(end_suspension)
 
     def poll_decided(self) -> None:
         """Poll for decided copies at once."""

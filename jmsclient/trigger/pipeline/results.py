@@ -52,13 +52,13 @@ class CallResults:
         """Act on the handler and resolver calls that have ended."""
         succeeded: list[WorkItem] = []
         sending: list[HandlerJob] = []
-        others: list[Job] = []
+        other_jobs: list[Job] = []
         jobs = self._executor.collect()
         if self._has_batches:
             jobs = [part for job in jobs for part in (job.split() if isinstance(job, WorkBatch) else (job,))]
         for job in jobs:
             if isinstance(job, ResolverCall) or (call := job.call).error is not None:
-                others.append(job)
+                other_jobs.append(job)
                 continue
             if call.follow_up is not None:
                 call = call.follow_up
@@ -75,7 +75,7 @@ class CallResults:
         if sending:
             self._sends.submit(sending)
         self._complete(succeeded)
-        for job in others:
+        for job in other_jobs:
             if isinstance(job, ResolverCall):
                 self._resolver_ended(job)
             else:

@@ -34,29 +34,29 @@ class Throttle:
         self.wake_at: float | None = None
         """The time at which to try again, if the last iteration was throttled."""
 
-    def acquire_permits(self, now: float, free: int) -> int:
+    def acquire_permits(self, now: float, free_slots: int) -> int:
         """Acquire permits for up to `free_slots` messages, and return how many the rate limit allows."""
-        if self._limiter is None or free <= 0:
-            return free
-        self._permits = self._limiter.acquire(now, free)
+        if self._limiter is None or free_slots <= 0:
+            return free_slots
+        self._permits = self._limiter.acquire(now, free_slots)
         if not self._permits:
             self.wake_at = min(self._limiter.next_at, now + RECHECK_INTERVAL)
         return self._permits
 
-    def limit_to_batches(self, now: float, free: int) -> int:
+    def limit_to_batches(self, now: float, free_slots: int) -> int:
         """Return how many messages to take from the buffer, at most `free_slots`. Allow only full batches until `batch_wait` is
         over.
         """
         buffered = self._in_flight.intake.buffered
         if not self._batch_wait or self._in_flight.stopping:
-            return free
-        if not 0 < buffered < min(self._full_batch_size, free):
+            return free_slots
+        if not 0 < buffered < min(self._full_batch_size, free_slots):
             self._batch_deadline = None
-            return free if buffered >= free else buffered - buffered % self._full_batch_size
+            return free_slots if buffered >= free_slots else buffered - buffered % self._full_batch_size
         if self._batch_deadline is None:
             self._batch_deadline = now + self._batch_wait
         if now >= self._batch_deadline:
-            return free
+            return free_slots
         self.wake_at = self._batch_deadline
         return 0
 

@@ -325,23 +325,23 @@ class DuplicatePolicy:
     def _resolver_decision(self, item: WorkItem, pending_decision: AskResolver, call: ResolverCall) -> Decision:
         """Convert the resolver's result to a decision, and count and log it. An error, timeout or invalid result gives In Doubt."""
 
-        def failed(name: str, text: str, error: BaseException | None = None) -> InDoubt:
+        def report_failure(name: str, text: str, error: BaseException | None = None) -> InDoubt:
             self._counters.resolver_errors += 1
             self._emit(name, item, logging.ERROR, text, error=error)
             return InDoubt(name)
 
         if call.timed_out:
-            return failed("resolver_timed_out", "could not be resolved: the resolver timed out")
+            return report_failure("resolver_timed_out", "could not be resolved: the resolver timed out")
         if call.error is not None:
             text = f"could not be resolved: the resolver raised {type(call.error).__name__}: {describe_error(call.error)}"
-            return failed("resolver_failed", text, call.error)
+            return report_failure("resolver_failed", text, call.error)
         if isinstance(call.result, Coroutine):
             call.result.close()  # a plain resolver returned a coroutine, which will never be awaited
         status, *extras = call.result if isinstance(call.result, tuple) and call.result else (call.result,)
         try:
             decision = pending_decision.after_resolver(status)
         except BaseException as error:  # noqa: BLE001  # IllegalStateError, or an error from the result's `__repr__`
-            return failed("resolver_failed", f"could not be resolved: {describe_error(error)}")
+            return report_failure("resolver_failed", f"could not be resolved: {describe_error(error)}")
         counter = f"resolver_{status.value}"
         setattr(self._counters, counter, getattr(self._counters, counter) + 1)
         explanation = next((extra for extra in extras if isinstance(extra, str)), None)

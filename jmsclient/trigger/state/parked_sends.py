@@ -25,7 +25,7 @@ from jmsclient.trigger.state.publication import Outgoing
 
 SEND_AGAIN = "send"
 """The decision that makes a worker send the stored messages and complete the entry, without running the handler."""
-_LENGTH = struct.Struct(">I")
+_LENGTH_PREFIX = struct.Struct(">I")
 _SIGNATURE_BYTES = 3
 
 
@@ -121,9 +121,9 @@ def _header_and_body(envelope: bytes) -> tuple[dict[str, Any], bytes]:
 
 
 def _split(data: bytes) -> tuple[bytes, bytes]:
-    end = _LENGTH.size + _LENGTH.unpack_from(data)[0]
-    return data[_LENGTH.size : end], data[end:]
+    end = _LENGTH_PREFIX.size + _LENGTH_PREFIX.unpack_from(data)[0]
+    return data[_LENGTH_PREFIX.size : end], data[end:]
 
 
 def _with_length_prefix(data: bytes) -> bytes:
-    return _LENGTH.pack(len(data)) + data
+    return _LENGTH_PREFIX.pack(len(data)) + data

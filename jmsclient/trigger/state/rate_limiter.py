@@ -7,7 +7,7 @@ import threading
 
 from jmsclient.trigger.declaration.rates import Rate
 
-TOLERANCE = 0.01
+MAX_LATENESS = 0.01
 """Seconds of lateness that the limiter compensates for. Without this, imprecise timers would cap a high rate."""
 
 
@@ -19,7 +19,7 @@ class RateLimiter:
 
     def __init__(self, rate: Rate, batch: int) -> None:
         self.per_second = rate.messages / rate.seconds
-        self.burst_size = max(1, min(batch, int(rate.messages)), int(self.per_second * TOLERANCE))
+        self.burst_size = max(1, min(batch, int(rate.messages)), int(self.per_second * MAX_LATENESS))
         """The maximum number of messages that start together."""
         self.next_at = -math.inf
         self._lock = threading.Lock()  # guards `next_at`
@@ -30,7 +30,7 @@ class RateLimiter:
             if now < self.next_at:
                 return 0
             granted = min(requested, self.burst_size)
-            self.next_at = (self.next_at if now - self.next_at <= TOLERANCE else now) + granted / self.per_second
+            self.next_at = (self.next_at if now - self.next_at <= MAX_LATENESS else now) + granted / self.per_second
             return granted
 
     def refund(self, unused: int) -> None:
