@@ -230,7 +230,7 @@ class Connection:
                 with replies.expect(
                     body, arguments, timeout, lambda message: call_on_loop(loop, resolve, reply, message, None)
                 ) as request:
-                    replies.sent(request, await self._send(target, body, request.arguments))
+                    replies.record_sent(request, await self._send(target, body, request.arguments))
                     while not reply.done():
                         replies.check()
                         await asyncio.wait([reply], timeout=CHECK_INTERVAL)

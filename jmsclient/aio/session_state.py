@@ -54,7 +54,7 @@ class SessionState:
         self.calls = calls
         self.send_calls = send_calls
         self.ordered = calls.create_ordered()
-        self.wakeup = core.resources.wakeup.listening = LoopWakeup(calls.loop)
+        self.wakeup = core.resources.wakeup.listener_wakeup = LoopWakeup(calls.loop)
         self.consumers: weakref.WeakSet[ClosableConsumer] = weakref.WeakSet()
         self.producers: weakref.WeakSet[ProducerCore] = weakref.WeakSet()
         self.send_batchers: set[Batcher[Sending]] = set()

@@ -44,7 +44,9 @@ class OpeningGate:
         self._wait = wait
         self._notify_waiters = changed
         self._one_at_a_time = False
-        self._token = [True]  # A thread pops this token before it opens an object. `pop` is atomic, so no lock is needed.
+        # While calls run one at a time, a thread must pop this single token to open a session, receiver or sender, and it puts the
+        # token back afterwards. `pop` is atomic, so no lock is needed.
+        self._token = [True]
 
     @contextmanager
     def enter(self, deadline: float | None) -> Iterator[None]:

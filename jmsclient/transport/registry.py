@@ -40,7 +40,7 @@ _BACKEND_BY_NETWORK_SCHEME = {
     **dict.fromkeys(("jvm", "artemis", "openwire", "ibmmq", "t3", "t3s", "nsp", "nsps", "nhp", "nhps", "ems", "emss"), "jvm"),
 }
 _SCHEME = re.compile(r"[A-Za-z][A-Za-z0-9+.-]*")
-_UNESCAPED = re.compile(r"[\s#?/\[\]]|%(?![0-9A-Fa-f]{2})")  # characters that RFC 3986 requires to be encoded in credentials
+_NEEDS_ESCAPING = re.compile(r"[\s#?/\[\]]|%(?![0-9A-Fa-f]{2})")  # characters that RFC 3986 requires to be encoded in credentials
 _ENCODING_ERROR = (
     "the URL contains an unescaped special character: percent-encode it in the user name, the password and after "
     "the host, such as @ as %40, / as %2F, # as %23, ? as %3F, % as %25, a space as %20"
@@ -143,7 +143,7 @@ def parse_url(
     authority, slash, path = rest[len(slashes) :].partition("/")
     if slashes:
         user_information, at_sign, authority = authority.rpartition("@")
-        if "@" in user_information + path + query or (at_sign and _UNESCAPED.search(user_information)):
+        if "@" in user_information + path + query or (at_sign and _NEEDS_ESCAPING.search(user_information)):
             raise ConfigurationError(_ENCODING_ERROR)
         user, _, secret = user_information.partition(":")
         username = username if username is not None else _decoded(user) or None

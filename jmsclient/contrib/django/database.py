@@ -98,10 +98,10 @@ class DjangoDatabase:
                 )
 
     @contextmanager
-    def _atomic(self, watchdog: Watchdog, limit: float) -> Iterator[Any]:
+    def _atomic(self, watchdog: Watchdog, timeout: float) -> Iterator[Any]:
         """Run the block in `atomic()`, and yield the driver's connection.
 
-        Beginning and ending the transaction each take at most `limit` seconds. Raises HistoryUnavailableError if an outage or a
+        Beginning and ending the transaction each take at most `timeout` seconds. Raises HistoryUnavailableError if an outage or a
         conflict ends the transaction.
         """
         connection = connections[self._alias]
@@ -110,7 +110,7 @@ class DjangoDatabase:
         try:
             # The connect timeout covers the whole block, because Django reconnects after a failed rollback.
             with _connect_timeout(connection), ExitStack() as commit_time_limit:
-                with time_limit(connection, watchdog, limit):
+                with time_limit(connection, watchdog, timeout):
                     atomic_block = _begin(connection)
                 with atomic_block:
                     raw = connection.connection
@@ -119,7 +119,7 @@ class DjangoDatabase:
                     try:
                         yield raw
                     finally:
-                        commit_time_limit.enter_context(time_limit(connection, watchdog, limit))
+                        commit_time_limit.enter_context(time_limit(connection, watchdog, timeout))
         except Exception as error:
             if committed:
                 logger.exception("an on_commit callback failed; its message stays completed")
@@ -133,7 +133,7 @@ class DjangoDatabase:
         finally:
             # Close a stale connection here, because a worker other than DjangoWorker has no middleware that does so.
             if connection.vendor == "postgresql" and not connection.in_atomic_block:
-                with suppress(db.Error, HistoryUnavailableError), time_limit(connection, watchdog, limit):
+                with suppress(db.Error, HistoryUnavailableError), time_limit(connection, watchdog, timeout):
                     connection.close_if_unusable_or_obsolete()
 
 

@@ -32,17 +32,18 @@ def watching_other_databases(alias: str) -> Iterator[None]:
         yield
 
 
-def check_outbox_transaction(outbox: Any) -> None:
-    """Warn if the connection `outbox` is outside `atomic()` while another database is inside it.
+def check_outbox_transaction(connection: Any) -> None:
+    """Warn if the outbox's `connection` is outside `atomic()` while another database is inside it.
 
     The message would then commit at once, even if the other transaction rolls back.
     """
-    if not outbox.in_atomic_block:
+    if not connection.in_atomic_block:
         for other in connections.all(initialized_only=True):
             if other.in_atomic_block:
                 _warn(
                     f"outbox.send() was called in a transaction on database {other.alias!r}, but the outbox is in "
-                    f"{outbox.alias!r}, so the message is sent even after a rollback; set JMSCLIENT['DATABASE'] = {other.alias!r}",
+                    f"{connection.alias!r}, so the message is sent even after a rollback; "
+                    f"set JMSCLIENT['DATABASE'] = {other.alias!r}",
                     other.alias,
                 )
 

@@ -78,7 +78,7 @@ class EvictionCheck:
     def __init__(self, connections: ConnectionManager, display_name: str) -> None:
         self._connections = connections
         self._display_name = display_name
-        self._check_at = 0.0
+        self._next_check_at = 0.0
         self._reported_policy: str | None = None
         self._evicted: dict[Any, int] = {}  # the last count of evicted keys, by connection pool
         self._evicted_at = -math.inf
@@ -86,19 +86,19 @@ class EvictionCheck:
 
     @property
     def is_due(self) -> bool:
-        return time.monotonic() >= self._check_at
+        return time.monotonic() >= self._next_check_at
 
     def check(self) -> str | None:
         """Return the first `maxmemory-policy` that allows eviction, or None. Logs each new problem once.
 
         Raises one of REDIS_ERRORS.
         """
-        self._check_at = time.monotonic() + CHECK_INTERVAL
+        self._next_check_at = time.monotonic() + CHECK_INTERVAL
         policies = {self._policy(pool) for pool in self._connections.servers.pools()}
         evicting_policy = next((policy for policy in sorted(policies - {None, "noeviction"}, key=str)), None)
         self._count_evictions(policies)
         if evicting_policy is not None:
-            self._check_at = time.monotonic() + min(CHECK_INTERVAL, EVICTING_CHECK_INTERVAL)
+            self._next_check_at = time.monotonic() + min(CHECK_INTERVAL, EVICTING_CHECK_INTERVAL)
             level = logging.ERROR if self.strict else logging.WARNING
             self._report("history_evicts", evicting_policy, self.warning_text(evicting_policy), level)
         elif None in policies:

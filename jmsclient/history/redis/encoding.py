@@ -40,14 +40,14 @@ PARKED_FIELDS = ("p", "r", "d", "n", "w", "a", "e", "k", "q", "z", "s", "l")
 
 
 LOSS_MARK_KEY = f"{PREFIX}:mark"
-ALL_ENTRIES = f"{PREFIX}:entry:{{*"
+ALL_ENTRIES_PATTERN = f"{PREFIX}:entry:{{*"
 
 
 class KeyLayout:
     """Builds the Redis keys of one namespace.
 
-    A script call on a cluster can access only one slot. With `is_cluster`, each trigger therefore has its own loss mark and its own
-    set of triggers, in the slot of its entries.
+    A script call on a cluster can access only one slot. With `is_cluster`, each trigger therefore has its own loss mark (the key
+    that records the last data loss) and its own set of triggers, in the slot of its entries.
     """
 
     def __init__(self, namespace: str, *, is_cluster: bool = False) -> None:
@@ -60,7 +60,7 @@ class KeyLayout:
 
         A cluster has one such set per trigger, so there the value is a SCAN pattern that matches all of the sets.
         """
-        self.marks = f"{LOSS_MARK_KEY}:{{{self._namespace}:*"
+        self.loss_mark_pattern = f"{LOSS_MARK_KEY}:{{{self._namespace}:*"
         """The SCAN pattern that matches a cluster's loss marks, which are the keys that record each trigger's last data loss."""
 
     def tag(self, trigger: str) -> str:

@@ -41,7 +41,7 @@ class SentinelWatcher:
         self._changed = threading.Condition()  # guards the attributes below
         self._started = False
         self._reports: dict[Host, _Report | Exception] = {}
-        self._current: _Report | None = None
+        self._current_report: _Report | None = None
         self._failed_at = -float("inf")
 
     def master(self) -> Host:
@@ -56,12 +56,12 @@ class SentinelWatcher:
                 for host in set(self._address.hosts):
                     threading.Thread(target=self._watch, args=(host,), name="jmsclient-sentinel", daemon=True).start()
             self._changed.wait_for(self._is_lookup_finished, self._address.settings["socket_timeout"])
-            if self._current is None:
+            if self._current_report is None:
                 reasons = "; ".join(map(str, self._reports.values())) or "no response"
                 raise MasterNotFoundError(f"no Sentinel names a master for {self._address.service!r}: {reasons}")
             if self._is_promoting():
                 raise MasterNotFoundError(f"Sentinel is promoting a new master for {self._address.service!r}")
-            return self._current.master
+            return self._current_report.master
 
     def master_failed(self) -> None:
         """Record that the master has failed, and accept reports with a lower epoch for a short time.
@@ -76,12 +76,12 @@ class SentinelWatcher:
         self._closed.set()
 
     def _is_lookup_finished(self) -> bool:
-        if self._current is None:
+        if self._current_report is None:
             return self._reports.keys() == set(self._address.hosts)
         return not self._is_promoting()
 
     def _is_promoting(self) -> bool:
-        current = self._current
+        current = self._current_report
         return current is not None and any(report.promoting and report.epoch >= current.epoch for report in self._valid_reports())
 
     def _valid_reports(self) -> list[_Report]:
@@ -92,8 +92,10 @@ class SentinelWatcher:
             self._reports[host] = report
             newest = max(self._valid_reports(), key=lambda candidate: candidate.epoch, default=None)
             failed_recently = time.monotonic() - self._failed_at < 2 * POLL_INTERVAL
-            if newest is not None and (self._current is None or newest.epoch >= self._current.epoch or failed_recently):
-                self._current = newest
+            if newest is not None and (
+                self._current_report is None or newest.epoch >= self._current_report.epoch or failed_recently
+            ):
+                self._current_report = newest
             self._changed.notify_all()
 
     def _watch(self, host: Host) -> None:

@@ -177,7 +177,7 @@ class ConnectionManager:
         self._server_info: WeakKeyDictionary[Any, dict[str, str]] = WeakKeyDictionary()
         # Recently used connections, each with its pool and its time of release. No lock is needed, because append and pop are
         # atomic.
-        self._recent: deque[tuple[Any, Any, float]] = deque()
+        self._recent_connections: deque[tuple[Any, Any, float]] = deque()
         self._process = os.getpid()
         self._reopened: WeakSet[Any] | None = None  # the connections that were reopened since `reconnect_all`
 
@@ -213,10 +213,10 @@ class ConnectionManager:
         """Return a recently used connection if possible, because the pool's health check costs as much as a request."""
         if self._process != os.getpid():
             self._process = os.getpid()
-            self._recent.clear()  # after a fork, these connections belong to the parent
-        while self._recent:
+            self._recent_connections.clear()  # after a fork, these connections belong to the parent
+        while self._recent_connections:
             try:
-                owner_pool, connection, last_used = self._recent.pop()
+                owner_pool, connection, last_used = self._recent_connections.pop()
             except IndexError:
                 break
             if owner_pool is pool and time.monotonic() - last_used < RECENT_USE_SECONDS:
@@ -227,7 +227,7 @@ class ConnectionManager:
     def release(self, pool: Any, connection: Any, *, reusable: bool) -> None:
         """Release a borrowed connection. Pass `reusable=False` to close it if a response may still arrive."""
         if reusable:
-            self._recent.append((pool, connection, time.monotonic()))
+            self._recent_connections.append((pool, connection, time.monotonic()))
         else:
             connection.disconnect()
             pool.release(connection)

@@ -32,7 +32,7 @@ from jmsclient.history.redis.durability import (
     translate_error,
 )
 from jmsclient.history.redis.encoding import (
-    ALL_ENTRIES,
+    ALL_ENTRIES_PATTERN,
     ENTRY_FIELDS,
     PARKED_FIELDS,
     KeyLayout,
@@ -215,7 +215,7 @@ class RedisHistory(DocumentHistory):
             keys.update(
                 key
                 for pool in self._call(self._servers.pools)
-                for page in self._scan_server(pool, self._keys.marks)
+                for page in self._scan_server(pool, self._keys.loss_mark_pattern)
                 for key in page
             )
         for key in keys:
@@ -262,7 +262,7 @@ class RedisHistory(DocumentHistory):
         self._loss.observe(key, change, lost_at)
 
     def namespaces(self) -> dict[str, set[str]]:
-        return namespaces_of(self._scan(ALL_ENTRIES))
+        return namespaces_of(self._scan(ALL_ENTRIES_PATTERN))
 
     def statistics(self) -> dict[str, int]:
         """Count the entries by state. This scans all keys, so it is meant for tools and not for message processing."""

@@ -1,7 +1,7 @@
 """Detects that a PostgreSQL history has failed over or was restored, and may have lost entries (TR-53).
 
 There are two kinds of evidence. Any process can compare the server with the history's stored mark (`marks.py`). A process that was
-running at the time also checks that its latest completions, called witnesses, still exist. That detects a copied data directory and
+running at the time also checks that its latest completions still exist. That detects a copied data directory and
 a stale mark.
 """
 
@@ -32,7 +32,7 @@ _UNSUPPORTED_SQLSTATES = ("0A", "42", "55000", "XX")
 """SQLSTATE prefixes with which a server refuses a feature, a function or a privilege."""
 
 
-class _Witness(NamedTuple):
+class _CommittedCompletion(NamedTuple):
     """A completion that this process has committed, and the monotonic time until which its entry must exist."""
 
     completion: Complete
@@ -64,18 +64,19 @@ class FailoverDetector:
         self._namespace = namespace
         self._transaction = transaction
         self._display_name = display_name
-        # This lock is held for a whole check. Only checks change the fields below, except `_latest_witnesses` and `_check_at`.
+        # This lock is held for a whole check. Only checks change the fields below, except `_latest_completions` and
+        # `_next_check_at`.
         self._check_lock = threading.Lock()
         self._supported = True
         self._last_observation: _Observation | None = None
         self._cautious_since = -math.inf  # the monotonic time of the latest data loss
-        self._witnesses: tuple[_Witness, ...] = ()
-        self._latest_witnesses: tuple[_Witness, ...] = ()
-        self._check_at = -math.inf
+        self._completions_to_verify: tuple[_CommittedCompletion, ...] = ()
+        self._latest_completions: tuple[_CommittedCompletion, ...] = ()
+        self._next_check_at = -math.inf
 
     def watch(self) -> None:
         """Check the server if that is due and no other thread is doing it. Raises HistoryUnavailableError."""
-        if self.enabled and time.monotonic() >= self._check_at and self._check_lock.acquire(blocking=False):
+        if self.enabled and time.monotonic() >= self._next_check_at and self._check_lock.acquire(blocking=False):
             try:
                 self._check(trust=False)
             finally:
@@ -98,7 +99,7 @@ class FailoverDetector:
         if not needs_query or (observation := self._inspect(connection, preamble)) is None:
             return time.monotonic() - self._cautious_since
         if observation.mark.lost_at != self.lost_at:
-            self.lost_at, self._check_at = None, -math.inf
+            self.lost_at, self._next_check_at = None, -math.inf
         return math.inf if observation.mark.trusted else observation.now - observation.mark.lost_at
 
     def record_batch(self, commands: Sequence[Command], replies: Sequence[Reply]) -> None:
@@ -109,16 +110,16 @@ class FailoverDetector:
         return None
 
     def record_completion(self, completion: Complete | None) -> None:
-        """Remember a committed completion as a witness: if its entry disappears before it expires, data was lost."""
+        """Remember a committed completion. If its entry disappears before it expires, data was lost."""
         if completion is not None:
-            self._latest_witnesses = (_Witness(completion, time.monotonic() + 0.9 * completion.history_ttl),)
+            self._latest_completions = (_CommittedCompletion(completion, time.monotonic() + 0.9 * completion.history_ttl),)
 
     def _check(self, *, trust: bool) -> bool:
         """Update the stored mark and report any new data loss. Return whether a data loss was on record and not yet dismissed."""
-        # Save the most recent completions (the witnesses) first. If this check fails, the next check needs them, but completions on
+        # Save the most recent completions first. If this check fails, the next check needs them, but completions on
         # a new server may have replaced them by then.
-        latest = self._latest_witnesses
-        self._witnesses += tuple(witness for witness in latest if witness not in self._witnesses)
+        latest = self._latest_completions
+        self._completions_to_verify += tuple(committed for committed in latest if committed not in self._completions_to_verify)
         try:
             with self._transaction() as connection:
                 observation, was_cautious = self._update(connection, trust=trust)
@@ -126,11 +127,11 @@ class FailoverDetector:
             if trust or not _is_unsupported(error):
                 raise
             self._report_unsupported(error)
-            self._witnesses, self._check_at = latest, time.monotonic() + UNSUPPORTED_CHECK_INTERVAL
+            self._completions_to_verify, self._next_check_at = latest, time.monotonic() + UNSUPPORTED_CHECK_INTERVAL
             return False
-        self._supported, self._check_at = True, time.monotonic() + CHECK_INTERVAL
+        self._supported, self._next_check_at = True, time.monotonic() + CHECK_INTERVAL
         if observation is not None:
-            self._witnesses = latest
+            self._completions_to_verify = latest
             self._apply_observation(observation)
         return was_cautious
 
@@ -167,7 +168,7 @@ class FailoverDetector:
         previous = mark or (last and last.mark)
         cause = previous.loss_cause(server, backup_at) if previous else None
         if cause is None and changed and last is not None and (mark is None or mark.lost_at <= last.mark.lost_at):
-            cause = "was restored or emptied" if self._has_lost_witness(connection) else None
+            cause = "was restored or emptied" if self._has_lost_completion(connection) else None
         if mark is not None and cause is None and not outdated:
             return _Observation(now, server, mark, is_stored=True)
         mark = mark or ServerMark(number=0, server=server, written_at=now, backup_at=None)
@@ -176,9 +177,13 @@ class FailoverDetector:
             mark = replace(mark, lost_at=now, cause=cause, trusted=False)
         return _Observation(now, server, mark, is_stored=False)
 
-    def _has_lost_witness(self, connection: Any) -> bool:
+    def _has_lost_completion(self, connection: Any) -> bool:
         now = time.monotonic()
-        completions = [witness.completion for witness in (*self._witnesses, *self._latest_witnesses) if now < witness.valid_until]
+        completions = [
+            committed.completion
+            for committed in (*self._completions_to_verify, *self._latest_completions)
+            if now < committed.valid_until
+        ]
         tokens = {(self._namespace, command.trigger, command.source, command.id): command.token for command in completions}
         stored = postgresql.read(connection, list(tokens))
         return any(
@@ -190,7 +195,7 @@ class FailoverDetector:
         last, mark, age = self._last_observation, observation.mark, observation.now - observation.mark.lost_at
         is_new = age < LOSS_REPORT_PERIOD if last is None else mark.lost_at != last.mark.lost_at
         if is_new:  # the new loss explains any missing completion, so do not report it a second time
-            self._witnesses = self._latest_witnesses = ()
+            self._completions_to_verify = self._latest_completions = ()
         self._cautious_since = -math.inf if mark.trusted else time.monotonic() - age
         self._last_observation, self.lost_at = observation, mark.lost_at
         if is_new and not mark.trusted:

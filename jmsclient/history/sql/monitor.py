@@ -34,9 +34,9 @@ _TERMINATE = f"SELECT pg_terminate_backend(pid) {_FROM_LABELLED_SESSIONS} AND us
 _SELECT_BLOCKERS = """SELECT right(application_name, 26) FROM pg_stat_activity
     WHERE wait_event_type = 'Client' AND strpos(application_name, 'jmsclient:') > 0
     AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_stat_activity WHERE wait_event_type = 'Lock')"""
-_AWAITS_STANDBY = """SELECT 1 FROM pg_stat_activity
+_SELECT_WAITING_FOR_STANDBY = """SELECT 1 FROM pg_stat_activity
     WHERE wait_event = 'SyncRep' AND query_start < clock_timestamp() - make_interval(secs => ?) LIMIT 1"""
-_PACED_BY_HANDLER = ("_stream_send_gen", "_start_copy_gen", "_executemany_gen_pipeline")
+_STREAMING_GENERATOR_NAMES = ("_stream_send_gen", "_start_copy_gen", "_executemany_gen_pipeline")
 """The names of psycopg's generators for `stream`, `copy` and `executemany`.
 
 They occupy the connection while the handler consumes or produces rows. The server may then be idle for a long time, and the monitor
@@ -67,7 +67,7 @@ def check_standby(connection: Any, age: float) -> None:
     Such a commit keeps its server process after the client has disconnected, so further writes would use up the server's
     connections. Terminating the process is no remedy, because that makes the commit visible without replication.
     """
-    if run(connection, _AWAITS_STANDBY, (age,)).rows:
+    if run(connection, _SELECT_WAITING_FOR_STANDBY, (age,)).rows:
         raise HistoryUnavailableError("the history's database: commits are waiting for a synchronous standby")
 
 
@@ -92,7 +92,7 @@ class TransactionMonitor:
         self._raw = raw
         self._label = label
         self._lease = lease
-        self._limit = limit
+        self._response_timeout = limit
         self._watchdog = watchdog
         self._reading = reading
         self._unblock = unblock
@@ -125,7 +125,7 @@ class TransactionMonitor:
 
         psycopg resumes the generator with a true value whenever the socket is ready.
         """
-        if getattr(steps, "__name__", "") in _PACED_BY_HANDLER:
+        if getattr(steps, "__name__", "") in _STREAMING_GENERATOR_NAMES:
             steps = self._without_idle_timeout(steps)
         try:
             wait_event = next(steps)
@@ -170,7 +170,7 @@ class TransactionMonitor:
             if waiting_since is None:
                 if now >= pinged_at + self._lease / 4 and self._ping():
                     pinged_at = now
-            elif now >= (last_alive_at := max(waiting_since, confirmed_at)) + self._limit:
+            elif now >= (last_alive_at := max(waiting_since, confirmed_at)) + self._response_timeout:
                 try:
                     alive = self._is_alive(waiting_since)
                     confirmed_at = now
@@ -206,7 +206,7 @@ class TransactionMonitor:
                 if pgconn.pipeline_status:
                     self._stop_timer_in_pipeline()
                 elif (status := pgconn.transaction_status) in (IN_TRANSACTION, IN_FAILED_TRANSACTION):
-                    with self._watchdog.limit(raw, max(self._limit, self._lease / 4)):
+                    with self._watchdog.limit(raw, max(self._response_timeout, self._lease / 4)):
                         self._wait(self._execute("" if status == IN_FAILED_TRANSACTION else self.idle_timeout))
             finally:
                 raw.lock.release()

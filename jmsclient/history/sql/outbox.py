@@ -30,14 +30,14 @@ _ROWS_PER_INSERT = 150  # old SQLite versions allow 999 parameters
 _KEYS_PER_QUERY = 500
 _KEY_INDEX = "jmsclient_outbox_keys"
 """The index that finds refused and held messages by key. Tables from older releases may lack it, which only costs speed."""
-# The index covers one expression instead of several columns. PostgreSQL then cannot choose the primary key instead, and the
-# expression's hash always fits in an index row.
+# The key index is built on one expression rather than on several columns, so that PostgreSQL cannot answer its queries from the
+# primary key. PostgreSQL indexes a hash of the expression, because a hash always fits in an index row.
 _KEY_EXPRESSION = "namespace || ' ' || trigger_id || ' ' || destination || ' ' || state || ' ' || order_key"
 _INDEX_FORMATS = {"sqlite": "({})", "postgresql": "hashtextextended({}, 0)"}
 
-_QUEUE = "namespace = ? AND trigger_id = ? AND destination = ?"
-_WAITING = f"{_QUEUE} AND state = 'waiting'"
-_REFUSED = f"{_QUEUE} AND state = 'refused'"
+_QUEUE_CONDITION = "namespace = ? AND trigger_id = ? AND destination = ?"
+_WAITING_CONDITION = f"{_QUEUE_CONDITION} AND state = 'waiting'"
+_REFUSED_CONDITION = f"{_QUEUE_CONDITION} AND state = 'refused'"
 _LEASE = """INSERT INTO jmsclient_outbox_leases AS lease VALUES (?, ?, ?, ?, ?) ON CONFLICT (namespace, trigger_id, destination)
     DO UPDATE SET owner = excluded.owner, lease_until = excluded.lease_until
     WHERE lease.owner = excluded.owner OR lease.lease_until <= ?"""
@@ -50,8 +50,8 @@ _TRIGGERS = _SELECT_DISTINCT.format("trigger_id", "namespace = ?")
 _HAS_WAITING = """(SELECT id FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = name AND state = 'waiting'
     ORDER BY destination, id LIMIT 1) IS NOT NULL"""
 _SELECT_SIZE_AND_AGE = f"""SELECT count(*), min(stored_at), min(id), max(id),
-    (SELECT id FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id DESC LIMIT 1)
-    FROM (SELECT id, stored_at FROM jmsclient_outbox WHERE {_QUEUE} AND state = ? ORDER BY id LIMIT ?) AS head"""
+    (SELECT id FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = ? ORDER BY id DESC LIMIT 1)
+    FROM (SELECT id, stored_at FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = ? ORDER BY id LIMIT ?) AS head"""
 # PostgreSQL's statistics for this table are always out of date, and any plan other than an index scan reads the whole backlog.
 _FORCE_INDEX = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)"
 
@@ -145,7 +145,7 @@ class SqlOutbox(OutboxStore):
 
     def take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:
         key = self._key(*queue)
-        waiting = f"FROM jmsclient_outbox WHERE {_WAITING}"
+        waiting = f"FROM jmsclient_outbox WHERE {_WAITING_CONDITION}"
         with self._writing() as connection:
             _lock(connection, key)
             now = self._now(connection)
@@ -163,7 +163,9 @@ class SqlOutbox(OutboxStore):
             blocked = self._blocked_keys(connection, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
                 _run_indexed(
-                    connection, f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING} AND {_id_condition(held)}", key
+                    connection,
+                    f"UPDATE jmsclient_outbox SET state = 'held' WHERE {_WAITING_CONDITION} AND {_id_condition(held)}",
+                    key,
                 )
         return [(position, order_key, bytes(envelope)) for position, order_key, envelope in rows if order_key not in blocked]
 
@@ -175,12 +177,12 @@ class SqlOutbox(OutboxStore):
         with self._writing() as connection:
             _lock(connection, key)
             if sent:
-                _run_indexed(connection, f"DELETE FROM jmsclient_outbox WHERE {_WAITING} AND {_id_condition(sent)}", key)
+                _run_indexed(connection, f"DELETE FROM jmsclient_outbox WHERE {_WAITING_CONDITION} AND {_id_condition(sent)}", key)
             for reason, positions in by_reason.items():
-                condition = f"{_WAITING} AND {_id_condition(positions)}"
+                condition = f"{_WAITING_CONDITION} AND {_id_condition(positions)}"
                 update = f"UPDATE jmsclient_outbox SET state = 'refused', reason = ? WHERE {condition}"
                 _run_indexed(connection, update, (reason, *key))
-            run(connection, f"DELETE FROM jmsclient_outbox_leases WHERE {_QUEUE} AND owner = ?", (*key, owner))
+            run(connection, f"DELETE FROM jmsclient_outbox_leases WHERE {_QUEUE_CONDITION} AND owner = ?", (*key, owner))
 
     def backlog(self, trigger: str) -> list[OutboxBacklog]:
         backlogs = []
@@ -192,7 +194,7 @@ class SqlOutbox(OutboxStore):
         return backlogs
 
     def refused(self, queue: OutboxQueue, limit: int) -> list[RefusedMessage]:
-        select = f"SELECT id, order_key, envelope, reason FROM jmsclient_outbox WHERE {_REFUSED} ORDER BY id LIMIT ?"
+        select = f"SELECT id, order_key, envelope, reason FROM jmsclient_outbox WHERE {_REFUSED_CONDITION} ORDER BY id LIMIT ?"
         rows = self._query(select, (*self._key(*queue), limit))
         return [RefusedMessage(queue, position, key, bytes(envelope), reason) for position, key, envelope, reason in rows]
 
@@ -202,13 +204,13 @@ class SqlOutbox(OutboxStore):
         action = requeue if retry else "DELETE FROM jmsclient_outbox"
         with self._writing() as connection:
             _lock(connection, key)
-            _run_indexed(connection, f"{action} WHERE {_REFUSED} AND id = ?", (*key, message.position))
+            _run_indexed(connection, f"{action} WHERE {_REFUSED_CONDITION} AND id = ?", (*key, message.position))
             if message.key:
                 self._run_for_keys(connection, requeue, key, "held", [message.key])
 
     def _blocked_keys(self, connection: Any, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
         """Return the members of `keys` that are blocked by a refused message."""
-        any_refused = f"SELECT id FROM jmsclient_outbox WHERE {_REFUSED} ORDER BY id LIMIT 1"
+        any_refused = f"SELECT id FROM jmsclient_outbox WHERE {_REFUSED_CONDITION} ORDER BY id LIMIT 1"
         if not keys or not _run_indexed(connection, any_refused, queue).rows:
             return set()
         parts = (keys[start : start + _KEYS_PER_QUERY] for start in range(0, len(keys), _KEYS_PER_QUERY))
@@ -218,7 +220,7 @@ class SqlOutbox(OutboxStore):
     def _run_for_keys(self, connection: Any, statement: str, queue: Sequence[str], state: str, keys: Sequence[str]) -> Result:
         """Run a statement on the refused or held messages with these keys."""
         if not self._has_key_index(connection):
-            condition = f"{_QUEUE} AND state = ? AND order_key IN ({', '.join('?' * len(keys))})"
+            condition = f"{_QUEUE_CONDITION} AND state = ? AND order_key IN ({', '.join('?' * len(keys))})"
             return _run_indexed(connection, f"{statement} WHERE {condition}", (*queue, state, *keys))
         index_expression = _INDEX_FORMATS[_dialect(connection)].format
         condition = (

@@ -69,7 +69,7 @@ class SqlSource(ABC):
 
     def __init__(self, watchdog: Watchdog, limit: float) -> None:
         self._watchdog = watchdog
-        self._limit = limit
+        self._time_limit = limit
         self._process = os.getpid()
         self._connect_threads = _connector_pool()
         self._handler_connections: set[Any] = set()
@@ -91,7 +91,7 @@ class SqlSource(ABC):
         connection = self._connect(for_handler=limit is None)
         raw = raw_connection(connection)
         try:
-            with self._watchdog.limit(raw, limit or self._limit), history_errors(connection):
+            with self._watchdog.limit(raw, limit or self._time_limit), history_errors(connection):
                 self._begin(connection)
                 if driver_of(raw) == "sqlite3":
                     self._begin_sqlite(raw, wait, writes, flush)
@@ -101,7 +101,7 @@ class SqlSource(ABC):
             if limit is None:
                 self._handler_connections.add(connection)
                 yield connection
-                with self._watchdog.limit(raw, self._limit), history_errors(connection):
+                with self._watchdog.limit(raw, self._time_limit), history_errors(connection):
                     self._commit(connection)
         except BaseException as error:
             self._roll_back(connection, raw, error)
@@ -128,7 +128,7 @@ class SqlSource(ABC):
                 if (connection := self._open_in_time()) is not None:
                     break
             except ConnectionsExhaustedError:
-                if waited >= self._limit / 2:
+                if waited >= self._time_limit / 2:
                     raise
                 time.sleep(pause := 0.02 + waited * random.random())  # noqa: S311  # jitter
                 waited += pause
@@ -150,11 +150,11 @@ class SqlSource(ABC):
 
         self._connect_threads.submit(connect)
         try:
-            return attempt.result(self._limit)
+            return attempt.result(self._time_limit)
         except BaseException as error:
             attempt.add_done_callback(self._release_late)
             if isinstance(error, TimeoutError):
-                text = f"cannot connect to the history's database: no connection within {self._limit:g} s"
+                text = f"cannot connect to the history's database: no connection within {self._time_limit:g} s"
                 raise DatabaseDisconnectedError(text) from None
             raise
 
@@ -170,7 +170,7 @@ class SqlSource(ABC):
         streaming = driver_of(raw) != "sqlite3" and not raw.closed and raw.info.transaction_status == ACTIVE
         try:
             if not streaming:
-                with self._watchdog.limit(raw, self._limit):
+                with self._watchdog.limit(raw, self._time_limit):
                     # Also roll back the driver's connection, because an AUTOCOMMIT engine may skip the rollback.
                     for target in dict.fromkeys((connection, raw)):
                         with contextlib.suppress(*errors_of(connection)):
@@ -179,16 +179,16 @@ class SqlSource(ABC):
             # After a write outage, a new connection may reach the new primary.
             self._discard(connection, raw, reusable=not streaming and not any(map(is_write_outage, causes(error))))
 
-    def _begin_sqlite(self, raw: Any, wait: float | None, writes: bool, flush: bool) -> None:
+    def _begin_sqlite(self, raw: Any, busy_timeout: float | None, writes: bool, flush: bool) -> None:
         """Take the write lock at once, because SQLite does not wait for it in a transaction that has already read."""
         if raw.in_transaction:  # the driver began this transaction, and it is still empty
             raw.execute("COMMIT")
-        self._configure_sqlite(raw, wait, flush)
+        self._configure_sqlite(raw, busy_timeout, flush)
         raw.execute("BEGIN IMMEDIATE" if writes else "BEGIN")
 
-    def _configure_sqlite(self, raw: Any, wait: float | None, flush: bool) -> None:
-        if wait is not None:
-            raw.execute(f"PRAGMA busy_timeout = {int(wait * 1000)}")
+    def _configure_sqlite(self, raw: Any, busy_timeout: float | None, flush: bool) -> None:
+        if busy_timeout is not None:
+            raw.execute(f"PRAGMA busy_timeout = {int(busy_timeout * 1000)}")
 
     @abstractmethod
     def _take(self, *, keep_spare: bool) -> Any | None:
@@ -242,9 +242,9 @@ class DriverSource(SqlSource):
         super()._reset_after_fork()
         self._idle = {}  # these connections belong to the parent process
 
-    def _configure_sqlite(self, raw: Any, wait: float | None, flush: bool) -> None:
-        if not self._sqlite.configure(raw, wait, flush):
-            super()._configure_sqlite(raw, wait, flush)
+    def _configure_sqlite(self, raw: Any, busy_timeout: float | None, flush: bool) -> None:
+        if not self._sqlite.configure(raw, busy_timeout, flush):
+            super()._configure_sqlite(raw, busy_timeout, flush)
 
     def _take(self, *, keep_spare: bool) -> Any | None:
         if self._is_sqlite:
@@ -273,7 +273,7 @@ class DriverSource(SqlSource):
             raise _connect_error(error)  # noqa: B904  # `_connect_error` sets the cause
         self._is_sqlite = driver_of(connection) == "sqlite3"
         if not self._is_sqlite:
-            with self._watchdog.limit(connection, self._limit), history_errors(connection):
+            with self._watchdog.limit(connection, self._time_limit), history_errors(connection):
                 # The connect function may have run queries, and the isolation level cannot be set in their open transaction.
                 connection.commit()
         return connection

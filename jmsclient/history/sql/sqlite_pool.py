@@ -19,13 +19,13 @@ _SYNCHRONOUS_NORMAL = 1
 class _PooledConnection:
     """A connection with the settings that the application gave it. It is closed when its thread ends."""
 
-    def __init__(self, connection: sqlite3.Connection, path: Path, wait: float | None) -> None:
+    def __init__(self, connection: sqlite3.Connection, path: Path, busy_timeout: float | None) -> None:
         self.connection = connection
         self.in_use = True
         self._replacement_detector = ReplacementDetector(path)
         self._process = os.getpid()
         [(self._timeout,)] = run(connection, "PRAGMA busy_timeout").rows
-        self._set_timeout(wait)  # the next two queries may wait for a lock
+        self._set_timeout(busy_timeout)  # the next two queries may wait for a lock
         [(self._synchronous,)] = run(connection, "PRAGMA synchronous").rows
         [(journal,)] = run(connection, "PRAGMA journal_mode").rows
         self._wal = journal == "wal"
@@ -37,11 +37,11 @@ class _PooledConnection:
     def is_current(self) -> bool:
         return self._process == os.getpid() and self._replacement_detector.missing() is None
 
-    def _set_timeout(self, wait: float | None) -> None:
-        self.connection.execute(f"PRAGMA busy_timeout = {self._timeout if wait is None else int(wait * 1000)}")
+    def _set_timeout(self, busy_timeout: float | None) -> None:
+        self.connection.execute(f"PRAGMA busy_timeout = {self._timeout if busy_timeout is None else int(busy_timeout * 1000)}")
 
-    def configure(self, wait: float | None, flush: bool) -> None:
-        self._set_timeout(wait)
+    def configure(self, busy_timeout: float | None, flush: bool) -> None:
+        self._set_timeout(busy_timeout)
         if self._wal and self._synchronous > _SYNCHRONOUS_NORMAL:  # other journal modes need every flush to prevent corruption
             self.connection.execute(f"PRAGMA synchronous = {self._synchronous if flush else _SYNCHRONOUS_NORMAL}")
 
@@ -78,14 +78,14 @@ class SqlitePool:
         pooled.in_use = True
         return pooled.connection
 
-    def configure(self, connection: sqlite3.Connection, wait: float | None, flush: bool) -> bool:
+    def configure(self, connection: sqlite3.Connection, busy_timeout: float | None, flush: bool) -> bool:
         """Adopt the thread's first connection, and apply the next transaction's settings. Return False if it is not pooled."""
         if self._slot.pooled is None and (file := run(connection, "PRAGMA database_list").rows[0][2]):
-            self._slot.pooled = _PooledConnection(connection, Path(file), wait)
+            self._slot.pooled = _PooledConnection(connection, Path(file), busy_timeout)
         pooled = self._slot.pooled
         if pooled is None or pooled.connection is not connection:
             return False
-        pooled.configure(wait, flush)
+        pooled.configure(busy_timeout, flush)
         return True
 
     def release(self, connection: sqlite3.Connection, *, reusable: bool) -> bool:

@@ -56,10 +56,10 @@ MAX_OWN_CONNECTIONS = 8
 DEFAULT_LEASE = 30.0
 SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a shortage of connections before the next shortage is logged."""
-# A call's time limit grows by one operation timeout for every MESSAGES_PER_TIMEOUT outgoing messages, and for every
-# BYTES_PER_TIMEOUT bytes of outgoing messages.
-MESSAGES_PER_TIMEOUT = 2000
-BYTES_PER_TIMEOUT = 4 << 20
+# A call's time limit grows by one operation timeout each time its outgoing messages reach this count, and each time they reach
+# this size.
+OUTGOING_MESSAGES_PER_EXTRA_TIMEOUT = 2000
+OUTGOING_BYTES_PER_EXTRA_TIMEOUT = 4 << 20
 SEPARATE_DATABASES_TEXT = (
     "SqlHistory: each connection opens a separate database, as with sqlite:///:memory:, so entries would not be shared; "
     "connect to a file, or use history='memory:', which lasts only as long as the process"
@@ -102,8 +102,8 @@ class SqlHistory(DocumentHistory):
     ) -> None:
         self.namespace = namespace
         self._watchdog = Watchdog()
-        self._limit = operation_timeout + tables.TIMEOUT_MARGIN
-        self._source = open_source(source, self._watchdog, self._limit)
+        self._time_limit = operation_timeout + tables.TIMEOUT_MARGIN
+        self._source = open_source(source, self._watchdog, self._time_limit)
         self._connection_slots = threading.Semaphore(MAX_OWN_CONNECTIONS)
         self._shortage_over_at = 0.0
         self._disconnected_at: float | None = None
@@ -152,8 +152,8 @@ class SqlHistory(DocumentHistory):
         return replies
 
     def begin(self, asked: Sequence[CommandBatch]) -> Sent:
-        sent = super().begin(asked)
-        return Sent(lambda: [_share_equal_replies(replies) for replies in sent.replies()])
+        pending_call = super().begin(asked)
+        return Sent(lambda: [_share_equal_replies(replies) for replies in pending_call.replies()])
 
     def lookup_many(self, trigger: str, ids: Iterable[tuple[str, str]]) -> list[Entry | None]:
         keys = [(self.namespace, trigger, source, id_) for id_, source in ids]
@@ -210,7 +210,7 @@ class SqlHistory(DocumentHistory):
         self._source.close()
         self._watchdog.close()
 
-    # -- in the handler's transaction ---------------------------------------------------------------------------------
+    # -- completing entries in a handler's transaction -----------------------------------------------------------------
 
     @contextmanager
     def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
@@ -268,8 +268,8 @@ class SqlHistory(DocumentHistory):
             self._check_open()
             try:
                 with ExitStack() as block:
-                    connection = block.enter_context(lend(self._watchdog, self._limit))
-                    handler_context = self._prepare_for_handler(connection, completion, commit_within=self._limit)
+                    connection = block.enter_context(lend(self._watchdog, self._time_limit))
+                    handler_context = self._prepare_for_handler(connection, completion, commit_within=self._time_limit)
                     self.transaction_standstill = None
                     return block.pop_all(), connection, handler_context
             except ConnectionsExhaustedError as error:
@@ -292,12 +292,12 @@ class SqlHistory(DocumentHistory):
                 raw,
                 label,
                 lease=lease,
-                limit=self._limit,
+                limit=self._time_limit,
                 watchdog=self._watchdog,
                 reading=self._reading,
                 unblock=self._end_dead_blockers,
             )
-        with self._watchdog.limit(raw, self._limit), history_errors(connection):
+        with self._watchdog.limit(raw, self._time_limit), history_errors(connection):
             snapshot = set_savepoint(connection, label, [monitor.idle_timeout] if monitor else [])
         return self._handler_context(connection, completion, snapshot, monitor, commit_within)
 
@@ -418,7 +418,9 @@ class SqlHistory(DocumentHistory):
     def _timeout_for(self, commands: Iterable[Command | None]) -> float:
         """Return the seconds that these commands may take."""
         sizes = [len(message.envelope) for command in commands if isinstance(command, Complete) for message in command.outgoing]
-        return self._limit * (1 + len(sizes) // MESSAGES_PER_TIMEOUT + sum(sizes) // BYTES_PER_TIMEOUT)
+        return self._time_limit * (
+            1 + len(sizes) // OUTGOING_MESSAGES_PER_EXTRA_TIMEOUT + sum(sizes) // OUTGOING_BYTES_PER_EXTRA_TIMEOUT
+        )
 
     def _report_shortage(self, error: Exception) -> None:
         self.transaction_standstill = self.transaction_standstill or Standstill(SYSTEM_CLOCK, str(error))
@@ -500,16 +502,16 @@ class SqlHistory(DocumentHistory):
         """
         future: SignalSafeFuture[bool] = SignalSafeFuture(SYSTEM_CLOCK)
 
-        def sees_tables() -> bool:
+        def tables_exist() -> bool:
             with self._limited_transaction(writes=False) as connection:
                 return not tables.missing(connection)
 
-        call_on_daemon("jmsclient-history-look", sees_tables, future.set_result, future.fail).join()
+        call_on_daemon("jmsclient-history-look", tables_exist, future.set_result, future.fail).join()
         return future.wait(None)
 
     @contextmanager
     def _limited_transaction(self, *, writes: bool) -> Iterator[Any]:
-        with self._connection(self._limit, writes=writes) as connection:
+        with self._connection(self._time_limit, writes=writes) as connection:
             tables.set_timeouts(connection, self._timeout)
             yield connection
 
@@ -518,8 +520,8 @@ class SqlHistory(DocumentHistory):
         """Lend a connection for one of the history's own transactions, which may take `limit` seconds."""
         self._check_open()
         needs_slot = self._is_postgresql
-        if needs_slot and not self._connection_slots.acquire(timeout=self._limit):
-            raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._limit:g} s")
+        if needs_slot and not self._connection_slots.acquire(timeout=self._time_limit):
+            raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._time_limit:g} s")
         try:
             with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
                 if writes and needs_slot and (disconnected_at := self._disconnected_at) is not None:

@@ -19,11 +19,11 @@ NAMES = ("jmsclient_entries", "jmsclient_entries_expire", "jmsclient_parked", "j
 TIMEOUT_MARGIN = 1.0
 """The seconds that client and server wait beyond a statement's time limit before they consider the other side dead."""
 _KEY = "namespace = ? AND trigger_id = ? AND source = ? AND id = ?"
-_NAMES = f"namespace, trigger_id, source, id, {COLUMNS}"
+_ALL_COLUMNS = f"namespace, trigger_id, source, id, {COLUMNS}"
 _UPDATES = ", ".join(f"{name} = excluded.{name}" for name in COLUMNS.split(", "))
 SELECT = f"SELECT {COLUMNS} FROM jmsclient_entries WHERE {_KEY}"  # noqa: S608  # all statements here are built from constants
 WRITE = (
-    f"INSERT INTO jmsclient_entries ({_NAMES}) VALUES ({', '.join('?' * 23)}) "  # noqa: S608
+    f"INSERT INTO jmsclient_entries ({_ALL_COLUMNS}) VALUES ({', '.join('?' * 23)}) "  # noqa: S608
     f"ON CONFLICT (namespace, trigger_id, source, id) DO UPDATE SET {_UPDATES}"
 )
 DELETE = f"DELETE FROM jmsclient_entries WHERE {_KEY}"  # noqa: S608

@@ -242,7 +242,7 @@ class ConnectionCore(Context):
         self.transport.ready(self.clock.deadline(timeout))
         replies, inbox = self.open_reply_queue(), SimpleQueue[Message]()
         with replies.expect(body, arguments, timeout, inbox.put) as request:
-            replies.sent(request, self.send(target, body, request.arguments, timeout))
+            replies.record_sent(request, self.send(target, body, request.arguments, timeout))
             while (remaining := deadline - SYSTEM_CLOCK.monotonic()) > 0 or not inbox.empty():
                 with suppress(Empty):
                     return inbox.get(timeout=max(0.0, min(remaining, CHECK_INTERVAL)))

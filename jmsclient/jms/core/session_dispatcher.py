@@ -32,7 +32,7 @@ class SessionDispatcher:
         """Start the dispatcher thread, unless it was started before. The thread keeps the session's `core` from being collected."""
         guard = self._guard
         if guard.dispatcher is None and not guard.closed:
-            self._session.wakeup.listening = wakeup = self._session.clock.wakeup()
+            self._session.wakeup.listener_wakeup = wakeup = self._session.clock.wakeup()
             thread = threading.Thread(target=self._run, args=(wakeup, core), name=f"jmsclient-listener-{id(core):x}", daemon=True)
             guard.dispatcher = thread  # set before the thread starts, because a listener may call `is_dispatcher` at once
             thread.start()

@@ -27,17 +27,17 @@ class SessionWakeup(Wakeup):
     Both wait at once if a listener is set during a receive. If they shared a wakeup, one of them would consume the other's signal.
     """
 
-    __slots__ = ("_receiving", "listening")
+    __slots__ = ("_receiving", "listener_wakeup")
 
     def __init__(self, clock: Clock) -> None:
         self._receiving = clock.wakeup()
-        self.listening: Wakeup | None = None
+        self.listener_wakeup: Wakeup | None = None
         """The wakeup of the dispatcher thread or of the `jmsclient.aio` tasks. It is None if the session has neither."""
 
     def wake(self) -> None:
         self._receiving.wake()
-        if self.listening is not None:
-            self.listening.wake()
+        if self.listener_wakeup is not None:
+            self.listener_wakeup.wake()
 
     def wait(self, timeout: float | None = None) -> bool:
         return self._receiving.wait(timeout)

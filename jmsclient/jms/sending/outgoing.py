@@ -30,7 +30,7 @@ from jmsclient.message.wire import WireDetails
 from jmsclient.options import check_seconds
 
 _TEXT, _BYTES = MessageKind.TEXT, MessageKind.BYTES
-_ONLY_TEXT = {str}
+_TEXT_BODY_TYPES = {str}
 
 
 class MessageIds:
@@ -129,7 +129,7 @@ def build_batch(bodies: list[object], options: SendOptions, ids: MessageIds, now
 
     The result may keep `bodies`, so the caller must not change that list afterwards.
     """
-    if options.time_to_live or options.delivery_delay or set(map(type, bodies)) != _ONLY_TEXT:
+    if options.time_to_live or options.delivery_delay or set(map(type, bodies)) != _TEXT_BODY_TYPES:
         return build_contents(bodies, options, ids, now)
     prefix, number = ids.prefix, ids.number
     return Texts(

@@ -157,8 +157,8 @@ class ReplyQueue:
     ) -> Iterator[PendingRequest]:
         """Register a request for the duration of a `with` block.
 
-        Inside the block, the caller sends the request with `PendingRequest.arguments` and then calls `sent`. `on_reply` must not
-        block.
+        Inside the block, the caller sends the request with `PendingRequest.arguments` and then calls `record_sent`. `on_reply`
+        must not block.
         """
         if "reply_to" in overrides:
             raise ConfigurationError("request() sets reply_to itself; use send() to name your own reply queue")
@@ -181,7 +181,7 @@ class ReplyQueue:
                 self._unregister(request)
                 self._end_send(request)
 
-    def sent(self, request: PendingRequest, message_id: str) -> None:
+    def record_sent(self, request: PendingRequest, message_id: str) -> None:
         """Record that a request was sent, so that a reply correlated by its message id also matches."""
         with self._lock:
             self._register(request, message_id)

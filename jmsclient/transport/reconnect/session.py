@@ -162,7 +162,7 @@ class ReconnectingSession(TransportSession):
     def wait_for_inner(self, deadline: float | None) -> WaitSteps[TransportSession]:
         """Return the current backend session, waiting for it during an outage."""
         transport = self.transport
-        in_time = yield from as_steps(
+        reconnected_in_time = yield from as_steps(
             transport.wait,
             lambda: self.inner is not None or self.refusal or self.closed or transport.final_error is not None,
             deadline,
@@ -176,7 +176,7 @@ class ReconnectingSession(TransportSession):
             raise transport.new_final_error()
         if self.refusal is not None:
             raise type(self.refusal)(str(self.refusal))
-        reason = "the connection was lost" if in_time else "the connection was lost and not restored in time"
+        reason = "the connection was lost" if reconnected_in_time else "the connection was lost and not restored in time"
         raise ConnectionLostError(f"{reason}; still reconnecting")
 
     def open_with_retry(self, call: Callable[[TransportSession], T], deadline: float | None) -> T:

@@ -242,7 +242,7 @@ class ReconnectingTransport(Transport):
         if not self.wait(lambda: self.present is not current_transport, self.clock.deadline(self._backoff.stable_time)):
             emit("connection", "link_steady", f"the connection to {self._urls} is stable again", level=logging.WARNING)
 
-    # -- reopening one receiver -------------------------------------------------------------------------------------
+    # -- reopening a receiver that the broker closed ----------------------------------------------------------------
 
     def reopen_receiver(self, receiver: ReconnectingReceiver, error: Exception | None) -> None:
         """Start a thread that reopens a receiver which the broker closed on a live connection."""
