@@ -17,7 +17,7 @@ def events(message: Any) -> list[str]:
 
 
 @pytest.mark.rule("OP-11")
-def test_decision_is_applied_and_recorded_under_the_token_name(shop: Shop) -> None:
+def test_in_doubt_decision_is_applied_and_attributed_to_the_signed_in_user(shop: Shop) -> None:
     shop.make_in_doubt("order-1", "order-2")
     assert shop.wait_for_problem("2 messages are In Doubt")["go"] == ["in-doubt"]
     first, second = sorted(row["key"] for row in shop.get("in-doubt")["items"])

@@ -143,7 +143,7 @@ def test_unresponsive_history_is_reported_and_other_data_stays_visible(shop: Sho
 
 
 @pytest.mark.rule("OP-9")
-def test_console_enables_no_events_and_releases_store_on_stop(tmp_path: Path) -> None:
+def test_console_leaves_debug_events_disabled_and_releases_store_when_worker_stops(tmp_path: Path) -> None:
     worker = Worker(f"embedded:?store={tmp_path / 'shop.db'}")
 
     @worker.trigger("orders")

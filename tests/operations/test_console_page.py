@@ -84,7 +84,7 @@ def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: V
 
 @pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
-def test_buttons_free_suspend_pause_and_resume_triggers_and_destinations(open_shop: Callable[..., Shop], visit: Visit) -> None:
+def test_buttons_control_hung_handlers_triggers_and_destinations(open_shop: Callable[..., Shop], visit: Visit) -> None:
     shop = open_shop(lease=1.0)
     shop.send("hanging", hangs=True)
     shop.session.create_producer("held").send("x")

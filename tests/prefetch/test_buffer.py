@@ -80,7 +80,7 @@ def test_request_count_adapts_to_recent_message_sizes() -> None:
 
 
 @pytest.mark.rule("RA-9")
-def test_buffer_is_over_requested_when_large_messages_follow_small_messages() -> None:
+def test_buffer_reports_excess_demand_when_large_messages_follow_small_messages() -> None:
     """Demand that was sized for small messages is withdrawn when large messages arrive, and then requested for the new size."""
     buffer = create_buffer(window=1000, window_bytes=100_000)
     buffer.plan_request()
@@ -197,7 +197,7 @@ def test_zero_window_requests_one_message_at_a_time() -> None:
 
 
 @pytest.mark.rule("RA-11")
-def test_expired_messages_are_not_taken() -> None:
+def test_take_returns_expired_messages_separately() -> None:
     buffer = create_buffer()
     buffer.add([arrival(1, expires_at=5.0), arrival(2), arrival(3, expires_at=50.0)], 0.0)
     taken, expired = buffer.take(5, wall=10.0)

@@ -109,7 +109,7 @@ def test_excess_messages_stay_buffered_if_open_receiver_cannot_refuse_them(recei
 
 
 @pytest.mark.rule("RA-5")
-def test_only_non_persistent_messages_are_taken_in_one_call(receiver: Any, create_intake: IntakeFactory) -> None:
+def test_only_non_persistent_messages_are_acknowledged_on_arrival_as_one_batch(receiver: Any, create_intake: IntakeFactory) -> None:
     intake = create_intake(window=10, take_on_arrival=True)
     for persistent in (False, False, True, False):
         receiver.put(persistent=persistent)
@@ -177,7 +177,7 @@ def test_put_back_undoes_the_delivered_count(receiver: Any, create_intake: Intak
 
 @pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("records", [True, False])
-def test_delivery_of_persistent_messages_is_recorded_if_backend_requires(
+def test_hand_over_of_persistent_messages_is_reported_only_to_backends_that_record_it(
     receiver: Any, create_intake: IntakeFactory, records: bool
 ) -> None:
     intake = create_intake(records_hand_over=records)

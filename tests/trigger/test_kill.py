@@ -248,7 +248,7 @@ def test_dead_letter_interrupted_by_kill_runs_once_when_requeued(shop: Shop, ste
         ("after_complete", 1, 0),
     ],
 )
-def test_kill_while_requeued_dead_letter_runs_leads_to_expected_status(shop: Shop, step: str, effects: int, in_doubt: int) -> None:
+def test_requeued_dead_letter_runs_at_most_once_despite_kill(shop: Shop, step: str, effects: int, in_doubt: int) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     assert shop.run_to_completion()["dead_lettered"] == 1

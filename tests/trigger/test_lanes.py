@@ -28,7 +28,7 @@ def state_changes(events: list[Event], *names: str) -> list[tuple[str, Any]]:
 
 
 @pytest.mark.rule("TR-59")
-def test_exhausted_retries_suspend_all_lanes_with_one_event_and_monitor(
+def test_lanes_suspended_by_exhausted_retries_share_one_event_and_one_monitor(
     backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock, events: list[Event]
 ) -> None:
     ready = threading.Event()

@@ -105,7 +105,7 @@ class RedisHistory(DocumentHistory):
         self._persistence = PersistenceCheck(self._connections, display_name)
         self._loss = DataLossReporter(display_name)
         self._lost_at: dict[str, object] = {}  # the time of the last data loss, by the key of the loss mark
-        self._marked_at: dict[str, float] = {}
+        self._loss_mark_checked_at: dict[str, float] = {}
         self._templates = TemplateCache()
         self._closed = False
         self.notices = RedisNoticeBoard(namespace, self._evaluate)
@@ -237,9 +237,9 @@ class RedisHistory(DocumentHistory):
         self._call(self._persistence.check)
         if self._eviction.is_due:
             self._call(self._eviction.check)
-        if mark not in self._marked_at or time.monotonic() - self._marked_at[mark] < MARK_REFRESH_INTERVAL:
+        if mark not in self._loss_mark_checked_at or time.monotonic() - self._loss_mark_checked_at[mark] < MARK_REFRESH_INTERVAL:
             return
-        self._marked_at[mark] = time.monotonic()
+        self._loss_mark_checked_at[mark] = time.monotonic()
         # Run the script only if the loss mark has changed, or if replicas confirm this client's writes. Otherwise the script would
         # record an unconfirmed write, and workers that do use confirmation would then treat the next failover as a data loss.
         if self._confirmation.replicas or self._query(mark, [("HGET", mark, "l")]) != [self._lost_at[mark]]:
@@ -256,10 +256,10 @@ class RedisHistory(DocumentHistory):
             ((_, change, lost_at),) = connection.read_response()
         self._record_mark(key, change, lost_at)
 
-    def _record_mark(self, key: str, change: int, lost_at: object) -> None:
+    def _record_mark(self, key: str, mark_change: int, lost_at: object) -> None:
         self._lost_at[key] = lost_at
-        self._marked_at[key] = time.monotonic()
-        self._loss.observe(key, change, lost_at)
+        self._loss_mark_checked_at[key] = time.monotonic()
+        self._loss.observe(key, mark_change, lost_at)
 
     def namespaces(self) -> dict[str, set[str]]:
         return namespaces_of(self._scan(ALL_ENTRIES_PATTERN))

@@ -27,18 +27,18 @@ class SqlNoticeBoard:
 
     def __init__(self, namespace: str, *, writing: Transaction, reading: Transaction, now: Callable[[Any], float]) -> None:
         self._namespace = quote(namespace, errors="surrogatepass")
-        self._writing = writing
-        self._reading = reading
+        self._borrow_write_connection = writing
+        self._borrow_read_connection = reading
         self._now = now
 
     def post(self, subject: str, name: str, text: str, ttl: float) -> None:
-        with self._writing() as connection:
+        with self._borrow_write_connection() as connection:
             now = self._now(connection)
             run(connection, _PURGE, (now,))
             run(connection, _POST, (self._namespace, subject, name, text, now, now + ttl))
 
     def read(self, subject: str) -> list[Notice]:
-        with self._reading() as connection:
+        with self._borrow_read_connection() as connection:
             now = self._now(connection)
             rows = run(connection, _READ, (self._namespace, subject, now)).rows
         return [Notice(name, text, max(0.0, now - posted_at)) for name, text, posted_at in rows]

@@ -258,10 +258,12 @@ class SqlOutbox(OutboxStore):
 
         Above EXACT_COUNT, the number is extrapolated from the last position, so that a long backlog takes no longer to count.
         """
-        [(count, oldest, first, last_counted, last)] = self._query(_SELECT_SIZE_AND_AGE, (*key, state, *key, state, EXACT_COUNT))
+        [(count, oldest, first, last_counted_position, last)] = self._query(
+            _SELECT_SIZE_AND_AGE, (*key, state, *key, state, EXACT_COUNT)
+        )
         if not count:
             return 0, 0.0
-        return count * (last - first + 1) // (last_counted - first + 1), max(0.0, time.time() - oldest)
+        return count * (last - first + 1) // (last_counted_position - first + 1), max(0.0, time.time() - oldest)
 
     def _distinct(self, column: str, condition: str, values: tuple[str, ...]) -> list[str]:
         return [_unescape(name) for (name,) in self._query(_SELECT_DISTINCT.format(column, condition), values * 2)]

@@ -57,7 +57,7 @@ def lock_and_upsert(
     for command in commands:
         if counts[command.id] == 1 and (shared := _shared_values(command)):  # commands for one id must run in order
             batches.setdefault(shared, []).append(command)
-    records = [_record(namespace, shared, batch) for shared, batch in batches.items()]
+    records = [_batch_as_json_record(namespace, shared, batch) for shared, batch in batches.items()]
     rows = run_script(connection, [*preamble, _LOCK, _UPSERT], (_lock_names(namespace, commands), clock_offset, _to_json(records)))
     written = {row[0]: row for row in rows}
     return [
@@ -99,7 +99,7 @@ def _shared_values(command: Command) -> tuple[Any, ...] | None:
     return None
 
 
-def _record(namespace: str, shared: tuple[Any, ...], commands: Sequence[Command]) -> dict[str, Any]:
+def _batch_as_json_record(namespace: str, shared: tuple[Any, ...], commands: Sequence[Command]) -> dict[str, Any]:
     trigger, source, state, lease, ttl, outcome, owner, body_hash = shared
     return {
         "namespace": escape(namespace),

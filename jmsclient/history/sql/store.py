@@ -425,8 +425,8 @@ class SqlHistory(DocumentHistory):
     def _report_shortage(self, error: Exception) -> None:
         self.transaction_standstill = self.transaction_standstill or Standstill(SYSTEM_CLOCK, str(error))
         now = time.monotonic()
-        is_new, self._shortage_over_at = now >= self._shortage_over_at, now + SHORTAGE_LOG_GAP
-        if is_new:
+        is_new_shortage, self._shortage_over_at = now >= self._shortage_over_at, now + SHORTAGE_LOG_GAP
+        if is_new_shortage:
             emit("history", "connections_exhausted", f"handlers wait for a free connection: {error}", level=logging.WARNING)
 
     def _may_skip_flush(self, command: Command) -> bool:

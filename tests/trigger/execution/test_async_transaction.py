@@ -124,7 +124,7 @@ def test_task_outliving_handler_cannot_use_session(jms: Jms) -> None:
 
 
 @pytest.mark.rule("TR-72")
-def test_send_failing_after_return_fails_handler_on_private_loop(backend: ScriptedBackend) -> None:
+def test_unawaited_send_that_fails_after_handler_returns_fails_the_message(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger("orders", transacted=True)

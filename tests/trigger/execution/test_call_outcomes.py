@@ -93,7 +93,7 @@ def fails_at_exit():  # like a database transaction whose commit fails
 @each_kind
 @pytest.mark.parametrize("inner", [fails_at_exit, lambda: int("before")], ids=["after", "before"])
 @pytest.mark.parametrize("settings", [{}, {"outbox": True}], ids=str)
-def test_suppressed_inner_middleware_error_sends_nothing(jms, kind, inner, settings):
+def test_nothing_is_sent_when_outer_middleware_suppresses_inner_middleware_error(jms, kind, inner, settings):
     run(jms, worker_of(kind, echo, middleware=[Using(lambda: suppress(ValueError)), Using(inner)], **settings), "a")
     assert (jms.dead_letters, jms.messages("in"), jms.messages("out")) == ([], [], [])
 
@@ -238,7 +238,7 @@ def test_refused_message_is_not_overtaken_by_later_sends(monkeypatch, mode):
         assert bodies(broker.messages("out")) == [str(number) for number in range(30)]
 
 
-def test_nearly_full_destination_causes_few_repeated_sends(backend, monkeypatch):
+def test_number_of_resends_to_nearly_full_destination_is_bounded(backend, monkeypatch):
     real, offered = SenderCache.send, []
 
     def send(cache, destination, contents, deadline=None):

@@ -358,7 +358,7 @@ def test_stop_waits_for_dead_letter_confirmation(
 
 
 @pytest.mark.rule("TR-61")
-def test_dead_letter_confirmed_after_disable_is_completed(
+def test_message_is_completed_if_its_dead_letter_is_confirmed_after_trigger_is_disabled(
     backend: ScriptedBackend, history: CommandRecordingHistory, with_manual_clock: WithManualClock, events: list[Event]
 ) -> None:
     worker = with_manual_clock(Worker(backend.url, history=history))

@@ -218,7 +218,7 @@ def test_replaced_pipeline_thread_exits_after_stop() -> None:
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("no_leaked_threads")
-def test_late_handler_thread_takes_no_call_from_inline_group() -> None:
+def test_delayed_handler_thread_does_not_take_calls_meant_to_run_inline() -> None:
     """If the late thread took a call, the concurrency limit would be exceeded and no thread would be free to watch the pipeline."""
     number, proceed, late = 2, threading.Event(), threading.Event()
     running, lock, max_running = [0], threading.Lock(), [0]

@@ -95,7 +95,7 @@ async def receives(job):
 
 
 @pytest.mark.parametrize("handle", [after_finished_jobs, lambda job: Database(job).idles(), receives])
-def test_waits_without_running_thread_job_are_not_tracked(release, handle):
+def test_task_awaiting_something_else_is_not_counted_as_running_a_thread_job(release, handle):
     async def main():
         started, loop = asyncio.Event(), asyncio.get_running_loop()
 

@@ -103,7 +103,7 @@ def test_copy_runs_as_next_attempt_after_original_is_released(
 @pytest.mark.rule("TR-67")
 # Handler threads, or inline with the watchdog.
 @pytest.mark.parametrize("settings", [{"concurrency": 2}, {"micro_batch": 2}], ids=str)
-def test_due_copy_causes_no_busy_loop_while_handlers_are_busy(
+def test_pipeline_does_not_spin_when_deferred_message_is_due_and_handlers_are_busy(
     backend: ScriptedBackend,
     history: DocumentHistory,
     with_manual_clock: WithManualClock,

@@ -128,7 +128,7 @@ def test_backoff_blocks_later_messages_only_on_ordered_trigger(
 
 
 @pytest.mark.rule("TR-67")
-def test_at_most_half_the_window_backs_off_in_client(
+def test_messages_held_for_backoff_fill_at_most_half_the_window(
     backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock
 ) -> None:
     """Further failed messages are released immediately and counted as deliveries. Fetching pauses until a held message is due."""
