@@ -214,7 +214,7 @@ if child == 0:
 def test_forked_child_does_not_keep_killed_parents_messages(holder: Client, store: Path) -> None:
     """The child inherits a copy of the socket, which would hide the parent's death from the holder if it stayed open."""
     holder.send("a", "b", "c", "d")
-    program = f"receiver.request(4)\nsink.full.wait(60)\nhand(sink.received[0])\n{FORK}\nsay(f'parent of {{child}}')\nkilled()"
+    program = f"receiver.request(4)\nsink.full.wait(60)\nhand_over(sink.received[0])\n{FORK}\nsay(f'parent of {{child}}')\nkilled()"
     process = start(store, program, attach=True)
     child = int(wait_for_line(process, "parent of").split()[-1])
     try:

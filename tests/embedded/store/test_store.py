@@ -201,7 +201,7 @@ def hand_over(*arrivals):
 """
 
 
-_TAKE_FOUR_SEE_ONE = "\nreceiver.request(4)\nsink.full.wait(10)\nhand(sink.received[0])"
+_TAKE_FOUR_SEE_ONE = "\nreceiver.request(4)\nsink.full.wait(10)\nhand_over(sink.received[0])"
 
 
 def run_and_kill(url: str, program: str) -> None:
@@ -239,7 +239,7 @@ def test_hand_over_is_counted_before_any_database_write(connect: Connect, url: s
         run_and_kill(
             url,
             ('send("a", "b", "c", "d")' if deliveries == 1 else "")
-            + "\nreceiver.request(4)\nsink.full.wait(10)\nhand(sink.received[0])",
+            + "\nreceiver.request(4)\nsink.full.wait(10)\nhand_over(sink.received[0])",
         )
         client = connect()
         assert client.states() == [("visible", deliveries)] + [("visible", 0)] * 3
