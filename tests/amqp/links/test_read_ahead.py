@@ -11,7 +11,7 @@ import pytest
 
 import jmsclient
 from jmsclient import AcknowledgeMode, Connection, Message, MessageConsumer, Queue
-from tests.support.waiting import TIMEOUT
+from tests.support.waiting import TIMEOUT, wait_until
 
 pytestmark = [pytest.mark.real, pytest.mark.timeout(300)]  # the first test may have to download the broker
 
@@ -69,6 +69,8 @@ def test_quiesced_and_emptied_consumer_loses_nothing(connection: Connection) -> 
     fill(connection, queue)
     consumer = consumer_of(connection, queue)
     assert consumer.receive(TIMEOUT) is not None
+    if connection.capabilities.drain == "no":  # the requested messages arrive even after `quiesce`
+        wait_until(lambda: consumer._core.intake.buffer.granted <= 0)
     waiting = consumer.quiesce()
     received = [consumer.receive(TIMEOUT) for _ in range(waiting)]
     assert consumer.receive(TIMEOUT) is None
