@@ -82,7 +82,7 @@ def test_each_default_outcome_symbol_is_applied_or_rejected(
 
 @pytest.mark.rule("DO-1")
 @pytest.mark.parametrize(("symbol", "expected"), TABLE)
-def test_default_outcome_is_ignored_without_pre_settled(client: Client, symbol: str | None, expected: Any) -> None:
+def test_default_outcome_is_ignored_unless_the_receiver_is_pre_settled(client: Client, symbol: str | None, expected: Any) -> None:
     client.send("a")
     receiver, sink = client.receiver(demand=1, default_outcome=symbol)
     sink.wait(1)
@@ -93,7 +93,7 @@ def test_default_outcome_is_ignored_without_pre_settled(client: Client, symbol: 
 
 
 @pytest.mark.rule("DO-1")
-def test_modified_failed_counts_towards_redelivery_limit(client: Client) -> None:
+def test_default_outcome_modified_failed_counts_towards_the_redelivery_limit(client: Client) -> None:
     """The broker checks the redelivery limit when it requeues the message (T14)."""
     client.admin.create_queue("q", redelivery_limit=0)
     client.send("a")

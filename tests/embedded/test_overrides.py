@@ -149,7 +149,7 @@ def test_low_threshold_defaults_to_just_below_high(client: Client, events: list[
     wait_until(lambda: [name for name, _ in crossings(events)] == ["threshold_high", "threshold_low"])
 
 
-def test_setting_exceeded_threshold_emits_event(client: Client, events: list[Event]) -> None:
+def test_setting_a_threshold_that_is_already_exceeded_emits_an_event(client: Client, events: list[Event]) -> None:
     client.send("a", "b", "c")
     client.admin.create_queue("q", messages_threshold_high=2)
     wait_until(lambda: crossings(events) == [("threshold_high", "messages")])

@@ -19,7 +19,7 @@ from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("verb", Verb)
-def test_duplicate_delivery_in_settlement_is_settled_once(client: Client, verb: Verb) -> None:
+def test_delivery_listed_twice_in_one_settlement_is_settled_once(client: Client, verb: Verb) -> None:
     client.send("a", "b")
     receiver, arrivals = client.take(2, hand_over=True)
     receiver.settle([arrivals[0], arrivals[0]], Outcome(verb=verb))
@@ -102,7 +102,7 @@ def test_calls_on_closed_store_fail_without_blocking(connect: Connect, stored_ur
 
 @pytest.mark.rule("IF-28")
 @pytest.mark.parametrize("end", ["lost", "closed"])
-def test_commit_racing_session_end_raises_rolled_back(
+def test_commit_that_races_with_the_end_of_its_session_raises_transaction_rolled_back(
     client: Client, connect: Connect, monkeypatch: pytest.MonkeyPatch, end: str
 ) -> None:
     client.send("a")

@@ -14,7 +14,7 @@ def test_each_stable_state_is_either_current_or_pending() -> None:
     assert not CURRENT & PENDING
 
 
-def test_gone_state_is_terminal_and_receive_state_follows_visible_state() -> None:
+def test_gone_state_is_final_and_receive_state_is_entered_from_the_visible_state() -> None:
     assert not [transition for transition in TRANSITIONS if transition.source is MessageState.GONE]
     into = {
         transition.source for transition in TRANSITIONS if transition.target is MessageState.RECEIVE and transition.rule != "T11"

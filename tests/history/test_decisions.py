@@ -123,7 +123,9 @@ def test_release_before_run_keeps_decision(history: DocumentHistory) -> None:
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("state", [State.RETRYING, State.FAILED])
-def test_retrying_or_failed_decided_message_is_listed_after_lease(history: DocumentHistory, state: State) -> None:
+def test_decided_message_that_is_retrying_or_failed_is_listed_again_when_its_lease_expires(
+    history: DocumentHistory, state: State
+) -> None:
     park(history)
     history.decide(TRIGGER, "1", Status.NEW, "ada")
     assert claim_decided(history, "w").done
@@ -156,7 +158,7 @@ def test_late_completion_is_rejected_once_decided_message_is_claimed(history: Do
 
 
 @pytest.mark.rule("TR-34")
-def test_message_decided_duplicate_completes_with_existing_token(history: DocumentHistory) -> None:
+def test_message_decided_duplicate_is_completed_without_a_new_claim(history: DocumentHistory) -> None:
     park(history)
     history.decide(TRIGGER, "1", Status.DUPLICATE, "ada")
     assert not claim_decided(history, "w").done

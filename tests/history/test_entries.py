@@ -37,7 +37,7 @@ def test_apply_rejects_unknown_command_type() -> None:
 
 
 @pytest.mark.rule("TR-41")
-def test_claim_without_lease_locks_until_entry_expires() -> None:
+def test_claim_without_a_lease_holds_until_the_entry_expires() -> None:
     stored, _ = apply(None, Claim(trigger="t", id="1", token="a", lease=None, history_ttl=50.0), 10.0)
     assert stored is not None
     assert (stored.state, stored.lease_until, stored.locked_until, stored.expires_at) == (State.PROCESSING, None, 60.0, 60.0)

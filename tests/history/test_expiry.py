@@ -38,7 +38,7 @@ def test_memory_history_size_is_bounded_by_history_ttl() -> None:
 
 
 @pytest.mark.real
-def test_redis_keeps_only_loss_mark_after_entries_expire(start_redis: Callable[..., RedisServer]) -> None:
+def test_redis_keeps_only_the_data_loss_marker_after_all_entries_expire(start_redis: Callable[..., RedisServer]) -> None:
     server = start_redis()
     ttl, rate = 0.5, 2000
     with open_history(server.url) as history:

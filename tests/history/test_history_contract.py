@@ -99,7 +99,7 @@ def test_repeated_claim_returns_same_result(history: DocumentHistory) -> None:
 
 
 @pytest.mark.rule("TR-39")
-def test_repeated_takeover_returns_abandoned_entry_again(history: DocumentHistory) -> None:
+def test_repeating_a_takeover_claim_returns_the_abandoned_entry_again(history: DocumentHistory) -> None:
     abandon(history, "1")
     first = history.claim(TRIGGER, "1", token="b", take_over=True)
     again = history.claim(TRIGGER, "1", token="b", take_over=True)
@@ -131,7 +131,7 @@ def test_expired_lease_leaves_abandoned_entry(history: DocumentHistory, lease: f
 
 
 @pytest.mark.rule("TR-41")
-def test_claim_without_lease_locks_until_history_ttl(history: DocumentHistory) -> None:
+def test_claim_without_a_lease_holds_until_the_history_ttl_expires(history: DocumentHistory) -> None:
     history.claim(TRIGGER, "1", token="a", lease=None, history_ttl=500.0)
     refused = history.claim(TRIGGER, "1", token="b", take_over=True)
     assert not refused.claimed
@@ -140,7 +140,9 @@ def test_claim_without_lease_locks_until_history_ttl(history: DocumentHistory) -
 
 
 @pytest.mark.rule("TR-41")
-def test_stored_entry_without_lease_locks_until_history_ttl(history: DocumentHistory, forge: Forge) -> None:
+def test_stored_entry_without_a_lease_cannot_be_taken_over_until_the_history_ttl_expires(
+    history: DocumentHistory, forge: Forge
+) -> None:
     history.claim(TRIGGER, "1", token="a", lease=0.0, history_ttl=500.0)
     forge(history, TRIGGER, "1", lease=None)
     refused = history.claim(TRIGGER, "1", token="b", take_over=True)
@@ -170,7 +172,7 @@ def test_planned_retry_is_claimed_with_the_next_attempt(history: DocumentHistory
 
 
 @pytest.mark.rule("TR-57")
-def test_in_place_retry_can_be_claimed_only_by_owner(history: DocumentHistory) -> None:
+def test_retrying_entry_with_a_live_lease_can_be_claimed_only_by_its_owner(history: DocumentHistory) -> None:
     history.claim(TRIGGER, "1", token="a")
     history.release(TRIGGER, "1", token="a", to=State.RETRYING, lease=60.0)
     other = history.claim(TRIGGER, "1", token="b")
@@ -276,7 +278,7 @@ def test_release_before_run_restores_planned_retry(history: DocumentHistory) -> 
 
 
 @pytest.mark.rule("TR-37")
-def test_releasing_takeover_restores_abandoned_entry_and_owner(history: DocumentHistory) -> None:
+def test_releasing_a_takeover_claim_restores_the_abandoned_entry_and_its_owner(history: DocumentHistory) -> None:
     abandon(history, "1", token="a")
     assert history.claim(TRIGGER, "1", token="b", take_over=True).claimed
     history.release(TRIGGER, "1", token="b")
@@ -498,7 +500,7 @@ def test_entry_of_unknown_version_is_returned_but_never_changed(
 # -- groups and the rest ----------------------------------------------------------------------------------------------------
 
 
-def test_group_is_applied_and_answered_in_order(history: DocumentHistory) -> None:
+def test_commands_of_a_group_are_applied_and_answered_in_order(history: DocumentHistory) -> None:
     key = {"trigger": TRIGGER, "id": "1"}
     replies = history.exchange(
         [
@@ -548,7 +550,7 @@ def test_claim_result_compares_by_value(history: DocumentHistory) -> None:
 
 
 @pytest.mark.parametrize("known", ["other", "a", "c"])
-def test_group_claims_each_new_id_once(history, known):
+def test_group_of_claims_succeeds_only_once_for_each_new_id(history, known):
     history.claim("orders", known)
     ids = list("abcdbe")
     group = CommandBatch(Claim(trigger="orders", id="", token=""), ids, [f"token-{number}" for number in range(len(ids))])

@@ -21,7 +21,7 @@ from tests.support.waiting import wait_until
 
 @pytest.mark.rule("OP-10")
 @pytest.mark.parametrize("history", KINDS[1:], indirect=True)
-def test_notice_can_be_replaced_removed_and_expire(history: DocumentHistory) -> None:
+def test_notice_can_be_replaced_or_removed_and_expires(history: DocumentHistory) -> None:
     board = history.notices
     for name, text, ttl in (("a", "old", 600), ("a", "1 2 ?%\né", 600), ("b", "x", 600), ("b", "", 0), ("c", "brief", 0.01)):
         board.post("beats", name, text, ttl)

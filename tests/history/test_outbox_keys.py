@@ -19,7 +19,7 @@ def remove_index(history):
 
 
 @pytest.mark.parametrize("indexed", [True, False])
-def test_resolving_a_message_releases_only_its_key(history, indexed):
+def test_resolving_a_refused_message_unblocks_only_the_messages_with_its_key(history, indexed):
     store = history.outbox
     complete(history, "a", "x", "y é", "z", "x", "y é", "z")
     store.settle(QUEUE, "relay", [], {row[0]: "too large" for row in store.take(QUEUE, "relay", 60)[:3]})

@@ -65,7 +65,7 @@ def test_relay_with_expired_lease_does_not_affect_next_relay(history):
 
 
 @pytest.mark.parametrize(("retry", "expected"), [(True, [b"a0", b"a2", b"b0"]), (False, [b"a2", b"b0"])])
-def test_refused_message_holds_only_its_key(history, retry, expected):
+def test_refused_message_blocks_only_the_messages_with_the_same_key(history, retry, expected):
     store = history.outbox
     complete(history, "a", "k", "other", "k", "", "")
     rows = store.take(QUEUE, "relay", 60)

@@ -25,7 +25,7 @@ NUMBERS: dict[str, Any] = {
 
 
 @pytest.mark.rule("TR-54")
-def test_needed_history_ttl_sums_lease_retries_and_outage() -> None:
+def test_required_history_ttl_is_the_sum_of_the_lease_the_retry_delays_and_the_longest_outage() -> None:
     assert needed_history_ttl(**NUMBERS) == 60.0 + 100 * (5.0 + 30.0) + 3600.0
 
 
@@ -82,6 +82,6 @@ def ignore_message(body: str) -> None:
 @pytest.mark.parametrize(
     "wrong", [lambda: TriggerOptions(max_outage=-1.0), lambda: TriggerOptions(strict="yes")], ids=["max_outage", "strict"]
 )
-def test_invalid_max_outage_and_strict_are_rejected(wrong: Callable[[], TriggerOptions]) -> None:
+def test_invalid_values_of_the_max_outage_and_strict_settings_are_rejected(wrong: Callable[[], TriggerOptions]) -> None:
     with pytest.raises(ConfigurationError, match="expected"):
         wrong()

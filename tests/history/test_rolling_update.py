@@ -93,7 +93,7 @@ def start(versions: dict[str, list[Path]], shared_url: str) -> Iterator[Callable
 
 
 @pytest.mark.slow
-def test_older_release_leaves_outbox_untouched(start, shared_url):
+def test_older_jmsclient_version_leaves_the_outbox_untouched(start, shared_url):
     with open_history(shared_url, namespace=start.namespace) as history:
         outgoing = [Outgoing("queue:///invoices", "", b"envelope")]
         history.exchange([Complete(trigger="orders", id="sent", source="uuid", token="new", outgoing=outgoing)])

@@ -52,7 +52,7 @@ def receive_message(consumer: MessageConsumer) -> Message:
 
 
 @pytest.mark.rule("RA-13", "IF-21")
-def test_idle_release_does_not_raise_delivery_count(
+def test_releasing_the_buffer_of_an_idle_consumer_does_not_increase_delivery_counts(
     clocked_connection: Connection,
     clock: ManualClock,
     put: Put,
@@ -110,7 +110,7 @@ def test_consumer_that_keeps_receiving_is_not_idle(
 
 
 @pytest.mark.rule("RA-13")
-def test_idle_release_runs_on_stopped_connection(
+def test_buffer_of_an_idle_consumer_is_released_while_the_connection_is_stopped(
     clocked_connection: Connection, clock: ManualClock, put: Put, remaining_messages: RemainingMessages, balanced: Balanced
 ) -> None:
     """A stopped connection keeps its buffer (IF-20), so the idle release must still run (RA-13)."""
@@ -201,7 +201,7 @@ def test_message_that_expired_in_buffer_is_not_delivered(
 
 
 @pytest.mark.rule("RA-15")
-def test_kept_message_is_released_at_half_the_hold_limit(clock: ManualClock, events: list[Event]) -> None:
+def test_kept_message_is_released_after_half_of_the_brokers_hold_limit(clock: ManualClock, events: list[Event]) -> None:
     """The release happens before the broker's lock on the message expires. A taken message has no lock and stays in the buffer."""
     capabilities = replace(DEFAULT_CAPABILITIES, hold_limit=20.0)
     with ScriptedBackend(capabilities) as backend:

@@ -68,7 +68,7 @@ def test_repr_and_errors_omit_the_password() -> None:
             assert "secret" not in repr(connection) + str(caught.value)
 
 
-def test_start_false_delivers_nothing_before_start(url: str) -> None:
+def test_connection_created_with_start_false_delivers_nothing_until_started(url: str) -> None:
     with connect(url, start=False) as connection:
         session = connection.create_session()
         session.create_producer("Q").send("m")

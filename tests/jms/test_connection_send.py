@@ -140,7 +140,7 @@ def test_completed_sends_survive_a_sender_crash(url, queue, tmp_path):
 
 
 @pytest.mark.slow
-def test_crash_leaves_each_request_answered_in_order_or_in_doubt(jms):
+def test_after_a_crash_each_request_is_either_answered_in_order_or_in_doubt(jms):
     worker = Worker(history="sqlite:replaced-by-the-fixture.db")
 
     @worker.trigger("requests", concurrency=2, order_by="customer")

@@ -28,7 +28,7 @@ def fill_buffer(consumer: MessageConsumer, count: int) -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_second_iterator_acknowledges_current_message_of_first(
+def test_second_iterator_acknowledges_the_current_message_of_the_first_iterator(
     connection: Connection, consumer: MessageConsumer, put: Put, remaining_messages: RemainingMessages
 ) -> None:
     put("a", "b", "c", "d")

@@ -45,7 +45,9 @@ def in_a_thread(call: Callable[[], object]) -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_dups_ok_batches_acknowledgements_by_quarter_window(clocked_connection: Connection, put: Put, balanced: Balanced) -> None:
+def test_dups_ok_acknowledges_in_batches_of_a_quarter_of_the_prefetch_window(
+    clocked_connection: Connection, put: Put, balanced: Balanced
+) -> None:
     put(*"abcdefgh")
     session = clocked_connection.create_session(DUPS_OK)
     consumer = session.create_consumer("Q", prefetch=8)
@@ -79,7 +81,9 @@ def test_dups_ok_flushes_acknowledgements_after_50_ms(
 
 
 @pytest.mark.rule("IF-39")
-def test_dups_ok_flushes_before_it_blocks(clocked_connection: Connection, put: Put, balanced: Balanced) -> None:
+def test_dups_ok_flushes_acknowledgements_before_a_receive_blocks(
+    clocked_connection: Connection, put: Put, balanced: Balanced
+) -> None:
     put("a", "b")
     session = clocked_connection.create_session(DUPS_OK)
     consumer = session.create_consumer("Q")

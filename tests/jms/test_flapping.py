@@ -49,7 +49,7 @@ def test_backoff_resets_only_after_stable_connection(lifetimes: list[float], exp
     assert delays_after(lifetimes) == expected
 
 
-def test_second_loss_without_reopen_is_the_same_outage() -> None:
+def test_second_connection_loss_without_a_reconnect_counts_as_the_same_outage() -> None:
     backoff = Backoff(ReconnectPolicy(), lambda: 1.0)
     backoff.opened(0.0)
     assert [backoff.lost(100.0), backoff.lost(200.0)] == [True, False]

@@ -155,7 +155,7 @@ def test_backoff_does_not_block_other_messages_with_larger_prefetch(
 
 
 @pytest.mark.rule("TR-67")
-def test_backoff_holds_at_most_half_the_prefetch_window(
+def test_messages_waiting_for_redelivery_fill_at_most_half_of_the_prefetch_window(
     clock: ManualClock, listener: FailingListener, scripted: Callable[..., tuple[ScriptedBackend, Connection]]
 ) -> None:
     """When half the window is in backoff, the listener is not called until a held message is released."""

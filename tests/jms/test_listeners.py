@@ -220,7 +220,7 @@ def test_listener_cannot_close_session_or_connection(connection: Connection, put
 
 
 @pytest.mark.rule("RA-18")
-def test_deliver_all_delivers_taken_and_releases_kept_messages(
+def test_deliver_all_policy_delivers_taken_messages_and_releases_kept_messages(
     connection: Connection, put: Put, remaining_messages: RemainingMessages
 ) -> None:
     """The persistent message P3 is released, and the non-persistent N4 behind it is still delivered."""
@@ -248,7 +248,7 @@ def test_deliver_all_delivers_taken_and_releases_kept_messages(
 
 
 @pytest.mark.rule("RA-16")
-def test_deliver_current_discards_buffer_after_running_listener_call(connection: Connection, put: Put) -> None:
+def test_deliver_current_policy_discards_the_buffer_after_the_running_listener_call(connection: Connection, put: Put) -> None:
     put("a", "b", "c", persistent=False)
     seen: list[str | None] = []
     entered, proceed = threading.Event(), threading.Event()
@@ -278,7 +278,7 @@ def test_close_without_listener_discards_and_reports_taken_messages(connection: 
 
 
 @pytest.mark.rule("RA-19")
-def test_close_is_bounded_and_may_be_called_again(connection: Connection, put: Put, remaining_messages: RemainingMessages) -> None:
+def test_close_times_out_and_can_be_called_again(connection: Connection, put: Put, remaining_messages: RemainingMessages) -> None:
     put("a")
     entered, proceed = threading.Event(), threading.Event()
 

@@ -61,7 +61,7 @@ CASES: dict[str, tuple[bool, dict[str, Any], AcknowledgeMode, DefaultReadAhead, 
 
 @pytest.mark.rule("RA-5")
 @pytest.mark.parametrize(("takes_all", "flags", "mode", "default", "consumer"), CASES.values(), ids=CASES)
-def test_takes_all_flag_is_set_only_for_non_persistent_read_ahead_destination(
+def test_all_messages_are_taken_only_from_a_non_persistent_destination_with_read_ahead(
     specs: list[ReceiverSpec],
     takes_all: bool,
     flags: dict[str, Any],

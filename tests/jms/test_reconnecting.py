@@ -394,7 +394,9 @@ def test_iteration_redelivers_current_message_after_outage(
     assert seen == [("m1", 1), ("m1", 2), ("m2", 1)]
 
 
-def test_dups_ok_flush_after_outage_is_harmless(backend: ScriptedBackend, connection: Connection, outage: Outage) -> None:
+def test_flushing_dups_ok_acknowledgements_after_an_outage_does_not_raise(
+    backend: ScriptedBackend, connection: Connection, outage: Outage
+) -> None:
     session = connection.create_session(AcknowledgeMode.DUPS_OK)
     consumer = session.create_consumer("Q")
     backend.deliver("Q", ["m1"])
@@ -488,7 +490,9 @@ def test_commit_raises_after_another_thread_closed_the_session(backend: Scripted
     assert backend.waiting("R") == []
 
 
-def test_commit_while_disconnected_raises_rolled_back(backend: ScriptedBackend, transacted: Session, outage: Outage) -> None:
+def test_commit_while_disconnected_raises_transaction_rolled_back(
+    backend: ScriptedBackend, transacted: Session, outage: Outage
+) -> None:
     transacted.create_producer("R").send("r1")
     outage.begin()
     with pytest.raises(TransactionRolledBackError):
@@ -547,7 +551,7 @@ def test_commit_in_doubt_is_not_repeated(backend: ScriptedBackend, transacted: S
     assert [content.body() for content in backend.waiting("R")] == ["r1"]
 
 
-def test_in_flight_transacted_send_raises_rolled_back_on_connection_loss(
+def test_transacted_send_in_flight_raises_transaction_rolled_back_on_connection_loss(
     backend: ScriptedBackend, transacted: Session, outage: Outage
 ) -> None:
     producer = transacted.create_producer("R")
@@ -604,7 +608,7 @@ def test_features_missing_after_failover_are_refused() -> None:
 @pytest.mark.rule("IF-11")
 @pytest.mark.parametrize("consume_with", ["receive", "iterate", "listen"])
 @pytest.mark.parametrize("first", [True, False], ids=["to one that does not", "to one that records"])
-def test_delivery_recording_follows_current_broker_after_failover(
+def test_hand_overs_are_recorded_only_if_the_current_broker_supports_it_after_failover(
     monkeypatch: pytest.MonkeyPatch, consume_with: str, first: bool
 ) -> None:
     """The current broker's capabilities, not the first broker's, determine whether a delivery is recorded (IF-11)."""
@@ -645,7 +649,7 @@ def test_delivery_recording_follows_current_broker_after_failover(
 
 
 @pytest.mark.rule("RA-13")
-def test_idle_release_continues_after_failover_to_broker_that_counts_releases() -> None:
+def test_idle_buffer_is_still_released_after_failover_to_a_broker_that_counts_releases() -> None:
     lesser = replace(DEFAULT_CAPABILITIES, release_without_count=False)
     clock = ManualClock()
     with ScriptedBackend() as primary, ScriptedBackend(lesser) as backup:

@@ -15,7 +15,7 @@ from jmsclient import ConfigurationError, Delivery, connect
         (None, {"uuid": "u"}, None, None),
     ],
 )
-def test_reply_correlation_id_follows_the_rule(rule, properties, correlation_id, expected):
+def test_correlation_id_of_a_reply_depends_on_the_rule_argument(rule, properties, correlation_id, expected):
     delivery = Delivery.of("tea", properties=properties, correlation_id=correlation_id, reply_to="answers")
     delivery.reply("450", rule=rule)
     assert delivery.sent[0].message.correlation_id == (expected or delivery.message.message_id)

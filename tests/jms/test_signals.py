@@ -163,7 +163,7 @@ def close_struck(injector: SignalInjector, target: Any) -> None:
 
 @pytest.mark.rule("IF-40")
 @IGNORE_UNRAISABLE
-def test_transacted_move_is_all_or_nothing(url: str) -> None:
+def test_transacted_move_between_queues_is_atomic_despite_interrupts(url: str) -> None:
     """Messages are moved between two queues in transactions. Despite the interrupts, each ends up in exactly one queue."""
     with connect(url) as filler:
         texts = [str(number) for number in range(BATCH)]

@@ -217,7 +217,7 @@ def test_exception_leaving_the_session_rolls_back(connection: Connection, put: P
 
 
 @pytest.mark.rule("IF-14")
-def test_rollback_applies_the_sessions_delay_and_close_does_not(clock: ManualClock) -> None:
+def test_rollback_applies_the_sessions_redelivery_delay_but_close_does_not(clock: ManualClock) -> None:
     """The session reads `redelivery_delay` at the time of the rollback."""
     with ScriptedBackend(replace(DEFAULT_CAPABILITIES, delayed_release=True)) as backend:
         endpoint = replace(parse_url(backend.url), clock=clock)

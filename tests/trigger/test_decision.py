@@ -23,7 +23,9 @@ def expected_without_history(count: int, resolver: bool) -> object:
 @pytest.mark.rule("TR-30")
 @pytest.mark.parametrize(("count", "resolver"), list(product(COUNTS, (False, True))))
 @pytest.mark.parametrize("entry", [None, ABANDONED])
-def test_delivery_count_and_resolver_decide_without_history(count: int, resolver: bool, entry: Entry | None) -> None:
+def test_without_a_history_the_decision_depends_on_the_delivery_count_and_the_resolver(
+    count: int, resolver: bool, entry: Entry | None
+) -> None:
     # without a history, the entry is ignored
     assert classify(count, entry, has_history=False, has_resolver=resolver) == expected_without_history(count, resolver)
 
@@ -101,7 +103,7 @@ def test_requeued_dead_letter_is_new_if_it_matches_failed_run(count: int, resolv
 @pytest.mark.rule("TR-36")
 @pytest.mark.parametrize("option", ["same_transaction", "retry_abandoned"])
 @pytest.mark.parametrize("resolver", [False, True])
-def test_abandoned_message_is_new_with_same_transaction_or_retry_option(option: str, resolver: bool) -> None:
+def test_abandoned_message_is_new_if_same_transaction_or_retry_abandoned_is_set(option: str, resolver: bool) -> None:
     assert classify(2, ABANDONED, has_history=True, has_resolver=resolver, **{option: True}) == New(3)
 
 
@@ -123,7 +125,7 @@ def test_invalid_resolver_result_raises() -> None:
 
 
 @pytest.mark.rule("TR-30")
-def test_each_decision_has_matching_status() -> None:
+def test_only_new_duplicate_and_in_doubt_decisions_have_a_status() -> None:
     assert [decision.status for decision in (New(), Duplicate(), InDoubt("x"), InProgress(1), AskResolver("x"))] == [
         Status.NEW,
         Status.DUPLICATE,

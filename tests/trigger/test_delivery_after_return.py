@@ -181,7 +181,7 @@ def test_delivery_of_failed_attempt_rejects_sends() -> None:
 
 
 @pytest.mark.rule("TR-37")
-def test_send_losing_race_with_return_raises_and_is_dropped(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_send_raises_and_is_dropped_if_the_handler_returns_during_the_call(monkeypatch: pytest.MonkeyPatch) -> None:
     delivery = new_delivery()
     outgoing: list[Any] = []
 
@@ -196,7 +196,7 @@ def test_send_losing_race_with_return_raises_and_is_dropped(monkeypatch: pytest.
 
 
 @pytest.mark.rule("TR-37")
-def test_send_winning_race_with_return_is_sent() -> None:
+def test_message_queued_just_before_the_handler_returns_is_sent() -> None:
     delivery = new_delivery()
 
     early = PendingMessage(
@@ -219,7 +219,7 @@ def test_send_winning_race_with_return_is_sent() -> None:
 
 
 @pytest.mark.rule("TR-37")
-def test_sends_concurrent_with_return_are_sent_or_raise() -> None:
+def test_each_send_that_races_with_the_handlers_return_either_succeeds_or_raises() -> None:
     for _ in range(100):
         delivery = new_delivery()
         begin = threading.Barrier(4)
@@ -314,7 +314,7 @@ def test_thread_outliving_handler_cannot_join_next_transaction() -> None:
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.parametrize("batch", [1, 2])
-def test_async_handlers_threads_can_use_session_but_stale_task_cannot(batch: int) -> None:
+def test_threads_of_an_async_handler_can_use_the_session_but_a_task_that_outlives_it_cannot(batch: int) -> None:
     errors: list[Exception] = []
     tasks: list[asyncio.Task[None]] = []
     second = asyncio.Event()

@@ -72,7 +72,9 @@ def test_copy_of_running_message_waits_at_broker_then_counts_as_duplicate() -> N
 
 
 @pytest.mark.parametrize(("policy", "ran_all"), [("DELIVER_ALL", True), ("DELIVER_CURRENT", False)])
-def test_taken_messages_follow_close_policy(policy: str, ran_all: bool, call_when: CallWhen) -> None:
+def test_close_policy_decides_whether_a_stop_runs_or_discards_taken_messages(
+    policy: str, ran_all: bool, call_when: CallWhen
+) -> None:
     started, proceed = threading.Event(), threading.Event()
     ran: list[str] = []
     worker = Worker()
@@ -137,7 +139,7 @@ def test_failed_taken_message_is_reported_as_lost(events: list[Event]) -> None:
         assert broker.messages(Q) == []
 
 
-def test_pipeline_crash_ends_run_and_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pipeline_crash_stops_the_worker_and_appears_in_its_report(monkeypatch: pytest.MonkeyPatch) -> None:
     worker = Worker()
 
     @worker.trigger(Q)

@@ -64,7 +64,7 @@ def test_error_text_is_truncated_to_one_line() -> None:
 
 
 @pytest.mark.rule("TR-57")
-def test_copy_waits_during_retry_of_original_then_is_duplicate() -> None:
+def test_copy_waits_while_the_original_is_retried_and_is_then_a_duplicate() -> None:
     attempts: list[int] = []
     worker = Worker(history="memory:")
 

@@ -10,7 +10,7 @@ from jmsclient.trigger.lane_pool import LanePool
 from tests.support.waiting import wait_until
 
 
-def test_failed_join_start_stops_publisher_thread(backend, monkeypatch):
+def test_join_that_fails_to_start_leaves_no_thread_running(backend, monkeypatch):
     real, worker = LanePool.open, Worker(backend.url, history="memory:")
 
     def open_only_the_first(pool):

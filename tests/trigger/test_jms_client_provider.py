@@ -29,7 +29,7 @@ def backend():
 @pytest.mark.parametrize(
     ("mode", "prefetch", "window"), [("AUTO", None, 0), ("AUTO", 8, 8), ("TRANSACTED", 50, 0), ("CLIENT", 50, 0), ("DUPS_OK", 5, 0)]
 )
-def test_consumer_window_depends_on_acknowledge_mode(backend, mode, prefetch, window):
+def test_consumer_prefetches_only_in_auto_mode_with_an_explicit_prefetch(backend, mode, prefetch, window):
     with connect(backend.url) as connection:
         assert (
             connection.create_session(AcknowledgeMode[mode]).create_consumer(Q, prefetch=prefetch)._core.intake.buffer.window
@@ -64,7 +64,7 @@ def test_trigger_fetches_no_more_than_handlers_can_run(backend):
 
 
 @pytest.mark.parametrize("settings", [{"concurrency": 9}, {"prefetch": 9}, {"concurrency": 3, "batch": 3}])
-def test_trigger_exceeding_unsettled_limit_is_rejected(backend, settings):
+def test_trigger_is_rejected_if_it_needs_more_unsettled_messages_than_the_provider_allows(backend, settings):
     worker = Worker(backend.url)
 
     @worker.trigger(Q, **settings)
@@ -75,6 +75,6 @@ def test_trigger_exceeding_unsettled_limit_is_rejected(backend, settings):
         pass
 
 
-def test_consumer_exceeding_unsettled_limit_is_rejected(backend):
+def test_consumer_is_rejected_if_it_needs_more_unsettled_messages_than_the_provider_allows(backend):
     with connect(backend.url) as connection, pytest.raises(ConfigurationError, match="allows 8"):
         connection.create_session().create_consumer(Q, prefetch=9)

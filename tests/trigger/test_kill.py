@@ -53,7 +53,9 @@ EXPECTED = {
 
 @pytest.mark.rule("TR-37")
 @pytest.mark.parametrize("step", EXPECTED)
-def test_kill_at_each_step_leads_to_expected_status(step: str, history_url: str, tmp_path: Path) -> None:
+def test_message_is_completed_parked_or_a_duplicate_depending_on_when_the_worker_is_killed(
+    step: str, history_url: str, tmp_path: Path
+) -> None:
     trigger = f"orders-{uuid4().hex}"  # a Redis server is shared by the tests
     store, effects = tmp_path / "shop.db", tmp_path / "effects"
     with connect(f"embedded:kill?store={store}") as connection:
@@ -94,7 +96,7 @@ EXPECTED_AFTER_DECISION = {
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("step", EXPECTED_AFTER_DECISION)
-def test_kill_during_decided_run_leaves_message_parked_or_completed(step: str, history_url: str, tmp_path: Path) -> None:
+def test_decided_message_is_parked_again_or_completed_if_its_worker_is_killed(step: str, history_url: str, tmp_path: Path) -> None:
     trigger = f"orders-{uuid4().hex}"
     store, effects = tmp_path / "shop.db", tmp_path / "effects"
     content = PlainContent(kind=MessageKind.TEXT, body="one", message_id="ID:1", destination="queue:///orders")
@@ -190,7 +192,7 @@ def shop(history_url: str, tmp_path: Path, request: pytest.FixtureRequest) -> Sh
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("shop", ["retries"], indirect=True)
-def test_kill_during_retry_delay_resumes_with_next_attempt(shop: Shop) -> None:
+def test_next_worker_runs_the_next_attempt_after_a_kill_during_the_retry_delay(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     shop.kill_at("after_retrying")
@@ -265,7 +267,7 @@ def test_requeued_dead_letter_runs_at_most_once_despite_kill(shop: Shop, step: s
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("shop", ["plain"], indirect=True)
-def test_kill_between_parking_and_acknowledgement_counts_one_copy(shop: Shop) -> None:
+def test_message_is_parked_only_once_if_the_worker_is_killed_before_acknowledging_it(shop: Shop) -> None:
     uuid = uuid4().hex
     shop.send("orders", "one", uuid)
     shop.kill_at("after_claim")
@@ -307,7 +309,7 @@ def test_kill_after_commit_makes_later_copy_in_doubt(shop: Shop) -> None:
 @pytest.mark.rule("TR-63")
 @pytest.mark.parametrize("shop", ["joins"], indirect=True)
 @pytest.mark.parametrize("step", ["before_join", "after_join"])
-def test_kill_during_join_still_runs_set_once(shop: Shop, step: str) -> None:
+def test_join_set_runs_once_even_if_the_worker_is_killed_while_adding_a_member(shop: Shop, step: str) -> None:
     order, payment = uuid4().hex, uuid4().hex
     shop.send("orders", "order", order, activation="a1")
     shop.kill_at(step)

@@ -60,7 +60,7 @@ def test_lanes_scale_with_load_and_keep_their_counters(shop):
     assert (len(shop.started), shop.trigger.buffer["fetched"], shop.trigger.running) == (20, 20, True)
 
 
-def test_one_spare_lane_is_open_beside_busy_lanes(shop):
+def test_one_idle_lane_stays_open_in_addition_to_the_busy_lanes(shop):
     shop.deliver(2)
     wait_until(lambda: len(shop.started) == 2 and shop.lanes == 3)
 

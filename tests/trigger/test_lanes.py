@@ -200,7 +200,7 @@ class StaleReplyHistory(MemoryHistory):
 
 @pytest.mark.rule("TR-67")
 @pytest.mark.parametrize("kind", ["transacted", "join"])
-def test_stale_in_progress_reply_is_rechecked_immediately(
+def test_copy_is_rechecked_at_once_if_the_original_finishes_before_the_historys_reply_is_read(
     backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock, kind: str
 ) -> None:
     """The history reports the original as running, but the original finishes in another lane before that reply is read. No later
@@ -239,7 +239,7 @@ def test_stale_in_progress_reply_is_rechecked_immediately(
 
 
 @pytest.mark.rule("TR-67")
-def test_entry_with_own_token_is_rechecked_once_then_deferred(
+def test_message_claimed_by_the_same_trigger_is_rechecked_once_and_then_deferred(
     backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock
 ) -> None:
     """An entry with this trigger's own token is checked once more, in case its run has just ended, but not in a loop."""

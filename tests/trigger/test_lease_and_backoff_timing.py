@@ -27,7 +27,9 @@ Q = "queue:///orders"
 
 @pytest.mark.real
 @pytest.mark.parametrize("resolves", [False, True])
-def test_claim_of_killed_worker_expires_with_lease_not_history_ttl(redis_url: str, tmp_path: Path, resolves: bool) -> None:
+def test_claim_of_a_killed_worker_expires_after_the_lease_and_not_the_history_ttl(
+    redis_url: str, tmp_path: Path, resolves: bool
+) -> None:
     store, effects, trigger = tmp_path / "shop.db", tmp_path / "effects", f"orders-{uuid4().hex}"
     uuid = uuid4().hex
     with connect(f"embedded:kill?store={store}") as connection:
@@ -102,7 +104,7 @@ def test_handler_outlasting_lease_runs_once_while_copy_waits(redis_url: str, tmp
     assert entered == ["slow"]
 
 
-def test_redelivery_delay_follows_each_messages_delivery_count() -> None:
+def test_redelivery_delay_grows_with_the_delivery_count_of_each_message() -> None:
     seen: dict[str, list[tuple[int, float]]] = {}
     worker = Worker(history="memory:")
 

@@ -159,7 +159,7 @@ def test_in_doubt_commit_is_not_repeated_after_reconnect(backend: ScriptedBacken
         assert len(backend.waiting("R")) == 1
 
 
-def test_worker_stops_during_broker_outage(backend: ScriptedBackend) -> None:
+def test_worker_can_be_stopped_cleanly_during_a_broker_outage(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(url_of(backend), history="memory:", grace=5.0)
     before = set(threading.enumerate())
@@ -281,7 +281,7 @@ def test_initial_connection_error_is_raised_when_retrying_is_not_possible(
 # -- failover to another broker product ------------------------------------------------------------------------------
 
 
-def test_delayed_release_is_not_used_after_failover_to_provider_without_it() -> None:
+def test_delayed_release_is_not_used_after_failover_to_a_provider_that_does_not_support_it() -> None:
     """The trigger uses the capabilities of the current provider and not those of the first provider (TR-67)."""
     seen: list[str] = []
     with (

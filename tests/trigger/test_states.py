@@ -95,7 +95,7 @@ def test_disable_waits_for_handler_and_closes_receiver(backend: ScriptedBackend,
 
 @pytest.mark.rule("TR-61")
 @pytest.mark.parametrize("durable", [False, pytest.param(True, marks=pytest.mark.slow)])
-def test_handler_outlasting_disable_completes_and_redelivery_is_duplicate(
+def test_handler_still_running_after_a_disable_completes_and_the_redelivery_is_a_duplicate(
     backend: ScriptedBackend,
     events: list[Event],
     with_manual_clock: Callable[[Worker], Worker],
@@ -193,7 +193,7 @@ def test_reset_counters_returns_old_values_and_loses_no_count(backend: ScriptedB
 
 
 @pytest.mark.rule("TR-65")
-def test_counters_report_store_time_and_swept_entries(backend: ScriptedBackend) -> None:
+def test_counters_report_the_time_spent_in_the_history_and_the_expired_entries_removed(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     worker = Worker(backend.url, history=history)
 

@@ -20,7 +20,9 @@ OUT = "queue:///invoices"
 
 @pytest.mark.rule("TR-61")
 @pytest.mark.parametrize("sends", ["nothing", "by delivery", "by session", "is awaited"])
-def test_message_rolled_back_by_disable_is_new_and_not_failed(events: list[Event], sends: str) -> None:
+def test_message_rolled_back_by_disabling_the_trigger_runs_again_without_counting_as_failed(
+    events: list[Event], sends: str
+) -> None:
     history = open_history("memory:")
     attempts: list[int] = []
     worker = Worker(history=history)

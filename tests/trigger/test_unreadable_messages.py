@@ -83,7 +83,7 @@ def test_dead_letter_of_unreadable_message_has_raw_bytes(backend: ScriptedBacken
 
 @pytest.mark.rule("TR-34")
 @pytest.mark.parametrize("part", ["body", "header"])
-def test_unreadable_in_doubt_message_is_parked_raw_and_decidable(
+def test_unreadable_in_doubt_message_is_parked_as_raw_bytes_and_can_be_decided(
     backend: ScriptedBackend, part: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("jmsclient.trigger.pipeline.parked.POLL_INTERVAL", 0.05)

@@ -25,7 +25,7 @@ CONFIRM_TIMEOUT_FRACTION = 0.75
 """The fraction of the operation timeout for which the server may wait for its replicas or its disk."""
 MIN_FSYNC_VERSION = (7, 2)
 MARK_MISSING, MARK_CHANGED = 1, 2
-TRUSTED = b"0"
+NO_DATA_LOSS = b"0"
 """The value that `jmsclient history trust` stores as the time of the last data loss. It means that nothing was lost."""
 REDIRECTIONS = (redis.exceptions.AskError, redis.exceptions.TryAgainError)
 """The errors that a cluster returns for a slot that is moving or has moved."""
@@ -196,7 +196,7 @@ class DataLossReporter:
             return
         with self._lock:
             seen = self._known_loss_times.setdefault(key, set())
-            is_new, server_changed = lost_at not in seen and lost_at != TRUSTED, bool(seen) or change == MARK_CHANGED
+            is_new, server_changed = lost_at not in seen and lost_at != NO_DATA_LOSS, bool(seen) or change == MARK_CHANGED
             seen.add(lost_at)
         if is_new and (server_changed or change == MARK_MISSING):
             text = (

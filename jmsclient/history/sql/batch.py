@@ -61,7 +61,7 @@ class EntryBatch:
                 reply.cautious = cautious[0]
                 return [reply]
         elif not self._is_sqlite:
-            offset = self._store_clock.extra_seconds()
+            offset = self._store_clock.server_time_offset()
             replies = postgresql.lock_and_upsert(
                 self._connection, self._namespace, commands, preamble=preamble, clock_offset=offset
             )

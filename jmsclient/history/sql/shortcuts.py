@@ -43,7 +43,12 @@ def claim_new(connection: Any, key: Key, claim: Claim, store_clock: StoreClock, 
         ).count
         return Reply(done=True, token=claim.token, fencing_token=fencing_token) if inserted else None
     parts = list(map(escape, key))
-    values = ("\x1f".join(parts), *parts, *owner_values, *_as_text(claim.lease, claim.history_ttl, store_clock.extra_seconds()))
+    values = (
+        "\x1f".join(parts),
+        *parts,
+        *owner_values,
+        *_as_text(claim.lease, claim.history_ttl, store_clock.server_time_offset()),
+    )
     rows = run_script(connection, [*preamble, _LOCK, _POSTGRESQL_CLAIM], values)
     return Reply(done=True, token=claim.token, fencing_token=rows[0][0]) if rows else None
 
@@ -58,7 +63,7 @@ def complete_own(connection: Any, key: Key, completion: Complete, store_clock: S
         now = store_clock.now(connection)
         return run(connection, _SQLITE_COMPLETE, (outcome, now, now, now + ttl, *key, token, now, math.inf)).count == 1
     parts = list(map(escape, key))
-    offset, expiry = _as_text(store_clock.extra_seconds(), store_clock.extra_seconds() + ttl)
+    offset, expiry = _as_text(store_clock.server_time_offset(), store_clock.server_time_offset() + ttl)
     values = ("\x1f".join(parts), outcome, offset, offset, expiry, *parts, token, offset, "Infinity")
     return bool(run_script(connection, [*preamble, _LOCK, _POSTGRESQL_COMPLETE], values))
 

@@ -112,7 +112,7 @@ class StoreClock:
         self._clock = clock
         self._offset: float | None = None
 
-    def extra_seconds(self) -> float:
+    def server_time_offset(self) -> float:
         """Return the offset in seconds that a subclass's `now` adds to the server's time.
 
         Statements that read the server's clock directly must add the same offset.

@@ -149,7 +149,7 @@ def test_same_process_can_reopen_store_immediately(connect: Connect, store: Path
 # -- shutdown of the store's holder ----------------------------------------------------------------------------------
 
 
-def test_holder_close_reports_reason_and_requeues_messages(connect: Connect, store: Path) -> None:
+def test_closing_the_store_holder_reports_the_reason_and_requeues_messages(connect: Connect, store: Path) -> None:
     holder = connect()
     attached = AttachedClient(store)
     attached.send("a", "b")
@@ -177,14 +177,16 @@ def test_attached_client_does_not_keep_store_open(connect: Connect, store: Path)
 # -- attach=yes ------------------------------------------------------------------------------------------------------------
 
 
-def test_attach_opens_store_that_is_not_in_use(url: str, store: Path) -> None:
+def test_attaching_to_a_store_that_is_not_in_use_opens_the_store(url: str, store: Path) -> None:
     with connect_publicly(f"{url}&attach=yes") as connection:
         assert connection._core.transport.in_process
         assert socket_of(store).exists()
     assert not socket_of(store).exists()
 
 
-def test_simultaneous_clients_beyond_backlog_all_attach(connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simultaneous_clients_all_attach_even_if_they_exceed_the_listen_backlog(
+    connect: Connect, store: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """More clients connect at once than the listen backlog can hold."""
     monkeypatch.setattr(server, "_BACKLOG", 1)
     connect()

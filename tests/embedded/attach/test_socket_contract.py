@@ -37,7 +37,7 @@ def holder(store: Path) -> Iterator[Client]:
 
 
 @pytest.mark.rule("IF-11")
-def test_hand_over_is_journaled_before_returning(holder: Client, store: Path) -> None:
+def test_hand_over_is_written_to_the_journal_before_the_call_returns(holder: Client, store: Path) -> None:
     attached = AttachedClient(store)
     attached.send("seen", "unseen")
     receiver, arrivals = attached.take(2)
@@ -301,7 +301,7 @@ def test_sink_can_make_requests_during_delivery(holder: Client, store: Path) -> 
     assert holder.states("answers") == [("visible", 0)] * 3
 
 
-def test_messages_arriving_during_close_are_released_uncounted(holder: Client, store: Path) -> None:
+def test_messages_arriving_during_close_are_released_without_counting_a_delivery(holder: Client, store: Path) -> None:
     attached = AttachedClient(store)
     entered, gate = threading.Event(), threading.Event()
 

@@ -144,7 +144,7 @@ def test_hand_over_just_before_kill_is_counted(holder: Client, store: Path) -> N
 
 
 @pytest.mark.rule("IF-11")
-def test_attached_hand_overs_are_counted_after_holder_is_killed(store: Path) -> None:
+def test_hand_overs_to_an_attached_client_are_still_counted_after_the_store_holder_is_killed(store: Path) -> None:
     process = start(store, "send('seen', 'unseen', 'accepted', 'lost accept')\nsay('holding')\nsys.stdin.read()", attach=False)
     wait_for_line(process, "holding")
     attached = AttachedClient(store)

@@ -54,7 +54,7 @@ def test_interrupted_and_repeated_accept_counts_once(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-39")
-def test_batched_accept_wins_over_later_settlement(client: Client) -> None:
+def test_later_settlement_does_not_override_a_batched_accept(client: Client) -> None:
     client.send("a")
     receiver, (arrival,) = client.take(1, hand_over=True)
     receiver.accept(arrival)
@@ -75,7 +75,7 @@ def test_accept_admits_blocked_sender_immediately(client: Client) -> None:
 
 
 @pytest.mark.rule("IF-34")
-def test_accept_dispatches_next_message_of_unit_immediately(client: Client) -> None:
+def test_accept_immediately_dispatches_the_next_message_of_a_unit_of_order(client: Client) -> None:
     client.admin.create_queue("q", unit_of_order="unit")
     client.send(*(content(body, properties={"unit": "u"}) for body in "ab"))
     receiver, sink = client.receiver(demand=2)
@@ -123,7 +123,7 @@ def test_main_thread_send_after_pause_is_rejected(client: Client, events: list[E
 
 
 @pytest.mark.rule("IF-34")
-def test_commit_dispatches_next_message_of_unit_immediately(connect: Connect) -> None:
+def test_commit_immediately_dispatches_the_next_message_of_a_unit_of_order(connect: Connect) -> None:
     client = connect(transacted=True)
     client.admin.create_queue("q", unit_of_order="unit")
     client.send(*(content(body, properties={"unit": "u"}) for body in "ab"))

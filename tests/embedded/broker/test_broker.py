@@ -24,7 +24,7 @@ from tests.support.waiting import TIMEOUT, wait_until
 
 
 @pytest.mark.rule("IF-8")
-def test_dispatched_message_shows_owner_and_unchanged_count(client: Client) -> None:
+def test_dispatched_message_is_listed_with_its_consumer_and_an_unchanged_delivery_count(client: Client) -> None:
     client.send("a", "b")
     client.take(1)
     assert client.states() == [("visible", 0), ("receive", 0)]
@@ -200,7 +200,7 @@ def test_message_is_discarded_without_error_destination(client: Client) -> None:
     assert client.admin.statistics("q").messages_discarded == 1
 
 
-def test_dead_lettering_from_dlq_keeps_message(client: Client) -> None:
+def test_message_dead_lettered_from_the_dlq_stays_in_the_dlq(client: Client) -> None:
     client.send("a", queue="DLQ")
     receiver, arrivals = client.take(1, "DLQ")
     receiver.settle(arrivals, Outcome(verb=Verb.DEAD_LETTER))
@@ -222,7 +222,7 @@ def test_retry_elsewhere_delivers_to_another_consumer(client: Client) -> None:
 
 
 @pytest.mark.rule("TR-67")
-def test_delayed_release_keeps_count_and_position(connect: Connect) -> None:
+def test_delayed_release_keeps_the_delivery_count_and_the_queue_position(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
     client.send("a", "b")
@@ -252,7 +252,7 @@ def test_redelivery_delay_ignores_wall_clock(connect: Connect) -> None:
 
 
 @pytest.mark.rule("IF-3")
-def test_wall_clock_jump_delivers_delayed_message_and_jump_back_has_no_effect(connect: Connect) -> None:
+def test_forward_clock_jump_delivers_a_delayed_message_and_a_backward_jump_has_no_effect(connect: Connect) -> None:
     clock = ManualClock()
     client = connect(clock=clock)
     _, sink = client.receiver(demand=5)

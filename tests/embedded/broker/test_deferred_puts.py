@@ -77,7 +77,7 @@ def test_deferred_put_reaches_waiting_receiver(client: Client) -> None:
     assert sink.bodies == ["made", "a"]
 
 
-def test_deferred_put_is_delivered_when_step_fails(client: Client) -> None:
+def test_deferred_put_is_delivered_even_if_the_lock_holders_operation_fails(client: Client) -> None:
     """Covers a put that is run at the end of a failing step, and a put that is run at the start of a failing step."""
     put(client, "made")
     _, sink = client.receiver(demand=5)

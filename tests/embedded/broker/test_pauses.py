@@ -139,7 +139,7 @@ PAUSE_SETTINGS = (True, False, None)
 @pytest.mark.parametrize("destination", PAUSE_SETTINGS)
 @pytest.mark.parametrize("template", PAUSE_SETTINGS)
 @pytest.mark.parametrize("which", PauseKind, ids=lambda pause: pause.value)
-def test_startup_pause_precedence_is_broker_destination_template(
+def test_startup_pause_setting_of_the_broker_overrides_the_destination_and_then_the_template(
     tmp_path: Path, connect: Connect, server: bool | None, destination: bool | None, template: bool | None, which: PauseKind
 ) -> None:
     """The broker's setting wins. If it is `default`, the destination's setting applies, then the template's, and finally false."""

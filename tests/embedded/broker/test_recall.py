@@ -31,7 +31,7 @@ def texts_of(messages: list[Message | None]) -> list[tuple[str | None, int]]:
 @pytest.mark.rule("IF-20")
 @pytest.mark.parametrize("mode", list(AcknowledgeMode), ids=lambda mode: mode.name)
 @pytest.mark.parametrize("everywhere", [False, True], ids=["one queue", "whole broker"])
-def test_pause_recalls_prefetched_messages_uncounted(
+def test_pause_recalls_prefetched_messages_without_counting_a_delivery(
     client: Client, connection: Connection, mode: AcknowledgeMode, everywhere: bool
 ) -> None:
     """Delivery counts and order are unchanged. Messages that were already handed over stay with their session."""

@@ -128,7 +128,7 @@ def test_destination_redelivery_delay_overrides_session_delay(timed_client: Clie
 
 
 @pytest.mark.rule("IF-14")
-def test_destination_delay_minus_one_keeps_session_delay(timed_client: Client, clock: ManualClock) -> None:
+def test_session_delay_applies_if_the_destination_delay_is_minus_one(timed_client: Client, clock: ManualClock) -> None:
     timed_client.admin.create_queue("q", redelivery_delay=-1.0)
     timed_client.send("a")
     fail(timed_client, delay=5.0)
@@ -297,7 +297,7 @@ def test_maximum_delay_caps_overflowing_backoff(timed_client: Client, clock: Man
         wait_visible(timed_client, clock, gap)
 
 
-def test_multiplier_applies_to_session_delay(timed_client: Client, clock: ManualClock) -> None:
+def test_redelivery_multiplier_applies_to_the_sessions_redelivery_delay(timed_client: Client, clock: ManualClock) -> None:
     timed_client.admin.create_queue("q", redelivery_multiplier=3.0)
     timed_client.send("a")
     for gap in (1.0, 3.0, 9.0):
@@ -418,7 +418,7 @@ def test_queue_uses_its_configured_error_destination(client: Client) -> None:
     assert client.stats().messages_moved == 1
 
 
-def test_queue_as_own_error_destination_keeps_message(client: Client) -> None:
+def test_queue_that_is_its_own_error_destination_keeps_the_failed_message(client: Client) -> None:
     client.admin.create_queue("q", redelivery_limit=0, error_destination="q")
     client.send("a")
     assert [fail(client) for _ in range(3)] == [[1], [2], [3]]

@@ -51,7 +51,7 @@ def test_error_destination_has_no_limit_by_default(client: Client) -> None:
 
 
 @pytest.mark.parametrize("outcome", [RETRY, Outcome(verb=Verb.DEAD_LETTER)], ids=["fails", "is rejected"])
-def test_queue_as_own_error_destination_keeps_message(client: Client, outcome: Outcome) -> None:
+def test_queue_that_is_its_own_error_destination_keeps_the_failed_message(client: Client, outcome: Outcome) -> None:
     """Redirecting the message to the same queue would loop forever, because each copy starts with a new delivery count."""
     client.admin.create_queue("q", redelivery_limit=1, error_destination="q")
     client.send("a", "b")

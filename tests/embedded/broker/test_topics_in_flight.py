@@ -253,7 +253,9 @@ def test_reused_shared_subscription_name_starts_empty(connect: Connect, end: str
 
 
 @pytest.mark.rule("IF-28")
-def test_subscription_ends_while_last_message_is_committing(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_subscription_is_removed_if_its_connection_is_lost_while_its_last_message_commits(
+    connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)
     client.admin.create_topic("t", messages_maximum=1)

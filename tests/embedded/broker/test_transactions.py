@@ -288,7 +288,7 @@ def test_rollback_skips_message_removed_by_operator(client: Client, tx: Client) 
 
 
 @pytest.mark.rule("IF-28")
-def test_commit_racing_close_raises_rolled_back(client: Client, tx: Client) -> None:
+def test_commit_that_races_with_close_raises_transaction_rolled_back(client: Client, tx: Client) -> None:
     """The session closes after the commit's open check. The close rolls back, so the commit must not report an empty success."""
     client.send("a")
     accept(tx, 1)

@@ -20,7 +20,7 @@ def is_unwrapped(arrivals: list[Arrival]) -> list[bool]:
     return [isinstance(arrival, UnwrappedDelivery) and arrival.entry is None for arrival in arrivals]
 
 
-def test_accepted_delivery_never_creates_entry(client: Client) -> None:
+def test_accepting_a_delivery_creates_no_queue_entry_object(client: Client) -> None:
     client.send("a", "b", "c")
     receiver, arrivals = client.take(3, hand_over=True)
     for arrival in arrivals:

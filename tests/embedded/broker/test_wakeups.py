@@ -35,7 +35,7 @@ def run_on_thread(call: Callable[[], object]) -> None:
     assert done
 
 
-def test_wakes_before_wait_are_kept_and_coalesced() -> None:
+def test_wakeups_sent_before_a_wait_are_kept_and_merged_into_one() -> None:
     wakeup = EventfdWakeup()
     for _ in range(3):
         wakeup.wake()

@@ -100,7 +100,9 @@ def test_receiver_kind_must_match_destination_type(client: Client, place: str, k
 
 
 @pytest.mark.parametrize("how", ["failed", "moved"])
-def test_persistent_message_leaving_non_durable_subscription_is_stored(connect: Connect, file: Path, how: str) -> None:
+def test_persistent_message_is_stored_when_it_moves_from_a_non_durable_subscription_to_a_queue(
+    connect: Connect, file: Path, how: str
+) -> None:
     """A non-durable subscription stores no messages, so the target queue must store a persistent message on arrival (T15, T17)."""
     url = f"embedded:?store={file}"
     client = connect(url)

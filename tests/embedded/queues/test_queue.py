@@ -198,7 +198,7 @@ def test_expiry_scan_skips_received_messages(checked: CheckedQueue) -> None:
     assert checked.queue.expiring == 0
 
 
-def test_message_being_stored_is_pending_but_not_received(checked: CheckedQueue) -> None:
+def test_message_being_stored_counts_as_pending_but_not_as_received(checked: CheckedQueue) -> None:
     stored, failed = checked.entries("stored"), checked.entries("failed")
     checked.queue.begin_send(stored)
     checked.queue.begin_send(failed)

@@ -28,7 +28,7 @@ def unit_client(timed_client: Client) -> Client:
 
 
 @pytest.mark.rule("IF-34")
-def test_only_unit_head_is_visible_but_all_count_as_current(unit_client: Client) -> None:
+def test_only_the_first_message_of_a_unit_is_visible_but_all_count_as_current(unit_client: Client) -> None:
     unit_client.send(
         unit_message("a1", "a"),
         unit_message("a2", "a"),
@@ -176,7 +176,7 @@ def test_expired_unit_heads_do_not_block_consumer(unit_client: Client, clock: Ma
 
 
 @pytest.mark.rule("IF-34")
-def test_pre_settled_deliveries_advance_through_unit(unit_client: Client) -> None:
+def test_pre_settled_consumer_receives_every_message_of_a_unit(unit_client: Client) -> None:
     unit_client.send(*(unit_message(str(number)) for number in range(10)))
     _, selecting = unit_client.receiver(demand=1, selector="JMSType = 'last'")
     unit_client.send(unit_message("last", type="last"))
@@ -270,7 +270,9 @@ def test_unit_head_matching_no_selector_is_reported_once(unit_client: Client, cl
 
 
 @pytest.mark.rule("IF-34")
-def test_unit_is_not_reported_blocked_when_alone_or_paused(unit_client: Client, clock: ManualClock, events: list[Event]) -> None:
+def test_unit_is_not_reported_as_blocked_if_it_has_one_message_or_the_queue_is_paused(
+    unit_client: Client, clock: ManualClock, events: list[Event]
+) -> None:
     unit_client.send(unit_message("alone"))
     unit_client.receiver(demand=1, selector="JMSType = 'wanted'")
     clock.advance(31)

@@ -144,7 +144,7 @@ def test_all_message_representations_behave_identically(data: st.DataObject) -> 
     ],
     ids=["expires", "unborn", "priority-12", "no-priority"],
 )
-def test_fast_put_stops_at_first_special_message(special: PlainContent) -> None:
+def test_fast_put_stops_at_the_first_message_that_needs_special_handling(special: PlainContent) -> None:
     driver = QueueDriver("bare")
     number = itertools.count(1).__next__
     assert driver.queue.put([content(), special, content()], number) == 1
@@ -223,7 +223,7 @@ def test_unwrapped_delivery_creates_entry_on_demand() -> None:
 
 
 @pytest.mark.parametrize("how", ["selection", "returned", "expires"])
-def test_take_unwrapped_declines_selected_requeued_or_expiring_messages(how: str) -> None:
+def test_take_unwrapped_is_not_used_for_selectors_or_for_requeued_or_expiring_messages(how: str) -> None:
     queue = MessageQueue("q", QueueSettings())
     owner = MessageOwner(queue, 1, "consumer-1")
     queue.owners[1] = owner

@@ -227,7 +227,7 @@ def test_failed_batch_stores_no_rows(tmp_path: Path, number: int) -> None:
     store.close()
 
 
-def test_remainder_of_failed_batch_merges_with_next_batch(tmp_path: Path) -> None:
+def test_remaining_rows_of_a_failed_batch_are_merged_into_the_next_batch(tmp_path: Path) -> None:
     first = insert_changes(3)
     first.inserts[("r", 0, None, None)] = [(4, b"x", None, None)]
     assert first.inserts_without({2}) == {("q", 0, "queue:///q", 4): [(1, "1", "ID:1", 0.5), (3, "3", "ID:3", 1.5)]} | {

@@ -212,7 +212,7 @@ def run_and_kill(url: str, program: str) -> None:
 
 
 @pytest.mark.rule("IF-11")
-def test_sigkill_counts_only_handed_over_messages(connect: Connect, url: str) -> None:
+def test_only_handed_over_messages_have_a_higher_delivery_count_after_sigkill(connect: Connect, url: str) -> None:
     run_and_kill(
         url,
         """

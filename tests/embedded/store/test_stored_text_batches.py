@@ -273,7 +273,7 @@ def test_pause_during_write_withholds_text_batch(client: Client, disk: BlockedDi
     assert client.bodies() == ["first", "a", "b"]
 
 
-def test_selector_opened_during_write_receives_text_batch(client: Client, disk: BlockedDisk) -> None:
+def test_receiver_with_a_selector_opened_during_a_write_receives_the_text_batch(client: Client, disk: BlockedDisk) -> None:
     thread, _ = start_send(client, "a", "b")
     disk.wait_for_write()
     _, sink = client.receiver(demand=5, selector="JMSPriority = 4")

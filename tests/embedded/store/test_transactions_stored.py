@@ -127,7 +127,7 @@ def test_commit_being_written_survives_connection_loss(connect: Connect, file: P
     assert rows(file) == ["out"]
 
 
-def test_commit_timeout_is_in_doubt(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_commit_that_times_out_is_in_doubt(connect: Connect, file: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The commit reports neither success nor rollback, and the next transaction starts empty (IF-28)."""
     url = f"embedded:?store={file}"
     client, tx = connect(url), connect(url, transacted=True)

@@ -214,7 +214,9 @@ def test_error_during_slot_migration_mentions_resharding(cluster: list[RedisServ
 
 
 @pytest.mark.rule("TR-33")
-def test_group_sends_one_call_per_slot_before_reading_replies(cluster: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_command_group_sends_one_call_per_cluster_slot_before_reading_replies(
+    cluster: list[RedisServer], monkeypatch: pytest.MonkeyPatch
+) -> None:
     with open_history(cluster_url(cluster), namespace="group") as history:
         commands = [Claim(trigger=trigger, id=str(number), token="a") for number in range(10) for trigger in TRIGGERS]
         assert all(reply.done for reply in history.exchange(commands))
@@ -278,7 +280,7 @@ def test_cluster_pipelines_groups_and_follows_moved_slots(cluster: list[RedisSer
         assert [reply.done for (reply,) in third.replies()] == [True] * len(TRIGGERS)
 
 
-def test_partly_sent_group_leaves_no_stale_replies(cluster: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_partly_sent_command_group_leaves_no_unread_replies(cluster: list[RedisServer], monkeypatch: pytest.MonkeyPatch) -> None:
     """The replies to the commands already sent are never read, so those connections must not be reused."""
     with open_history(cluster_url(cluster), namespace="partly") as history:
         assert isinstance(history, RedisHistory)

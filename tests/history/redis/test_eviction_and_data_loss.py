@@ -189,7 +189,7 @@ def test_restart_counts_as_data_loss_even_with_persistence(start_redis: Start) -
 
 
 @pytest.mark.rule("TR-53")
-def test_trust_ends_cautious_mode_until_next_data_loss(start_redis: Start, events: list[Event]) -> None:
+def test_trusting_the_history_ends_cautious_mode_until_the_next_data_loss(start_redis: Start, events: list[Event]) -> None:
     """`trust` works before the first use and after a loss. Each `history_lost` event names the command to run."""
     server = start_redis()
     with open_history(server.url) as history:
@@ -221,7 +221,7 @@ def test_cautious_mode_ends_after_history_ttl(start_redis: Start) -> None:
 
 
 @pytest.mark.rule("TR-53")
-def test_loss_mark_has_no_ttl_and_stores_run_id(start_redis: Start) -> None:
+def test_data_loss_marker_never_expires_and_stores_the_servers_run_id(start_redis: Start) -> None:
     server = start_redis()
     with open_history(server.url) as history:
         claim(history, "1", 1)

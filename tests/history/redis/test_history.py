@@ -40,7 +40,7 @@ def keys(history: RedisHistory) -> list[bytes]:
 
 
 @pytest.mark.rule("TR-33")
-def test_keys_are_per_message_with_hash_tag_per_trigger(history: RedisHistory) -> None:
+def test_each_message_has_its_own_key_with_the_hash_tag_of_its_trigger(history: RedisHistory) -> None:
     history.claim(TRIGGER, "1", source="uuid")
     history.park(TRIGGER, "2", token="a", envelope=b"x", reason="r")
     tag = f"{{{history.namespace}:queue%3A///orders}}"
@@ -53,7 +53,7 @@ def test_keys_are_per_message_with_hash_tag_per_trigger(history: RedisHistory) -
 
 
 @pytest.mark.rule("TR-42")
-def test_key_ttl_is_history_ttl_except_for_parked_messages(history: RedisHistory) -> None:
+def test_keys_expire_after_the_history_ttl_except_for_parked_messages(history: RedisHistory) -> None:
     def ttl_ms(id_: str) -> int:
         return int(history._servers._client.pttl(history._keys.entry(TRIGGER, "JMSMessageID", id_)))
 

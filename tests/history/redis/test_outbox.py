@@ -18,7 +18,7 @@ def check_contract(url):
     with open_history(url, namespace="stores") as history:
         contract.test_only_the_owners_first_completion_stores_messages(history)
     with open_history(url, namespace="refuses") as history:
-        contract.test_refused_message_holds_only_its_key(history, True, [b"a0", b"a2", b"b0"])
+        contract.test_refused_message_blocks_only_the_messages_with_the_same_key(history, True, [b"a0", b"a2", b"b0"])
 
 
 def test_outbox_works_on_cluster(request):

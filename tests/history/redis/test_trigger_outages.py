@@ -261,7 +261,7 @@ def proxied_pair(start_redis: Start) -> Iterator[tuple[FailoverProxy, RedisServe
 
 
 @pytest.mark.rule("TR-53")
-def test_failover_to_lagging_replica_parks_unknown_redelivery(
+def test_unknown_redelivery_is_parked_after_failover_to_a_lagging_replica(
     shop: Shop, proxied_pair: tuple[FailoverProxy, RedisServer, RedisServer], events: list[Event]
 ) -> None:
     proxy, primary, replica = proxied_pair

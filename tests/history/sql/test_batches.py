@@ -91,7 +91,7 @@ def test_round_trips_do_not_depend_on_the_group_size(history, monkeypatch, size)
 @on_postgresql
 @pytest.mark.parametrize("size", [1, 3])
 @pytest.mark.parametrize("kind", [Claim, Complete])
-def test_every_write_waits_for_lock_held_by_older_release(connect, history, kind, size):
+def test_every_write_waits_for_an_entry_lock_held_by_an_older_jmsclient_version(connect, history, kind, size):
     commands = group(kind, size)
     history.exchange(group(Claim if kind is Complete else Release, size))
     short_timeout_history = SqlHistory(
@@ -134,7 +134,7 @@ def test_losing_all_connections_fails_only_one_call(connect, history):
 
 
 @pytest.mark.parametrize(("journal", "later_claims"), [("wal", 1), ("delete", 2)])
-def test_sqlite_keeps_connection_per_thread_and_syncs_handler_commits(tmp_path, journal, later_claims):
+def test_sqlite_history_keeps_one_connection_per_thread_and_syncs_handler_commits_to_disk(tmp_path, journal, later_claims):
     opened, closed, commits = [], [], []
 
     class Connection(sqlite3.Connection):

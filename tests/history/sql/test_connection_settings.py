@@ -83,7 +83,7 @@ def test_handler_commits_after_its_lease_was_renewed(history):
     assert history.statistics() == {"completed": 1}
 
 
-def test_takeover_rolls_the_handler_back(history):
+def test_handler_is_rolled_back_if_another_worker_takes_over_its_message(history):
     claim, table = history.claim("orders", "1", lease=0.01), f"effect_{uuid4().hex}"
 
     def handle():

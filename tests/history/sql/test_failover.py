@@ -279,7 +279,7 @@ def test_role_without_access_to_loss_marks_gets_one_warning(site, events):
     assert (warning.name, "permission denied" in warning.text) == ("history_loss_undetectable", True)
 
 
-def test_existing_published_tables_open_without_cautious_mode(site, events):
+def test_existing_tables_in_a_postgresql_publication_open_without_cautious_mode(site, events):
     grants = "GRANT ALL ON jmsclient_entries, jmsclient_parked TO app; GRANT SELECT, INSERT ON jmsclient_clock TO app"
     site.server.execute(";".join([*schema("postgresql"), grants, "CREATE PUBLICATION everything FOR ALL TABLES"]))
     histories = [site.open(), site.open(f"{site.url}?options=-csynchronous_commit%3Doff")]

@@ -73,7 +73,7 @@ FIRST_CALLS = {
 
 
 @pytest.mark.parametrize("source", ["url", "engine"])
-def test_only_a_handlers_own_error_is_dead_lettered(postgresql_url, source):
+def test_message_is_dead_lettered_only_if_the_error_is_the_handlers_own(postgresql_url, source):
     url, calls, namespace = f"embedded:{uuid4().hex}", [], uuid4().hex
     engine = sqlalchemy.create_engine(postgresql_url.replace("postgresql:", "postgresql+psycopg:"))
     history = SqlHistory(engine, namespace=namespace) if source == "engine" else open_history(postgresql_url, namespace=namespace)

@@ -225,7 +225,7 @@ def test_dead_workers_locks_are_freed_without_another_worker(route):
 
 
 @on_every_route
-def test_blocked_handler_terminates_frozen_lock_holder_after_lease_expires(route):
+def test_blocked_handler_disconnects_a_frozen_worker_that_holds_a_lock_past_its_lease(route):
     def wait_for_the_lock():
         with route.history.transaction(None) as transaction:
             run(transaction.connection, route.lock.replace("_try", ""))

@@ -286,7 +286,7 @@ def test_invalid_body_is_dead_lettered_and_trigger_continues(kind: Any, is_async
     assert "id" in str(dead[0].properties["JMS_jmsclient_error_text"])
 
 
-def test_body_is_not_decoded_without_body_parameter(backend: ScriptedBackend) -> None:
+def test_body_is_not_decoded_if_the_handler_has_no_body_parameter(backend: ScriptedBackend) -> None:
     """An undecodable body causes no error if the handler does not take the body."""
     calls: list[int] = []
     worker = Worker(backend.url)

@@ -75,7 +75,9 @@ def test_reused_id_with_different_body_is_parked_separately(
 
 
 @pytest.mark.rule("TR-47")
-def test_body_check_function_selects_compared_parts(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_body_check_function_chooses_which_parts_of_a_message_are_compared(
+    backend: ScriptedBackend, history: DocumentHistory
+) -> None:
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
 
@@ -99,7 +101,9 @@ def test_body_check_function_selects_compared_parts(backend: ScriptedBackend, hi
     assert ran == ["a"]
 
 
-def test_entry_of_unknown_version_is_preserved_and_message_parked(backend: ScriptedBackend, tmp_path: Path) -> None:
+def test_message_is_parked_and_its_entry_is_unchanged_if_the_entry_version_is_unknown(
+    backend: ScriptedBackend, tmp_path: Path
+) -> None:
     import sqlite3
 
     path = tmp_path / "history.db"
@@ -124,7 +128,7 @@ def test_entry_of_unknown_version_is_preserved_and_message_parked(backend: Scrip
 
 
 @pytest.mark.rule("TR-34")
-def test_in_doubt_redeliver_counts_towards_delivery_limit(backend: ScriptedBackend) -> None:
+def test_redelivery_of_an_in_doubt_message_counts_towards_the_delivery_limit(backend: ScriptedBackend) -> None:
     history = open_history("memory:")
     history.exchange([Claim(trigger=Q, id="1", source="uuid", token="gone", lease=0.0)])
     worker = Worker(backend.url, history=history)

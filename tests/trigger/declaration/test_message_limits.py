@@ -40,7 +40,7 @@ def test_message_over_limit_is_dead_lettered_with_reason(jms, setting, body, enc
     assert reason in letter.properties["JMS_jmsclient_error_text"]
 
 
-def test_nested_key_within_limits_keeps_its_stored_form():
+def test_nested_key_within_the_limits_is_encoded_as_nested_json_strings():
     assert key_function("id_from", "body.id")(Message({"id": [1, ["a", 2]]})) == r'["1","[\"a\",\"2\"]"]'
 
 

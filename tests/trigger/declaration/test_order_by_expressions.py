@@ -28,7 +28,7 @@ def key_of(order_by, message):
         ("tenant.id", None),
     ],
 )
-def test_order_by_expression_returns_key(order_by, key):
+def test_order_by_expression_extracts_the_key_from_the_message(order_by, key):
     properties = {"region": "north", "type": "a property"}
     assert key_of(order_by, Message({"customer": "Ada"}, properties=properties, correlation_id="c1", type="a header")) == key
 

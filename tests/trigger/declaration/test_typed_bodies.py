@@ -74,7 +74,7 @@ def test_valid_body_is_converted_to_annotated_type(hint, body, expected):
 
 @pytest.mark.parametrize("hint", [Placed, Placed | Paid, Price | Refund, Price | None])
 @pytest.mark.parametrize("body", ['{"due": "hush"}', '{"net": NaN}'])
-def test_invalid_bodies_name_the_field_without_its_value(hint, body):
+def test_error_for_an_invalid_body_names_the_field_but_not_its_value(hint, body):
     text = handled(hint, body)
     assert "field" in text
     assert "hush" not in text

@@ -41,7 +41,7 @@ def state(history: DocumentHistory, uuid: str) -> State | None:
     return entry.state if entry else None
 
 
-def test_async_handlers_share_one_thread_up_to_concurrency(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_async_handlers_run_on_one_thread_within_the_concurrency_limit(backend: ScriptedBackend, history: DocumentHistory) -> None:
     before = set(threading.enumerate())
     threads: set[str] = set()
     running = max_running = 0
@@ -110,7 +110,7 @@ def test_async_handler_errors_are_retried_or_reported(backend: ScriptedBackend, 
     assert [content.body() for content in backend.waiting("queue:///invoices")] == ["good"]
 
 
-def test_invalid_body_fails_async_handler(backend: ScriptedBackend) -> None:
+def test_invalid_body_fails_the_message_without_calling_the_async_handler(backend: ScriptedBackend) -> None:
     worker = Worker(backend.url)
 
     @worker.trigger(Q)
@@ -186,7 +186,7 @@ def test_async_resolver_timeout_cancels_resolver_and_leaves_message_in_doubt(
         wait_until(lambda: ran == ["b"])
 
 
-def test_async_handler_finishes_within_grace_period(
+def test_stop_lets_an_async_handler_finish_within_the_grace_period(
     backend: ScriptedBackend, history: DocumentHistory, call_when: Callable[..., None]
 ) -> None:
     started, proceed = threading.Event(), threading.Event()
@@ -270,7 +270,7 @@ def test_handler_ignoring_cancellation_does_not_block_stop(backend: ScriptedBack
     wait_until(lambda: not any(thread.name == f"jmsclient-{Q}-loop" for thread in threading.enumerate()))
 
 
-def test_loop_stopped_as_last_handler_ends_closes_cleanly() -> None:
+def test_event_loop_closes_cleanly_if_it_is_stopped_just_as_the_last_handler_ends() -> None:
     done: list[Any] = []
     loops: list[asyncio.AbstractEventLoop] = []
     item = WorkBatch([], CallRecord())

@@ -38,7 +38,7 @@ def handle(jms: Jms, handler: Any, bodies: list[str], **settings: Any) -> tuple[
 
 @pytest.mark.rule("TR-72")
 @pytest.mark.parametrize("concurrency", [1, 3])
-def test_all_sends_commit_or_roll_back_with_message(jms: Jms, concurrency: int) -> None:
+def test_all_sends_of_a_handler_commit_or_roll_back_with_the_received_message(jms: Jms, concurrency: int) -> None:
     rolled_back: list[str] = []
 
     async def book(body: str, session: aio.Session, delivery: Delivery) -> None:

@@ -122,7 +122,7 @@ def test_batch_messages_are_claimed_together(backend: ScriptedBackend, switchabl
 
 
 @pytest.mark.rule("TR-45")
-def test_handler_error_fails_whole_batch_but_invalid_body_fails_alone(backend: ScriptedBackend) -> None:
+def test_handler_error_fails_the_whole_batch_but_an_invalid_body_fails_only_its_message(backend: ScriptedBackend) -> None:
     calls: list[list[int]] = []
     release = threading.Event()
     worker = Worker(backend.url, history="memory:")

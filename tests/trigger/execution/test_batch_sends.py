@@ -24,7 +24,7 @@ def batch_worker(shop, size, **settings):
 
 
 @pytest.mark.parametrize("workers", [1, 2])
-def test_parked_sends_keep_batch_order(shop, monkeypatch, workers):
+def test_sends_parked_by_a_stop_are_later_sent_in_batch_order(shop, monkeypatch, workers):
     monkeypatch.setattr(parked, "POLL_LIMIT", 2)
     monkeypatch.setattr(Publisher, "_mode", lambda _: SendMode.SINGLY)
     shop.fault = FULL
@@ -41,7 +41,7 @@ def test_parked_sends_keep_batch_order(shop, monkeypatch, workers):
     assert shop.bodies("bad") == [name for name in shop.ran for _ in range(2)]
 
 
-def test_new_messages_wait_for_parked_sends_of_batch(shop):
+def test_new_messages_wait_until_the_parked_sends_of_a_batch_are_sent(shop):
     shop.fault = FULL
     shop.order(*["bad"] * 6)
     with batch_worker(shop, 3) as worker:
@@ -105,7 +105,7 @@ def test_refused_send_in_transacted_batch_redelivers_other_messages(shop, interr
 @pytest.mark.real
 @pytest.mark.parametrize("transacted", [False, True])
 @pytest.mark.parametrize("refusing", ["absent", "forbidden"])
-def test_queue_refused_by_artemis_fails_one_message_of_batch(artemis_url, refusing, transacted):
+def test_send_that_artemis_refuses_fails_only_one_message_of_the_batch(artemis_url, refusing, transacted):
     source, target, failed, bad = (f"{name}.{uuid.uuid4().hex}" for name in ("orders", "invoices", "failed", refusing))
     worker = Worker(artemis_url, history="memory:")
 

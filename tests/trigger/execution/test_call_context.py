@@ -76,7 +76,7 @@ def test_batch_log_record_includes_all_message_ids(jms: Jms, lines: list[str]) -
 
 
 @pytest.mark.rule("TR-74")
-def test_resolver_log_record_has_context_with_escaped_id(backend: ScriptedBackend, lines: list[str]) -> None:
+def test_resolver_log_record_includes_the_trigger_and_the_escaped_message_id(backend: ScriptedBackend, lines: list[str]) -> None:
     def resolve(request: ResolverRequest) -> Status:
         log.warning("asked")
         return Status.DUPLICATE

@@ -79,7 +79,7 @@ def database(tmp_path):
 
 @each_kind
 @pytest.mark.parametrize("settings", [{}, {"transacted": True}, {"outbox": True}], ids=str)
-def test_suppressed_send_middleware_error_sends_nothing(jms, kind, settings):
+def test_nothing_is_sent_when_an_error_of_send_middleware_is_suppressed(jms, kind, settings):
     run(jms, worker_of(kind, echo, middleware=[Using(lambda: suppress(ValueError)), FailsAfterSend()], **settings), "a")
     assert (jms.dead_letters, jms.messages("out")) == ([], [])
 
@@ -98,7 +98,7 @@ def test_nothing_is_sent_when_outer_middleware_suppresses_inner_middleware_error
     assert (jms.dead_letters, jms.messages("in"), jms.messages("out")) == ([], [], [])
 
 
-def test_send_middleware_error_prevents_sends_of_history_transaction(backend, database):
+def test_send_middleware_error_prevents_the_sends_of_a_handler_with_a_history_transaction(backend, database):
     worker = Worker(backend.url, history=database, middleware=[FailsAfterSend()])
 
     @worker.trigger("in", error_destination="DLQ")
@@ -321,7 +321,7 @@ def test_timed_out_async_handler_with_running_thread_is_not_retried(jms, release
     assert (ran, jms.messages("out")) == ([1], [])
 
 
-def test_timed_out_async_handler_with_finished_threads_is_retried(jms):
+def test_timed_out_async_handler_is_retried_if_its_threads_have_finished(jms):
     waiting = []
 
     async def handle(delivery):
@@ -337,7 +337,7 @@ def test_timed_out_async_handler_with_finished_threads_is_retried(jms):
 
 
 @pytest.mark.parametrize("kind", ["plain", "async"])
-def test_timeout_dead_letter_includes_handler_location(jms, release, kind):
+def test_dead_letter_of_a_timed_out_handler_shows_where_the_handler_was_waiting(jms, release, kind):
     waiting = []
 
     def waits_plain(delivery):
@@ -356,7 +356,7 @@ def test_timeout_dead_letter_includes_handler_location(jms, release, kind):
     assert f"waits_{kind}" in letter.properties[ERROR_AT], letter.properties[REASON]
 
 
-def test_timeout_with_sqlite_history_transaction_is_rejected(backend, database):
+def test_timeout_setting_is_rejected_for_a_handler_with_a_sqlite_history_transaction(backend, database):
     worker = Worker(backend.url, history=database)
 
     @worker.trigger("in", timeout=1)

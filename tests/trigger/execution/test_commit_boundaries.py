@@ -49,7 +49,7 @@ def handlers(begin, release):
 
 
 @pytest.mark.parametrize("kind", ["plain", "awaiting", "batch", "session", "async_session", "busy"])
-def test_stop_during_outage_leaves_only_busy_handler_in_doubt(shop, release, monkeypatch, kind):
+def test_stop_during_an_outage_leaves_a_message_in_doubt_only_if_its_handler_is_still_running(shop, release, monkeypatch, kind):
     monkeypatch.setattr(shutdown, "CLEANUP_TIMEOUT", 1.0 if kind == "async_session" else 0.05)
     backend, reruns = shop.backend, []
 
@@ -153,7 +153,7 @@ def invoice(delivery):
     delivery.send("bad", delivery.message.body)
 
 
-def test_next_worker_sends_commit_callback_messages_after_stop(shop, committing, events):
+def test_next_worker_sends_the_messages_that_a_commit_callback_left_unsent_at_stop(shop, committing, events):
     shop.fault = FULL
     shop.order("a", "b")
     with committing(invoice, concurrency=2) as worker:

@@ -109,7 +109,7 @@ def test_blocked_dead_letter_does_not_block_other_messages(full_broker: TestBrok
 
 
 @pytest.mark.rule("TR-37")
-def test_dead_letter_send_does_not_commit_running_handlers_sends(full_broker: TestBroker) -> None:
+def test_sending_a_dead_letter_does_not_commit_the_sends_of_a_running_handler(full_broker: TestBroker) -> None:
     """The failed message and the running handler share one lane, and so one transaction. A commit for the dead letter would also
     commit sends that the handler later rolls back.
     """
@@ -240,7 +240,7 @@ def test_refused_dead_letter_is_resent_after_delay(
 
 
 @pytest.mark.rule("TR-45")
-def test_redelivery_during_dead_letter_send_becomes_duplicate(
+def test_message_redelivered_while_its_dead_letter_is_being_sent_is_a_duplicate(
     backend: ScriptedBackend, history: CommandRecordingHistory, with_manual_clock: WithManualClock
 ) -> None:
     """The second delivery finds the state `failed`, as it would after a crash, but must not send a second dead letter."""
@@ -407,7 +407,7 @@ def gated_send() -> GatedSend:
 
 
 @pytest.mark.rule("TR-45")
-def test_queued_dead_letters_time_out_together_and_report_in_order(gated_send: GatedSend, clock: ManualClock) -> None:
+def test_queued_dead_letters_time_out_together_and_their_callbacks_run_in_order(gated_send: GatedSend, clock: ManualClock) -> None:
     wakes: list[int] = []
     results: list[tuple[str, bool]] = []
     copies = DeadLetterSender("t", clock, gated_send, lambda: wakes.append(1))

@@ -100,7 +100,7 @@ def test_retries_keep_the_order_of_a_key(jms, kind, settings):
 
 
 @each_setting
-def test_stop_loses_and_repeats_no_message(jms, kind, settings):
+def test_no_message_is_lost_or_repeated_after_a_stop(jms, kind, settings):
     def handle(delivery):
         echo(delivery)
         if delivery.message.body == "b1":
@@ -126,7 +126,7 @@ def is_drained(backend):
 
 
 @each_setting
-def test_reconnect_loses_and_repeats_no_message(backend, kind, settings):
+def test_no_message_is_lost_or_repeated_after_a_reconnect(backend, kind, settings):
     ran = []
 
     def handle(delivery):
@@ -141,7 +141,7 @@ def test_reconnect_loses_and_repeats_no_message(backend, kind, settings):
 
 
 @each_setting
-def test_crash_loses_and_repeats_no_message(jms, kind, settings):
+def test_no_message_is_lost_or_repeated_after_a_crash(jms, kind, settings):
     ran = []
 
     def handle(delivery):
@@ -221,7 +221,9 @@ def failing_afterwards():
         (failing_afterwards, echo, True, 0, 1),
     ],
 )
-def test_middleware_decides_the_outcome_until_the_commit(jms, kind, manager, handle, transacted, dead, sent):
+def test_middleware_can_fail_a_call_or_suppress_its_error_only_before_the_commit(
+    jms, kind, manager, handle, transacted, dead, sent
+):
     run(jms, worker_of(kind, handle, transacted=transacted, middleware=[Using(manager)]), "a")
     assert (len(jms.dead_letters), len(jms.messages("out"))) == (dead, sent)
 
@@ -342,7 +344,7 @@ def test_hung_handler_thread_is_abandoned_and_never_rerun(jms, events, release, 
     assert (ran, bodies(jms.sent("out")), len(jms.in_doubt)) == (["hangs", "next"], ["next"], 1)
 
 
-def test_handler_hanging_in_session_is_rolled_back(jms):
+def test_transaction_of_a_handler_that_hangs_in_a_session_call_is_rolled_back(jms):
     ran, worker = [], Worker(history="memory:")
 
     @worker.trigger("in", name="t", timeout=100, transacted=True)
@@ -362,7 +364,7 @@ def test_handler_hanging_in_session_is_rolled_back(jms):
 
 
 @pytest.mark.parametrize("history", [None, "memory:"])
-def test_abandoned_message_survives_reconnect_and_does_not_delay_stop(backend, release, history):
+def test_message_of_a_hung_handler_is_not_rerun_after_reconnect_and_does_not_delay_stop(backend, release, history):
     ran = []
 
     def handle(delivery):
@@ -393,7 +395,7 @@ def id_of(order: Order):
 @pytest.mark.parametrize(
     "id_from", ["body.id", "properties.No", "correlation_id", "[body.id, properties.No]", lambda message: message.body["id"], id_of]
 )
-def test_business_key_detects_duplicates(jms, id_from):
+def test_messages_with_the_same_business_key_are_duplicates(jms, id_from):
     for number in (0, 1, 0):
         jms.send("in", {"id": number}, properties={"No": number, "uuid": "ignored"}, correlation_id=str(number))
     run(jms, worker_of("batch", echo, id_from=id_from), {}, {})
@@ -453,7 +455,7 @@ def test_join_members_may_share_business_key(jms):
 
 @each_kind
 @pytest.mark.parametrize("transacted", [False, pytest.param(True, marks=slow)])
-def test_rate_limit_spaces_calls_and_retries(jms, kind, transacted):
+def test_rate_limit_applies_to_both_first_attempts_and_retries(jms, kind, transacted):
     calls, started = [], jms.clock.monotonic()
 
     def handle(delivery):
@@ -466,7 +468,7 @@ def test_rate_limit_spaces_calls_and_retries(jms, kind, transacted):
     assert [(at >= 60 * number, count) for number, (at, count) in enumerate(calls)] == [(True, 1)] * 4
 
 
-def test_duplicates_use_no_permit_and_waiting_messages_stay_on_the_broker(jms):
+def test_rate_limit_does_not_count_duplicates_and_leaves_waiting_messages_on_the_broker(jms):
     worker = worker_of("plain", echo, rate_limit="1/h", id_from="body", concurrency=8, prefetch=50)
     run(jms, worker, *"aaabcd")
     wait_until(lambda: bodies(jms.messages("out")) == ["a"])

@@ -111,7 +111,7 @@ def calls(number: int) -> list[Callable[[], None]]:
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("no_leaked_threads")
-def test_groups_run_inline_after_several_fast_groups() -> None:
+def test_calls_run_on_the_pipeline_thread_after_several_fast_groups_of_calls() -> None:
     groups = [calls(3) for _ in range(MIN_FAST_GROUPS + 5)]
     dispatcher = GroupDispatcher(2, groups)
     dispatcher.begin()
@@ -124,7 +124,7 @@ def test_groups_run_inline_after_several_fast_groups() -> None:
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("no_leaked_threads")
-def test_slow_inline_call_triggers_takeover_within_concurrency_limit() -> None:
+def test_another_thread_takes_over_the_pipeline_during_a_slow_inline_call() -> None:
     proceed, behind, later = threading.Event(), threading.Event(), threading.Event()
     slow = [*calls(1), lambda: _wait_for(proceed), behind.set]
     groups = [*[calls(3) for _ in range(MIN_FAST_GROUPS)], slow, [lambda: _wait_for(later), proceed.set]]
@@ -143,7 +143,7 @@ def test_slow_inline_call_triggers_takeover_within_concurrency_limit() -> None:
 
 @pytest.mark.rule("TR-62")
 @pytest.mark.usefixtures("no_leaked_threads")
-def test_takeover_preserves_concurrency() -> None:
+def test_full_concurrency_is_available_after_another_thread_takes_over_the_pipeline() -> None:
     proceed, behind, both = threading.Event(), threading.Event(), threading.Barrier(2, timeout=LONG_TIMEOUT)
     groups = [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: _wait_for(proceed), behind.set]]
     meet = [lambda: bool(both.wait()), lambda: bool(both.wait())]
@@ -158,7 +158,7 @@ def test_takeover_preserves_concurrency() -> None:
 
 
 @pytest.mark.usefixtures("no_leaked_threads")
-def test_group_of_fast_calls_is_not_taken_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pipeline_is_not_taken_over_during_a_group_of_fast_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "CHECK_INTERVAL", 0.4)
     dispatcher = GroupDispatcher(2, [*[calls(2) for _ in range(MIN_FAST_GROUPS)], [lambda: time.sleep(0.1) for _ in range(12)]])
     dispatcher.begin()
@@ -277,7 +277,7 @@ def test_delayed_handler_thread_does_not_take_calls_meant_to_run_inline() -> Non
 
 @pytest.mark.rule("TR-40")
 @pytest.mark.usefixtures("no_leaked_threads")
-def test_long_group_of_fast_calls_is_taken_over(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pipeline_is_taken_over_during_a_very_long_group_of_fast_calls(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "MAX_CHECKS_PER_GROUP", 1)
     shared = threading.Event()
     dispatcher: GroupDispatcher
@@ -315,7 +315,7 @@ def test_queued_calls_do_not_start_after_stop() -> None:
     assert not behind.is_set()
 
 
-def test_slow_group_resets_fast_group_count(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_group_of_calls_resets_the_count_of_fast_groups(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(handler_threads, "FAST_GROUP_SECONDS", 0.001)
     now = [0.0]
     mode = InlineMode(lambda: now[0])
@@ -336,7 +336,7 @@ def test_slow_group_resets_fast_group_count(monkeypatch: pytest.MonkeyPatch) -> 
     assert not mode.on_group_finished(), "no group was dispatched"
 
 
-def test_takeover_succeeds_once_and_only_while_group_runs() -> None:
+def test_pipeline_can_be_taken_over_only_once_and_only_while_calls_run_inline() -> None:
     mode = InlineMode()
     assert not mode.take_over()
     mode.enter()

@@ -115,7 +115,7 @@ def test_watchdog_renews_lease_of_inline_handler(
         wait_until(lambda: lease_history.lookup(Q, id_).state is State.COMPLETED)
 
 
-def test_watchdog_polls_on_wakeup_and_at_deadline() -> None:
+def test_watchdog_polls_when_it_is_woken_and_when_a_deadline_passes() -> None:
     poll_times: list[float] = []
     enough = threading.Event()
 

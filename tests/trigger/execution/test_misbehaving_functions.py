@@ -89,7 +89,7 @@ def test_any_handler_exception_dead_letters_message_and_trigger_continues(
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("after", [None, 0, "soon", float("nan"), float("inf"), -1, True, timedelta(milliseconds=1)], ids=repr)
-def test_transient_error_subclass_is_retried_with_any_retry_after(backend: ScriptedBackend, after: Any) -> None:
+def test_transient_error_subclass_is_retried_even_if_its_retry_after_value_is_invalid(backend: ScriptedBackend, after: Any) -> None:
     attempts: list[int] = []
     worker = Worker(backend.url, history="memory:")
 

@@ -22,7 +22,7 @@ from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize("kind", ["plain", "async", "batch"])
-def test_handlers_share_sender_and_hold_slots_until_confirmation(shop, kind):
+def test_handlers_share_one_sender_and_count_as_busy_until_their_sends_are_confirmed(shop, kind):
     slots = 40 if kind == "batch" else 20
     shop.backend.hold_confirmations()
     shop.order(*["out"] * 60)
@@ -59,7 +59,7 @@ def test_unsent_messages_are_resent_without_rerunning_handler(shop, events, erro
     assert [event.name for event in events].count("send_delayed") == 1
 
 
-def test_partial_sends_keep_the_order_of_each_key(shop):
+def test_order_of_each_key_is_kept_when_the_broker_accepts_only_part_of_a_send(shop):
     def one_at_a_time(contents, send):
         send(contents[:1])
         raise SendError("full", confirmed=[contents[0].message_id], unsent=[content.message_id for content in contents[1:]])
@@ -130,7 +130,7 @@ def test_unconfirmed_send_is_parked_and_can_be_resent(shop, monkeypatch, kind, f
     assert (last.priority, last.properties()) == (7, {"tenant": "é"})
 
 
-def test_join_is_parked_with_its_outgoing_messages(shop):
+def test_join_with_an_unconfirmed_send_is_parked_with_its_outgoing_messages(shop):
     worker = Worker(shop.backend.url, history=shop.history)
 
     @worker.join(["left", "right"], kind="and", activation="order")
@@ -158,7 +158,7 @@ def test_send_again_option_requires_stored_outgoing_messages(shop):
 
 
 @pytest.mark.parametrize(("policy", "sent", "dead"), [("run", 1, 0), ("acknowledge", 0, 0), ("dead_letter", 0, 1)])
-def test_in_doubt_policy_applies_to_unconfirmed_send_without_rerun(shop, policy, sent, dead):
+def test_unconfirmed_send_follows_the_in_doubt_policy_without_rerunning_the_handler(shop, policy, sent, dead):
     shop.fault = unconfirmed
     shop.order("bad")
     with shop.worker(in_doubt=policy, lease=600):

@@ -10,7 +10,7 @@ from tests.support.waiting import wait_until
 
 
 @pytest.mark.real
-def test_rerun_after_broker_crash_is_flagged_on_delivery(artemis, events):
+def test_delivery_has_rerun_after_rollback_set_after_a_broker_crash(artemis, events):
     queue, runs = f"rerun.{secrets.token_hex(6)}", []
     worker = Worker(f"{artemis.url}?max_reconnect_delay=0.5", history="memory:")
 

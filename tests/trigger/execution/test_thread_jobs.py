@@ -68,7 +68,7 @@ STARTS = {
 
 
 @pytest.mark.parametrize("start", STARTS.values(), ids=STARTS)
-def test_handler_awaiting_thread_is_in_doubt_after_timeout(jms, release, start):
+def test_message_is_in_doubt_if_its_handler_times_out_while_awaiting_a_thread(jms, release, start):
     ran = []
 
     async def handle(delivery):
@@ -95,7 +95,7 @@ async def receives(job):
 
 
 @pytest.mark.parametrize("handle", [after_finished_jobs, lambda job: Database(job).idles(), receives])
-def test_task_awaiting_something_else_is_not_counted_as_running_a_thread_job(release, handle):
+def test_task_that_is_not_awaiting_a_thread_has_no_running_thread_job(release, handle):
     async def main():
         started, loop = asyncio.Event(), asyncio.get_running_loop()
 

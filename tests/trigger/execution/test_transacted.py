@@ -95,7 +95,7 @@ def test_each_retry_has_its_own_transaction() -> None:
 
 
 @pytest.mark.rule("TR-45")
-def test_duplicates_and_dead_letters_are_committed(tmp_path: Path) -> None:
+def test_transacted_trigger_consumes_duplicate_parked_and_dead_lettered_messages(tmp_path: Path) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.complete(Q, "done", source="uuid", token="earlier")
     history.claim(Q, "doubt", source="uuid", lease=0.0)
@@ -121,7 +121,7 @@ def test_duplicates_and_dead_letters_are_committed(tmp_path: Path) -> None:
 
 
 @pytest.mark.rule("TR-62")
-def test_each_handler_has_its_own_session_and_window(backend: ScriptedBackend) -> None:
+def test_each_handler_has_its_own_session_and_prefetch_window(backend: ScriptedBackend) -> None:
     sessions: set[int] = set()
     together = threading.Barrier(3)
     worker = Worker(backend.url, history="memory:")
@@ -175,7 +175,7 @@ def test_suspension_and_disable_apply_to_all_lanes(backend: ScriptedBackend, con
         (TransactionRolledBackError("undone"), State.RETRYING, "commit_rolled_back"),
     ],
 )
-def test_in_doubt_commit_stays_processing_and_rolled_back_commit_retries(
+def test_entry_stays_processing_after_an_in_doubt_commit_and_is_retrying_after_a_rollback(
     events: list[Event], monkeypatch: pytest.MonkeyPatch, error: Exception, state: State, event: str
 ) -> None:
     history = open_history("memory:")
@@ -268,7 +268,7 @@ def test_session_parameter_requires_transacted_trigger_and_provider_support() ->
 
 
 @pytest.mark.rule("TR-37")
-def test_copy_after_unconfirmed_commit_is_in_doubt(backend: ScriptedBackend, tmp_path: Path) -> None:
+def test_copy_of_a_message_whose_commit_was_not_confirmed_is_in_doubt(backend: ScriptedBackend, tmp_path: Path) -> None:
     """This is the state after a crash between the commit and the `completed` record: the message is consumed and its sends are
     committed.
     """

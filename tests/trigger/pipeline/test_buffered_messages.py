@@ -55,7 +55,7 @@ def test_idle_buffered_messages_are_released_and_fetching_resumes(
 
 
 @pytest.mark.rule("RA-15")
-def test_buffered_messages_are_released_at_half_the_hold_limit(events: list[Event]) -> None:
+def test_buffered_messages_are_released_after_half_of_the_brokers_hold_limit(events: list[Event]) -> None:
     proceed = threading.Event()
     worker = Worker(history="memory:")
 
@@ -76,7 +76,7 @@ def test_buffered_messages_are_released_at_half_the_hold_limit(events: list[Even
 
 
 @pytest.mark.rule("RA-9")
-def test_slow_handler_prefetches_few_messages() -> None:
+def test_trigger_with_a_slow_handler_prefetches_few_messages() -> None:
     """A slow worker must not prefetch most of the queue while another worker is idle."""
     proceed = threading.Event()
     done: list[str] = []

@@ -110,7 +110,7 @@ def test_refused_claims_do_not_affect_rest_of_group(
 
 
 @pytest.mark.rule("TR-39")
-def test_lost_lease_in_group_redelivers_only_that_message(
+def test_only_the_message_that_lost_its_lease_is_redelivered_from_a_group(
     backend: ScriptedBackend, gated: Callable[[type[Command]], GatedHistory], events: list[Event]
 ) -> None:
     history = gated(Complete)
@@ -140,7 +140,9 @@ def test_lost_lease_in_group_redelivers_only_that_message(
 
 
 @pytest.mark.rule("TR-61")
-def test_group_finishing_after_disable_is_recorded_but_not_acknowledged(backend: ScriptedBackend, events: list[Event]) -> None:
+def test_messages_that_finish_after_the_trigger_is_disabled_are_recorded_but_not_acknowledged(
+    backend: ScriptedBackend, events: list[Event]
+) -> None:
     history, proceed = MemoryHistory(), threading.Event()
     ran: list[str] = []
     worker = Worker(backend.url, history=history)
@@ -167,7 +169,7 @@ def test_group_finishing_after_disable_is_recorded_but_not_acknowledged(backend:
 
 
 @pytest.mark.rule("TR-67")
-def test_group_completion_decides_only_its_own_deferred_copies(
+def test_completing_a_group_settles_only_the_deferred_copies_of_its_own_messages(
     backend: ScriptedBackend, with_manual_clock: Callable[[Worker], Worker], clock: ManualClock
 ) -> None:
     """The copies are decided immediately, without advancing the clock."""

@@ -129,7 +129,7 @@ def test_pipeline_does_not_spin_when_deferred_message_is_due_and_handlers_are_bu
 
 
 @pytest.mark.rule("RA-15")
-def test_deferred_message_is_released_at_half_the_hold_limit(
+def test_deferred_message_is_released_after_half_of_the_brokers_hold_limit(
     limited_backend: ScriptedBackend,
     history: DocumentHistory,
     with_manual_clock: WithManualClock,
@@ -169,7 +169,7 @@ def test_deferred_message_is_released_at_half_the_hold_limit(
 
 
 @pytest.mark.rule("RA-15")
-def test_hold_limit_includes_buffer_time_and_preserves_serial_order(
+def test_time_in_the_buffer_counts_towards_the_hold_limit_and_messages_stay_in_order(
     limited_backend: ScriptedBackend,
     history: DocumentHistory,
     with_manual_clock: WithManualClock,
@@ -210,7 +210,7 @@ def test_hold_limit_includes_buffer_time_and_preserves_serial_order(
 
 
 @pytest.mark.rule("RA-15")
-def test_handler_exceeding_hold_limit_completes_and_redelivery_is_duplicate(
+def test_handler_that_exceeds_the_hold_limit_completes_and_the_redelivery_is_a_duplicate(
     limited_backend: ScriptedBackend,
     history: DocumentHistory,
     with_manual_clock: WithManualClock,
@@ -320,7 +320,7 @@ def test_stop_and_disable_release_deferred_messages(
 
 
 @pytest.mark.rule("TR-67")
-def test_at_most_half_the_window_is_deferred(
+def test_deferred_messages_fill_at_most_half_of_the_prefetch_window(
     backend: ScriptedBackend, history: DocumentHistory, with_manual_clock: WithManualClock, clock: ManualClock
 ) -> None:
     claims = [history.claim(Q, str(number), source="uuid", lease=1000.0) for number in range(4)]

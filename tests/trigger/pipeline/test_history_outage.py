@@ -149,7 +149,7 @@ def test_committed_message_is_recorded_when_history_recovers(
 
 
 @pytest.mark.rule("TR-49")
-def test_outage_applies_in_doubt_policy_if_configured(
+def test_messages_are_in_doubt_during_an_outage_if_the_policy_is_in_doubt(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], switchable: SwitchableFactory
 ) -> None:
     flaky_history = switchable(history)
@@ -223,7 +223,7 @@ def test_resolver_policy_calls_resolver_for_each_message(
 
 
 @pytest.mark.rule("TR-56")
-def test_resolver_is_not_called_again_if_claim_hits_outage(
+def test_resolver_is_not_called_again_if_the_history_fails_during_the_claim(
     backend: ScriptedBackend, history: DocumentHistory, switchable: SwitchableFactory
 ) -> None:
     flaky_history = switchable(history)
@@ -266,7 +266,7 @@ def test_stop_does_not_wait_for_best_effort_history_writes(
     assert time.monotonic() - started_at < 30.0
 
 
-def test_messages_without_id_run_unrecorded_with_one_warning(
+def test_messages_without_an_id_run_without_a_history_entry_and_cause_one_warning(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[str] = []

@@ -196,7 +196,7 @@ def test_async_handlers_keep_key_order(backend: ScriptedBackend) -> None:
     [({"concurrency": 2, "order_by": "customer"}, ["b0"]), ({"ordered": False}, ["a1", "b0"]), ({}, [])],
     ids=["a key", "none", "all"],
 )
-def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
+def test_message_running_on_another_worker_blocks_the_messages_ordered_after_it(
     backend: ScriptedBackend,
     ran: KeyOrderRecorder,
     with_manual_clock: WithManualClock,
@@ -229,7 +229,7 @@ def test_message_in_progress_elsewhere_blocks_messages_ordered_after_it(
 
 
 @pytest.mark.rule("TR-71")
-def test_parked_message_frees_key_and_waits_for_key_once_decided(
+def test_parked_message_does_not_block_its_key_and_waits_its_turn_once_decided(
     backend: ScriptedBackend, ran: KeyOrderRecorder, tmp_path: Any
 ) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
@@ -257,7 +257,7 @@ def test_parked_message_frees_key_and_waits_for_key_once_decided(
 
 
 @pytest.mark.rule("TR-71")
-def test_key_stays_busy_until_dead_letter_is_confirmed(backend: ScriptedBackend, ran: KeyOrderRecorder) -> None:
+def test_next_message_of_a_key_waits_until_the_dead_letter_is_confirmed(backend: ScriptedBackend, ran: KeyOrderRecorder) -> None:
     ran.fails = lambda body, run: ValueError("no") if body == "a0" else None
     worker = Worker(backend.url, history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer", error_destination="queue:///errors")(ran)
@@ -294,7 +294,9 @@ def test_key_order_is_kept_across_suspension_and_restart(
 
 
 @pytest.mark.rule("TR-71")
-def test_running_handler_keeps_key_busy_after_connection_loss(backend: ScriptedBackend, ran: KeyOrderRecorder) -> None:
+def test_next_message_of_a_key_waits_for_the_running_handler_after_a_connection_loss(
+    backend: ScriptedBackend, ran: KeyOrderRecorder
+) -> None:
     ran.gates = {"a0": threading.Event()}
     worker = Worker(f"failover:({backend.url})?initial_reconnect_delay=0.001", history="memory:")
     worker.trigger(Q, concurrency=4, order_by="customer")(ran)
@@ -339,7 +341,7 @@ def test_messages_released_at_hold_limit_keep_their_order(
 
 
 @pytest.mark.rule("TR-71")
-def test_messages_without_key_run_unordered_and_warn_once(
+def test_messages_without_a_key_run_unordered_and_cause_one_warning(
     backend: ScriptedBackend, ran: KeyOrderRecorder, events: list[Event]
 ) -> None:
     ran.gates = {"-0": threading.Event()}

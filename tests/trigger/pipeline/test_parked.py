@@ -172,7 +172,7 @@ def test_next_worker_retries_decided_message_after_stop(backend: ScriptedBackend
 
 @pytest.mark.rule("TR-34", "TR-45")
 @pytest.mark.parametrize("on_error", ["redeliver", "dead_letter"])
-def test_message_decided_new_is_parked_again_on_failure_without_error_destination(
+def test_failing_decided_message_is_parked_again_if_there_is_no_error_destination(
     history: DocumentHistory, on_error: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
     worker = Worker(history=history)
@@ -222,7 +222,9 @@ def test_message_decided_new_runs_despite_delivery_limit(backend: ScriptedBacken
 
 
 @pytest.mark.rule("TR-36")
-def test_abandoned_decided_message_is_parked_again_or_resolved(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_decided_message_whose_worker_died_is_parked_again_or_passed_to_the_resolver(
+    backend: ScriptedBackend, history: DocumentHistory
+) -> None:
     def abandon_decided_run() -> None:
         park(history)
         history.decide(Q, "1", Status.NEW, "ada")

@@ -166,7 +166,7 @@ def test_error_destination_receives_full_copy_and_entry_is_completed(backend: Sc
 
 @pytest.mark.rule("TR-55")
 @pytest.mark.parametrize("answer", list(Status))
-def test_resolver_decides_abandoned_message(backend: ScriptedBackend, answer: Status, tmp_path: Any) -> None:
+def test_resolver_decides_the_status_of_an_abandoned_message(backend: ScriptedBackend, answer: Status, tmp_path: Any) -> None:
     history = open_history(f"sqlite:{tmp_path / 'history.db'}")
     history.claim(Q, "1", source="uuid", lease=0.0)
     ran: list[int] = []
@@ -420,7 +420,7 @@ def test_stop_releases_buffered_messages_without_running_them(backend: ScriptedB
     assert [content.body() for content in backend.waiting(Q)] == ["2", "3", "4"]
 
 
-def test_handler_exceeding_grace_period_is_not_acknowledged(backend: ScriptedBackend) -> None:
+def test_message_is_not_acknowledged_if_its_handler_exceeds_the_grace_period(backend: ScriptedBackend) -> None:
     started, proceed = threading.Event(), threading.Event()
     worker = Worker(backend.url)
 
@@ -439,7 +439,7 @@ def test_handler_exceeding_grace_period_is_not_acknowledged(backend: ScriptedBac
     assert [content.body() for content in backend.waiting(Q)] == ["1"]
 
 
-def test_connection_loss_ends_run_with_error(backend: ScriptedBackend, call_when: CallWhen) -> None:
+def test_worker_run_raises_when_the_connection_is_lost(backend: ScriptedBackend, call_when: CallWhen) -> None:
     from jmsclient.errors import ConnectionLostError
 
     worker = Worker(backend.url)

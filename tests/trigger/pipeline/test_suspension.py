@@ -37,7 +37,7 @@ def suspended(worker: Worker, name: str = Q) -> str | None:
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("max_retries", [0, 1])
-def test_suspension_releases_messages_in_order_until_monitor_resumes_trigger(
+def test_suspended_trigger_releases_its_messages_and_runs_them_in_order_when_resumed(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event], max_retries: int
 ) -> None:
     ran: list[tuple[str, int]] = []
@@ -100,7 +100,7 @@ def test_shared_monitor_resumes_all_its_triggers(backend: ScriptedBackend) -> No
 
 
 @pytest.mark.rule("TR-60")
-def test_failing_monitor_is_called_at_most_monitor_tries_times(backend: ScriptedBackend, events: list[Event]) -> None:
+def test_failing_monitor_is_called_no_more_often_than_monitor_tries_allows(backend: ScriptedBackend, events: list[Event]) -> None:
     monitor_calls: list[int] = []
 
     def monitor() -> bool:
@@ -180,7 +180,7 @@ def test_monitor_without_suspend_policy_is_rejected(backend: ScriptedBackend) ->
 
 
 @pytest.mark.rule("RA-16")
-def test_stop_while_suspended_runs_taken_messages() -> None:
+def test_stopping_a_suspended_trigger_runs_its_taken_messages() -> None:
     """Taken messages are already acknowledged, so with DELIVER_ALL they must run or they are lost."""
     ran: list[str] = []
     worker = Worker()

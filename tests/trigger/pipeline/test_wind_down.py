@@ -100,7 +100,7 @@ def test_suspension_keeps_prefetched_messages(backend, events, switchable):
     assert (ran, verbs(backend)) == (ORDERS, {Verb.ACCEPT})
 
 
-def test_handler_does_not_start_if_remaining_grace_is_too_short(backend, events, clock, with_manual_clock):
+def test_handler_does_not_start_if_too_little_of_the_grace_period_remains(backend, events, clock, with_manual_clock):
     backend.deliver(Q, ORDERS)
     worker, proceed = with_manual_clock(Worker(backend.url, grace=10)), threading.Event()
 

@@ -12,7 +12,7 @@ from tests.support.waiting import wait_until
 
 
 @pytest.mark.parametrize(("body", "reason"), [("hangs", "in_doubt: timeout"), ("fails", "unfinished")])
-def test_resumed_dead_letter_is_in_doubt_only_after_handler_timeout(tmp_path, events, body, reason):
+def test_interrupted_dead_letter_is_resent_with_an_in_doubt_reason_only_if_the_handler_timed_out(tmp_path, events, body, reason):
     url, release, ran = f"embedded:{uuid.uuid4().hex}", threading.Event(), []
 
     def handle(text: str):

@@ -47,7 +47,9 @@ class Paid:
 
 
 @pytest.mark.rule("TR-63")
-def test_and_join_runs_complete_set_once_in_declared_order(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_and_join_runs_a_complete_set_once_with_its_messages_in_declared_order(
+    backend: ScriptedBackend, history: DocumentHistory
+) -> None:
     ran: list[Any] = []
     worker = Worker(backend.url, history=history)
 
@@ -76,7 +78,9 @@ def test_and_join_runs_complete_set_once_in_declared_order(backend: ScriptedBack
 
 
 @pytest.mark.rule("TR-63")
-def test_set_survives_restart_and_transient_error(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_join_set_is_kept_across_a_restart_and_retried_after_a_transient_error(
+    backend: ScriptedBackend, history: DocumentHistory
+) -> None:
     attempts: list[int] = []
 
     def create_worker() -> Worker:
@@ -102,7 +106,9 @@ def test_set_survives_restart_and_transient_error(backend: ScriptedBackend, hist
 
 
 @pytest.mark.rule("TR-63")
-def test_expired_set_is_parked_and_can_run_incomplete(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_expired_join_set_is_parked_and_runs_with_missing_members_if_decided_new(
+    backend: ScriptedBackend, history: DocumentHistory
+) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -125,7 +131,9 @@ def test_expired_set_is_parked_and_can_run_incomplete(backend: ScriptedBackend, 
 
 
 @pytest.mark.rule("TR-63")
-def test_second_message_for_filled_slot_is_parked(backend: ScriptedBackend, history: DocumentHistory, events: list[Event]) -> None:
+def test_second_message_from_the_same_destination_for_a_join_set_is_parked(
+    backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
+) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -200,7 +208,7 @@ def test_message_without_activation_id_is_dead_lettered(
 
 
 @pytest.mark.rule("TR-36")
-def test_message_with_abandoned_claim_is_joined_again(backend: ScriptedBackend, history: DocumentHistory) -> None:
+def test_message_with_an_abandoned_claim_is_still_added_to_its_join_set(backend: ScriptedBackend, history: DocumentHistory) -> None:
     ran: list[list[str]] = []
     worker = Worker(backend.url, history=history)
 
@@ -302,7 +310,7 @@ def test_dead_lettered_set_runs_once_when_members_are_requeued(
 
 
 @pytest.mark.rule("TR-70")
-def test_requeued_member_restarts_set_despite_abandoned_claim(backend, history):
+def test_requeued_member_reruns_its_join_set_despite_an_abandoned_claim(backend, history):
     ran, errors = [], "queue:///errors"
     worker = Worker(backend.url, history=history)
 
@@ -322,7 +330,7 @@ def test_requeued_member_restarts_set_despite_abandoned_claim(backend, history):
 
 
 @pytest.mark.rule("TR-63")
-def test_member_for_filled_slot_is_parked_despite_run_policy(backend, history):
+def test_surplus_member_of_a_join_set_is_parked_even_if_the_in_doubt_policy_is_run(backend, history):
     worker = Worker(backend.url, history=history)
 
     @worker.join([A, B], "and", "activation", name=J, in_doubt="run")

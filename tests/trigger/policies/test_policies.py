@@ -116,7 +116,7 @@ def test_in_progress_message_can_be_treated_as_in_doubt(
 
 
 @pytest.mark.rule("TR-36")
-def test_abandoned_message_is_rerun_and_reported_with_retry_option(
+def test_abandoned_message_is_rerun_and_reported_if_the_abandoned_option_is_retry(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     history.claim(Q, "1", source="uuid", lease=0.0)
@@ -201,7 +201,7 @@ def test_late_completion_removes_copy_parked_by_other_worker(backend: ScriptedBa
 
 @pytest.mark.rule("TR-28")
 @pytest.mark.parametrize(("setting", "runs"), [("check", 1), ("bypass", 2)])
-def test_non_persistent_messages_are_checked_unless_bypassed(
+def test_non_persistent_messages_are_checked_for_duplicates_unless_set_to_bypass(
     backend: ScriptedBackend, history: DocumentHistory, setting: Any, runs: int
 ) -> None:
     ran: list[str] = []
@@ -300,7 +300,7 @@ class ReplyLosingHistory(MemoryHistory):
 
 
 @pytest.mark.rule("TR-39")
-def test_unconfirmed_claim_is_released_by_token(
+def test_claim_is_released_if_the_historys_reply_to_it_is_lost(
     backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock
 ) -> None:
     """The claim was stored but its reply was lost. Without the release, the message would be in progress until the lease expires,

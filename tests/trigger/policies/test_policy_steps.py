@@ -524,7 +524,7 @@ SCENARIOS = {
     ("settings", "before", "steps", "end", "events"),
     [pytest.param(*values, id=name, marks=pytest.mark.rule(rule)) for name, (rule, *values) in SCENARIOS.items()],
 )
-def test_policy_produces_expected_steps_outcome_and_events(
+def test_each_scenario_runs_its_listed_steps_and_emits_its_listed_events(
     settings: dict[str, Any],
     before: Callable[[PolicyDriver], None],
     steps: list[str],
@@ -571,7 +571,7 @@ ENTRIES = {
     ("name", "state"),
     [pytest.param(name, state, id=name, marks=pytest.mark.rule(SCENARIOS[name][0])) for name, state in ENTRIES.items()],
 )
-def test_policy_leaves_expected_history_state_before_final_action(name: str, state: str) -> None:
+def test_history_entry_has_the_scenarios_state_before_the_message_is_settled(name: str, state: str) -> None:
     _, settings, before, *_ = SCENARIOS[name]
     driver = PolicyDriver(**settings)
     before(driver)
@@ -610,7 +610,7 @@ def join(kind: str) -> dict[str, Any]:
         ("or", {"order": "7"}, ["run"], "completed: done", []),
     ],
 )
-def test_join_message_is_added_to_set_instead_of_run(
+def test_message_of_a_join_is_added_to_its_set_unless_the_join_kind_is_or(
     kind: str, properties: dict[str, Any], steps: list[str], end: str, events: list[str], event_names: list[str]
 ) -> None:
     driver = PolicyDriver(properties=properties, **join(kind))
@@ -618,7 +618,7 @@ def test_join_message_is_added_to_set_instead_of_run(
 
 
 @pytest.mark.rule("TR-63")
-def test_second_message_for_filled_join_slot_is_in_doubt(event_names: list[str]) -> None:
+def test_second_message_from_the_same_destination_for_a_join_set_is_in_doubt(event_names: list[str]) -> None:
     first = PolicyDriver(properties={"order": "7"}, **join("and"))
     first.process()
     second = PolicyDriver(properties={"order": "7"}, **join("and"))
@@ -654,7 +654,7 @@ def test_retry_depends_on_error_type_and_reason_is_logged(
 
 
 @pytest.mark.rule("TR-57")
-def test_late_release_does_not_end_next_attempt() -> None:
+def test_delayed_release_of_an_earlier_claim_does_not_end_the_next_attempt() -> None:
     driver = PolicyDriver(handler=[BUSY], retry=Retry(1))
     overtaken = driver.context.commands.release(driver.work, State.RETRYING, 30.0)
     exchange = driver.history.exchange

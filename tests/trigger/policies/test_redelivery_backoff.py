@@ -87,7 +87,7 @@ def advance_to_next_call(handler: FailingHandler, clock: ManualClock, wait: floa
 
 @pytest.mark.rule("IF-12")
 @pytest.mark.parametrize("settings", [{}, {"concurrency": 2}, {"transacted": True}], ids=str)
-def test_redelivery_backs_off_from_second_failure(
+def test_redelivery_delay_doubles_from_the_second_failure_on(
     url: str, send_texts: Callable[..., None], with_manual_clock: WithManualClock, clock: ManualClock, settings: dict[str, Any]
 ) -> None:
     handler = FailingHandler()
@@ -128,7 +128,7 @@ def test_backoff_blocks_later_messages_only_on_ordered_trigger(
 
 
 @pytest.mark.rule("TR-67")
-def test_messages_held_for_backoff_fill_at_most_half_the_window(
+def test_messages_waiting_for_redelivery_fill_at_most_half_of_the_prefetch_window(
     backend: ScriptedBackend, with_manual_clock: WithManualClock, clock: ManualClock
 ) -> None:
     """Further failed messages are released immediately and counted as deliveries. Fetching pauses until a held message is due."""

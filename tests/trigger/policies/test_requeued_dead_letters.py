@@ -150,7 +150,9 @@ def test_requeued_dead_letter_runs_if_worker_died_before_completion(history: Doc
 
 @pytest.mark.rule("TR-70")
 @pytest.mark.parametrize(("outcome", "runs"), [("failed", 1), ("done", 0)])
-def test_old_format_dead_letter_runs_once_if_entry_failed(history: DocumentHistory, outcome: str, runs: int) -> None:
+def test_dead_letter_in_the_old_format_runs_once_if_its_entry_records_a_failure(
+    history: DocumentHistory, outcome: str, runs: int
+) -> None:
     history.claim(Q, "1", source="uuid", token="older")
     history.complete(Q, "1", source="uuid", token="older", outcome=outcome)
     ran: list[str] = []
@@ -286,7 +288,7 @@ def test_dead_letter_has_stack_locations_without_values(events: list[Event]) -> 
 
 
 @pytest.mark.rule("TR-45")
-def test_stop_does_not_wait_to_record_rejection_during_outage(backend: ScriptedBackend) -> None:
+def test_stop_does_not_wait_for_an_unavailable_history_to_record_a_rejection(backend: ScriptedBackend) -> None:
     failed_calls: list[int] = []
 
     class FailingReleaseHistory(type(open_history("memory:"))):  # type: ignore[misc]

@@ -33,7 +33,9 @@ def history() -> DocumentHistory:
 
 @pytest.mark.rule("TR-57")
 @pytest.mark.parametrize("with_history", [True, False])
-def test_transient_error_is_retried_before_settlement(backend: ScriptedBackend, events: list[Event], with_history: bool) -> None:
+def test_transient_error_is_retried_before_the_message_is_settled(
+    backend: ScriptedBackend, events: list[Event], with_history: bool
+) -> None:
     history = open_history("memory:") if with_history else None
     attempts: list[int] = []
     fences: list[int] = []
@@ -62,7 +64,7 @@ def test_transient_error_is_retried_before_settlement(backend: ScriptedBackend, 
 
 
 @pytest.mark.rule("TR-57")
-def test_entry_is_retrying_with_live_lease_during_retry_delay(
+def test_history_entry_is_retrying_and_its_lease_is_renewed_during_the_retry_delay(
     backend: ScriptedBackend, with_manual_clock: Callable[[Worker], Worker], lease_history: Any, clock: ManualClock
 ) -> None:
     attempts: list[int] = []
@@ -167,7 +169,7 @@ def test_retry_delay_blocks_serial_trigger_but_not_concurrent_trigger(
 
 
 @pytest.mark.rule("TR-57")
-def test_waiting_retries_occupy_no_handler(backend: ScriptedBackend) -> None:
+def test_messages_waiting_for_a_retry_do_not_occupy_a_handler_thread(backend: ScriptedBackend) -> None:
     ran: list[str] = []
     worker = Worker(backend.url)
 
@@ -239,7 +241,7 @@ def test_transient_error_during_stop_releases_message_immediately(backend: Scrip
 
 
 @pytest.mark.rule("TR-39")
-def test_retry_taken_over_by_other_worker_is_released(
+def test_message_is_released_if_another_worker_claims_it_during_the_retry_delay(
     backend: ScriptedBackend, history: DocumentHistory, events: list[Event]
 ) -> None:
     ran: list[str] = []

@@ -28,7 +28,7 @@ def test_every_state_is_in_transition_table_and_reachable():
         ("running returned committing", CallPhase.TRANSACTION),
     ],
 )
-def test_failure_drops_sends_and_only_handler_errors_are_suppressible(states, phase):
+def test_failed_call_drops_its_sends_and_only_a_handler_error_can_be_suppressed(states, phase):
     call = record_after(states)
     assert call.fail(KeyError())
     call.overrule(None)
@@ -42,7 +42,7 @@ def test_committed_call_cannot_fail(state):
     assert (call.error, call.outgoing) == (None, ["invoice"])
 
 
-def test_return_and_timeout_are_mutually_exclusive():
+def test_call_cannot_both_return_and_time_out():
     assert not record_after("running returned").fail(TimeoutError(), state=CallState.ABANDONED)
     call = record_after("running")
     assert call.fail(TimeoutError(), state=CallState.ABANDONED)

@@ -104,7 +104,7 @@ def test_many_commands_are_pipelined_in_growing_groups(store: PipelinedStore, tr
     assert len(tracker.client) == 0
 
 
-def test_store_without_pipelining_gets_one_call(store: PipelinedStore) -> None:
+def test_store_without_pipelining_gets_all_commands_in_one_call(store: PipelinedStore) -> None:
     store.sends_ahead = False
     tracker = ClaimTracker(HistoryClient(store, ManualClock()))
     tracker.add(10 * MIN_GROUP_SIZE)
@@ -114,7 +114,9 @@ def test_store_without_pipelining_gets_one_call(store: PipelinedStore) -> None:
 
 @pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("failing_group", [0, 1, 2])
-def test_failed_group_leaves_later_groups_unconfirmed(store: PipelinedStore, tracker: ClaimTracker, failing_group: int) -> None:
+def test_commands_sent_after_a_failed_group_are_reported_as_unconfirmed(
+    store: PipelinedStore, tracker: ClaimTracker, failing_group: int
+) -> None:
     store.unavailable_groups = {failing_group}
     tokens = tracker.add(5 * MIN_GROUP_SIZE)  # two pipelined groups and a remainder
     with pytest.raises(HistoryUnavailableError):
@@ -150,7 +152,7 @@ def test_commands_are_not_pipelined_during_outage(store: PipelinedStore, tracker
 
 @pytest.mark.rule("TR-50")
 @pytest.mark.parametrize("number", [1, 20, MIN_GROUP_SIZE, 3 * MAX_GROUP_SIZE])
-def test_backlog_of_deferred_writes_produces_no_empty_group(store: PipelinedStore, number: int) -> None:
+def test_backlog_of_postponed_writes_is_sent_without_an_empty_command_group(store: PipelinedStore, number: int) -> None:
     """This happens after an outage, when many handlers that ran without the history finish together."""
     client = HistoryClient(store, ManualClock())
     for index in range(MIN_GROUP_SIZE + 36):

@@ -48,7 +48,7 @@ def test_complete_command_has_all_fields() -> None:
     assert COMMANDS.complete(work(), "rejected") == expected
 
 
-def test_batch_template_is_reused_only_for_equal_settings() -> None:
+def test_command_batches_share_a_template_only_if_their_settings_are_equal() -> None:
     def like(*items: WorkItem, take_over: bool = False, despite_loss: bool = False) -> Command:
         batch = COMMANDS.claims(items, take_over=take_over, despite_loss=despite_loss)
         assert batch.lasting
