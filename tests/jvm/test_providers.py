@@ -92,7 +92,8 @@ def test_orderly_stops_leave_nothing_in_doubt(shop):
 @on(*(PROVIDERS if IS_LONG else [OpenMq]))
 def test_demo_accounts_for_every_message(shop):
     title = shop.cli("demo", "--broker", shop.url, "--seed", "1").splitlines()[0]
-    assert sum(map(int, re.findall(r"\d+", title.replace(",", "")))) == 2699  # every message is either announced once or In Doubt
+    once, parked = map(int, re.findall(r"\d+", title.replace(",", "")))  # a lost or repeated message would add a third number
+    assert once <= 2699 <= once + parked  # a kill just after an announcement parks a message that also counts as announced
 
 
 @on(*(PROVIDERS if IS_LONG else [ClassicOpenWire]))
