@@ -137,7 +137,7 @@ def test_hand_over_just_before_kill_is_counted(holder: Client, store: Path) -> N
     holder.send("a", "b", "c", "d")
     for deliveries in range(1, 4):
         process = start(
-            store, "receiver.request(4)\nsink.full.wait(60)\nreceiver.handing_over(sink.received[:1])\nkilled()", attach=True
+            store, "receiver.request(4)\nsink.full.wait(60)\nreceiver.handing_over(sink.received[:1])\nkill_self()", attach=True
         )
         assert finish(process) == -signal.SIGKILL
         wait_until(lambda: holder.states() == [("visible", deliveries)] + [("visible", 0)] * 3)  # noqa: B023
@@ -145,7 +145,7 @@ def test_hand_over_just_before_kill_is_counted(holder: Client, store: Path) -> N
 
 @pytest.mark.rule("IF-11")
 def test_hand_overs_to_an_attached_client_are_still_counted_after_the_store_holder_is_killed(store: Path) -> None:
-    process = start(store, "send('seen', 'unseen', 'accepted', 'lost accept')\nsay('holding')\nsys.stdin.read()", attach=False)
+    process = start(store, "send('seen', 'unseen', 'accepted', 'lost accept')\nreport('holding')\nsys.stdin.read()", attach=False)
     wait_for_line(process, "holding")
     attached = AttachedClient(store)
     receiver, arrivals = attached.take(4)
@@ -163,7 +163,7 @@ def test_hand_overs_to_an_attached_client_are_still_counted_after_the_store_hold
 
 def test_next_holder_replaces_socket_of_killed_holder(store: Path) -> None:
     path = store.with_name("shop.db.sock")
-    process = start(store, "send('a')\nsay('holding')\nkilled()", attach=False)
+    process = start(store, "send('a')\nreport('holding')\nkill_self()", attach=False)
     wait_for_line(process, "holding")
     assert finish(process) == -signal.SIGKILL
     assert path.exists()
@@ -175,7 +175,7 @@ def test_next_holder_replaces_socket_of_killed_holder(store: Path) -> None:
 
 
 def test_holder_exit_requeues_messages_and_removes_auxiliary_files(store: Path) -> None:
-    process = start(store, "send('a', 'b')\nsay('holding')\nsys.stdin.read()", attach=False)
+    process = start(store, "send('a', 'b')\nreport('holding')\nsys.stdin.read()", attach=False)
     wait_for_line(process, "holding")
     attached = AttachedClient(store)
     receiver, arrivals = attached.take(2)
@@ -190,7 +190,7 @@ def test_holder_exit_requeues_messages_and_removes_auxiliary_files(store: Path) 
 
 def test_processes_started_together_share_the_store(store: Path) -> None:
     """The first process holds the store and the others attach. After all have exited, the store has every message."""
-    program = "for number in range(20): send(f'{os.getpid()}-{number}')\nsay('sent')\nsys.stdin.readline()\ntransport.close(None)"
+    program = "for number in range(20): send(f'{os.getpid()}-{number}')\nreport('sent')\nsys.stdin.readline()\ntransport.close(None)"
     processes = [start(store, program, attach=True) for _ in range(3)]
     for process in processes:
         wait_for_line(process, "sent")
@@ -214,7 +214,7 @@ if child == 0:
 def test_forked_child_does_not_keep_killed_parents_messages(holder: Client, store: Path) -> None:
     """The child inherits a copy of the socket, which would hide the parent's death from the holder if it stayed open."""
     holder.send("a", "b", "c", "d")
-    program = f"receiver.request(4)\nsink.full.wait(60)\nhand_over(sink.received[0])\n{FORK}\nsay(f'parent of {{child}}')\nkilled()"
+    program = f"receiver.request(4)\nsink.full.wait(60)\nhand_over(sink.received[0])\n{FORK}\nreport(f'parent of {{child}}')\nkill_self()"
     process = start(store, program, attach=True)
     child = int(wait_for_line(process, "parent of").split()[-1])
     try:
