@@ -56,7 +56,7 @@ def test_lanes_suspended_by_exhausted_retries_share_one_event_and_one_monitor(
         assert state_changes(events, "suspended", "resumed") == [("suspended", "retry_failure")]
         ready.set()
         for number in (1, 2, 3):
-            wait_until(lambda: trigger.pipeline._parts.monitor.deadlines())
+            wait_until(lambda: any(due > clock.monotonic() for due in trigger.pipeline._parts.monitor.deadlines()))
             clock.advance(10.0)
             wait_until(lambda number=number: len(monitor_calls) == number)
         wait_until(lambda: ran == ["1"])

@@ -190,7 +190,9 @@ def test_holder_exit_requeues_messages_and_removes_auxiliary_files(store: Path) 
 
 def test_processes_started_together_share_the_store(store: Path) -> None:
     """The first process holds the store and the others attach. After all have exited, the store has every message."""
-    program = "for number in range(20): send(f'{os.getpid()}-{number}')\nreport('sent')\nsys.stdin.readline()\ntransport.close(None)"
+    program = (
+        "for number in range(20): send(f'{os.getpid()}-{number}')\nreport('sent')\nsys.stdin.readline()\ntransport.close(None)"
+    )
     processes = [start(store, program, attach=True) for _ in range(3)]
     for process in processes:
         wait_for_line(process, "sent")
@@ -214,7 +216,9 @@ if child == 0:
 def test_forked_child_does_not_keep_killed_parents_messages(holder: Client, store: Path) -> None:
     """The child inherits a copy of the socket, which would hide the parent's death from the holder if it stayed open."""
     holder.send("a", "b", "c", "d")
-    program = f"receiver.request(4)\nsink.full.wait(60)\nhand_over(sink.received[0])\n{FORK}\nreport(f'parent of {{child}}')\nkill_self()"
+    program = (
+        f"receiver.request(4)\nsink.full.wait(60)\nhand_over(sink.received[0])\n{FORK}\nreport(f'parent of {{child}}')\nkill_self()"
+    )
     process = start(store, program, attach=True)
     child = int(wait_for_line(process, "parent of").split()[-1])
     try:
