@@ -354,16 +354,7 @@ class RunningTrigger:
                 return 0
             self._disabled = True
             self._freeze()
-            for lane in self._lanes:
-                lane.pipeline.detach(grace)
-            self._repeat_stop()
-            unfinished = [lane for lane in self._lanes if lane.pipeline.wait_until_released()]
-            for lane in self._lanes:
-                if lane in unfinished:
-                    lane.close_session()
-                else:
-                    lane.join()
-            self._detached_lanes = (*(lane for lane in self._detached_lanes if lane.pipeline.alive), *unfinished)
+            unfinished = self._detach_lanes(grace)
             busy = sum(lane.pipeline.busy for lane in unfinished)
             self._emit("disabled", f"is disabled by {actor}" + (f", {busy} messages are still running" if busy else ""), actor)
             return busy
@@ -459,9 +450,23 @@ class RunningTrigger:
         with self._state_lock:
             self._is_closing = True
             self._freeze()
-            report = TriggerReport.combine([lane.join() for lane in self._all_lanes()])
+            report = TriggerReport.combine(list(map(Lane.join, self._all_lanes())))
         self._publisher.close()
         return report
+
+    def _detach_lanes(self, grace: float) -> list[Lane]:
+        """Detach all lanes, and return those whose handlers are still running. The caller holds `_state_lock`."""
+        for lane in self._lanes:
+            lane.pipeline.detach(grace)
+        self._repeat_stop()
+        unfinished = [lane for lane in self._lanes if lane.pipeline.wait_until_released()]
+        for lane in self._lanes:
+            if lane in unfinished:
+                lane.close_session()
+            else:
+                lane.join()
+        self._detached_lanes = (*(lane for lane in self._detached_lanes if lane.pipeline.alive), *unfinished)
+        return unfinished
 
     def _all_lanes(self) -> list[Lane]:
         """Return the current lanes, and any earlier lanes whose handlers outlasted a `disable`."""

@@ -125,8 +125,11 @@ class WorkerDeployment(Deployment):
     def close(self) -> None:
         super().close()
         with self._history_lock:
-            for history in self._opened_histories.values():
-                history.close()
+            self._close_histories()
+
+    def _close_histories(self) -> None:
+        for history in self._opened_histories.values():
+            history.close()
 
     @cached_property
     def _declared_histories(self) -> dict[str | DocumentHistory, str]:
