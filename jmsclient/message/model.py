@@ -324,7 +324,7 @@ class Message:
 
     @property
     def subject(self) -> str | None:
-        """The same value as `type`, under its AMQP name."""
+        """The value of `type`, under its AMQP name."""
         return self.type
 
     @property

@@ -128,7 +128,7 @@ class ConnectionCore(Context):
         settings = DestinationSettings.read()
         connection = cls(urls.name, urls.clock, request_timeout, options, urls.client_id)
         connection.urls, connection.destination_settings = urls, settings
-        listener = _LossListener(connection)
+        listener = _WeakLossListener(connection)
         try:
             connection.transport = connection.background.call_shielded(
                 lambda: open_transport(urls, listener, deadline=connection._request_deadline(), timeout=request_timeout)
@@ -376,7 +376,7 @@ class ConnectionCore(Context):
         return f"<Connection {self.urls} {state}>"
 
 
-class _LossListener:
+class _WeakLossListener:
     """Passes a transport's failure to its connection without keeping the connection alive."""
 
     def __init__(self, connection: ConnectionCore) -> None:
