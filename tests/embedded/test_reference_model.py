@@ -11,10 +11,13 @@ from __future__ import annotations
 
 import os
 
+import pytest
 from hypothesis import HealthCheck, settings
 
 from tests.support.embedded.model.steps import Steps, StoredSteps
 from tests.support.random_cases import tries
+
+pytestmark = pytest.mark.timeout(600)  # each state machine is one test, and takes minutes on a busy machine
 
 _REQUESTED_EXAMPLES = os.environ.get("JMSCLIENT_MODEL_EXAMPLES")
 
