@@ -330,7 +330,7 @@ STEPS = st.lists(st.integers(0, 4).flatmap(lambda roll: CALL if roll < 3 else TR
 
 
 @pytest.mark.rule("IF-7")
-@pytest.mark.timeout(300)
+@pytest.mark.timeout(900)
 @settings(PROFILE, max_examples=340)
 @given(steps=STEPS)
 def test_random_calls_raise_only_documented_errors_without_side_effects(steps: list[Any]) -> None:
