@@ -29,8 +29,7 @@ def jvm(query):
 
 
 def ibm_mq(query):
-    pytest.importorskip("jpype")
-    from jmsclient_jvm.profiles import profile_for_scheme
+    from jmsclient_jvm.profiles import profile_for_scheme  # needs JPype, which the quick tests do not install
 
     return profile_for_scheme("ibmmq").parameters(parse_url(f"ibmmq://host?channel=C&{query}"))
 
@@ -74,6 +73,7 @@ BOOLEANS = {
         destination(query).read_ahead_allowed
     ],
 }
+BOOLEAN_NAMES = [pytest.param(name, marks=pytest.mark.slow) if name == "tls" else name for name in BOOLEANS]
 SPELLINGS = {True: ("yes", "true", "1"), False: ("no", "false", "0")}
 NUMBERS = {
     **attributes(amqp, "idle_timeout", "drain_timeout"),
@@ -87,7 +87,7 @@ NUMBERS = {
 }
 
 
-@pytest.mark.parametrize("name", BOOLEANS)
+@pytest.mark.parametrize("name", BOOLEAN_NAMES)
 def test_boolean_parameter_accepts_every_spelling(name):
     for expected, words in SPELLINGS.items():
         for word in words:
@@ -95,7 +95,7 @@ def test_boolean_parameter_accepts_every_spelling(name):
                 assert BOOLEANS[name](f"{name}={text}") is expected, text
 
 
-@pytest.mark.parametrize("name", BOOLEANS)
+@pytest.mark.parametrize("name", BOOLEAN_NAMES)
 @pytest.mark.parametrize("text", ["maybe", "", "2", "y"])
 def test_boolean_parameter_refuses_other_text(name, text):
     with pytest.raises(ConfigurationError, match=name):
@@ -145,7 +145,7 @@ def test_destination_name_parameter_keeps_its_case():
         (jvm, "sessions"),
         (jvm, "poll_interval"),
         (jvm, "profile"),
-        (ibm_mq, "tls"),
+        pytest.param(ibm_mq, "tls", marks=pytest.mark.slow),
         (is_shuffled, "randomize"),
     ],
 )
