@@ -12,7 +12,7 @@ REASON_PATTERN = re.compile(
     r"""(?:InDoubt|AskResolver)\("(\w+)"                # a verdict, or a resolver call that may end in parking
       | \b_?in_doubt\(item,\s"(\w+)"                     # set by a policy
       | \bpark\(item,\s"(\w+)"
-      | failed\("(resolver_\w+)"
+      | report_failure\("(resolver_\w+)"
     """,
     re.VERBOSE,
 )

@@ -126,6 +126,7 @@ def test_handler_still_running_after_a_disable_completes_and_the_redelivery_is_a
         wait_until(lambda: trigger.counters["in_progress"] >= 1)
         threading.Event().wait(2.5) if durable else lease_history.advance_past_lease(2.0)  # the lease is renewed during this time
         proceed.set()
+        wait_until(lambda: trigger.counters["completed"] == 1)  # otherwise the advancing clock could end the lease first
         # Advance the clock until the copy is checked again.
         wait_until(lambda: clock.advance(1.0) or trigger.counters["duplicate"] == 1)
         wait_until(lambda: backend.waiting(Q) == backend.unsettled(Q) == [])
