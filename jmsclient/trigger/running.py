@@ -382,7 +382,7 @@ class RunningTrigger:
                 self._emit("enabled", f"is enabled by {actor}", actor)
 
     def free(self, tokens: Collection[str], actor: str) -> None:
-        """Give up the hanging runs with these tokens, for the console (not for applications).
+        """Abandon the hanging handler calls with these tokens. The console calls this (not for applications).
 
         Their leases are no longer renewed, their messages are released, and the trigger continues with new handlers (OP-11). Raises
         the same errors as `enable`.

@@ -53,7 +53,7 @@ def open_transport(urls: FailoverUrls, listener: TransportListener, *, deadline:
 
     Args:
         urls: The brokers and the reconnect policy.
-        listener: Notified if the connection is lost for good.
+        listener: Notified if the connection is permanently lost.
         deadline: The monotonic time by which this first connection must be open.
         timeout: The time limit in seconds of each later reconnect attempt.
 
