@@ -11,7 +11,7 @@ from tests.support.docs import ROOT
 PAGE = (ROOT / "docs" / "reference" / "events.md").read_text(encoding="utf-8")
 DOCUMENTED = {name for row in re.findall(r"^\| (`[^|]+) \|", PAGE, re.MULTILINE) for name in re.findall(r"`([a-z_]+)`", row)}
 SOURCE_FOLDERS = ("jmsclient", "backends")
-CALLS = {"emit": 1, "emit_messages": 1, "tell": 0, "_tell": 0, "add_event": 0, "add_messages_event": 1, "_emit_warning": 0}
+CALLS = {"emit": 1, "emit_messages": 1, "add_event": 0, "add_messages_event": 1, "_emit_warning": 0}
 METHODS = {"emit": 0, "_emit": 0, "_report": 0}
 """Methods that emit an event, with the position of the event's name among their arguments."""
 
