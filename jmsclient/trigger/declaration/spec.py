@@ -53,6 +53,7 @@ class Declaration:
     destination: Destination
     function: Callable[..., Any]
     selector: str | None = None
+    subscription: str | None = None
     history: DocumentHistory | None = None
     resolver: Callable[..., Any] | None = None
     on_error: OnError = "dead_letter"
@@ -134,6 +135,7 @@ class Declaration:
         self._check_transaction()
         self._check_outbox()
         self._check_join()
+        self._check_subscription()
         self._check_topic()
         if self.policy == "park" and not self.durable:
             raise ConfigurationError(
@@ -220,10 +222,21 @@ class Declaration:
         if self.transacted or self.batch > 1:
             raise ConfigurationError(f"trigger {self.name!r}: a join of kind {self.join.kind!r} cannot be transacted or a batch")
 
+    def _check_subscription(self) -> None:
+        if self.subscription is None:
+            return
+        subject = f"trigger {self.name!r}: subscription={self.subscription!r}"
+        if not isinstance(self.subscription, str) or not self.subscription.strip() or not self.subscription.isprintable():
+            raise ConfigurationError(f"{subject}: expected a name, such as 'billing'")
+        if not any(isinstance(source, Topic) or source.offset is not None for source in self.destinations):
+            raise ConfigurationError(
+                f"{subject} needs a topic, such as 'topic:///{self.destination.name}', or a stream with an offset; "
+                "a queue keeps its messages without a subscription"
+            )
+
     def _check_topic(self) -> None:
         """Reject concurrent transacted handlers on a topic, because each has its own receiver and would get every message."""
-        destinations = (self.destination,) if self.join is None else self.join.destinations
-        if self.transacted and self.concurrency > 1 and any(isinstance(destination, Topic) for destination in destinations):
+        if self.transacted and self.concurrency > 1 and any(isinstance(source, Topic) for source in self.destinations):
             raise ConfigurationError(
                 f"trigger {self.name!r}: transacted with concurrency={self.concurrency} on a topic would run each "
                 "message once per handler; use concurrency=1, or a queue"
@@ -242,6 +255,11 @@ class Declaration:
                 f"trigger {self.name!r}: a HistoryTransaction requires a plain function and cannot be combined "
                 "with async, batch or transacted"
             )
+
+    @property
+    def destinations(self) -> tuple[Destination, ...]:
+        """All destinations that the trigger consumes."""
+        return (self.destination,) if self.join is None else self.join.destinations
 
     @property
     def same_transaction(self) -> bool:

@@ -73,6 +73,7 @@ messages.
 
 EXEMPT = {
     "name": "It is only a key in the history, and every schedule sets it.",
+    "subscription": "The simulated broker has no durable subscriptions.",
     "options": "Its fields are drawn one by one.",
     "max_retries": "It is drawn as a form of `retry`.",
     "retry_interval": "It is drawn with `max_retries`.",
