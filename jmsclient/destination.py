@@ -344,6 +344,21 @@ def parse_destination(value: str | Destination) -> Destination:
     return _parse_uri(value)
 
 
+def display_name(address: str | Destination) -> str:
+    """Return a destination or trigger name as people write it: `orders` for `queue:///orders`.
+
+    The result names the same destination as `address`, so it can be pasted into a command. Topics, and queues whose bare name would be
+    read differently, keep their URI. Any other text is returned unchanged.
+    """
+    uri = address if isinstance(address, str) else address.address
+    name = uri.removeprefix("queue:///")
+    for candidate in (unquote(name), name) if name != uri else ():
+        with suppress(InvalidDestinationError):
+            if not candidate.startswith("-") and candidate == candidate.strip() and _parse_uri(candidate) == _parse_uri(uri):
+                return candidate
+    return uri
+
+
 @lru_cache(maxsize=256)  # cached because handlers parse the same few destinations for every message
 def _parse_uri(value: str) -> Destination:
     text = value.strip()

@@ -17,6 +17,7 @@ from jmsclient.destination import (
     ReadAheadAllowed,
     ReadAheadClosePolicy,
     Topic,
+    display_name,
     parse_destination,
 )
 from jmsclient.errors import InvalidDestinationError
@@ -168,3 +169,23 @@ def test_bindings_and_offsets_survive_in_the_uri_but_not_in_the_address(settings
 def test_invalid_bindings_and_offsets_are_refused(uri):
     with pytest.raises(InvalidDestinationError):
         parse_destination(uri)
+
+
+@pytest.mark.parametrize(
+    ("address", "shown"),
+    [
+        ("queue:///orders", "orders"),
+        ("queue:///gr%C3%B6%C3%9Fe%201", "größe 1"),
+        ("queue:////exchanges/billing/paid", "/exchanges/billing/paid"),
+        ("queue:///orders?jndi=true", "orders?jndi=true"),
+        ("queue:///why%3F", "why%3F"),
+        ("queue:///topic:prices", "queue:///topic:prices"),
+        ("queue:///-x", "queue:///-x"),
+        ("queue://QM/orders", "queue://QM/orders"),
+        ("topic:///prices", "topic:///prices"),
+        ("a trigger%20name", "a trigger%20name"),
+    ],
+)
+def test_display_name_is_short_and_names_the_same_destination(address, shown):
+    assert display_name(address) == shown
+    assert parse_destination(shown) == parse_destination(address)
