@@ -11,7 +11,18 @@ from typing import Any
 import pytest
 
 from tests.support.environment import unavailable
-from tests.support.history import SHARED, Forge, events, forge_entry, history, postgresql, postgresql_url, valkey_url  # noqa: F401
+from tests.support.history import (  # noqa: F401
+    SHARED,
+    Forge,
+    events,
+    forge_entry,
+    history,
+    mariadb,
+    mysql_url,
+    postgresql,
+    postgresql_url,
+    valkey_url,
+)
 from tests.support.servers.redis import RedisServer, valkey_server
 
 

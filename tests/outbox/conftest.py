@@ -11,6 +11,8 @@ from jmsclient.outbox import Outbox
 from tests.support.history import (
     events,  # noqa: F401
     history,  # noqa: F401
+    mariadb,  # noqa: F401
+    mysql_url,  # noqa: F401
     postgresql,  # noqa: F401
     postgresql_url,  # noqa: F401
     valkey_url,  # noqa: F401

@@ -21,12 +21,14 @@ from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.sqlite import SqliteHistory
 from jmsclient.history.sql.store import SqlHistory
 from tests.support.environment import unavailable
+from tests.support.servers.mariadb import MariadbServer, mariadb_program
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.servers.redis import RedisServer, valkey_server
 
 REAL = [pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "valkey", "postgresql")]
 KINDS = ["memory", "sqlite", "sql", "fakeredis", *REAL]
 POSTGRESQL_URL = "JMSCLIENT_TEST_POSTGRESQL_URL"
+MYSQL_URL = "JMSCLIENT_TEST_MYSQL_URL"
 SHARED = ["sqlite", *[pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "postgresql")]]
 Forge = Callable[..., None]
 
@@ -79,6 +81,24 @@ def postgresql_url(request: pytest.FixtureRequest) -> str:
     """Return the URL in JMSCLIENT_TEST_POSTGRESQL_URL, or else the URL of a server started for this run."""
     configured_url = os.environ.get(POSTGRESQL_URL)
     return configured_url or str(request.getfixturevalue("postgresql").url)
+
+
+@pytest.fixture(scope="session")
+def mariadb() -> Iterator[MariadbServer]:
+    """Yield a real MariaDB or MySQL server that tests may write to. A test that pauses or stops the server must resume it."""
+    program = mariadb_program()
+    if program is None:
+        unavailable("MariaDB is not installed")
+    assert program is not None
+    server = MariadbServer(program)
+    yield server
+    server.stop()
+
+
+@pytest.fixture(scope="session")
+def mysql_url(request: pytest.FixtureRequest) -> str:
+    """Return the URL in JMSCLIENT_TEST_MYSQL_URL, or else the URL of a server started for this run."""
+    return os.environ.get(MYSQL_URL) or str(request.getfixturevalue("mariadb").url)
 
 
 @pytest.fixture
