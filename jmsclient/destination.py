@@ -347,8 +347,8 @@ def parse_destination(value: str | Destination) -> Destination:
 def display_name(address: str | Destination) -> str:
     """Return a destination or trigger name as people write it: `orders` for `queue:///orders`.
 
-    The result names the same destination as `address`, so it can be pasted into a command. Topics, and queues whose bare name would be
-    read differently, keep their URI. Any other text is returned unchanged.
+    The result names the same destination as `address`, so it can be pasted into a command. Topics, and queues whose bare name would
+    be read differently, keep their URI. Any other text is returned unchanged.
     """
     uri = address if isinstance(address, str) else address.address
     name = uri.removeprefix("queue:///")
