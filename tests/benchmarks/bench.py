@@ -27,6 +27,7 @@ import bench_selector
 import bench_sql
 import bench_testing
 import bench_trigger
+import bench_waiting
 import bench_workers
 from bench_pairs import PAIRS, QUICK, BenchmarkSkipped, Ratio, Size, measure
 from rich.console import Console
@@ -37,6 +38,7 @@ RATIOS = (
     *bench_durable.RATIOS,
     *bench_selector.RATIOS,
     *bench_trigger.RATIOS,
+    *bench_waiting.RATIOS,
     *bench_backlog.RATIOS,
     *bench_testing.RATIOS,
     *bench_workers.RATIOS,
