@@ -142,10 +142,14 @@ class HandlerExecutor:
         """Run the calls on the current thread. Return False if another thread has taken over the pipeline's loop."""
         return self._threads.run_inline(self._create_jobs(ready), resume_loop)
 
-    def collect(self) -> list[Job]:
-        """Remove and return the finished jobs, in the order in which they ended."""
+    def group_limit(self, iteration_seconds: Sequence[float]) -> int | None:
+        """Return the best `limit` for `collect`, given the durations of recent iterations. See `HandlerLoop.group_limit`."""
+        return None if self._loop is None else self._loop.group_limit(min(iteration_seconds))
+
+    def collect(self, limit: int | None = None) -> list[Job]:
+        """Remove and return up to `limit` finished jobs, in the order in which they ended."""
         finished = self.finished
-        ended = [finished.popleft() for _ in range(len(finished))]
+        ended = [finished.popleft() for _ in range(len(finished) if limit is None else min(limit, len(finished)))]
         self.busy -= len(ended)
         if not self.busy:
             self._threads.on_all_finished()

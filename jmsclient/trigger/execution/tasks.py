@@ -25,6 +25,9 @@ from jmsclient.trigger.execution.call_chain import CallChain
 from jmsclient.trigger.state.call_record import CANCELLED, FAILED
 from jmsclient.trigger.state.work_item import ResolverCall
 
+STAGGERED_GROUPS = 4
+MIN_STAGGERED_GROUP_SIZE = 8
+
 
 class HandlerLoop:
     """Runs up to `concurrency` async calls at once, starting them in order. Uses the application's `loop` or a private loop."""
@@ -45,6 +48,8 @@ class HandlerLoop:
         self._started = 0
         self._ended = 0
         self._cancelled = False
+        self._call_seconds = 0.0  # the duration of the latest call
+        self._group_size = max(MIN_STAGGERED_GROUP_SIZE, concurrency // STAGGERED_GROUPS)
         self._loop = loop or PrivateLoop(name, self._tasks)
         self._sender = ThreadPoolExecutor(1, thread_name_prefix=f"jmsclient-{name}-sender")  # its thread starts on first use
 
@@ -65,6 +70,15 @@ class HandlerLoop:
         """Schedule a task for each job. Raises IllegalStateError if the loop is closed."""
         self._started += len(jobs)
         self._loop.call_soon(partial(self._begin, jobs))
+
+    def group_limit(self, iteration_seconds: float) -> int | None:
+        """Return how many finished calls the pipeline should replace in one iteration, or None for all of them.
+
+        Tasks that start together tend to end together. If they are all replaced at once, each waits while the event loop and the
+        pipeline process all the others. Smaller groups let that work overlap with running handlers. Each group costs an iteration
+        with a history round trip, so this helps only if the iterations of the other groups fit into one call.
+        """
+        return self._group_size if iteration_seconds * (STAGGERED_GROUPS - 1) < self._call_seconds else None
 
     def cancel(self) -> None:
         self._cancelled = True
@@ -126,7 +140,10 @@ class HandlerLoop:
         async with self._slots:
             if self._cancelled:  # the loop was blocked for the whole grace period, and another worker may have the message by now
                 raise asyncio.CancelledError
+            now = asyncio.get_running_loop().time
+            started = now()
             await self._chain.execute_async(job)
+            self._call_seconds = now() - started
 
     def _end(self, task: asyncio.Task[None]) -> None:
         """Record the task's result and report the job as finished.

@@ -97,6 +97,7 @@ class Pipeline:
         self._requests: deque[Callable[[], None]] = deque()
         self._lock = threading.Lock()  # the pipeline lock: held by the loop, or by the watchdog while an inline handler runs
         self._is_finished = False
+        self._iteration_seconds = deque([0.0], maxlen=8)  # the durations of the latest iterations that started calls
         self._finished = context.clock.wakeup()
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{self.declaration.name}-pipeline", daemon=True)
 
@@ -277,7 +278,7 @@ class Pipeline:
         in_flight.has_debug_listeners = is_event_enabled("trigger", DETAIL_LEVEL)
         in_flight.has_info_listeners = in_flight.has_debug_listeners or is_event_enabled("trigger", logging.INFO)
         parts.shutdown.tick()
-        parts.results.collect_calls()
+        parts.results.collect_calls(None if in_flight.stopping else executor.group_limit(self._iteration_seconds))
         self._run_due(now)
         admission.take(now)
         parts.outage.exchange(now)
@@ -289,6 +290,8 @@ class Pipeline:
                 admission.fetch_between_commits()
         if admission.throttle is not None:
             admission.throttle.refund_unused(parts.ready)
+        if parts.ready:
+            self._iteration_seconds.append(self._clock.monotonic() - now)
         if not self._dispatch():
             return False
         if not self._is_finished and not executor.finished and not admission.could_take() and not parts.shutdown.has_ended():

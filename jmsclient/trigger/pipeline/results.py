@@ -48,12 +48,12 @@ class CallResults:
         self._shutdown = shutdown
         self._durations = durations
 
-    def collect_calls(self) -> None:
-        """Act on the handler and resolver calls that have ended."""
+    def collect_calls(self, limit: int | None) -> None:
+        """Act on up to `limit` of the handler and resolver calls that have ended."""
         succeeded: list[WorkItem] = []
         sending: list[HandlerJob] = []
         other_jobs: list[Job] = []
-        jobs = self._executor.collect()
+        jobs = self._executor.collect(limit)
         if self._has_batches:
             jobs = [part for job in jobs for part in (job.split() if isinstance(job, WorkBatch) else (job,))]
         for job in jobs:

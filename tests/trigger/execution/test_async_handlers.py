@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker
+from jmsclient import Delivery, Message, Retry, Status, TransientError, Worker, connect
 from jmsclient.errors import ConfigurationError
 from jmsclient.events import Event
 from jmsclient.history import DocumentHistory, State, open_history
@@ -311,6 +311,34 @@ def test_cancelled_handler_is_reported_finished_only_after_rollback() -> None:
     wait_until(lambda: len(steps) == 2)
     loop.stop(20)
     assert steps == ["rolled back", "handed back"]
+
+
+def test_finished_tasks_are_replaced_in_groups_only_if_iterations_are_much_shorter_than_calls() -> None:
+    done: list[Any] = []
+    loop = HandlerLoop("test", 64, SimpleNamespace(execute_async=lambda _: asyncio.sleep(0.01)), done.append)
+    assert loop.group_limit(0.0) is None
+    loop.begin()
+    loop.start([WorkBatch([], CallRecord())])
+    wait_until(lambda: done)
+    loop.stop(20)
+    assert loop.group_limit(0.001) == 16
+    assert loop.group_limit(60.0) is None
+
+
+def test_tasks_that_end_together_all_complete_without_a_further_wakeup(history: DocumentHistory) -> None:
+    together = asyncio.Barrier(32)
+    worker = Worker("embedded:ending-together", history=history)
+
+    @worker.trigger(Q, concurrency=32)
+    async def handle(body: str) -> None:
+        await asyncio.sleep(0.05)
+        await together.wait()
+
+    with connect("embedded:ending-together") as connection, worker:
+        for number in range(64):
+            connection.send(Q, message("x", str(number)))
+        wait_until(lambda: all(state(history, str(number)) is State.COMPLETED for number in range(64)))
+        assert worker.triggers[Q].pipeline.counters.new == 64
 
 
 def test_async_callable_object_is_accepted_and_generator_is_rejected(backend: ScriptedBackend) -> None:
