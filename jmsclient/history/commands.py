@@ -184,6 +184,21 @@ class Outgoing(NamedTuple):
     envelope: bytes
 
 
+class DelayedOutgoing(Outgoing):
+    """A message that the outbox keeps out of its queue until the Unix time `due`. Only for stores that have `supports_delays`.
+
+    `due` is not a field of the tuple, because stores unpack an `Outgoing` into three values.
+    """
+
+    due: float
+
+    @classmethod
+    def of(cls, message: Outgoing, due: float) -> DelayedOutgoing:
+        delayed = cls(*message)
+        delayed.due = due
+        return delayed
+
+
 @dataclass(kw_only=True, slots=True)
 class Complete(Command):
     """Records that processing has finished. Idempotent.

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+import heapq
 import threading
 from collections import OrderedDict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import count, islice
 from typing import NamedTuple
 
 from jmsclient.clock import Clock
-from jmsclient.history.commands import Outgoing
-from jmsclient.history.outbox import BATCH_MESSAGES, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage, Row
+from jmsclient.history.commands import DelayedOutgoing, Outgoing
+from jmsclient.history.outbox import BATCH_MESSAGES, DelayedMessage, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage, Row
 
 
 class _Record(NamedTuple):
@@ -43,10 +44,14 @@ class _Queue:
 class MemoryOutbox(OutboxStore):
     """An `OutboxStore` in memory. Its messages are lost when the process exits."""
 
+    supports_delays = True
+
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._lock = threading.Lock()  # guards _queues and their contents
+        self._lock = threading.Lock()  # guards _queues, _delayed and their contents
         self._queues: dict[OutboxQueue, _Queue] = {}
+        self._delayed: dict[str, list[tuple[float, int, Outgoing]]] = {}
+        """The delayed messages of each trigger that has any, as a heap by due time and order of storing."""
         self._positions = count(1)
 
     def add(self, trigger: str, messages: Iterable[Outgoing]) -> None:
@@ -55,14 +60,19 @@ class MemoryOutbox(OutboxStore):
             self._add(trigger, messages)
 
     def _add(self, trigger: str, messages: Iterable[Outgoing]) -> None:
-        for destination, key, envelope in messages:
-            state = self._queues.setdefault(OutboxQueue(trigger, destination), _Queue())
-            state.waiting[next(self._positions)] = _Record(key, envelope, self._clock.monotonic())
+        for message in messages:
+            if isinstance(message, DelayedOutgoing):
+                heapq.heappush(self._delayed.setdefault(trigger, []), (message.due, next(self._positions), message))
+            else:
+                self._enqueue(trigger, message)
+
+    def _enqueue(self, trigger: str, message: Outgoing) -> None:
+        state = self._queues.setdefault(OutboxQueue(trigger, message.destination), _Queue())
+        state.waiting[next(self._positions)] = _Record(message.key, message.envelope, self._clock.monotonic())
 
     def triggers(self) -> list[str]:
         with self._lock:
-            queues = list(self._queues)
-        return sorted({queue.trigger for queue in queues})
+            return sorted({queue.trigger for queue in self._queues}.union(self._delayed))
 
     def destinations(self, trigger: str) -> list[str]:
         with self._lock:
@@ -132,6 +142,34 @@ class MemoryOutbox(OutboxStore):
                 state.waiting.update(state.held.pop(record.key, {}))
                 state.in_order = False
             self._drop_if_empty(message.queue, state)
+
+    def next_due(self, triggers: Collection[str]) -> dict[str, float]:
+        with self._lock:
+            return {trigger: heap[0][0] for trigger, heap in self._delayed.items() if trigger in triggers}
+
+    def release_due(self, trigger: str, now: float) -> int:
+        with self._lock:
+            heap, released = self._delayed.get(trigger, []), 0
+            while heap and heap[0][0] <= now and released < BATCH_MESSAGES:
+                self._enqueue(trigger, heapq.heappop(heap)[2])
+                released += 1
+            if not heap:
+                self._delayed.pop(trigger, None)
+        return released
+
+    def delayed(self, trigger: str, limit: int) -> list[DelayedMessage]:
+        with self._lock:
+            first = heapq.nsmallest(limit, self._delayed.get(trigger, []))
+        return [DelayedMessage(OutboxQueue(trigger, name), key, envelope, due) for due, _, (name, key, envelope) in first]
+
+    def count_delayed(self, trigger: str) -> dict[str, tuple[int, float]]:
+        with self._lock:
+            heap = list(self._delayed.get(trigger, []))
+        counts: dict[str, tuple[int, float]] = {}
+        for due, _, message in heap:
+            number, earliest = counts.get(message.destination, (0, due))
+            counts[message.destination] = number + 1, min(earliest, due)
+        return counts
 
     def _drop_if_empty(self, queue: OutboxQueue, state: _Queue) -> None:
         if not state.waiting and not state.refused:

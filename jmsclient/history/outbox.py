@@ -3,13 +3,16 @@
 Each trigger has one ordered queue per destination. For messages with a key, a RabbitMQ exchange counts as one destination. A relay
 leases a queue for one batch, and every batch starts at the head of the queue. If two relays overlap after a lease has expired, they
 send some messages twice, but never change the order in which messages first arrive.
+
+A delayed message is stored outside the queues, where older releases do not look. When it is due, a relay appends it to its queue.
+The caller supplies the time, so that a test's clock applies to every store.
 """
 
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections.abc import Collection, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import NamedTuple
 
 APPLICATION = ""
@@ -17,6 +20,8 @@ APPLICATION = ""
 BATCH_MESSAGES = 1000
 BATCH_BYTES = 2 << 20
 """The size limit of a batch in bytes. The message that reaches the limit is the last in its batch."""
+LATEST_DUE = 253_370_764_800.0
+"""The latest Unix time at which a message can be due: the start of the year 9999."""
 
 Row = tuple[int, str, bytes]
 """A message's position in its queue, its key (empty if it has none) and its envelope. Positions are never reused."""
@@ -35,6 +40,7 @@ class OutboxBacklog:
 
     `age` is the seconds since the oldest `waiting` message was stored. `refused` counts the messages that the broker rejected, and
     `held` the messages that wait behind a refused message with the same key. SQL stores estimate counts above 10,000.
+    `delayed` counts the messages that the relay keeps until their `delivery_delay` ends. They add to `age` only once they are due.
     """
 
     trigger: str
@@ -43,6 +49,7 @@ class OutboxBacklog:
     refused: int
     held: int
     age: float
+    delayed: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,10 +63,26 @@ class RefusedMessage:
     reason: str
 
 
+@dataclass(frozen=True, slots=True)
+class DelayedMessage:
+    """A message that joins its queue at the Unix time `due`. Decode `envelope` with `jmsclient.outbox.records.read`."""
+
+    queue: OutboxQueue
+    key: str
+    envelope: bytes
+    due: float
+
+
 class OutboxStore(ABC):
     """The outgoing messages of one namespace, which `Complete.outgoing` adds. They never expire.
 
     Thread-safe. Every call may raise HistoryUnavailableError and is safe to repeat.
+    """
+
+    supports_delays = False
+    """Whether the store accepts a `DelayedOutgoing`, and implements `next_due`, `release_due`, `delayed` and `count_delayed`.
+
+    Otherwise the relay sends a delayed message at once, and the broker must apply the delay.
     """
 
     def prepare(self) -> None:  # noqa: B027  # only SQL stores need preparation
@@ -95,7 +118,7 @@ class OutboxStore(ABC):
 
     @abstractmethod
     def backlog(self, trigger: str) -> list[OutboxBacklog]:
-        """Count the unsent messages per destination."""
+        """Count the queued messages per destination. Leaves `delayed` at 0, so that delayed messages cost a relay nothing."""
 
     @abstractmethod
     def refused(self, queue: OutboxQueue, limit: int) -> list[RefusedMessage]:
@@ -104,3 +127,27 @@ class OutboxStore(ABC):
     @abstractmethod
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         """Requeue a refused message at its old position, or delete it. Release the messages that were held behind it."""
+
+    def next_due(self, triggers: Collection[str]) -> dict[str, float]:
+        """Return the earliest due time of each member of `triggers` that has delayed messages. Cheap enough to poll."""
+        return {}
+
+    def release_due(self, trigger: str, now: float) -> int:
+        """Append one batch of the messages that are due at the Unix time `now` to their queues, earliest first. Return its size."""
+        return 0
+
+    def delayed(self, trigger: str, limit: int) -> list[DelayedMessage]:
+        """List the delayed messages that are due first."""
+        return []
+
+    def count_delayed(self, trigger: str) -> dict[str, tuple[int, float]]:
+        """Return the number of delayed messages and the earliest due time, by destination. SQL stores read every index entry."""
+        return {}
+
+    def backlog_with_delayed(self, trigger: str, now: float) -> list[OutboxBacklog]:
+        """Count all unsent messages per destination. A message that no relay has released by the Unix time `now` has an age."""
+        backlogs = {backlog.destination: backlog for backlog in self.backlog(trigger)}
+        for destination, (count, due) in self.count_delayed(trigger).items():
+            backlog = backlogs.get(destination) or OutboxBacklog(trigger, destination, 0, 0, 0, 0.0)
+            backlogs[destination] = replace(backlog, delayed=count, age=max(backlog.age, now - due))
+        return [backlogs[destination] for destination in sorted(backlogs)]

@@ -5,8 +5,8 @@ from uuid import uuid4
 import pytest
 
 from jmsclient.history import open_history
-from jmsclient.history.commands import CommandBatch, Complete, Outgoing
-from jmsclient.history.outbox import BATCH_BYTES
+from jmsclient.history.commands import CommandBatch, Complete, DelayedOutgoing, Outgoing
+from jmsclient.history.outbox import BATCH_BYTES, LATEST_DUE, OutboxBacklog
 from tests.support.outbox_store import QUEUE, complete, drain
 
 
@@ -84,3 +84,58 @@ def test_refused_message_blocks_only_the_messages_with_the_same_key(history, ret
 def test_batch_read_from_storage_is_limited_in_bytes(history):
     complete(history, "a", "", "", padding=BATCH_BYTES)
     assert len(drain(history.outbox)) == (1 if history.durable else 2)
+
+
+def delay(history, destination=QUEUE.destination, padding=0, **due_times):
+    outgoing = [
+        DelayedOutgoing.of(Outgoing(destination, "k", name.encode() + b"\xff" * padding), due) for name, due in due_times.items()
+    ]
+    history.exchange([Complete(trigger=QUEUE.trigger, id=uuid4().hex, token="mine", outgoing=outgoing)])
+
+
+def test_delayed_messages_join_the_end_of_their_queue_in_the_order_due(history):
+    store = history.outbox
+    assert (store.next_due([QUEUE.trigger]), store.release_due(QUEUE.trigger, 5000)) == ({}, 0)
+    delay(history, late=2000, never=LATEST_DUE, z=999, y=999)
+    complete(history, "a", "k")
+    assert store.release_due(QUEUE.trigger, 998) == 0
+    assert drain(store) == [b"a0"]
+    assert store.destinations(QUEUE.trigger) == store.waiting([QUEUE.trigger]) == store.backlog(QUEUE.trigger) == []
+    assert store.triggers() == [QUEUE.trigger]
+    assert store.next_due([QUEUE.trigger, "other"]) == {QUEUE.trigger: pytest.approx(999)}
+    assert store.next_due(["other"]) == {}
+    complete(history, "b", "k")
+    assert [store.release_due(QUEUE.trigger, 2001) for _ in range(2)] == [3, 0]
+    assert drain(store) == [b"b0", b"z", b"y", b"late"]
+    assert store.release_due(QUEUE.trigger, LATEST_DUE + 1) == 1
+    assert drain(store) == [b"never"]
+    assert (store.triggers(), store.next_due([QUEUE.trigger])) == ([], {})
+
+
+def test_delayed_messages_are_listed_and_counted_and_have_an_age_only_when_overdue(history):
+    store, other = history.outbox, "queue:///a:1"
+    delay(history, second=2000, third=3000)
+    delay(history, other, first=1000)
+    listed = [(message.queue, message.key, message.envelope, message.due) for message in store.delayed(QUEUE.trigger, 2)]
+    assert listed == [((QUEUE.trigger, other), "k", b"first", 1000), (QUEUE, "k", b"second", 2000)]
+    assert store.backlog_with_delayed(QUEUE.trigger, 1500) == [
+        OutboxBacklog(QUEUE.trigger, other, waiting=0, refused=0, held=0, age=500, delayed=1),
+        OutboxBacklog(*QUEUE, waiting=0, refused=0, held=0, age=0, delayed=2),
+    ]
+
+
+def test_due_message_is_held_behind_a_refused_message_with_its_key(history):
+    store = history.outbox
+    delay(history, due=1000)
+    complete(history, "a", "k")
+    [(position, _, _)] = store.take(QUEUE, "relay", 60)
+    store.settle(QUEUE, "relay", [], {position: "too large"})
+    store.release_due(QUEUE.trigger, 1000)
+    assert drain(store) == []
+    store.resolve(store.refused(QUEUE, 1)[0], retry=True)
+    assert drain(store) == [b"a0", b"due"]
+
+
+def test_release_of_due_messages_is_limited_in_bytes(history):
+    delay(history, padding=BATCH_BYTES, first=1000, second=1000)
+    assert history.outbox.release_due(QUEUE.trigger, 2000) == (1 if history.durable else 2)

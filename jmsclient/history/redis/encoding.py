@@ -11,7 +11,7 @@ from functools import lru_cache
 from typing import Any
 from urllib.parse import quote, unquote
 
-from jmsclient.history.commands import Outgoing
+from jmsclient.history.commands import DelayedOutgoing, Outgoing
 from jmsclient.history.contract import ParkedMessage
 from jmsclient.history.entries import (
     KNOWN,
@@ -182,11 +182,16 @@ def script_arguments(command: Command) -> tuple[str | bytes | int, ...]:
 
 
 def _pack_completion(token: str, messages: Sequence[Outgoing]) -> bytes:
-    """Pack a completion into one argument: "DESTINATION LENGTH RECORD" for each message, then a space and the token."""
+    """Pack a completion into one argument: "DESTINATION LENGTH RECORD" for each message, then a space and the token.
+
+    The destination of a delayed message ends with a colon and its due time in microseconds.
+    """
     parts = []
-    for destination, key, envelope in messages:
-        record = b"%b\n%b" % (key.encode(), envelope)
-        parts.append(b"%b %d %b" % (escaped(destination).encode(), len(record), record))
+    for index, message in enumerate(messages):
+        record = b"%b\n%b" % (message.key.encode(), message.envelope)
+        # Adding the index keeps messages with equal due times in order.
+        due = b":%d" % (round(message.due * 1e6) + index) if isinstance(message, DelayedOutgoing) else b""
+        parts.append(b"%b%b %d %b" % (escaped(message.destination).encode(), due, len(record), record))
     return b"%b %b" % (b"".join(parts), token.encode())
 
 

@@ -1,10 +1,13 @@
 -- The relay's side of one trigger's outbox; `complete_outbox` in redis.lua adds the messages.
 --
--- KEYS[1] is the set of destinations with unsent messages. Each destination has these keys, named KEYS[1]:KIND:DESTINATION,
+-- KEYS[1] is the set of destinations with queued messages. Each destination has these keys, named KEYS[1]:KIND:DESTINATION,
 -- which never expire:
 --   waiting, refused, held   sorted sets of "KEY\nENVELOPE", scored by position (the microsecond of storing)
 --   index                    a sorted set of the held positions, scored by a hash of their key
 --   state                    a hash: the lease's `owner` and `until`, rPOSITION for a refusal's reason, kKEY for a blocked key
+--   delayed                  a sorted set of "KEY\nENVELOPE", scored by the microsecond at which the message is due
+-- KEYS[1]:delayed is the set of destinations with delayed messages. It is separate because older releases remove a destination
+-- from KEYS[1] when its queue is empty.
 -- ARGV: the operation, the destination, and the operation's arguments.
 
 local call = redis.call
@@ -17,6 +20,7 @@ local function queue_key(kind, destination) return KEYS[1] .. ':' .. kind .. ':'
 
 local waiting, refused, held, state = queue_key('waiting'), queue_key('refused'), queue_key('held'), queue_key('state')
 local held_index = queue_key('index')
+local delayed, delayed_destinations = queue_key('delayed'), KEYS[1] .. ':delayed'
 
 local function record_at(set, position) return call('ZREVRANGEBYSCORE', set, position, position)[1] end
 
@@ -135,6 +139,35 @@ function operations.resolve()
   call('ZREM', refused, record)
   release(record)
   drop_if_empty()
+end
+
+function operations.count_delayed()
+  local result = {}
+  for _, destination in ipairs(call('SMEMBERS', delayed_destinations)) do
+    local set = queue_key('delayed', destination)
+    local due = call('ZRANGE', set, 0, 0, 'WITHSCORES')[2]
+    if due then result[#result + 1] = {destination, call('ZCARD', set), due} end
+  end
+  return result
+end
+
+-- Argument: the maximum number of messages. Returns alternating records and due times.
+function operations.delayed() return call('ZRANGE', delayed, 0, tonumber(ARGV[3]) - 1, 'WITHSCORES') end
+
+-- Arguments: the caller's time in microseconds, maximum messages, maximum bytes. Returns the number of messages released.
+function operations.release_due()
+  call('ZREM', delayed, '')  -- deletes nothing, but lets the script write on a server that is out of memory (see `take`)
+  local position = math.max(now, tonumber(call('ZRANGE', waiting, -1, -1, 'WITHSCORES')[2] or 0))
+  local released, bytes = 0, tonumber(ARGV[5])
+  while released < tonumber(ARGV[4]) and bytes > 0 do
+    local first = call('ZRANGE', delayed, 0, 0, 'WITHSCORES')
+    if not first[1] or tonumber(first[2]) > tonumber(ARGV[3]) then break end
+    if released == 0 then call('SADD', KEYS[1], ARGV[2]) end
+    released, bytes = released + 1, bytes - #first[1]
+    move(delayed, waiting, integer_text(position + released), first[1])
+  end
+  if call('EXISTS', delayed) == 0 then call('SREM', delayed_destinations, ARGV[2]) end
+  return released
 end
 
 return operations[ARGV[1]]()

@@ -2,13 +2,22 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import chain
 from pathlib import Path
 from typing import Any
 from urllib.parse import unquote
 
-from jmsclient.history.outbox import BATCH_BYTES, BATCH_MESSAGES, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage, Row
+from jmsclient.history.outbox import (
+    BATCH_BYTES,
+    BATCH_MESSAGES,
+    DelayedMessage,
+    OutboxBacklog,
+    OutboxQueue,
+    OutboxStore,
+    RefusedMessage,
+    Row,
+)
 from jmsclient.history.redis.encoding import PREFIX, escaped, namespaces_of
 
 _SCRIPT = Path(__file__).with_name("outbox.lua").read_text(encoding="utf-8")
@@ -20,6 +29,8 @@ class RedisOutbox(OutboxStore):
     `evaluate(script, key, *arguments)` runs a script on the key's server, and `scan(pattern)` lists keys on all servers.
     """
 
+    supports_delays = True
+
     def __init__(self, namespace: str, evaluate: Callable[..., Any], scan: Callable[[str], Iterable[bytes]]) -> None:
         self._namespace = namespace
         self._prefix = f"{PREFIX}:outbox:{{{escaped(namespace)}:"
@@ -27,10 +38,10 @@ class RedisOutbox(OutboxStore):
         self._scan = scan
 
     def other_namespaces(self) -> list[str]:
-        return sorted(namespaces_of(self._scan(f"{PREFIX}:outbox:{{*}}")).keys() - {self._namespace})
+        return sorted(self._triggers_by_namespace(f"{PREFIX}:outbox:{{").keys() - {self._namespace})
 
     def triggers(self) -> list[str]:
-        return sorted(namespaces_of(self._scan(self._prefix + "*}")).get(self._namespace, ()))
+        return sorted(self._triggers_by_namespace(self._prefix).get(self._namespace, ()))
 
     def destinations(self, trigger: str) -> list[str]:
         return [backlog.destination for backlog in self.backlog(trigger) if backlog.waiting]
@@ -60,6 +71,31 @@ class RedisOutbox(OutboxStore):
 
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         self._run("resolve", message.queue, message.position, int(retry))
+
+    def next_due(self, triggers: Collection[str]) -> dict[str, float]:
+        return {trigger: min(due for _, due in counts.values()) for trigger in triggers if (counts := self.count_delayed(trigger))}
+
+    def release_due(self, trigger: str, now: float) -> int:
+        queues = [OutboxQueue(trigger, destination) for destination, (_, due) in self.count_delayed(trigger).items() if due <= now]
+        return sum(self._run("release_due", queue, round(now * 1e6), BATCH_MESSAGES, BATCH_BYTES) for queue in queues)
+
+    def delayed(self, trigger: str, limit: int) -> list[DelayedMessage]:
+        messages = []
+        for destination in self.count_delayed(trigger):
+            queue = OutboxQueue(trigger, destination)
+            rows = self._run("delayed", queue, limit)
+            messages += [DelayedMessage(queue, key, envelope, due / 1e6) for due, key, envelope in map(_row, rows[::2], rows[1::2])]
+        return sorted(messages, key=lambda message: message.due)[:limit]
+
+    def count_delayed(self, trigger: str) -> dict[str, tuple[int, float]]:
+        return {
+            unquote(destination, errors="surrogatepass"): (count, float(due) / 1e6)
+            for destination, count, due in self._run("count_delayed", OutboxQueue(trigger, ""))
+        }
+
+    def _triggers_by_namespace(self, prefix: str) -> dict[str, set[str]]:
+        """Find the triggers that have queued or delayed messages under a key prefix."""
+        return namespaces_of(key for key in self._scan(prefix + "*") if key.endswith((b"}", b"}:delayed")))
 
     def _run(self, operation: str, queue: OutboxQueue, *arguments: object) -> Any:
         key = f"{self._prefix}{escaped(queue.trigger)}}}"

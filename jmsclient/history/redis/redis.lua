@@ -516,23 +516,28 @@ local last_positions = {}
 function verbs.complete_outbox(key, packed, template)
   local messages, offset = {}, 1
   while string.byte(packed, offset) ~= 32 do
-    local destination, length, start = string.match(packed, '^(%S+) (%d+) ()', offset)
+    local destination, due, length, start = string.match(packed, '^([^ :]+):?(%d*) (%d+) ()', offset)
     offset = start + tonumber(length)
-    messages[#messages + 1] = {destination, string.sub(packed, start, offset - 1)}
+    messages[#messages + 1] = {destination, string.sub(packed, start, offset - 1), due}
   end
   local token, values = string.sub(packed, offset + 1), redis.pcall('HMGET', key, 's', 't', 'v')
   local is_unfinished = values[2] == token and values[3] == VERSION and values[1] ~= 'completed' and values[1] ~= 'joined'
   if is_unfinished or not (values.err or values[1]) then
     template.outbox = template.outbox or string.gsub(template.index, ':parked:', ':outbox:', 1)
     for _, message in ipairs(messages) do
-      local queue = template.outbox .. ':waiting:' .. message[1]
-      -- Positions follow the clock, because a failover could set a counter back.
-      if not last_positions[queue] then
-        call('SADD', template.outbox, message[1])
-        last_positions[queue] = math.max(now, tonumber(call('ZRANGE', queue, -1, -1, 'WITHSCORES')[2] or 0))
+      if message[3] ~= '' then
+        call('SADD', template.outbox .. ':delayed', message[1])
+        call('ZADD', template.outbox .. ':delayed:' .. message[1], 'NX', message[3], message[2])
+      else
+        local queue = template.outbox .. ':waiting:' .. message[1]
+        -- Positions follow the clock, because a failover could set a counter back.
+        if not last_positions[queue] then
+          call('SADD', template.outbox, message[1])
+          last_positions[queue] = math.max(now, tonumber(call('ZRANGE', queue, -1, -1, 'WITHSCORES')[2] or 0))
+        end
+        last_positions[queue] = last_positions[queue] + 1
+        call('ZADD', queue, 'NX', integer_text(last_positions[queue]), message[2])
       end
-      last_positions[queue] = last_positions[queue] + 1
-      call('ZADD', queue, 'NX', integer_text(last_positions[queue]), message[2])
     end
   end
   return verbs.complete(key, token, template)

@@ -12,8 +12,17 @@ from typing import Any
 from urllib.parse import quote, unquote
 
 from jmsclient.errors import ConfigurationError, JmsClientError
-from jmsclient.history.commands import Outgoing
-from jmsclient.history.outbox import BATCH_BYTES, BATCH_MESSAGES, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage, Row
+from jmsclient.history.commands import DelayedOutgoing, Outgoing
+from jmsclient.history.outbox import (
+    BATCH_BYTES,
+    BATCH_MESSAGES,
+    DelayedMessage,
+    OutboxBacklog,
+    OutboxQueue,
+    OutboxStore,
+    RefusedMessage,
+    Row,
+)
 from jmsclient.history.sql import tables
 from jmsclient.history.sql.drivers import Result, driver_of, run
 from jmsclient.history.sql.notices import Transaction
@@ -22,11 +31,11 @@ TABLES = ("jmsclient_outbox", "jmsclient_outbox_leases")
 MISSING_TABLES_TEXT = (
     "the outbox tables do not exist; call Outbox.create_tables(), or run jmsclient.outbox.schema(dialect) in a migration"
 )
-COLUMNS = ("namespace", "trigger_id", "destination", "order_key", "envelope", "stored_at")
+COLUMNS = ("namespace", "trigger_id", "destination", "order_key", "envelope", "stored_at", "state")
 INSERT = f"INSERT INTO jmsclient_outbox ({', '.join(COLUMNS)}) VALUES "
-ROW = "(?, ?, ?, ?, ?, ?)"
+ROW = "(?, ?, ?, ?, ?, ?, ?)"
 EXACT_COUNT = 10_000
-_ROWS_PER_INSERT = 150  # old SQLite versions allow 999 parameters
+_ROWS_PER_INSERT = 140  # old SQLite versions allow 999 parameters
 _KEYS_PER_QUERY = 500
 _KEY_INDEX = "jmsclient_outbox_keys"
 """The index that finds refused and held messages by key. Tables from older releases may lack it, which only costs speed."""
@@ -38,6 +47,12 @@ _INDEX_FORMATS = {"sqlite": "({})", "postgresql": "hashtextextended({}, 0)"}
 _QUEUE_CONDITION = "namespace = ? AND trigger_id = ? AND destination = ?"
 _WAITING_CONDITION = f"{_QUEUE_CONDITION} AND state = 'waiting'"
 _REFUSED_CONDITION = f"{_QUEUE_CONDITION} AND state = 'refused'"
+# The state of a delayed message is this word and its due time in microseconds, as 18 digits. The queue index therefore sorts a
+# trigger's delayed messages by due time, in any collation, and the queries of older releases match none of them.
+_DELAYED = "delayed"
+_IS_DELAYED = f"state > '{_DELAYED}' AND state <= '{_DELAYED}{'9' * 18}'"
+_DELAYED_CONDITION = f"namespace = ? AND trigger_id = ? AND {_IS_DELAYED}"
+_DUE_ORDER = "ORDER BY state, destination, id"
 _LEASE = """INSERT INTO jmsclient_outbox_leases AS lease VALUES (?, ?, ?, ?, ?) ON CONFLICT (namespace, trigger_id, destination)
     DO UPDATE SET owner = excluded.owner, lease_until = excluded.lease_until
     WHERE lease.owner = excluded.owner OR lease.lease_until <= ?"""
@@ -49,6 +64,8 @@ _SELECT_DISTINCT = """WITH RECURSIVE found (name) AS (
 _TRIGGERS = _SELECT_DISTINCT.format("trigger_id", "namespace = ?")
 _HAS_WAITING = """(SELECT id FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = name AND state = 'waiting'
     ORDER BY destination, id LIMIT 1) IS NOT NULL"""
+_FIRST_DELAYED_STATE = f"""(SELECT state FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = name AND {_IS_DELAYED}
+    ORDER BY state LIMIT 1)"""
 _SELECT_SIZE_AND_AGE = f"""SELECT count(*), min(stored_at), min(id), max(id),
     (SELECT id FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = ? ORDER BY id DESC LIMIT 1)
     FROM (SELECT id, stored_at FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = ? ORDER BY id LIMIT ?) AS head"""
@@ -95,11 +112,14 @@ def schema(dialect: str) -> list[str]:
 
 def row_values(namespace: str, trigger: str, message: Outgoing) -> tuple[Any, ...]:
     """Return a message's values for `COLUMNS`."""
-    return _escape(namespace), _escape(trigger), _escape(message.destination), message.key, message.envelope, time.time()
+    state = _delayed_state(message.due) if isinstance(message, DelayedOutgoing) else "waiting"
+    return _escape(namespace), _escape(trigger), _escape(message.destination), message.key, message.envelope, time.time(), state
 
 
 class SqlOutbox(OutboxStore):
     """An `OutboxStore` in tables. `writing` and `reading` lend a connection, and `now(connection)` returns the store's time."""
+
+    supports_delays = True
 
     def __init__(
         self, namespace: str, *, writing: Transaction, reading: Transaction, now: Callable[[Any], float], create: bool = True
@@ -156,9 +176,8 @@ class SqlOutbox(OutboxStore):
             ).rows
             if not head_rows:
                 return []
-            limit = 1 + bisect_left(list(accumulate(size for _, size in head_rows)), BATCH_BYTES)
             # Select the rows by id, because a second scan from the start of the queue would read the deleted rows again.
-            batch = _id_condition([position for position, _ in head_rows[:limit]])
+            batch = _id_condition([position for position, _ in _within_batch_bytes(head_rows)])
             rows = _run_indexed(connection, f"SELECT id, order_key, envelope {waiting} AND {batch} ORDER BY id", key).rows
             blocked = self._blocked_keys(connection, key, list({row[1] for row in rows if row[1]}))
             if held := [row[0] for row in rows if row[1] in blocked]:
@@ -207,6 +226,43 @@ class SqlOutbox(OutboxStore):
             _run_indexed(connection, f"{action} WHERE {_REFUSED_CONDITION} AND id = ?", (*key, message.position))
             if message.key:
                 self._run_for_keys(connection, requeue, key, "held", [message.key])
+
+    def next_due(self, triggers: Collection[str]) -> dict[str, float]:
+        states = self._query(f"SELECT name, {_FIRST_DELAYED_STATE} FROM ({_TRIGGERS}) AS unsent", self._key() * 3)
+        return {trigger: _due_time(state) for name, state in states if state and (trigger := _unescape(name)) in triggers}
+
+    def release_due(self, trigger: str, now: float) -> int:
+        if not self._exists():
+            return 0
+        key = self._key(trigger)
+        in_range = "FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = ? AND state BETWEEN ? AND ?"
+        with self._writing() as connection:
+            _lock(connection, key)
+            select = f"SELECT id, state, length(envelope) {in_range} {_DUE_ORDER} LIMIT ?"
+            head_rows = _within_batch_bytes(
+                _run_indexed(connection, select, (*key, _DELAYED, _delayed_state(now), BATCH_MESSAGES)).rows
+            )
+            if not head_rows:
+                return 0
+            batch = f"{in_range} AND id + 0 IN ({','.join(str(row[0]) for row in head_rows)})"
+            values = (*key, head_rows[0][1], head_rows[-1][1])
+            rows = _run_indexed(connection, f"SELECT destination, order_key, envelope {batch} {_DUE_ORDER}", values).rows
+            # Insert new rows instead of changing the state, because a message needs a new id to go to the end of its queue.
+            _run_indexed(connection, f"DELETE {batch}", values)
+            messages = [Outgoing(_unescape(destination), order_key, bytes(envelope)) for destination, order_key, envelope in rows]
+            self.add(connection, trigger, messages)
+        return len(messages)
+
+    def delayed(self, trigger: str, limit: int) -> list[DelayedMessage]:
+        select = f"SELECT destination, order_key, envelope, state FROM jmsclient_outbox WHERE {_DELAYED_CONDITION}"
+        return [
+            DelayedMessage(OutboxQueue(trigger, _unescape(destination)), key, bytes(envelope), _due_time(state))
+            for destination, key, envelope, state in self._query(f"{select} {_DUE_ORDER} LIMIT ?", (*self._key(trigger), limit))
+        ]
+
+    def count_delayed(self, trigger: str) -> dict[str, tuple[int, float]]:
+        select = f"SELECT destination, count(*), min(state) FROM jmsclient_outbox WHERE {_DELAYED_CONDITION} GROUP BY destination"
+        return {_unescape(name): (count, _due_time(state)) for name, count, state in self._query(select, self._key(trigger))}
 
     def _blocked_keys(self, connection: Any, queue: Sequence[str], keys: Sequence[str]) -> set[str]:
         """Return the members of `keys` that are blocked by a refused message."""
@@ -305,6 +361,19 @@ def _lock(connection: Any, key: Iterable[str]) -> None:
     """
     if driver_of(connection) != "sqlite3":
         run(connection, f"{_FORCE_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
+
+
+def _within_batch_bytes(rows: Sequence[Any]) -> Sequence[Any]:
+    """Return the first rows that fit in a batch. The last column of each row is its size."""
+    return rows[: 1 + bisect_left(list(accumulate(row[-1] for row in rows)), BATCH_BYTES)]
+
+
+def _delayed_state(due: float) -> str:
+    return f"{_DELAYED}{round(due * 1e6):018d}"
+
+
+def _due_time(state: str) -> float:
+    return int(state.removeprefix(_DELAYED)) / 1e6
 
 
 def _id_condition(positions: Sequence[int]) -> str:
