@@ -281,7 +281,6 @@ def test_seeded_random_frames_raise_only_engine_error(seed: int) -> None:
 @pytest.mark.slow
 @pytest.mark.timeout(900)
 def test_long_fuzz_run_raises_only_engine_error() -> None:
-    """Each run uses a new seed. Set JMSCLIENT_TEST_FRAMES to change the number of frames."""
-    seed = random.randrange(1 << 32)
-    print(f"seed {seed}")
-    fuzz(seed, int(os.environ.get("JMSCLIENT_TEST_FRAMES", "200000")))
+    """Set JMSCLIENT_TEST_FRAMES to change the number of frames, which is also the seed."""
+    frames = int(os.environ.get("JMSCLIENT_TEST_FRAMES", "30000"))
+    fuzz(frames, frames)

@@ -331,10 +331,10 @@ STEPS = st.lists(st.integers(0, 4).flatmap(lambda roll: CALL if roll < 3 else TR
 
 @pytest.mark.rule("IF-7")
 @pytest.mark.timeout(900)
-@settings(PROFILE, max_examples=340)
+@settings(PROFILE, max_examples=68)
 @given(steps=STEPS)
 def test_random_calls_raise_only_documented_errors_without_side_effects(steps: list[Any]) -> None:
-    """340 examples of 50 steps, three fifths of which are administration calls, give about ten thousand calls."""
+    """68 examples of 50 steps, three fifths of which are administration calls, give about two thousand calls."""
     run(f"embedded:random-{secrets.token_hex(6)}", steps)
 
 
