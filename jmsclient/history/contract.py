@@ -41,6 +41,7 @@ from jmsclient.history.tokens import new_token, token_factory
 
 __all__ = [
     "Claimed",
+    "Completions",
     "DocumentHistory",
     "HistoryTransaction",
     "HASHED_ID_LENGTH",
@@ -50,6 +51,7 @@ __all__ = [
     "ParkedMessage",
     "SOURCES",
     "Sent",
+    "as_completions",
     "stored_id_from_listing",
     "new_token",
     "stored_id",
@@ -59,6 +61,13 @@ __all__ = [
 NO_LIMIT = 1_000_000_000
 OPERATION_TIMEOUT = 2.0
 """The default time limit of one call to a store, in seconds (TR-49)."""
+Completions = Complete | Sequence[Complete] | None
+"""The entries that a handler's transaction completes: one, those of a batch, or none."""
+
+
+def as_completions(completion: Completions) -> Sequence[Complete]:
+    """Return the completions of a handler's transaction as a sequence."""
+    return (completion,) if isinstance(completion, Complete) else completion or ()
 
 
 class DocumentHistory(ABC):
@@ -68,6 +77,8 @@ class DocumentHistory(ABC):
     """Whether entries outlive the process. Only a durable history can park messages."""
     transactional: bool = False
     """Whether an entry can be completed in a handler's transaction."""
+    batch_transactions: bool = False
+    """Whether `transaction` also accepts a sequence of completions, as a trigger with `batch` requires."""
     namespace: str = "default"
     """The name that separates the entries of unrelated workers."""
     display_url: str | None = None
@@ -248,19 +259,20 @@ class DocumentHistory(ABC):
         """
         return {}
 
-    def transaction(self, completion: Complete | None) -> AbstractContextManager[HistoryTransaction]:
+    def transaction(self, completion: Completions) -> AbstractContextManager[HistoryTransaction]:
         """Open a transaction around one handler call. Exceptions from the block propagate.
 
         After any error, the entry shows whether the transaction committed.
 
         Args:
             completion: Written with a token check before the commit, unless None. Its `outgoing` is set inside the block.
+                With `batch_transactions`, this may be a sequence, of which all are written or none.
 
         Returns:
             A context manager that commits on exit.
 
         Raises:
-            LeaseLostError: Another owner holds the entry.
+            LeaseLostError: Another owner holds an entry.
             HistoryUnavailableError: The database failed, or the commit's outcome is unknown.
             UnsupportedFeatureError: The history is not `transactional`.
         """

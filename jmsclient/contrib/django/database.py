@@ -12,7 +12,8 @@ from django.db import connections, transaction
 from jmsclient import outbox
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError
 from jmsclient.events import logger_of
-from jmsclient.history import Complete, HistoryTransaction, SqlHistory, sql_tables
+from jmsclient.history import HistoryTransaction, SqlHistory, sql_tables
+from jmsclient.history.contract import Completions
 from jmsclient.history.failures import (
     ConnectionsExhaustedError,
     DatabaseDisconnectedError,
@@ -86,7 +87,7 @@ class DjangoDatabase:
             wrapper.close()
 
     @contextmanager
-    def transaction(self, history: SqlHistory, completion: Complete | None) -> Iterator[HistoryTransaction]:
+    def transaction(self, history: SqlHistory, completion: Completions) -> Iterator[HistoryTransaction]:
         """Run a handler in `atomic()` and record its completion there, as `DocumentHistory.transaction` specifies."""
         connection = connections[self._alias]
         with history.lent_transaction(self._atomic, completion):

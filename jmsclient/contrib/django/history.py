@@ -12,7 +12,8 @@ from jmsclient import ConfigurationError
 from jmsclient.contrib.django.conf import history_alias
 from jmsclient.contrib.django.database import DjangoDatabase
 from jmsclient.contrib.django.routing import watching_other_databases
-from jmsclient.history import Complete, HistoryTransaction, SqlHistory
+from jmsclient.history import HistoryTransaction, SqlHistory
+from jmsclient.history.contract import Completions
 
 
 class DjangoHistory(SqlHistory):
@@ -32,7 +33,7 @@ class DjangoHistory(SqlHistory):
         super().__init__(self._django, create=False, **options)
 
     @contextmanager
-    def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
+    def transaction(self, completion: Completions) -> Iterator[HistoryTransaction]:
         # Stop watching other databases before the commit, because `on_commit` callbacks may write to any database.
         with self._django.transaction(self, completion) as transaction, watching_other_databases(self._using):
             yield transaction

@@ -81,20 +81,21 @@ class EntryBatch:
             reply.cautious = True
         return all_replies
 
-    def complete(self, completion: Complete, preamble: Sequence[str]) -> bool:
-        """Run the `preamble` statements and apply a completion. Return False if another owner holds the entry."""
+    def complete(self, completions: Sequence[Complete], preamble: Sequence[str]) -> list[Complete]:
+        """Run the `preamble` statements and apply the completions. Return those whose entries another owner holds."""
+        completion = completions[0]
         if self._is_sqlite:
             for statement in preamble:
                 run(self._connection, statement)
         # At SERIALIZABLE, an UPDATE's predicate locks would make handlers with neighbouring ids fail. Such handlers use the upsert
         # in `exchange`, which takes no predicate locks.
-        if completion.outcome != "joined" and not self._in_snapshot:
+        if len(completions) == 1 and completion.outcome != "joined" and not self._in_snapshot:
             if shortcuts.complete_own(self._connection, self._key(completion), completion, self._store_clock, preamble):
                 if completion.outgoing:
                     self._outbox.add(self._connection, completion.trigger, completion.outgoing)
-                return True
+                return []
             preamble = ()
-        return not self.exchange([completion], preamble)[0].lease_lost
+        return list(compress(completions, [reply.lease_lost for reply in self.exchange(completions, preamble)]))
 
     def lookup(self, keys: Sequence[Key]) -> list[Entry | None]:
         """Return the unexpired entry of each key."""

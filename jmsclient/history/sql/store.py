@@ -21,7 +21,16 @@ from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.concurrency.standstill import Standstill
 from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, LeaseLostError
 from jmsclient.events import emit
-from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, HistoryTransaction, ParkedMessage, Sent, stored_id
+from jmsclient.history.contract import (
+    OPERATION_TIMEOUT,
+    Completions,
+    DocumentHistory,
+    HistoryTransaction,
+    ParkedMessage,
+    Sent,
+    as_completions,
+    stored_id,
+)
 from jmsclient.history.entries import Claim, Command, CommandBatch, Complete, Entry, Reply
 from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError
 from jmsclient.history.sql import notices, tables
@@ -90,6 +99,7 @@ class SqlHistory(DocumentHistory):
 
     durable = True
     transactional = True
+    batch_transactions = True
 
     def __init__(
         self,
@@ -213,18 +223,19 @@ class SqlHistory(DocumentHistory):
     # -- completing entries in a handler's transaction -----------------------------------------------------------------
 
     @contextmanager
-    def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
+    def transaction(self, completion: Completions) -> Iterator[HistoryTransaction]:
         with self.lent_transaction(lambda *_: self._source.transaction(), completion) as transaction:
             yield transaction
 
     @contextmanager
-    def lent_transaction(self, lend: Lender, completion: Complete | None) -> Iterator[HistoryTransaction]:
+    def lent_transaction(self, lend: Lender, completion: Completions) -> Iterator[HistoryTransaction]:
         """Open a transaction like `transaction`, but on a connection that `lend` provides.
 
         This method is for framework integrations such as the Django app. Applications do not call it.
         """
         self.prepare()
-        transaction_context, connection, handler_context = self._begin(lend, completion)
+        completions = as_completions(completion)
+        transaction_context, connection, handler_context = self._begin(lend, completions)
         try:
             with transaction_context, handler_context:
                 yield HistoryTransaction(connection)
@@ -235,7 +246,7 @@ class SqlHistory(DocumentHistory):
             if self._is_postgresql and "jmsclient_entries" in str(error) and self._may_update_entries():
                 raise IllegalStateError(ENTRIES_NOT_WRITABLE_TEXT) from error
             raise
-        self._failover.record_completion(completion)
+        self._failover.record_completion(completions[-1] if completions else None)
 
     @contextmanager
     def transaction_on(self, connection: Any, completion: Complete | None) -> Iterator[HistoryTransaction]:
@@ -254,22 +265,23 @@ class SqlHistory(DocumentHistory):
             HistoryUnavailableError: The database failed, or the history is closed.
         """
         self._check_open()
-        with self._prepare_for_handler(connection, completion, commit_within=self._lease_of(completion)):
+        completions = as_completions(completion)
+        with self._prepare_for_handler(connection, completions, commit_within=self._lease_of(completions)):
             yield HistoryTransaction(connection)
 
-    def _begin(self, lend: Lender, completion: Complete | None) -> tuple[ExitStack, Any, AbstractContextManager[None]]:
+    def _begin(self, lend: Lender, completions: Sequence[Complete]) -> tuple[ExitStack, Any, AbstractContextManager[None]]:
         """Begin a handler's transaction. Wait for a free connection, and retry lost connections for up to one lease.
 
         Returns:
             The context manager that ends the transaction, its connection, and the context manager to run the handler in.
         """
-        deadline = time.monotonic() + self._lease_of(completion)
+        deadline = time.monotonic() + self._lease_of(completions)
         while True:
             self._check_open()
             try:
                 with ExitStack() as block:
                     connection = block.enter_context(lend(self._watchdog, self._time_limit))
-                    handler_context = self._prepare_for_handler(connection, completion, commit_within=self._time_limit)
+                    handler_context = self._prepare_for_handler(connection, completions, commit_within=self._time_limit)
                     self.transaction_standstill = None
                     return block.pop_all(), connection, handler_context
             except ConnectionsExhaustedError as error:
@@ -280,14 +292,14 @@ class SqlHistory(DocumentHistory):
             time.sleep(TICK)
 
     def _prepare_for_handler(
-        self, connection: Any, completion: Complete | None, *, commit_within: float
+        self, connection: Any, completions: Sequence[Complete], *, commit_within: float
     ) -> AbstractContextManager[None]:
         """Prepare an open transaction for a handler, and return the context manager to run the handler in."""
         raw, monitor = raw_connection(connection), None
         driver = driver_of(raw)
-        label = "" if driver == "sqlite3" else label_of(self._key(completion) if completion else [uuid4().hex])
+        label = "" if driver == "sqlite3" else label_of(self._key(completions[0]) if completions else [uuid4().hex])
         if driver == "psycopg":
-            lease = self._lease_of(completion)
+            lease = self._lease_of(completions)
             monitor = TransactionMonitor(
                 raw,
                 label,
@@ -299,33 +311,38 @@ class SqlHistory(DocumentHistory):
             )
         with self._watchdog.limit(raw, self._time_limit), history_errors(connection):
             snapshot = set_savepoint(connection, label, [monitor.idle_timeout] if monitor else [])
-        return self._handler_context(connection, completion, snapshot, monitor, commit_within)
+        return self._handler_context(connection, completions, snapshot, monitor, commit_within)
 
     @contextmanager
     def _handler_context(
-        self, connection: Any, completion: Complete | None, snapshot: bool, monitor: TransactionMonitor | None, commit_within: float
+        self,
+        connection: Any,
+        completions: Sequence[Complete],
+        snapshot: bool,
+        monitor: TransactionMonitor | None,
+        commit_within: float,
     ) -> Iterator[None]:
-        """Run the handler in the `with` block, and then write its completion, which locks the entry until the commit."""
+        """Run the handler in the `with` block, and then write its completions, which lock their entries until the commit."""
         raw = raw_connection(connection)
         preamble = [RELEASE_SAVEPOINT] if driver_of(raw) == "sqlite3" else [RELEASE_SAVEPOINT, tables.idle_timeout(commit_within)]
         # If the handler works on a snapshot, lease renewals go to a separate row. If they changed the entry's row, a handler that
         # outlasts one renewal could never commit. A takeover by another worker does change the entry's row, so it still makes the
         # handler's transaction roll back.
-        claims = {(self._key(completion), completion.token)} if completion and snapshot else set()
+        claims = {(self._key(completion), completion.token) for completion in completions} if snapshot else set()
         self._in_snapshot.update(claims)
         try:
             with handler_errors(connection), monitor.watching() if monitor else nullcontext():
                 yield
             with (
-                self._watchdog.limit(raw, self._timeout_for([completion])),
+                self._watchdog.limit(raw, self._timeout_for(completions)),
                 history_errors(connection),
                 checking_savepoint(connection),
             ):
-                if completion is None:
+                if not completions:
                     run(connection, RELEASE_SAVEPOINT)
                 else:
-                    self._complete(connection, completion, *preamble)
-                    self._transactional_triggers.add(completion.trigger)
+                    self._complete(connection, completions, *preamble)
+                    self._transactional_triggers.add(completions[0].trigger)
         finally:
             self._in_snapshot.difference_update(claims)
 
@@ -358,14 +375,14 @@ class SqlHistory(DocumentHistory):
             trigger=trigger, id=stored_id(id), source=source, token=token, outcome=outcome, history_ttl=history_ttl
         )
         with atomic(connection):
-            self._complete(connection, completion)
+            self._complete(connection, [completion])
 
-    def _complete(self, connection: Any, completion: Complete, *preamble: str) -> None:
+    def _complete(self, connection: Any, completions: Sequence[Complete], *preamble: str) -> None:
         if self._create and not self._prepared and tables.missing(connection):  # this may be the first use of the history
             tables.create(connection)
-        if not self._batch(connection).complete(completion, preamble):
+        if lost := self._batch(connection).complete(completions, preamble):
             raise LeaseLostError(
-                f"trigger {completion.trigger!r}, id {completion.id!r}: another owner holds the entry; roll this transaction back"
+                f"trigger {lost[0].trigger!r}, id {lost[0].id!r}: another owner holds the entry; roll this transaction back"
             )
 
     # -- internals ----------------------------------------------------------------------------------------------------
@@ -412,10 +429,10 @@ class SqlHistory(DocumentHistory):
             return True
         return False
 
-    def _lease_of(self, completion: Complete | None) -> float:
-        return (self._leases.get(completion.trigger) if completion else None) or DEFAULT_LEASE
+    def _lease_of(self, completions: Sequence[Complete]) -> float:
+        return (self._leases.get(completions[0].trigger) if completions else None) or DEFAULT_LEASE
 
-    def _timeout_for(self, commands: Iterable[Command | None]) -> float:
+    def _timeout_for(self, commands: Iterable[Command]) -> float:
         """Return the seconds that these commands may take."""
         sizes = [len(message.envelope) for command in commands if isinstance(command, Complete) for message in command.outgoing]
         return self._time_limit * (

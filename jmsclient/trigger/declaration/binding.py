@@ -160,26 +160,30 @@ def reject_lazy_result(function: Callable[..., Any], result: Any) -> None:
 
 
 class BatchCall:
-    """Calls a batch handler. Each parameter is a `list` of a type that `bind` supports, with one element per message (TR-48)."""
+    """Calls a batch handler. Each parameter is a `list` of a type that `bind` supports, with one element per message (TR-48).
+
+    A session or a transaction is not a list, because the messages share it.
+    """
 
     def __init__(self, function: Callable[..., Any], *, transacted: bool = False) -> None:
         """Plan the arguments. Raises ConfigurationError if the handler's signature is unsuitable."""
         self._function = _with_result_check(function)
         self._arguments = _plan_arguments(function, _list_element_type, transacted=transacted)
-        self._takes_body = any(
-            argument not in (_message_argument, _delivery_argument, _session_argument) for argument in self._arguments
-        )
+        self._is_shared = [argument in (_session_argument, _transaction_argument) for argument in self._arguments]
+        self._per_message = [argument for argument, shared in zip(self._arguments, self._is_shared, strict=True) if not shared]
+        self._takes_body = any(argument not in (_message_argument, _delivery_argument) for argument in self._per_message)
 
     def row(self, message: Message, delivery: Delivery) -> tuple[Any, ...]:
-        """Return the arguments for one message. Raises MessageFormatError if its body cannot be converted."""
+        """Return a message's delivery and its list elements. Raises MessageFormatError if its body cannot be converted."""
         if not self._takes_body:
             _ = message.body  # parse the body now, because a parse error inside the handler would fail the whole batch
-        return tuple(argument(message, delivery) for argument in self._arguments)
+        return (delivery, *[argument(message, delivery) for argument in self._per_message])
 
     def __call__(self, rows: Sequence[tuple[Any, ...]]) -> Any:
         columns = zip(*rows, strict=True)
-        calls = zip(columns, self._arguments, strict=True)
-        return self._function(*[column[0] if argument is _session_argument else list(column) for column, argument in calls])
+        first = next(columns)[0]
+        calls = zip(self._arguments, self._is_shared, strict=True)
+        return self._function(*[argument(first.message, first) if shared else list(next(columns)) for argument, shared in calls])
 
 
 Call: TypeAlias = Callable[[Message, Delivery], Any] | BatchCall
@@ -212,8 +216,8 @@ def _set_element_type(hint: Any) -> Any:
 
 
 def _list_element_type(hint: Any) -> Any:
-    """Return `T` for the annotation `list[T]`, or else None. A session type is returned as is, because a batch has one session."""
-    if hint is Session or hint is AsyncSession:
+    """Return `T` for the annotation `list[T]`, or else None. A batch has one session or transaction, whose type is kept."""
+    if hint is Session or hint is AsyncSession or hint is HistoryTransaction:
         return hint
     return get_args(hint)[0] if get_origin(hint) is list and len(get_args(hint)) == 1 else None
 
@@ -310,7 +314,7 @@ def _plan_argument(
         return _delivery_argument
     if hint is Session or hint is AsyncSession:
         return _session_argument
-    if hint is HistoryTransaction and element_type not in (_list_element_type, _set_element_type):
+    if annotation is HistoryTransaction and element_type is not _set_element_type:
         return _transaction_argument
     convert = converter(hint)
     if convert is None:

@@ -250,10 +250,15 @@ class Declaration:
             raise ConfigurationError(
                 f"trigger {self.name!r}: its handler takes a HistoryTransaction, which requires history=SqlHistory(…)"
             )
-        if inspect.iscoroutinefunction(self.function) or self.batch > 1 or self.transacted:
+        if inspect.iscoroutinefunction(self.function) or self.transacted:
             raise ConfigurationError(
                 f"trigger {self.name!r}: a HistoryTransaction requires a plain function and cannot be combined "
-                "with async, batch or transacted"
+                "with async or transacted"
+            )
+        if self.batch > 1 and not self.history.batch_transactions:
+            raise ConfigurationError(
+                f"trigger {self.name!r}: {type(self.history).__name__} cannot complete a batch in one HistoryTransaction; "
+                "use batch=1, or an SqlHistory"
             )
 
     @property

@@ -1,7 +1,8 @@
 """Groups messages into handler calls, and builds the arguments of a call.
 
 Each message of a batch is still claimed, completed and acknowledged individually. A message whose body cannot be converted fails
-without affecting the others.
+without affecting the others. In a history transaction, any other failure rolls the whole batch back, and `HistoryFailurePolicy`
+reruns its messages.
 
 Rules: TR-48.
 """
@@ -9,6 +10,7 @@ Rules: TR-48.
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from itertools import groupby
 from typing import Any
 
 from jmsclient.trigger.declaration.binding import BatchCall
@@ -16,6 +18,8 @@ from jmsclient.trigger.delivery import Delivery, PendingMessage
 from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
+MAX_SHARED_ATTEMPTS = 3
+"""The number of runs after which a message no longer shares a history transaction, because it may be what ends them."""
 SendRequests = list[tuple[str, PendingMessage]]
 """The `Delivery.send` calls of a handler in order, each with the token of its delivery."""
 
@@ -58,6 +62,15 @@ Job = HandlerJob | ResolverCall
 """The unit of work for one call of a handler or resolver."""
 
 
+def transaction_groups(items: Iterable[WorkItem], size: int) -> list[list[WorkItem]]:
+    """Divide messages into the batches of a handler that takes a history transaction, keeping their order."""
+    groups: list[list[WorkItem]] = []
+    for alone, adjacent in groupby(items, lambda item: item.runs_alone or item.attempt > MAX_SHARED_ATTEMPTS):
+        members, step = list(adjacent), 1 if alone else size
+        groups += [members[start : start + step] for start in range(0, len(members), step)]
+    return groups
+
+
 class MessageArguments:
     """The arguments of a call for one message."""
 
@@ -67,6 +80,11 @@ class MessageArguments:
         self._delivery = delivery
         self.values: tuple[Any, ...] = (item.message, delivery)
         self.items: Sequence[WorkItem] = (item,)
+
+    @property
+    def members(self) -> Sequence[tuple[WorkItem, Delivery]]:
+        """The message and its delivery."""
+        return ((self.items[0], self._delivery),)
 
     def close(self) -> SendRequests:
         """Record that the handler has returned, and return the sends that it queued."""
@@ -85,7 +103,9 @@ class BatchArguments:
     def __init__(self, batch: WorkBatch, deliveries: Iterable[Delivery], function: BatchCall) -> None:
         self._errors: dict[str, BaseException] = {}
         batch.call.message_errors = self._errors
-        self._members: list[tuple[WorkItem, Delivery]] = []
+        self._shares_transaction = batch.call.shares_transaction
+        self.members: list[tuple[WorkItem, Delivery]] = []
+        """The messages that the handler gets, each with its delivery."""
         rows: list[tuple[Any, ...]] = []
         for item, delivery in zip(batch.items, deliveries, strict=True):
             try:
@@ -93,19 +113,19 @@ class BatchArguments:
             except BaseException as error:  # noqa: BLE001  # fails only this message
                 self._errors[item.token] = error
             else:
-                self._members.append((item, delivery))
+                self.members.append((item, delivery))
         self.values: tuple[Any, ...] = (rows,)
 
     @property
     def items(self) -> Sequence[WorkItem]:
-        return [item for item, _ in self._members if item.token not in self._errors]
+        return [item for item, _ in self.members if item.token not in self._errors]
 
     def close(self) -> SendRequests:
         """Mark the handler as returned, and return the sends that it queued. Omit the sends of deliveries on which it called
         `fail`.
         """
         requests: SendRequests = []
-        for item, delivery in self._members:
+        for item, delivery in self.members:
             queued_sends = delivery.mark_returned()
             if delivery.failure is None:
                 requests += [(item.token, pending) for pending in queued_sends]
@@ -114,10 +134,17 @@ class BatchArguments:
         return requests
 
     def raise_failure(self) -> None:
-        """Raise the first message's error if every message has failed, so that the call's transaction is rolled back."""
+        """Raise the first message's error if every message has failed, so that the call's transaction is rolled back.
+
+        In a shared history transaction, one failed message is enough, because its writes cannot be undone separately.
+        """
+        if self._shares_transaction:
+            for _, delivery in self.members:
+                if delivery.failure is not None:
+                    raise delivery.failure
         if not self.items:
-            error = self._errors[self._members[0][0].token]
-            for item, delivery in self._members:
+            error = self._errors[self.members[0][0].token]
+            for item, delivery in self.members:
                 if delivery.failure is error:
                     del self._errors[item.token]
             raise error

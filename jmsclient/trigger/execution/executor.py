@@ -13,12 +13,13 @@ import inspect
 from _thread import get_ident
 from collections import deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Any
 
 from jmsclient.aio import Session as AsyncSession
 from jmsclient.clock import Wakeup
 from jmsclient.concurrency.event_loops import CLEANUP_TIMEOUT
-from jmsclient.history.entries import Complete, Status
+from jmsclient.history.entries import Status
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.session import Session
 from jmsclient.system.fork import await_contained, call_contained, exit_child, forks
@@ -26,8 +27,16 @@ from jmsclient.transport.capabilities import ReplyRule
 from jmsclient.transport.contract import Peer
 from jmsclient.trigger.declaration.binding import Call, CallWithMessage, is_async, reject_lazy_result, wraps_async
 from jmsclient.trigger.declaration.spec import Declaration
-from jmsclient.trigger.delivery import Delivery
-from jmsclient.trigger.execution.batch import BatchArguments, HandlerJob, Job, MessageArguments, SendRequests, WorkBatch
+from jmsclient.trigger.delivery import Delivery, PendingMessage
+from jmsclient.trigger.execution.batch import (
+    BatchArguments,
+    HandlerJob,
+    Job,
+    MessageArguments,
+    SendRequests,
+    WorkBatch,
+    transaction_groups,
+)
 from jmsclient.trigger.execution.call_chain import CallChain
 from jmsclient.trigger.execution.middleware_chain import Prepare, with_send_middleware
 from jmsclient.trigger.execution.tasks import HandlerLoop
@@ -44,7 +53,6 @@ from jmsclient.trigger.state.call_record import (
     CallRecord,
     SharedCallRecord,
 )
-from jmsclient.trigger.state.history_client import unclaimed_completion
 from jmsclient.trigger.state.work_item import ResolverCall, WorkItem
 
 Send = Callable[[CallRecord, Sequence[WorkItem]], None]
@@ -205,7 +213,12 @@ class HandlerExecutor:
                     job.call = new_record()
         else:
             items = [candidate for candidate in ready if isinstance(candidate, WorkItem)]
-            batches = [WorkBatch(items[start : start + size], new_record()) for start in range(0, len(items), size)]
+            if self._uses_history_transaction:
+                batches = [WorkBatch(group, new_record()) for group in transaction_groups(items, size)]
+                for batch in batches:
+                    batch.call.shares_transaction = len(batch.items) > 1
+            else:
+                batches = [WorkBatch(items[start : start + size], new_record()) for start in range(0, len(items), size)]
             jobs = [*(candidate for candidate in ready if isinstance(candidate, ResolverCall)), *batches]
         self.busy += len(jobs)
         return jobs
@@ -248,8 +261,8 @@ class HandlerExecutor:
             arguments = self._begin(job)
             if arguments is None:
                 return
-            if self._uses_history_transaction and isinstance(job, WorkItem):
-                self._call_in_transaction(job, arguments)
+            if self._uses_history_transaction:
+                self._call_in_transaction(call, arguments)
             else:
                 self._call_and_send(call, arguments)
         except BaseException as error:  # noqa: BLE001  # any error of the handler is the result of the call
@@ -364,30 +377,22 @@ class HandlerExecutor:
         else:
             call.fail(transaction.as_rollback(error) if call.state is RUNNING else error, CallPhase.TRANSACTION)
 
-    def _call_in_transaction(self, item: WorkItem, arguments: Arguments) -> None:
+    def _call_in_transaction(self, call: CallRecord, arguments: Arguments) -> None:
         """Call a handler inside the history's transaction (TR-36), and then send the messages that its commit callbacks queued."""
-        declaration, call, delivery = self._declaration, item.call, arguments.values[-1]
-        assert declaration.history is not None
-        completion = unclaimed_completion(declaration, item) if declaration.outbox else None
-        if item.claimed:
-            assert item.id is not None
-            assert item.source is not None
-            completion = Complete(
-                trigger=declaration.name,
-                id=item.id,
-                source=item.source,
-                token=item.token,
-                outcome="done",
-                history_ttl=declaration.history_ttl,
-            )
+        members = arguments.members
         try:
-            with history_transaction(declaration.history, item, delivery, completion):
+            with history_transaction(self._declaration, call, members):
                 self._call_and_send(call, arguments)
-                delivery.after_commit = get_ident(), lambda pending: call.send_after_commit(self._prepare(item.token, pending))
+                for item, delivery in members:
+                    delivery.after_commit = get_ident(), partial(self._send_after_commit, call, item.token)
         finally:
-            delivery.after_commit = None
+            for _, delivery in members:
+                delivery.after_commit = None
         if call.follow_up is not None:
-            self._send(call.follow_up, item.items)
+            self._send(call.follow_up, arguments.items)
+
+    def _send_after_commit(self, call: CallRecord, token: str, pending: PendingMessage) -> None:
+        call.send_after_commit(self._prepare(token, pending))
 
     def _delivery(self, item: WorkItem, session: Session | AsyncSession | None) -> Delivery:
         delivery = Delivery(

@@ -122,7 +122,7 @@ class Publisher:
         """Send the call's messages from inside a history transaction, and wait for their confirmation.
 
         Give up after `SEND_TIMEOUT` without progress, because the transaction must not stay open for a whole outage. Raises
-        SendInDoubtError, or the broker's error if the broker refuses all messages permanently.
+        SendInDoubtError, or the broker's error if the broker refuses the sends of a received message permanently.
         """
         if call.is_follow_up:  # these are sends of commit callbacks, so no transaction is open
             self.send_later(call, items)
@@ -135,8 +135,10 @@ class Publisher:
             if publication.confirmed == confirmed:
                 self.queue.withdraw([publication])
             confirmed = publication.confirmed
-        if publication.error is not None:
-            raise publication.error
+        if publication.refused:
+            call.message_errors = {**call.message_errors, **publication.refused}
+        if (error := publication.error or next(iter(publication.refused.values()), None)) is not None:
+            raise error
 
     def send_in_transaction(self, senders: SenderCache, call: CallRecord, items: Sequence[WorkItem]) -> None:
         """Send the call's messages on a transacted session. Errors of `Sender.send` propagate.

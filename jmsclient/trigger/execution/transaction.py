@@ -27,19 +27,23 @@ from jmsclient.errors import (
     TransactionRolledBackError,
 )
 from jmsclient.events import emit
-from jmsclient.history.contract import DocumentHistory
+from jmsclient.history.contract import Completions
 from jmsclient.history.entries import Complete
 from jmsclient.jms.core.connection_core import ConnectionCore
 from jmsclient.jms.sending.send_errors import is_outage
 from jmsclient.jms.session import Session
 from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.transport.contract import ACCEPT, Transport
+from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.delivery import Delivery
 from jmsclient.trigger.execution.handler_session import HandlerSession, LaneSession
-from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RECORDED, CallPhase
+from jmsclient.trigger.state.call_record import COMMITTED, COMMITTING, RECORDED, CallPhase, CallRecord
+from jmsclient.trigger.state.history_client import unclaimed_completion
 from jmsclient.trigger.state.work_item import WorkItem
 
 CLOSED_BEFORE_COMMIT = "the trigger was disabled or stopped before the commit"
+Members = Sequence[tuple[WorkItem, Delivery]]
+"""The messages of a handler call, each with its delivery."""
 
 
 class UnrecordedError(JmsClientError):
@@ -54,37 +58,65 @@ class UnrecordedError(JmsClientError):
 
 
 @contextmanager
-def history_transaction(
-    history: DocumentHistory, item: WorkItem, delivery: Delivery, completion: Complete | None
-) -> Iterator[None]:
-    """Run the block in a history transaction that also writes `completion`.
+def history_transaction(declaration: Declaration, call: CallRecord, members: Members) -> Iterator[None]:
+    """Run the block in a history transaction that also completes the entries of the call's messages.
 
-    If `completion` is None, the message has no claim and only the handler's changes commit. Errors of the handler propagate
-    unchanged.
+    For a message without a claim, only the handler's changes commit. Errors of the handler propagate unchanged.
 
     Raises:
         UnrecordedError: The history is unavailable, or the lease was lost.
     """
-    call = item.call
+    assert declaration.history is not None
+    completions = _completions(declaration, members)
     handler_error: BaseException | None = None
     try:
-        with history.transaction(completion) as transaction:
-            delivery.transaction = transaction
+        with declaration.history.transaction(_for_history(completions)) as transaction:
+            for _, delivery in members:
+                delivery.transaction = transaction
             try:
                 yield
             except BaseException as error:
                 handler_error = error
                 raise
             call.advance(COMMITTING)
-            if completion is not None:
-                completion.outgoing = item.outgoing
+            if call.outgoing:
+                for item, completion in completions.items():
+                    completion.outgoing = item.outgoing
     except BaseException as error:
         if error is handler_error:
             raise
         failure = _wrap_history_error(error)
         call.fail(failure, CallPhase.TRANSACTION)
         raise failure  # noqa: B904  # `_wrap_history_error` has set the cause
-    call.advance(COMMITTED if completion is None else RECORDED)
+    call.advance(RECORDED if len(completions) == len(members) else COMMITTED)
+
+
+def _completions(declaration: Declaration, members: Members) -> dict[WorkItem, Complete]:
+    """Return the completion of each message that needs one.
+
+    Those of claimed messages come first, because a takeover finds an abandoned transaction by its first completion.
+    """
+    completions = {}
+    for item, _ in members:
+        if item.claimed:
+            assert item.id is not None
+            assert item.source is not None
+            completions[item] = Complete(
+                trigger=declaration.name,
+                id=item.id,
+                source=item.source,
+                token=item.token,
+                outcome="done",
+                history_ttl=declaration.history_ttl,
+            )
+    if declaration.outbox:
+        completions |= {item: unclaimed_completion(declaration, item) for item, _ in members if not item.claimed}
+    return completions
+
+
+def _for_history(completions: dict[WorkItem, Complete]) -> Completions:
+    """Return a sequence only for several completions, because a history without `batch_transactions` accepts none."""
+    return list(completions.values()) if len(completions) > 1 else next(iter(completions.values()), None)
 
 
 def _wrap_history_error(error: BaseException) -> BaseException:

@@ -61,8 +61,9 @@ class CallResults:
                 other_jobs.append(job)
                 continue
             if call.follow_up is not None:
-                call = call.follow_up
-                self._failure_policy.send_policy.continue_after_commit(job.items[0], call)
+                call = job.call = call.follow_up
+                for item in job.items:
+                    self._failure_policy.send_policy.continue_after_commit(item, call)
             if call.publication is not None:
                 sending.append(job)
                 continue

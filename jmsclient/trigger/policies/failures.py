@@ -29,7 +29,7 @@ from jmsclient.transport.contract import RETRY
 from jmsclient.trigger.decision import ROLLED_BACK
 from jmsclient.trigger.execution.transaction import RolledBackError, UnrecordedError
 from jmsclient.trigger.policies.disposal import IN_DOUBT, Disposal
-from jmsclient.trigger.policies.history_failures import HistoryFailurePolicy
+from jmsclient.trigger.policies.history_failures import HistoryFailurePolicy, is_fault_of_a_member
 from jmsclient.trigger.policies.sends import SendPolicy
 from jmsclient.trigger.state.call_record import ABANDONED
 from jmsclient.trigger.state.context import TriggerContext
@@ -58,7 +58,9 @@ class FailurePolicy:
         """Choose and run the policy for a call whose handler raised, or whose sends or commit failed."""
         declaration = self._declaration
         steps: PolicySteps
-        if item.call.state is ABANDONED:
+        if item.call.shares_transaction and is_fault_of_a_member(item.call):
+            steps = self.history_policy.batch_rolled_back(item, error, redeliverable=self._is_redeliverable(item))
+        elif item.call.state is ABANDONED:
             steps = self.timed_out(item, error)
         elif isinstance(error, UnrecordedError):
             steps = self.history_policy.unrecorded(item, error, redeliverable=self._is_redeliverable(item))

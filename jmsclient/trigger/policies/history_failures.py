@@ -1,6 +1,6 @@
 """Decides what follows when the history refuses a message's data, or a handler's history transaction fails.
 
-Rules: TR-36.
+Rules: TR-36, TR-48.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.effects import FinalAction, MarkCompleted, PolicySteps, QueryHistory, Redeliver, Wait
 from jmsclient.trigger.state.in_flight import DETAIL_LEVEL, InFlight
+from jmsclient.trigger.state.publication import SendInDoubtError
 from jmsclient.trigger.state.work_item import WorkItem
 
 REASON = "history_refused"
@@ -34,6 +35,20 @@ Earlier failures may be caused by a history outage, which is reported separately
 """
 
 
+def is_fault_of_a_member(call: CallRecord) -> bool:
+    """Return whether one message may have caused the failure of a batch's transaction, as opposed to an outage."""
+    error = call.error
+    if isinstance(error, UnrecordedError):
+        return error.lease_lost or isinstance(error.__cause__, HistoryDataError)
+    return _is_attributed(call) or not isinstance(error, SendInDoubtError)
+
+
+def _is_attributed(call: CallRecord) -> bool:
+    """Return whether the message that caused the call's error drops out of the batch, so that the others can stay together."""
+    error = call.error
+    return (isinstance(error, UnrecordedError) and error.lease_lost) or any(error is own for own in call.message_errors.values())
+
+
 class HistoryFailurePolicy:
     """Dead-letters messages whose data the history cannot store, and reruns handlers whose history transaction failed."""
 
@@ -41,6 +56,7 @@ class HistoryFailurePolicy:
         self._context = context
         self._in_flight = in_flight
         self._disposal = disposal
+        self._reported_batch: CallRecord | None = None
         self._stalled: tuple[Standstill, int, float] | None = None
         """The `Standstill` of repeatedly failed history transactions, or None.
 
@@ -94,19 +110,36 @@ class HistoryFailurePolicy:
             self._stalled = (standstill, self._context.counters.completed, clock.monotonic() + 2 * MAX_REDELIVERY_DELAY)
         if not item.claimed or item.attempt > MAX_RERUNS:
             return (yield from self._disposal.redeliver_uncommitted(item, error, failure.delay))
-        return (yield from self._rerun(item, redeliverable))
+        return (yield from self._rerun(item, min(MAX_RERUN_DELAY, delay_after_failures(item.attempt)), redeliverable))
 
-    def _rerun(self, item: WorkItem, redeliverable: bool) -> PolicySteps:
+    def batch_rolled_back(self, item: WorkItem, error: BaseException, *, redeliverable: bool) -> PolicySteps:
+        """Rerun a message that was rolled back with its batch. It runs alone unless the failure is known to be another's.
+
+        The rerun claims the message again. That reveals a lost lease, and ends the transaction of a timed-out call.
+        """
+        call = item.call
+        item.runs_alone = not _is_attributed(call)
+        level = logging.WARNING if item.runs_alone and call is not self._reported_batch else DETAIL_LEVEL
+        self._reported_batch = call
+        rerun = "each message of the batch runs again alone" if item.runs_alone else "it runs again without the failed message"
+        text = f"was rolled back with its batch ({type(error).__name__}: {describe_error(error)}); {rerun}"
+        self._in_flight.emit("batch_rolled_back", item, level, text, error=error)
+        limiter = self._context.rate_limiter
+        delay = 0.0 if limiter is None else limiter.reserve(self._context.clock.monotonic())
+        return (yield from self._rerun(item, delay, redeliverable))
+
+    def _rerun(self, item: WorkItem, delay: float, redeliverable: bool) -> PolicySteps:
         """Wait until the history responds, and run the handler again unless the entry shows that the commit succeeded."""
         item.renew_until = None
         yield from self._disposal.release(item, State.RETRYING, lease=self._context.declaration.lease)
-        if not (yield Wait(min(MAX_RERUN_DELAY, delay_after_failures(item.attempt)), interruptible=redeliverable)):
+        if not (yield Wait(delay, interruptible=redeliverable)):
             return (yield from self._disposal.postpone(item))
         attempt = item.attempt
-        reply = yield QueryHistory(self._context.commands.claim(item, take_over=True, despite_loss=True))
-        if not reply.done:
-            committed = reply.entry is not None and reply.entry.state is State.COMPLETED
-            return MarkCompleted("done") if committed else FinalAction.LEASE_LOST
+        if item.claimed:
+            reply = yield QueryHistory(self._context.commands.claim(item, take_over=True, despite_loss=True))
+            if not reply.done:
+                committed = reply.entry is not None and reply.entry.state is State.COMPLETED
+                return MarkCompleted("done") if committed else FinalAction.LEASE_LOST
         item.attempt = max(item.attempt, attempt + 1)
         item.earlier_runs += item.attempt - attempt  # a rerun after a failed transaction does not count against the retry limit
         return FinalAction.RUN

@@ -95,6 +95,8 @@ class CallRecord:
     failed_in: CallPhase | None = None
     message_errors: Mapping[str, BaseException] = MappingProxyType({})
     """The errors of individual messages of a batch, by token. The call continues without these messages."""
+    shares_transaction = False
+    """Whether several messages share the call's history transaction, so that its error may be the fault of just one."""
     outgoing: Sequence[OutgoingMessage] = ()
     """The call's outgoing messages, in order. A failure empties it."""
     publication: Publication | None = None
@@ -135,8 +137,11 @@ class CallRecord:
     def overrule(self, error: BaseException | None) -> None:
         """Replace the error of a failed call, or suppress it with None.
 
-        Only an `Exception` from the handler phase can be overruled.
+        Only an `Exception` from the handler phase can be overruled. The error of a shared transaction cannot, because
+        suppressing it would complete every message without its writes.
         """
+        if self.shares_transaction:
+            return
         if self.state is FAILED and self.failed_in is CallPhase.HANDLER and isinstance(self.error, Exception):
             if error is None:
                 self.advance(SUPPRESSED)

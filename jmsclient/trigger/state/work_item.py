@@ -102,6 +102,8 @@ class WorkItem:
     resolved: bool = False
     """Whether the resolver has classified the message as New."""
     retries: int = 0
+    runs_alone: bool = False
+    """Whether the message gets a call of its own, because it may have made its batch's transaction fail."""
     earlier_runs: int = 0
     """The number of earlier runs that do not count against the retry limit."""
     started: float = 0.0

@@ -114,7 +114,7 @@ class Handler:
         if hasattr(arguments, "transaction"):
             arguments.transaction.connection.append(call)
         if self._config.on_commit:
-            call.on_commit = functools.partial(self._send_after_commit, deliveries[0], call.runs[0])
+            call.on_commit = lambda: list(map(self._send_after_commit, deliveries, call.runs))
         elif not hasattr(arguments, "session"):
             for delivery, run in zip(deliveries, call.runs, strict=False):
                 for queue, message in self._outgoing([run]):

@@ -14,7 +14,14 @@ from types import SimpleNamespace
 from typing import Any
 
 from jmsclient.errors import HistoryUnavailableError, LeaseLostError
-from jmsclient.history.contract import OPERATION_TIMEOUT, DocumentHistory, HistoryTransaction, ParkedMessage
+from jmsclient.history.contract import (
+    OPERATION_TIMEOUT,
+    Completions,
+    DocumentHistory,
+    HistoryTransaction,
+    ParkedMessage,
+    as_completions,
+)
 from jmsclient.history.entries import KNOWN, Claim, Command, Complete, Entry, Park, Reply, State
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message.envelope import decode
@@ -72,6 +79,13 @@ class HistoryServer:
             self.ever_parked.add(order_in(command.id))
         return reply
 
+    def complete_all(self, completions: Sequence[Complete]) -> bool:
+        """Apply all completions, or none if another owner holds an entry."""
+        records = self.store._find([(each.trigger, each.source, each.id) for each in completions], self.store._clock.monotonic())
+        if any(record and record.stored.token != each.token for record, each in zip(records, completions, strict=True)):
+            return False
+        return all(self.apply(completion).done for completion in completions)
+
     def _claim(self, command: Claim) -> Reply:
         """Execute a claim, adding the cautious and short replies that the Redis history has and the memory history lacks."""
         if self.losses and not command.undeterred and self.store.lookup(command.trigger, command.id, source=command.source) is None:
@@ -87,6 +101,7 @@ class SimulatedHistory(DocumentHistory):
 
     durable = True
     transactional = True
+    batch_transactions = True
 
     def __init__(self, world: World, server: HistoryServer) -> None:
         self.unavailable_until = 0.0
@@ -110,7 +125,7 @@ class SimulatedHistory(DocumentHistory):
         return self._request(execute)
 
     @contextmanager
-    def transaction(self, completion: Complete | None) -> Iterator[HistoryTransaction]:
+    def transaction(self, completion: Completions) -> Iterator[HistoryTransaction]:
         """Simulate a database transaction. A deferred constraint may fail the commit.
 
         The connection is a list, to which the handler appends its call.
@@ -118,7 +133,7 @@ class SimulatedHistory(DocumentHistory):
         world, worker, calls = self._world, self._world.scheduler.current.process, []
 
         def commit() -> bool:
-            done = completion is None or self._server.apply(completion).done
+            done = self._server.complete_all(as_completions(completion))
             for run in (run for call in calls for run in call.runs):
                 run.committed, run.committed_at = done, world.scheduler.now
             world.fault_point("commit done", worker, "in the database:", "yes" if done else "no")

@@ -23,7 +23,7 @@ class Call:
 
     orders: list[Order]
     runs: list[Run] = field(default_factory=list)
-    on_commit: Callable[[], None] = lambda: None
+    on_commit: Callable[[], object] = lambda: None
 
     def fail(self) -> None:
         for order in self.orders:

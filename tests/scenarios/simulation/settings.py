@@ -121,11 +121,7 @@ def _fit_history(config: SimpleNamespace) -> None:
 def _fit_handler(config: SimpleNamespace) -> None:
     fits = {
         "session": config.transacted and config.handler != "decorated",
-        "transaction": config.history
-        and not config.transacted
-        and config.batch == 1
-        and config.handler == "plain"
-        and config.source != "and",
+        "transaction": config.history and not config.transacted and config.handler == "plain" and config.source != "and",
         "message only": not config.transacted and not config.is_set_join,
         "body": not config.is_set_join,
     }

@@ -300,9 +300,11 @@ def test_body_is_not_decoded_if_the_handler_has_no_body_parameter(backend: Scrip
         wait_until(lambda: calls == [1, 1])
 
 
-@pytest.mark.parametrize("kind", [BatchCall, SetCall])
-@pytest.mark.parametrize("annotation", [HistoryTransaction, list[HistoryTransaction]])
-def test_batch_and_join_handlers_cannot_take_history_transaction(kind, annotation):
+@pytest.mark.parametrize(
+    ("kind", "annotation"),
+    [(BatchCall, list[HistoryTransaction]), (SetCall, HistoryTransaction), (SetCall, list[HistoryTransaction])],
+)
+def test_join_handler_takes_no_history_transaction_and_batch_handler_no_list_of_them(kind, annotation):
     def handle(transaction): ...
 
     handle.__annotations__ = {"transaction": annotation}
