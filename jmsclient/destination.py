@@ -6,6 +6,7 @@ a bare queue name. Destinations are immutable and hashable, and `str()` returns 
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -357,6 +358,11 @@ def display_name(address: str | Destination) -> str:
             if not candidate.startswith("-") and candidate == candidate.strip() and _parse_uri(candidate) == _parse_uri(uri):
                 return candidate
     return uri
+
+
+def with_display_names(text: str) -> str:
+    """Shorten every queue address in a text, such as an error or the name of a join, as `display_name` does."""
+    return re.sub(r"queue:///[\w/:.~$%-]*[\w/~$-]", lambda match: display_name(match[0]), text)
 
 
 @lru_cache(maxsize=256)  # cached because handlers parse the same few destinations for every message

@@ -7,31 +7,31 @@ is not retried a second time.
 
 from __future__ import annotations
 
-import re
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
-from datetime import datetime
 from typing import TYPE_CHECKING, Any
 
 import click
 
 from jmsclient.cli.connection import open_connection, url_option
+from jmsclient.cli.error_queues import ErrorQueues, physical_destination
 from jmsclient.cli.history_scope import HistoryScope
 from jmsclient.cli.message_format import format_message, local_time, print_fields, write_line
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
+from jmsclient.cli.progress import Progress
 from jmsclient.cli.send import read_seconds
-from jmsclient.cli.setting_options import SettingOption, namespace_option
-from jmsclient.destination import parse_destination
+from jmsclient.cli.setting_options import history_option, namespace_option
+from jmsclient.cli.time_options import before_option, since_option
+from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import ConfigurationError, MessageFormatError
-from jmsclient.jms.connection import Connection, core_of
-from jmsclient.jms.settings.destinations import DestinationSettings
+from jmsclient.jms.connection import Connection
 from jmsclient.operations.browse import fields_of, is_missing_queue, properties_of, unparsed_body
-from jmsclient.operations.dead_letter_queue import DeadLetterQueue
+from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
 from jmsclient.operations.dead_letters import (
     SEARCH_LIMIT,
     DeadLetterFilter,
     DeadLetterRetry,
+    RetryResult,
     displayed_origin,
     park_for_trigger,
     peek_messages,
@@ -44,7 +44,6 @@ if TYPE_CHECKING:
     from jmsclient.message import Message
 
 _EXIT_FAILURE = 1
-_SECONDS_PER_UNIT = {"s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
 
 
 @click.group("dead-letters")
@@ -55,42 +54,26 @@ def dead_letters() -> None:
 # -- filters --------------------------------------------------------------------------------------------------------------
 
 
-def parse_time(context: click.Context, parameter: click.Parameter, text: str | None) -> float | None:
-    """Parse an ISO date and time, or an age such as `2h`, into a Unix timestamp."""
-    if text is None:
-        return None
-    if age_match := re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", text):
-        return time.time() - float(age_match[1]) * _SECONDS_PER_UNIT[age_match[2]]
-    try:
-        return datetime.fromisoformat(text).timestamp()
-    except (ValueError, OverflowError, OSError):
-        raise click.BadParameter(
-            f"{text!r}: expected a time such as 2030-01-31T02:30, or how long ago, such as 90m, 2h or 3d"
-        ) from None
-
-
-def _physical_destination(name: str) -> Destination:
-    """Parse a destination, and map it to the physical name from the settings file, because dead letters record physical names."""
-    return DestinationSettings.read().resolve(parse_destination(name))
-
-
 def parse_address(context: click.Context, parameter: click.Parameter, text: str | None) -> str | None:
-    return None if text is None else _physical_destination(text).address
+    return None if text is None else physical_destination(text).address
+
+
+def queue_options(command: Any) -> Any:
+    """Add the options that locate the dead letters."""
+    help_text = "Dead letter queue.  [default: the broker's, and the triggers' own in the settings and the history]"
+    return click.option("--queue", metavar="NAME", help=help_text)(url_option(history_option(namespace_option(command))))
 
 
 def filter_options(command: Any) -> Any:
-    """Add the options for the broker, the queue and the fields of a `DeadLetterFilter`."""
+    """Add the options of `queue_options`, and those for the fields of a `DeadLetterFilter`."""
     for option in (
-        click.option("--before", metavar="TIME", callback=parse_time, help="Only messages that failed before TIME."),
-        click.option(
-            "--since", metavar="TIME", callback=parse_time, help="Only messages that failed since TIME: 2030-01-31T02:30, or 2h."
-        ),
+        queue_options,
+        before_option,
+        since_option,
         click.option("--reason", metavar="WORD", help="Only messages with this reason or error type, such as KeyError."),
         click.option(
             "--from", "origin", metavar="DESTINATION", callback=parse_address, help="Only messages from this queue or topic."
         ),
-        click.option("--queue", metavar="NAME", help="Dead letter queue.  [default: DLQ, or the broker's name for it]"),
-        url_option,
     ):
         command = option(command)
     return command
@@ -105,60 +88,69 @@ def filter_options(command: Any) -> Any:
 )
 @filter_options
 @table_option
-def list_dead_letters(url: str | None, queue: str | None, limit: int, form: str, **criteria: Any) -> None:
+def list_dead_letters(
+    *, url: str | None, queue: str | None, history: str | None, namespace: str, limit: int, form: str, **criteria: Any
+) -> int:
     """List dead letters with the reason and time of each failure."""
     with open_connection(url, "dead-letters list") as connection:
-        destination = _dead_letter_queue(connection, queue)
-        messages = _search(connection, destination, DeadLetterFilter(**criteria), limit)
-        rows = [_summary(message) for message in messages]
-        if not rows and queue is None:
-            echo(f"only {destination.address} was searched; if a trigger sets error_destination, name it with --queue", err=True)
-        elif not rows and is_missing_queue(connection, destination):
-            echo(f"{destination.address} was not found; see: jmsclient destinations list", err=True)
+        queues = ErrorQueues(connection, queue, history, namespace)
+        found = _search(connection, queues, DeadLetterFilter(**criteria), limit)
+        rows = [_summary(message) | {"queue": source.address} for source, message in found]
+        if not rows and queue is None and len(queues.queues) == 1:
+            advice = "name it with --queue, or give the worker's --history and --namespace"
+            echo(f"only {queues} was searched; if a trigger sets error_destination, {advice}", err=True)
+        elif not rows and queue is not None and is_missing_queue(connection, queues.queues[0]):
+            echo(f"{queues} was not found; see: jmsclient destinations list", err=True)
     if form == "json":
         print_json_lines(rows)
     elif rows:
-        print_table(list(rows[0]), [[_cell(value) for value in row.values()] for row in rows])
+        columns = [name for name in rows[0] if name != "queue" or len(queues.queues) > 1]
+        print_table(columns, [[_cell(name, row[name]) for name in columns] for row in rows])
     else:
-        echo(f"there is no such message on {destination.address}", err=True)
+        echo(f"there is no such message on {queues}", err=True)
+    return _EXIT_FAILURE if queues.incomplete else 0
 
 
 @dead_letters.command("show")
 @click.argument("id")
-@click.option("--queue", metavar="NAME", help="Dead letter queue.  [default: DLQ, or the broker's name for it]")
-@url_option
+@queue_options
 @table_option
-def show_dead_letter(id: str, url: str | None, queue: str | None, form: str) -> None:  # noqa: A002  # click passes ID as `id`
+def show_dead_letter(id: str, *, url: str | None, queue: str | None, history: str | None, namespace: str, form: str) -> None:  # noqa: A002  # click passes ID as `id`
     """Show a dead letter's failure, headers, properties and body."""
     with open_connection(url, "dead-letters show") as connection:
-        destination = _dead_letter_queue(connection, queue)
-        messages = _search(connection, destination, DeadLetterFilter(ids=(id,)), SEARCH_LIMIT)
-        if not messages:
-            raise click.ClickException(f"there is no message {id!r} on {destination.address}; see: jmsclient dead-letters list")
+        queues = ErrorQueues(connection, queue, history, namespace)
+        found = _search(connection, queues, DeadLetterFilter(ids=(id,)), SEARCH_LIMIT)
+        if not found:
+            raise click.ClickException(f"there is no message {id!r} on {queues}; see: jmsclient dead-letters list")
+        _, message = found[0]
         if form == "json":
-            write_line(format_message(messages[0], form))
+            write_line(format_message(message, form))
         else:
-            print_fields(fields_of(messages[0]))
+            print_fields(fields_of(message))
 
 
-def _search(connection: Connection, destination: Destination, letter_filter: DeadLetterFilter, limit: int) -> list[Message]:
-    """Return the first `limit` matching messages. If the broker cannot browse, they are received and requeued."""
-    messages: list[Message] = []
-    searched = 0
-    for message in peek_messages(connection, destination, limit):
-        searched += 1
-        if letter_filter(message):
-            messages.append(message)
-        if len(messages) == limit:
+def _search(
+    connection: Connection, queues: ErrorQueues, letter_filter: DeadLetterFilter, limit: int
+) -> list[tuple[Destination, Message]]:
+    """Return the first `limit` matching messages with their queues. If the broker cannot browse, they are received and requeued."""
+    found: list[tuple[Destination, Message]] = []
+    for queue in queues.queues:
+        searched = Progress(f"searching {display_name(queue)}")
+        with queues.reading(queue):
+            for message in peek_messages(connection, queue, limit):
+                searched.advance()
+                if letter_filter(message):
+                    found.append((queue, message))
+                if len(found) == limit:
+                    break
+        if len(found) == limit or (searched.count >= limit and not connection.capabilities.browse):
+            position = f"message {searched.count} of {display_name(queue)}"
+            echo(f"the search stopped at {position}; to see more, raise --limit of dead-letters list", err=True)
+        if len(found) == limit:
             break
-    if len(messages) == limit or (searched >= limit and not connection.capabilities.browse):
-        echo(
-            f"the search stopped at message {searched} of {destination.address}; to see more, raise --limit of dead-letters list",
-            err=True,
-        )
     if not connection.capabilities.browse and not connection.capabilities.release_without_count:
         echo("this broker cannot browse: the messages were received and requeued, which counts as a delivery", err=True)
-    return messages
+    return found
 
 
 # -- commands: retry and drop ---------------------------------------------------------------------------------------------
@@ -168,7 +160,7 @@ def selection_options(command: Any) -> Any:
     """Add the arguments and options that `retry` and `drop` share."""
     for option in (
         click.option("--limit", type=click.IntRange(min=1), metavar="N", help="Only the first N matching messages."),
-        click.option("--all", "everything", is_flag=True, help="All dead letters on the queue."),
+        click.option("--all", "everything", is_flag=True, help="All dead letters."),
         click.argument("ids", metavar="[ID]...", nargs=-1),
     ):
         command = option(command)
@@ -180,14 +172,6 @@ def selection_options(command: Any) -> Any:
 @click.option("--to", metavar="DESTINATION", help="Send to this destination instead of the original one.")
 @click.option("--delay", metavar="SECONDS", default="0", callback=read_seconds, help="Delivery delay.")
 @click.option("--edit", is_flag=True, help="Edit each body in $EDITOR first.")
-@click.option(
-    "--history",
-    cls=SettingOption,
-    metavar="URL",
-    envvar="JMSCLIENT_HISTORY",
-    help="The worker's history; needed for messages from a topic.",
-)
-@namespace_option
 def retry(
     ids: tuple[str, ...],
     *,
@@ -210,24 +194,27 @@ def retry(
     not be requeued.
     """
     letter_filter = _check_selection(DeadLetterFilter(ids=ids, **criteria), everything)
-    target = None if to is None else _physical_destination(to)
-    with (
-        open_connection(url, "dead-letters retry") as connection,
-        _select_messages(connection, queue, letter_filter, limit) as (letters, messages),
-        _TriggerHistory(history, namespace) as trigger_history,
-    ):
-        to_retry = [message for message in messages if not edit or _edit_body(message)]
-        not_requeued = len(messages) - len(to_retry)
-        for result in DeadLetterRetry(letters=letters, to_trigger=trigger_history.park_for_trigger, target=target, delay=delay).run(
-            to_retry
-        ):
-            id_ = result.message.message_id
-            if result.problem is not None:
-                not_requeued += 1
-                echo(f"{id_} remains a dead letter: {result.problem}", err=True)
-            else:
-                echo(f"{id_} was requeued {'for its trigger' if result.target is None else f'on {result.target.address}'}")
-    return _EXIT_FAILURE if not_requeued else 0
+    target = None if to is None else physical_destination(to)
+    with open_connection(url, "dead-letters retry") as connection, _TriggerHistory(history, namespace) as trigger_history:
+        queues, not_requeued = ErrorQueues(connection, queue, history, namespace), 0
+        with _select_messages(connection, queues, letter_filter, limit) as selection:
+            progress = Progress("requeueing", sum(len(messages) for _, _, messages in selection))
+            for _, letters, messages in selection:
+                to_retry = [message for message in messages if not edit or _edit_body(message)]
+                not_requeued += len(messages) - len(to_retry)
+                retrying = DeadLetterRetry(letters=letters, to_trigger=trigger_history.park_for_trigger, target=target, delay=delay)
+                for result in progress.track(retrying.run(to_retry)):
+                    not_requeued += result.problem is not None
+                    _print_result(result)
+    return _EXIT_FAILURE if not_requeued or queues.incomplete else 0
+
+
+def _print_result(result: RetryResult) -> None:
+    id_ = result.message.message_id
+    if result.problem is not None:
+        echo(f"{id_} remains a dead letter: {with_display_names(result.problem)}", err=True)
+    else:
+        echo(f"{id_} was requeued {'for its trigger' if result.target is None else f'on {display_name(result.target)}'}")
 
 
 class _TriggerHistory(ExitStack):
@@ -274,19 +261,33 @@ def drop(
     limit: int | None,
     url: str | None,
     queue: str | None,
+    history: str | None,
+    namespace: str,
     yes: bool,
     **criteria: Any,
-) -> None:
-    """Delete dead letters. Shows the count and asks for confirmation first."""
+) -> int:
+    """Delete dead letters. Shows the count and asks for confirmation first.
+
+    With --yes, a trigger's own error destination is searched only for IDs, or if --queue names it.
+    """
     letter_filter = _check_selection(DeadLetterFilter(ids=ids, **criteria), everything)
-    with (
-        open_connection(url, "dead-letters drop") as connection,
-        _select_messages(connection, queue, letter_filter, limit) as (letters, messages),
-    ):
-        if messages and not yes:
-            click.confirm(f"Delete {len(messages)} message{'' if len(messages) == 1 else 's'} permanently?", abort=True, err=True)
-        letters.drop(messages)
-        echo(*(f"{message.message_id} was deleted" for message in messages))
+    with open_connection(url, "dead-letters drop") as connection:
+        queues = ErrorQueues(connection, queue, history, namespace)
+        if yes and not ids:  # A script must not delete more because a worker has recorded another error destination.
+            queues.keep_only_default()
+        with _select_messages(connection, queues, letter_filter, limit) as selection:
+            total = sum(len(messages) for _, _, messages in selection)
+            if total and not yes:
+                if len(queues.queues) > 1:
+                    echo(*(f"{len(found)} on {display_name(source)}" for source, _, found in selection), err=True)
+                click.confirm(f"Delete {total} message{'' if total == 1 else 's'} permanently?", abort=True, err=True)
+            progress = Progress("deleting", total)
+            for _, letters, messages in selection:
+                for start in range(0, len(messages), TRANSACTION_SIZE):
+                    letters.drop(group := messages[start : start + TRANSACTION_SIZE])
+                    echo(*(f"{message.message_id} was deleted" for message in group))
+                    progress.advance(len(group))
+    return _EXIT_FAILURE if queues.incomplete else 0
 
 
 def _check_selection(letter_filter: DeadLetterFilter, everything: bool) -> DeadLetterFilter:
@@ -298,32 +299,35 @@ def _check_selection(letter_filter: DeadLetterFilter, everything: bool) -> DeadL
 
 @contextmanager
 def _select_messages(
-    connection: Connection, queue: str | None, letter_filter: DeadLetterFilter, limit: int | None
-) -> Iterator[tuple[DeadLetterQueue, list[Message]]]:
-    """Yield the open queue and the selected messages.
+    connection: Connection, queues: ErrorQueues, letter_filter: DeadLetterFilter, limit: int | None
+) -> Iterator[list[tuple[Destination, DeadLetterQueue, list[Message]]]]:
+    """Yield each queue that has selected messages, both as a name and opened, together with those messages.
 
-    The messages are hidden from other consumers, unless the queue is browsed. Raises ClickException if the queue or a requested id
-    does not exist.
+    The messages are hidden from other consumers, unless the queue is browsed. Raises ClickException if no queue exists, or if a
+    requested id does not.
     """
-    destination = _dead_letter_queue(connection, queue)
-    if is_missing_queue(connection, destination):
-        raise click.ClickException(f"there is no {destination.address}")
-    with DeadLetterQueue(connection, destination) as letters:
-        messages = letters.find(letter_filter, limit)
-        if missing := letter_filter.missing(messages) if limit is None else []:
-            raise click.ClickException(f"not on {destination.address}, so nothing was done: {', '.join(missing)}")
-        if not messages:
-            echo(f"there is no such message on {destination.address}", err=True)
-        yield letters, messages
+    existing = [queue for queue in queues.queues if not is_missing_queue(connection, queue)]
+    if not existing:
+        raise click.ClickException(f"there is no queue {queues}")
+    selection, progress = [], Progress("searching")
+    selected: list[Message] = []
 
+    def is_selected(message: Message) -> bool:
+        progress.advance()
+        return letter_filter(message)
 
-def _dead_letter_queue(connection: Connection, name: str | None) -> Destination:
-    if name is not None:
-        return _physical_destination(name)
-    destination = core_of(connection).transport.error_destination
-    if destination is None:
-        raise ConfigurationError("this broker has a separate dead letter queue for each queue: name it with --queue")
-    return destination
+    with ExitStack() as stack:
+        for queue in existing:
+            with queues.reading(queue):
+                letters = stack.enter_context(DeadLetterQueue(connection, queue))
+                if messages := letters.find(is_selected, None if limit is None else limit - len(selected)):
+                    selection.append((queue, letters, messages))
+                    selected += messages
+        if missing := letter_filter.missing(selected) if limit is None else []:
+            raise click.ClickException(f"not on {queues}, so nothing was done: {', '.join(missing)}")
+        if not selected:
+            echo(f"there is no such message on {queues}", err=True)
+        yield selection
 
 
 def _edit_body(message: Message) -> bool:
@@ -372,5 +376,7 @@ def _summary(message: Message) -> dict[str, Any]:
     }
 
 
-def _cell(value: Any) -> str:
-    return "-" if value is None else str(value)[:MAX_ERROR_LENGTH]
+def _cell(column: str, value: Any) -> str:
+    if value is None:
+        return "-"
+    return (display_name(value) if column in ("from", "queue") else str(value))[:MAX_ERROR_LENGTH]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from jmsclient.destination import Destination, Queue
+from jmsclient.destination import EXCHANGE_PREFIXES, Destination, Queue
 from jmsclient.errors import InvalidDestinationError, JmsClientError, MessageFormatError
 from jmsclient.history.contract import ParkedMessage
 from jmsclient.jms.connection import Connection
@@ -29,6 +29,11 @@ def is_missing_queue(connection: Connection, destination: Destination) -> bool:
     except JmsClientError:  # for example, the user lacks permission to read statistics
         return False
     return False
+
+
+def can_hold_messages(address: str) -> bool:
+    """Return whether the address names a queue, as opposed to a topic or a RabbitMQ exchange."""
+    return address.startswith("queue:") and not address.removeprefix("queue:///").startswith((*EXCHANGE_PREFIXES, "/dlx/"))
 
 
 def parked_message(parked: ParkedMessage) -> Message:

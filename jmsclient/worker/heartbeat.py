@@ -7,9 +7,12 @@ removes its status when it stops. The status of a killed worker remains until it
 from __future__ import annotations
 
 import json
+import math
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
+from itertools import product
 from typing import TypedDict
 
 from cachetools import FIFOCache
@@ -18,6 +21,7 @@ from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import JmsClientError
 from jmsclient.events import emit
 from jmsclient.history.notices import NoticeBoard
+from jmsclient.worker.error_destinations import record_error_destination
 from jmsclient.worker.status import OperatorRequest, ProcessStatus, ReportingRun, apply_request, run_id, status_of
 
 HEARTBEATS, REQUESTS = "heartbeats.1", "requests.1"
@@ -32,6 +36,8 @@ WATCHED_INTERVAL = 1.0
 STATUS_TTL = 600.0
 """Seconds for which the last status of a killed worker is kept."""
 STOP_TIMEOUT = 1.0
+RECORD_INTERVAL = 3600.0
+"""Seconds after which the worker records its error destinations again, because a history may lose notices."""
 
 
 class HeartbeatRecord(TypedDict):
@@ -66,6 +72,7 @@ class Heartbeat:
         self._results: FIFOCache[str, str] = FIFOCache(100)
         self._posted_boards: set[NoticeBoard] = set()
         self._failing_boards: set[NoticeBoard] = set()
+        self._recorded_at = -math.inf
         self._stopped = SYSTEM_CLOCK.wakeup()
         self._thread = threading.Thread(target=self._run, name="jmsclient-heartbeat", daemon=True)
         if interval and self._boards:
@@ -79,11 +86,23 @@ class Heartbeat:
 
     def _run(self) -> None:
         watched = [True]
+        self._record_error_destinations()
         while not self._stopped.wait(min(WATCHED_INTERVAL, self._interval) if any(watched) else self._interval):
             watched = [self._send_heartbeat(board) for board in self._boards]
+            self._record_error_destinations()
         for board in self._posted_boards:
             with suppress(JmsClientError):  # the status will expire instead
                 board.post(HEARTBEATS, self._run_id, "", 0.0)
+
+    def _record_error_destinations(self) -> None:
+        if time.monotonic() - self._recorded_at < RECORD_INTERVAL:
+            return
+        declarations = [trigger.declaration for trigger in list(self._worker_run.triggers.values())]
+        destinations = {declaration.error_destination for declaration in declarations if declaration.error_destination is not None}
+        with suppress(JmsClientError):  # the next heartbeat reports the outage and tries again
+            for board, destination in product(self._boards, destinations):
+                record_error_destination(board, destination)
+            self._recorded_at = time.monotonic()
 
     def _send_heartbeat(self, board: NoticeBoard) -> bool:
         """Execute new operator requests and post a heartbeat. Return whether a console is being viewed or has posted a request."""

@@ -86,7 +86,7 @@ def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     assert table.count("KeyError") == 3
     shown = failed("dead-letters", "show", letters[0]["id"], "--url", STORE)
     assert shown.returncode == 0, shown.stderr
-    for text in ("bad 1", "KeyError", "queue:///orders", "failed_run"):
+    for text in ("bad ", "KeyError", "orders", "failed_run"):
         assert text in shown.stdout
     message = json.loads(failed("dead-letters", "show", letters[0]["id"], "--url", STORE, "--format", "json").stdout)
     assert (message["message_id"], message["properties"]["JMS_jmsclient_error_type"]) == (letters[0]["id"], "KeyError")
@@ -95,7 +95,7 @@ def test_listed_dead_letters_run_once_after_retry(failed: CommandLine) -> None:
     result = failed("dead-letters", "retry", "--all", "--url", STORE)
     assert (result.returncode, result.stdout.splitlines()) == (
         0,
-        [f"{letter['id']} was requeued on queue:///orders" for letter in letters],
+        [f"{letter['id']} was requeued on orders" for letter in letters],
     )
     worker.wait_for("booked", 3)
     worker.signal(signal.SIGTERM)
@@ -109,8 +109,9 @@ def test_filters_and_ids_select_the_dead_letters(failed: CommandLine) -> None:
     assert list_dead_letters(failed, "--limit", "1", "--reason", "KeyError") == [first]
     assert list_dead_letters(failed, "--reason", "ValueError") == list_dead_letters(failed, "--before", "1h") == []
     assert list_dead_letters(failed, "--since", "1h", "--reason", "handler_failed") == [first, second, third]
+    body = json.loads(failed("dead-letters", "show", second["id"], "--url", STORE, "--format", "json").stdout)["body"]
     assert failed("dead-letters", "retry", second["id"], "--to", "aside", "--url", STORE).returncode == 0
-    assert failed("browse", "aside", "--url", STORE).stdout == "bad 2\n"
+    assert failed("browse", "aside", "--url", STORE).stdout == f"{body}\n"
     assert failed("dead-letters", "drop", "--since", "1h", "--limit", "1", "--yes", "--url", STORE).returncode == 0
     assert list_dead_letters(failed) == [third]
     missing = failed("dead-letters", "retry", third["id"], second["id"], "--url", STORE)
@@ -125,7 +126,7 @@ def test_retry_with_edit_changes_the_body(failed: CommandLine) -> None:
     editor.chmod(0o755)
     result = failed("dead-letters", "retry", first["id"], "--edit", "--url", STORE, EDITOR=str(editor), VISUAL="")
     assert result.returncode == 0, result.stderr
-    assert "booked mended 1" in run_worker(failed, bug=True, until="booked")
+    assert "booked mended " in run_worker(failed, bug=True, until="booked")
     unchanged = failed("dead-letters", "retry", second["id"], "--edit", "--url", STORE, EDITOR="true", VISUAL="")
     assert (unchanged.returncode, unchanged.stdout) == (1, "")
     assert "nothing was saved" in unchanged.stderr
@@ -157,7 +158,7 @@ def test_dead_letter_without_origin_is_not_retried(jmsclient: CommandLine) -> No
         (["drop", "--all", "--reason", "KeyError"], 2, "select messages by"),
         (["list", "--since", "yesterday"], 2, "'yesterday'"),
         (["show", "ID:none"], 1, "no message 'ID:none'"),
-        (["retry", "ID:none"], 1, "there is no queue:///DLQ"),
+        (["retry", "ID:none"], 1, "there is no queue DLQ"),
     ],
 )
 def test_bad_input_fails_without_creating_the_queue(jmsclient: CommandLine, arguments: list[str], code: int, expected: str) -> None:
@@ -219,3 +220,29 @@ def test_topic_dead_letter_is_retried_only_by_its_trigger(jmsclient: CommandLine
     assert worker.wait_for_exit() == 0
     assert "noted" not in worker.text()
     assert list_dead_letters(jmsclient) == []
+
+
+def test_commands_find_the_triggers_own_error_destinations(jmsclient: CommandLine) -> None:
+    """The stopped worker left one name in its history, and the settings give another."""
+    own = APP.format(url=STORE, bug=True).replace("concurrency=2", 'error_destination="orders.failed"')
+    jmsclient.write("app.py", own)
+    for queue, body in (("orders", "bad 1"), ("orders", "bad 2"), ("DLQ", "shared"), ("mails.failed", "mail")):
+        assert jmsclient("send", queue, body, "--url", STORE).returncode == 0
+    worker = jmsclient.start("run", "app:worker", "--log-level", "error")
+    worker.wait_for("began", 2)
+    worker.signal(signal.SIGTERM)
+    assert worker.wait_for_exit() == 0
+    settings = {"JMSCLIENT_URL": STORE, "JMSCLIENT_HISTORY": "sqlite:history.db"}
+    jmsclient.write("jmsclient.toml", '[triggers.mails]\nerror_destination = "mails.failed"\n')
+    letters = json_lines(jmsclient("dead-letters", "list", "--format", "json", **settings).stdout)
+    assert [letter["queue"] for letter in letters] == ["queue:///DLQ", "queue:///mails.failed", *["queue:///orders.failed"] * 2]
+    table = jmsclient("dead-letters", "list", "--limit", "3", **settings).stdout
+    assert (table.count("orders.failed"), table.count("queue:///")) == (1, 0)
+    assert "bad 1" in jmsclient("dead-letters", "show", letters[2]["id"], **settings).stdout
+    assert jmsclient("dead-letters", "retry", letters[2]["id"], **settings).returncode == 0
+    unattended = jmsclient("dead-letters", "drop", "--all", "--yes", **settings)
+    assert unattended.stdout == f"{letters[0]['id']} was deleted\n"
+    assert "orders.failed is left unchanged" in unattended.stderr
+    confirmed = jmsclient("dead-letters", "drop", "--all", stdin=b"y\n", **settings)
+    assert "1 on mails.failed\n1 on orders.failed\nDelete 2 messages" in confirmed.stderr
+    assert confirmed.stdout.count("was deleted") == 2

@@ -54,8 +54,8 @@ def test_list_prints_one_table_row_per_message(parked: CommandLine) -> None:
     head, *rows = result.stdout.splitlines()
     assert head.split() == ["trigger", "id", "reason", "count", "age", "copies"]
     assert [row.split()[:4] for row in rows] == [
-        ["queue:///orders", "order-17", "abandoned", "2"],
-        ["queue:///orders", "order-[18]", "abandoned", "2"],
+        ["orders", "order-17", "abandoned", "2"],
+        ["orders", "order-[18]", "abandoned", "2"],
         ["billing", "order-17", "abandoned", "2"],
     ]
 

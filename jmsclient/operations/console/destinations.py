@@ -15,9 +15,10 @@ from dataclasses import dataclass, fields
 from functools import partial
 from typing import TypeVar
 
-from jmsclient.destination import EXCHANGE_PREFIXES, TemporaryQueue, TemporaryTopic
+from jmsclient.destination import TemporaryQueue, TemporaryTopic
 from jmsclient.errors import ConnectionLostError, InvalidDestinationError, JmsClientError, RequestTimeoutError
 from jmsclient.jms.connection import Connection, core_of
+from jmsclient.operations.browse import can_hold_messages
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.text import Json, short_name
 from jmsclient.transport.administration import DestinationStatistics, PendingByKind
@@ -114,7 +115,7 @@ class DestinationMetrics:
             [trigger for status in statuses for trigger in status["triggers"]],
         )
         self.consumed |= {address for trigger in triggers for address in trigger["destinations"]}
-        self.errors |= {address for trigger in triggers if _is_queue(address := trigger["error_destination"] or "")}
+        self.errors |= {address for trigger in triggers if can_hold_messages(address := trigger["error_destination"] or "")}
         return previous_addresses != (self.consumed, self.errors)
 
     def error_queues(self, connection: Connection) -> frozenset[str]:
@@ -181,10 +182,6 @@ class DestinationMetrics:
             return row | {"pending_by_kind": {}, "rate_in": None, "rate_out": None, "chart": None}
         kinds = {kind: count for kind in _PENDING_KINDS if (count := getattr(statistics.pending_by_kind, kind))}
         return row | {"pending_by_kind": kinds} | self._charts[address].add(statistics, time.monotonic())
-
-
-def _is_queue(address: str) -> bool:
-    return address.startswith("queue:") and not address.removeprefix("queue:///").startswith((*EXCHANGE_PREFIXES, "/dlx/"))
 
 
 def _statistics(connection: Connection, address: str) -> DestinationStatistics:

@@ -1,0 +1,79 @@
+"""Finds the queues that the `dead-letters` commands search."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from jmsclient.cli.in_doubt import open_store
+from jmsclient.cli.output import echo
+from jmsclient.destination import Destination, display_name, parse_destination
+from jmsclient.errors import ConfigurationError, ConnectionLostError, InvalidDestinationError, JmsClientError
+from jmsclient.jms.connection import Connection, core_of
+from jmsclient.jms.settings.destinations import DestinationSettings
+from jmsclient.operations.browse import can_hold_messages
+from jmsclient.system.migration import without_migration
+from jmsclient.worker.error_destinations import recorded_error_destinations
+from jmsclient.worker.trigger_tables import TriggerTables
+
+_NO_DEFAULT = "this broker has a separate dead letter queue for each queue: name it with --queue"
+
+
+class ErrorQueues:
+    """The queue that `--queue` names, or else the broker's dead letter queue and the triggers' own error destinations.
+
+    The triggers' destinations come from the settings and from the history. The constructor raises ConfigurationError if it finds no
+    queue.
+    """
+
+    def __init__(self, connection: Connection, name: str | None, history: str | None, namespace: str) -> None:
+        self._default = core_of(connection).transport.error_destination if name is None else physical_destination(name)
+        self.incomplete = False
+        """Whether a queue exists but could not be read."""
+        own = [*_from_settings(), *_from_history(history, namespace)] if name is None else []
+        by_address = {} if self._default is None else {self._default.address: self._default}
+        self.queues = list((by_address | {queue.address: queue for queue in own if can_hold_messages(queue.address)}).values())
+        if not self.queues:
+            raise ConfigurationError(_NO_DEFAULT)
+
+    def __str__(self) -> str:
+        return " or ".join(map(display_name, self.queues))
+
+    def keep_only_default(self) -> None:
+        """Leave out the triggers' own error destinations, and say so. Raises ConfigurationError if no queue remains."""
+        if self._default is None:
+            raise ConfigurationError(_NO_DEFAULT)
+        echo(*(f"{display_name(queue)} is left unchanged; name it with --queue" for queue in self.queues[1:]), err=True)
+        del self.queues[1:]
+
+    @contextmanager
+    def reading(self, queue: Destination) -> Iterator[None]:
+        """Report an error from one of several queues, so that the command continues with the others."""
+        try:
+            yield
+        except JmsClientError as error:
+            if len(self.queues) == 1 or isinstance(error, ConnectionLostError):
+                raise
+            self.incomplete |= not isinstance(error, InvalidDestinationError)
+            echo(f"{display_name(queue)} was not searched: {error}", err=True)
+
+
+def physical_destination(name: str) -> Destination:
+    """Parse a destination, and map it to the physical name from the settings file, because dead letters record physical names."""
+    return DestinationSettings.read().resolve(parse_destination(name))
+
+
+def _from_history(url: str | None, namespace: str) -> list[Destination]:
+    if not url or url.startswith("memory:"):
+        return []
+    try:
+        with without_migration("history"), open_store(url, namespace) as history:
+            return [] if history.notices is None else recorded_error_destinations(history.notices)
+    except JmsClientError as error:
+        echo(f"the history cannot name the triggers' own error destinations: {error}", err=True)
+        return []
+
+
+def _from_settings() -> list[Destination]:
+    tables = TriggerTables()
+    return [tables.destinations.resolve(entry.value) for entry in tables.values if entry.key == "error_destination"]

@@ -1,0 +1,68 @@
+"""Tests `jmsclient in-doubt decide --all`: its filters, preview and progress (TR-34)."""
+
+import click
+import pytest
+
+from jmsclient.cli.main import main
+from jmsclient.history import open_history
+
+ORDERS = "queue:///orders"
+
+
+@pytest.fixture
+def history(tmp_path, monkeypatch):
+    monkeypatch.setenv("JMSCLIENT_HISTORY", url := f"sqlite:{tmp_path / 'history.db'}")
+    with open_history(url) as opened:
+        for trigger, id_, reason in ((ORDERS, "a", "abandoned"), (ORDERS, "b", "timeout"), ("mail", "c", "abandoned")):
+            opened.park(trigger, id_, source="uuid", token="t", envelope=b"", reason=reason)
+        yield opened
+
+
+def undecided(history):
+    return "".join(sorted(message.id for message in history.in_doubt()))
+
+
+@pytest.mark.parametrize(
+    ("options", "remaining"),
+    [
+        ("", ""),
+        ("--trigger orders", "c"),
+        ("--reason abandoned", "b"),
+        ("--trigger orders --reason abandoned --since 1h", "bc"),
+        ("--before 1h", "abc"),
+        ("--source JMSMessageID", "abc"),
+        ("--dry-run", "abc"),
+    ],
+)
+def test_filters_select_the_messages_to_decide(history, options, remaining):
+    assert main(["in-doubt", "decide", "--all", "--new", "--yes", *options.split()]) == 0
+    assert undecided(history) == remaining
+
+
+def test_only_previewed_messages_that_are_still_undecided_are_decided(history, monkeypatch, capsys):
+    def confirm(*_, **__):
+        assert "to decide as duplicate: 1 of orders (timeout)" in capsys.readouterr().out
+        history.decide(ORDERS, "a", "new", "bob", source="uuid")
+        history.park(ORDERS, "d", source="uuid", token="t", envelope=b"", reason="timeout")
+
+    monkeypatch.setattr(click, "confirm", confirm)
+    monkeypatch.setattr("jmsclient.cli.progress.INTERVAL", 0.0)
+    assert main(["in-doubt", "decide", "--all", "--duplicate"]) == 0
+    assert undecided(history) == "d"
+    assert history.get(ORDERS, "a").decision == "new"
+    assert capsys.readouterr().err == "skipping 1 that changed after the preview\ndeciding: 1 of 2\ndeciding: 2 of 2\n"
+
+
+@pytest.mark.parametrize(
+    ("arguments", "expected"),
+    [
+        ("--new", "either IDs or --all"),
+        ("a --all --new", "either IDs or --all"),
+        ("a --new --reason timeout", "cannot be combined with IDs"),
+        ("--all --send-again --yes", "add --reason send_in_doubt"),
+    ],
+)
+def test_unclear_selection_decides_nothing(history, capsys, arguments, expected):
+    assert main(["in-doubt", "decide", *arguments.split()]) != 0
+    assert expected in capsys.readouterr().err
+    assert undecided(history) == "abc"
