@@ -143,6 +143,18 @@ class MemoryOutbox(OutboxStore):
                 state.in_order = False
             self._drop_if_empty(message.queue, state)
 
+    def held(self, queue: OutboxQueue) -> list[Row]:
+        with self._lock:
+            by_key = self._queues.get(queue, _Queue()).held
+            return sorted((position, key, record.envelope) for key in by_key for position, record in by_key[key].items())
+
+    def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
+        with self._lock:
+            state = self._queues.get(queue, _Queue())
+            for records in (state.refused, *state.held.values()):
+                for position in records.keys() & envelopes.keys():
+                    records[position] = records[position]._replace(envelope=envelopes[position])
+
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         with self._lock:
             return {trigger: heap[0][0] for trigger, heap in self._delayed.items() if trigger in triggers}

@@ -15,6 +15,8 @@ from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple
 
+from jmsclient.errors import UnsupportedFeatureError
+
 APPLICATION = ""
 """The trigger name under which application code stores its messages. No real trigger can have this name."""
 BATCH_MESSAGES = 1000
@@ -127,6 +129,14 @@ class OutboxStore(ABC):
     @abstractmethod
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         """Requeue a refused message at its old position, or delete it. Release the messages that were held behind it."""
+
+    def held(self, queue: OutboxQueue) -> list[Row]:
+        """List the messages that wait behind a refused message."""
+        return []
+
+    def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
+        """Replace the envelopes at these positions in one step. Only refused and held messages are changed."""
+        raise UnsupportedFeatureError(f"{type(self).__name__} cannot change a message's destination")
 
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         """Return the earliest due time of each member of `triggers` that has delayed messages. Cheap enough to poll."""

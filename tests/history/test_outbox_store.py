@@ -139,3 +139,17 @@ def test_due_message_is_held_behind_a_refused_message_with_its_key(history):
 def test_release_of_due_messages_is_limited_in_bytes(history):
     delay(history, padding=BATCH_BYTES, first=1000, second=1000)
     assert history.outbox.release_due(QUEUE.trigger, 2000) == (1 if history.durable else 2)
+
+
+def test_rewrite_changes_only_refused_and_held_messages_and_keeps_their_order(history):
+    store = history.outbox
+    complete(history, "a", "k", "k", "k")
+    positions = [row[0] for row in store.take(QUEUE, "relay", 60)]
+    store.settle(QUEUE, "relay", [], {positions[0]: "missing"})
+    assert drain(store) == []
+    assert store.held(QUEUE) == [(positions[1], "k", b"a1"), (positions[2], "k", b"a2")]
+    for _ in range(2):
+        store.rewrite(QUEUE, {positions[0]: b"\0\xff\n0", positions[1]: b"new1"})
+    store.resolve(*store.refused(QUEUE, 10), retry=True)
+    store.rewrite(QUEUE, {positions[2]: b"too late"})
+    assert drain(store) == [b"\0\xff\n0", b"new1", b"a2"]

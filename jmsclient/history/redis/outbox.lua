@@ -141,6 +141,21 @@ function operations.resolve()
   drop_if_empty()
 end
 
+-- Returns alternating records and positions.
+function operations.held() return call('ZRANGE', held, 0, -1, 'WITHSCORES') end
+
+-- Arguments: alternating positions and envelopes.
+function operations.rewrite()
+  for index = 3, #ARGV, 2 do
+    for _, set in ipairs({refused, held}) do
+      local record = record_at(set, ARGV[index])
+      if record and call('ZADD', set, 'NX', ARGV[index], key_of(record) .. '\n' .. ARGV[index + 1]) == 1 then
+        call('ZREM', set, record)
+      end
+    end
+  end
+end
+
 function operations.count_delayed()
   local result = {}
   for _, destination in ipairs(call('SMEMBERS', delayed_destinations)) do

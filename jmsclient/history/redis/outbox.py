@@ -72,6 +72,13 @@ class RedisOutbox(OutboxStore):
     def resolve(self, message: RefusedMessage, *, retry: bool) -> None:
         self._run("resolve", message.queue, message.position, int(retry))
 
+    def held(self, queue: OutboxQueue) -> list[Row]:
+        rows = self._run("held", queue)
+        return list(map(_row, rows[::2], rows[1::2]))
+
+    def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
+        self._run("rewrite", queue, *chain.from_iterable(envelopes.items()))
+
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         return {trigger: min(due for _, due in counts.values()) for trigger in triggers if (counts := self.count_delayed(trigger))}
 

@@ -227,6 +227,18 @@ class SqlOutbox(OutboxStore):
             if message.key:
                 self._run_for_keys(connection, requeue, key, "held", [message.key])
 
+    def held(self, queue: OutboxQueue) -> list[Row]:
+        select = f"SELECT id, order_key, envelope FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = 'held' ORDER BY id"
+        return [(position, key, bytes(envelope)) for position, key, envelope in self._query(select, self._key(*queue))]
+
+    def rewrite(self, queue: OutboxQueue, envelopes: Mapping[int, bytes]) -> None:
+        key = self._key(*queue)
+        update = f"UPDATE jmsclient_outbox SET envelope = ? WHERE {_QUEUE_CONDITION} AND state IN ('refused', 'held') AND id = ?"
+        with self._writing() as connection:
+            _lock(connection, key)
+            for position, envelope in envelopes.items():
+                _run_indexed(connection, update, (envelope, *key, position))
+
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
         states = self._query(f"SELECT name, {_FIRST_DELAYED_STATE} FROM ({_TRIGGERS}) AS unsent", self._key() * 3)
         return {trigger: _due_time(state) for name, state in states if state and (trigger := _unescape(name)) in triggers}
