@@ -4,6 +4,7 @@ import asyncio
 import io
 import json
 import os
+from functools import partial
 
 import pytest
 from asgiref.sync import async_to_sync
@@ -92,6 +93,26 @@ def test_writes_and_sends_commit_with_the_history(jms, worker, action, call_coun
     assert [message.properties["JMS_jmsclient_error_type"] for message in jms.dead_letters] == ([error] if error else [])
     assert (Order.objects.count(), len(jms.sent("out"))) == ((0, 0) if error else (1, 2))
     assert (len(calls), jms.in_doubt) == (call_count, [])
+
+
+@pytest.mark.parametrize("outbox", [False, True])
+def test_batch_commits_and_sends_without_its_failed_message(jms, worker, outbox):
+    calls = []
+
+    @worker.trigger("in", batch=3, batch_wait=5, outbox=outbox)
+    def handle(amounts: list[str], deliveries: list[Delivery], atomic: HistoryTransaction):
+        calls.append(amounts)
+        for cents, delivery in zip(amounts, deliveries, strict=True):
+            Order.objects.create(cents=cents)
+            transaction.on_commit(partial(delivery.send, "out", cents))
+            if cents == "2":
+                delivery.fail(ValueError())
+
+    for cents in "123":
+        jms.send("in", cents)
+    jms.run(worker)
+    assert [[message.body for message in messages] for messages in (jms.sent("out"), jms.dead_letters)] == [["1", "3"], ["2"]]
+    assert (calls, sorted(Order.objects.values_list("cents", flat=True))) == ([["1", "2", "3"], ["1", "3"]], [1, 3])
 
 
 def test_concurrent_handlers_skip_duplicates_and_close_their_connections(jms, worker):

@@ -1,0 +1,208 @@
+"""Tests batches in a `HistoryTransaction`: the messages commit together, and one that fails leaves no writes (TR-48)."""
+
+import logging
+import sqlite3
+import threading
+from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
+from uuid import uuid4
+
+import psycopg
+import pytest
+import sqlalchemy
+
+from jmsclient import ConfigurationError, Delivery, Message, Middleware, Retry, TransientError, Worker
+from jmsclient.history import HistoryTransaction, SqlHistory
+from jmsclient.history.sql.drivers import run
+from jmsclient.testing import ScriptedBackend
+from jmsclient.transport.contract import Verb
+from tests.support.recorded import named, verbs
+from tests.support.waiting import TIMEOUT, wait_until
+
+pytestmark = pytest.mark.rule("TR-48")
+
+QUEUE, INVOICES, ERRORS = "queue:///orders", "queue:///invoices", "queue:///errors"
+ORDERS = ["a", "b", "c", "d"]
+OTHERS = ["a", "c", "d"]
+SERVERS = [pytest.param(kind, marks=pytest.mark.real) for kind in ("psycopg", "sqlalchemy")]
+on_servers = pytest.mark.parametrize("shop", SERVERS, indirect=True)
+
+
+class Shop:
+    """A database with a table of orders, and a worker whose handler books batches of them."""
+
+    def __init__(self, backend, source):
+        self.backend, self.table, self.calls = backend, f"orders_{uuid4().hex}", []
+        self.connect = getattr(source, "connect", source)
+        self.history = SqlHistory(source, namespace=self.table, operation_timeout=TIMEOUT)
+        self.execute(f"CREATE TABLE {self.table} (name VARCHAR(9) PRIMARY KEY)")
+
+    def execute(self, statement, values=()):
+        with closing(self.connect()) as connection:
+            rows = run(connection, statement, values).rows
+            connection.commit()
+        return rows
+
+    @property
+    def booked(self):
+        return sorted(name for (name,) in self.execute(f"SELECT name FROM {self.table}"))
+
+    def sent(self, queue):
+        return [content.body() for content in self.backend.waiting(queue)]
+
+    def process(self, then=lambda deliveries, connection: None, *, messages=None, until=lambda: True, **settings):
+        """Run a worker until it has settled the orders. Its handler books them, sends invoices and calls `then`."""
+        worker = Worker(self.backend.url, history=self.history)
+
+        @worker.trigger(QUEUE, batch=len(ORDERS), batch_wait=TIMEOUT, error_destination=ERRORS, **settings)
+        def book(orders: list[str], transaction: HistoryTransaction, deliveries: list[Delivery]):
+            self.calls.append("".join(orders))
+            for order, delivery in zip(orders, deliveries, strict=True):
+                run(transaction.connection, f"INSERT INTO {self.table} VALUES (?)", (order,))
+                delivery.send(INVOICES, order)
+            then(dict(zip(orders, deliveries, strict=True)), transaction.connection)
+
+        self.backend.deliver(QUEUE, messages or [order(name) for name in ORDERS])
+        with worker:
+            wait_until(lambda: len(self.backend.settlements) >= len(ORDERS) and until())
+
+
+def order(name, body=None):
+    return Message(body or name, properties={"uuid": name})
+
+
+@pytest.fixture(params=["sqlite", *SERVERS])
+def shop(request, tmp_path):
+    with ScriptedBackend() as backend, ExitStack() as stack:
+        if request.param == "sqlite":
+            source = partial(sqlite3.connect, tmp_path / "shop.db", TIMEOUT)
+        elif request.param == "psycopg":
+            source = partial(psycopg.connect, request.getfixturevalue("postgresql_url"))
+        else:
+            source = sqlalchemy.create_engine(request.getfixturevalue("postgresql_url").replace(":", "+psycopg:", 1))
+            stack.callback(source.dispose)
+        shop = Shop(backend, source)
+        stack.enter_context(shop.history)
+        yield shop
+
+
+def fail_b(deliveries, connection):
+    if "b" in deliveries:
+        deliveries["b"].fail(ValueError("bad order"))
+
+
+def raise_for_b(deliveries, connection):
+    if "b" in deliveries:
+        raise ValueError("bad order")
+
+
+def test_messages_commit_together_with_their_entries(shop):
+    seen = []
+    shop.process(lambda *_: seen.append((shop.booked, shop.history.statistics())))
+    assert seen == [([], {"processing": 4})]
+    assert (shop.booked, shop.sent(INVOICES), shop.history.statistics()) == (ORDERS, ORDERS, {"completed": 4})
+    assert verbs(shop.backend) == [Verb.ACCEPT] * 4
+
+
+@pytest.mark.parametrize("outbox", [False, True])
+@pytest.mark.parametrize(("failure", "calls"), [(fail_b, ["abcd", "acd"]), (raise_for_b, ["abcd", *ORDERS])])
+def test_failed_message_leaves_no_writes_and_the_others_complete_once(shop, events, failure, calls, outbox):
+    shop.process(failure, outbox=outbox, until=lambda: len(shop.sent(INVOICES)) >= 3)
+    assert (shop.calls, shop.booked, shop.sent(INVOICES), shop.sent(ERRORS)) == (calls, OTHERS, OTHERS, ["b"])
+    warnings = [event for event in named(events, "batch_rolled_back") if event.level == logging.WARNING]
+    assert len(warnings) == (failure is raise_for_b)
+
+
+def test_constraint_violation_fails_only_its_message(shop):
+    shop.execute(f"INSERT INTO {shop.table} VALUES ('b')")
+    shop.process()
+    assert (shop.booked, shop.sent(INVOICES), shop.sent(ERRORS)) == (ORDERS, OTHERS, ["b"])
+
+
+def test_unreadable_body_does_not_roll_the_batch_back(shop):
+    shop.process(messages=[order(name, b"\xff" if name == "b" else name) for name in ORDERS])
+    assert (shop.calls, shop.booked, shop.sent(ERRORS)) == (["acd"], OTHERS, [b"\xff"])
+
+
+def test_rerun_uses_up_no_retry(shop):
+    def fail_twice(deliveries, connection):
+        if len(deliveries) > 1 or shop.calls.count(*deliveries) == 1:
+            raise TransientError
+
+    shop.process(fail_twice, retry=Retry(times=1, first=0.001))
+    assert (sorted(shop.calls), shop.booked, shop.sent(ERRORS)) == (sorted(["abcd", *ORDERS * 2]), ORDERS, [])
+
+
+def test_middleware_that_suppresses_an_error_drops_only_the_failed_message(shop):
+    class Forgiving(Middleware):
+        @contextmanager
+        def around_handler(self, call):
+            with suppress(ValueError):
+                yield
+
+    shop.process(raise_for_b, middleware=[Forgiving()])
+    assert (shop.booked, shop.sent(ERRORS), shop.history.statistics()) == (OTHERS, [], {"completed": 4})
+
+
+def test_messages_without_an_entry_commit_with_the_others(shop):
+    shop.backend.deliver(QUEUE, ["a"], persistent=False)
+    shop.process(fail_b, messages=[order(name) for name in "bcd"], non_persistent="bypass")
+    assert (shop.calls, shop.booked, shop.history.statistics()) == (["abcd", "acd"], OTHERS, {"completed": 3})
+
+
+@on_servers
+def test_message_that_another_worker_took_over_does_not_run_again(shop):
+    def take_over_b(deliveries, connection):
+        if "b" in deliveries:
+            update = "UPDATE jmsclient_entries SET token = 'other', state = 'completed' WHERE namespace = ? AND id = 'b'"
+            shop.execute(update, (shop.table,))
+
+    shop.process(take_over_b, outbox=True, until=lambda: len(shop.sent(INVOICES)) >= 3)
+    assert (shop.calls, shop.booked, shop.sent(INVOICES), shop.sent(ERRORS)) == (["abcd", "acd"], OTHERS, OTHERS, [])
+
+
+@on_servers
+def test_lost_connection_reruns_the_batch(shop):
+    def disconnect_once(deliveries, connection):
+        if len(shop.calls) == 1:
+            run(connection, "SELECT pg_terminate_backend(pg_backend_pid())")
+
+    shop.process(disconnect_once)
+    assert (shop.booked, shop.sent(INVOICES), shop.sent(ERRORS)) == (ORDERS, ORDERS, [])
+
+
+@on_servers
+def test_deferred_constraint_fails_only_its_message(shop):
+    shop.execute(f"CREATE TABLE {shop.table}_lines (name VARCHAR(9) REFERENCES {shop.table} DEFERRABLE INITIALLY DEFERRED)")
+
+    def add_orphan_for_b(deliveries, connection):
+        if "b" in deliveries:
+            run(connection, f"INSERT INTO {shop.table}_lines VALUES ('x')")
+
+    shop.process(add_orphan_for_b)
+    assert (shop.booked, shop.sent(ERRORS)) == (OTHERS, ["b"])
+
+
+@on_servers
+def test_hanging_message_is_parked_and_its_locks_do_not_block_the_others(shop, events):
+    released = threading.Event()
+    try:
+        shop.process(lambda deliveries, _: "b" in deliveries and released.wait(TIMEOUT), timeout=2)
+    finally:
+        released.set()
+    wait_until(lambda: len(named(events, "handler_ended_late")) == 5)
+    assert (shop.booked, shop.sent(INVOICES)) == (OTHERS, OTHERS)
+    assert [(parked.id, parked.reason) for parked in shop.history.in_doubt()] == [("b", "timeout")]
+
+
+def test_history_that_completes_one_message_per_transaction_is_refused(tmp_path):
+    class SingleHistory(SqlHistory):
+        batch_transactions = False
+
+    def book(orders: list[str], transaction: HistoryTransaction): ...
+
+    with SingleHistory(partial(sqlite3.connect, tmp_path / "shop.db")) as history:
+        worker = Worker("embedded:", history=history)
+        worker.trigger(QUEUE, batch=2)(book)
+        with pytest.raises(ConfigurationError, match="SingleHistory cannot complete a batch"):
+            worker.start()
