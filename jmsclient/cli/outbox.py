@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,7 @@ from jmsclient.cli.setting_options import SettingOption, namespace_option
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, MessageFormatError
 from jmsclient.history.contract import NO_LIMIT
-from jmsclient.history.outbox import OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage
+from jmsclient.history.outbox import DelayedMessage, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of
 from jmsclient.outbox.application import open_database
@@ -28,6 +29,9 @@ from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
 from jmsclient.worker.shutdown import Signals
+
+MAX_LISTED_DELAYED = 1000
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 @click.group()
@@ -97,22 +101,29 @@ def run_relay(url: str | None, database: str | None, namespace: str) -> int:
 def show_backlog(database: str | None, namespace: str, form: str) -> None:
     """Show the number and age of unsent messages."""
     with _open_outbox(database, namespace) as store:
-        rows = [asdict(backlog) | {"age": round(backlog.age, 1)} for backlog in _backlog(store)]
-        columns = ("trigger", "destination", "waiting", "refused", "held", "age")
+        backlogs = [backlog for trigger in store.triggers() for backlog in store.backlog_with_delayed(trigger, SYSTEM_CLOCK.wall())]
+        rows = [asdict(backlog) | {"age": round(backlog.age, 1)} for backlog in backlogs]
+        columns = ("trigger", "destination", "waiting", "refused", "held", "age", "delayed")
         _print_rows(rows, columns, form, f"the outbox of namespace {namespace} is empty")
         _print_other_namespaces(store)
 
 
 @outbox.command("list")
+@click.option("--delayed", is_flag=True, help=f"List the next {MAX_LISTED_DELAYED} delayed messages instead.")
 @table_option
 @_store_options
-def list_refused(database: str | None, namespace: str, form: str) -> None:
+def list_refused(database: str | None, namespace: str, form: str, *, delayed: bool) -> None:
     """List the messages that the broker refused. JSON includes their contents."""
     with _open_outbox(database, namespace) as store:
-        rows = [_describe(message) for message in _refused_messages(store)]
-        _print_rows(
-            rows, ("trigger", "destination", "uuid", "key", "reason"), form, f"no message is set aside in namespace {namespace}"
-        )
+        columns = ("trigger", "destination", "uuid", "key")
+        if delayed:
+            rows = [_describe_delayed(message) for message in _delayed_messages(store)]
+            _print_rows(rows, (*columns, "due"), form, f"no message is delayed in namespace {namespace}")
+        else:
+            rows = [_describe(message) for message in _refused_messages(store)]
+            _print_rows(rows, (*columns, "reason"), form, f"no message is set aside in namespace {namespace}")
+            if store.next_due(store.triggers()):
+                echo("the outbox also has delayed messages (list them with --delayed)", err=True)
         _print_other_namespaces(store)
 
 
@@ -170,11 +181,26 @@ def _refused_messages(store: OutboxStore) -> list[RefusedMessage]:
     return [message for queue in queues for message in store.refused(queue, NO_LIMIT)]
 
 
-def _describe(refused: RefusedMessage) -> dict[str, Any]:
-    fields: dict[str, Any] = {"uuid": f"unreadable-{refused.position}"}
+def _delayed_messages(store: OutboxStore) -> list[DelayedMessage]:
+    messages = [message for trigger in store.triggers() for message in store.delayed(trigger, MAX_LISTED_DELAYED)]
+    return sorted(messages, key=lambda message: message.due)[:MAX_LISTED_DELAYED]
+
+
+def _stored_fields(envelope: bytes) -> dict[str, Any]:
+    """Return the fields of a stored message, or none if it is unreadable."""
     with suppress(MessageFormatError):
-        message = Message.received(read(refused.envelope), 0)
-        fields = fields_of(message) | {"uuid": str(message.properties.get("uuid"))}
+        message = Message.received(read(envelope), 0)
+        return fields_of(message) | {"uuid": str(message.properties.get("uuid"))}
+    return {}
+
+
+def _describe_delayed(delayed: DelayedMessage) -> dict[str, Any]:
+    due = (_EPOCH + timedelta(seconds=delayed.due)).isoformat(timespec="seconds")  # `fromtimestamp` has a lower limit on Windows
+    return (_stored_fields(delayed.envelope) or {"uuid": "unreadable"}) | delayed.queue._asdict() | {"key": delayed.key, "due": due}
+
+
+def _describe(refused: RefusedMessage) -> dict[str, Any]:
+    fields = _stored_fields(refused.envelope) or {"uuid": f"unreadable-{refused.position}"}
     return fields | refused.queue._asdict() | {"key": refused.key, "reason": refused.reason}
 
 

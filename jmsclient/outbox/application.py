@@ -9,6 +9,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import Any, Self, Unpack
 
+from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.coroutines import coroutine_function
 from jmsclient.destination import Destination, parse_destination
 from jmsclient.errors import ConfigurationError
@@ -125,7 +126,7 @@ class Outbox:
         self.store.prepare()
 
     def backlog(self) -> list[OutboxBacklog]:
-        """Count the unsent messages.
+        """Count the unsent messages, including delayed ones.
 
         Returns:
             The counts per destination.
@@ -133,7 +134,7 @@ class Outbox:
         Raises:
             HistoryUnavailableError: The database failed.
         """
-        return self.store.backlog(APPLICATION)
+        return self.store.backlog_with_delayed(APPLICATION, SYSTEM_CLOCK.wall())
 
     def relay(self, connection: Connection) -> Relay:
         """Create a relay that sends this outbox's messages.

@@ -39,6 +39,8 @@ class OutboxMonitor:
         """Whether a query is in progress."""
         self.counted: tuple[WatchedRelay, ...] = ()
         """The relays whose backlogs are up to date."""
+        self.next_due: dict[str, float] = {}
+        """The Unix time at which each trigger's next delayed message is due, as of the last poll."""
         self.outages: dict[object, Standstill] = {}
         """The current store outages, keyed by the monitor or relay that observed them.
 
@@ -108,10 +110,13 @@ class OutboxMonitor:
         self._ended.wake()
 
     def _poll(self, relays: tuple[WatchedRelay, ...]) -> bool:
-        """Wake the relays that have messages, and count their backlogs. Return whether the store responded."""
+        """Wake the relays that have waiting or due messages, and count their backlogs. Return whether the store responded."""
         try:
             self._prepare()
-            waiting = set(self._store.waiting(dict.fromkeys(trigger for relay in relays for trigger in relay.triggers)))
+            triggers = dict.fromkeys(trigger for relay in relays for trigger in relay.triggers)
+            self.next_due = self._store.next_due(triggers)
+            waiting = set(self._store.waiting(triggers))
+            waiting.update(trigger for trigger, due in self.next_due.items() if due <= self._clock.wall())
             for relay in relays:
                 if not waiting.isdisjoint(relay.triggers):
                     relay.wake()

@@ -14,9 +14,9 @@ from uuid import uuid4
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.destination import EXCHANGE_PREFIXES, Destination, parse_destination
 from jmsclient.errors import InvalidDestinationError, MessageFormatError
-from jmsclient.history.commands import Outgoing
+from jmsclient.history.commands import DelayedOutgoing, Outgoing
 from jmsclient.history.contract import MAX_ID_BYTES
-from jmsclient.history.outbox import Row
+from jmsclient.history.outbox import LATEST_DUE, Row
 from jmsclient.instrumentation import instruments
 from jmsclient.jms.sending.outgoing import build_content, with_overrides
 from jmsclient.message import Message, MessageKind, PlainContent, PropertyValue
@@ -55,9 +55,9 @@ class MessageOptions(TypedDict, total=False):
     persistent: bool | None
     priority: int | None
     time_to_live: float | None
-    """The time to live in seconds, counted from when the relay sends the message."""
+    """The time to live in seconds, counted from when the relay sends the message, and so from after any delay."""
     delivery_delay: float | None
-    """The delivery delay in seconds, counted from when the message is stored."""
+    """The delivery delay in seconds, counted from when the message is stored. The relay keeps the message until then."""
 
 
 def new_content(destination: Destination, body: object, options: Mapping[str, Any]) -> PlainContent:
@@ -71,8 +71,15 @@ def new_content(destination: Destination, body: object, options: Mapping[str, An
     return build_content(message, destination=destination, message_id=f"ID:{uuid4()}", now=SYSTEM_CLOCK.wall(), **send_options)
 
 
-def to_record(destination: Destination, content: PlainContent, key: object) -> Outgoing:
-    """Add a `uuid` and the current trace context to a message that lacks them, and encode it."""
+def to_record(destination: Destination, content: PlainContent, key: object, *, store_delays: bool = True) -> Outgoing:
+    """Add a `uuid` and the current trace context to a message that lacks them, and encode it.
+
+    With `store_delays`, the delivery time moves from the message to the record. A relay whose clock is behind then cannot ask the
+    broker for the rest of the delay, which the broker might refuse.
+    """
+    if store_delays and (due := content.delivery_time) is not None:
+        content.delivery_time = None
+        return DelayedOutgoing.of(to_record(destination, content, key), min(due, LATEST_DUE))
     assert content.message_id is not None
     content.add_properties({"uuid": content.message_id.removeprefix("ID:")})
     if (tracer := instruments.tracer) is not None:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import math
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from typing import Self
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
@@ -119,7 +119,7 @@ class Relay:
         """Send the waiting messages and stop.
 
         Args:
-            timeout: Seconds to keep sending. Remaining messages stay in the outbox.
+            timeout: Seconds to keep sending. Remaining messages, and those that are not yet due, stay in the outbox.
         """
         self._stop_at = min(self._stop_at, self._clock.monotonic() + timeout)
         self._wakeup.wake()
@@ -138,8 +138,11 @@ class Relay:
         self._on_failed()
 
     def has_work(self) -> bool:
-        """Return whether messages wait for a destination that is not blocked. Raises HistoryUnavailableError."""
-        return any(queue not in self._retry_at for queue in self._waiting_queues())
+        """Return whether messages are due, or wait for a destination that is not blocked. Raises HistoryUnavailableError."""
+        # Check in this order, so that a message that is released in between is still found.
+        return bool(self._due_triggers(self.store.next_due(self.triggers))) or any(
+            queue not in self._retry_at for queue in self._waiting_queues()
+        )
 
     def __enter__(self) -> Self:
         self.start()
@@ -185,10 +188,11 @@ class Relay:
         return DISCOVERY_INTERVAL if self.trigger is None else None
 
     def _run_round(self) -> bool:
-        """Send one batch from each queue. Return whether any queue got shorter."""
-        progressed = False
+        """Release one batch of due messages, and send one batch from each queue. Return whether any message moved."""
         try:
             self._settle()
+            self._discover_triggers()
+            progressed = self._release_due()
             for queue in self._ready_queues():
                 if self._retry_at.get(queue, -math.inf) <= self._clock.monotonic() < self._stop_at and self._connected():
                     progressed |= self._send_batch(queue)
@@ -199,11 +203,23 @@ class Relay:
         self.monitor.recovered(self)
         return progressed
 
-    def _ready_queues(self) -> list[OutboxQueue]:
-        """Return the queues to send from, and remove the queues that have become empty from `_delayed`."""
+    def _release_due(self) -> bool:
+        """Move due messages to their queues. Return whether there were any."""
+        # The monitor's result saves a query per round. A stopping relay cannot wait for the monitor's next poll.
+        next_due = self.monitor.next_due if self._stop_at == math.inf else self.store.next_due(self.triggers)
+        return sum(self.store.release_due(trigger, self._clock.wall()) for trigger in self._due_triggers(next_due)) > 0
+
+    def _due_triggers(self, next_due: Mapping[str, float]) -> list[str]:
+        now = self._clock.wall()
+        return [trigger for trigger in self.triggers if next_due.get(trigger, math.inf) <= now]
+
+    def _discover_triggers(self) -> None:
         if self.trigger is None and self._clock.monotonic() >= self._next_discovery_at:
             self.triggers = sorted({*self.triggers, *self.store.triggers()})
             self._next_discovery_at = self._clock.monotonic() + DISCOVERY_INTERVAL
+
+    def _ready_queues(self) -> list[OutboxQueue]:
+        """Return the queues to send from, and remove the queues that have become empty from `_delayed`."""
         queues = self._waiting_queues()
         for empty_queue in self._delayed.difference(queues):
             self._delayed.remove(empty_queue)

@@ -1,5 +1,6 @@
 """The outbox contract, on every kind of history."""
 
+from concurrent.futures import ThreadPoolExecutor
 from uuid import uuid4
 
 import pytest
@@ -153,3 +154,11 @@ def test_rewrite_changes_only_refused_and_held_messages_and_keeps_their_order(hi
     store.resolve(*store.refused(QUEUE, 10), retry=True)
     store.rewrite(QUEUE, {positions[2]: b"too late"})
     assert drain(store) == [b"\0\xff\n0", b"new1", b"a2"]
+
+
+def test_competing_relays_release_each_message_once(history):
+    names = [f"m{number}" for number in range(200)]
+    delay(history, **dict.fromkeys(names, 1000))
+    with ThreadPoolExecutor(3) as pool:
+        assert sum(pool.map(history.outbox.release_due, [QUEUE.trigger] * 3, [2000] * 3)) == 200
+    assert drain(history.outbox) == [name.encode() for name in names]

@@ -123,10 +123,10 @@ def test_paused_destination_neither_blocks_others_nor_consumes_time_to_live(outb
 
 
 @pytest.mark.parametrize(("waited", "remaining"), [(40, 20), (70, 0)])
-def test_time_in_the_outbox_counts_towards_the_delivery_delay(waited, remaining):
+def test_time_in_a_store_without_delays_counts_towards_the_delivery_delay(waited, remaining):
     properties = {"uuid": 'a"\\\n', "city": "Köln"}
     content = new_content(Queue("orders"), "x", {"delivery_delay": 60, "properties": properties})
-    sent = from_record(to_record(Queue("orders"), content, None).envelope, content.timestamp + waited)
+    sent = from_record(to_record(Queue("orders"), content, None, store_delays=False).envelope, content.timestamp + waited)
     assert (sent.delivery_time or sent.timestamp) - sent.timestamp == pytest.approx(remaining)
     assert from_record(to_record(Queue("orders"), sent, None).envelope, 0).properties() == properties
 

@@ -195,7 +195,8 @@ class AmqpSender(Sender):
         self._session.check_open()
         if not self._context.capabilities.delayed_delivery and any(message.delivery_time is not None for message in messages):
             raise UnsupportedFeatureError(
-                f"{self._context.peer.product} does not support delayed delivery; send the message when it is due"
+                f"{self._context.peer.product} does not support delayed delivery; "
+                "send through an outbox (Outbox.send, or outbox=True on a trigger), which keeps the message until it is due"
             )
         ids = [message.message_id or self._assign_id(message) for message in messages]
         size = sum([message.size for message in messages]) + len(messages) * MESSAGE_OVERHEAD_BYTES

@@ -191,7 +191,8 @@ class ProducerCore:
     def _check_delay(self) -> None:
         if not self._context.capabilities.delayed_delivery:
             raise UnsupportedFeatureError(
-                "delivery_delay: this broker does not support delayed delivery; send the message when it is due"
+                "delivery_delay: this broker does not support delayed delivery; "
+                "send through an outbox (Outbox.send, or outbox=True on a trigger), which keeps the message until it is due"
             )
 
     # -- sending from a thread --------------------------------------------------------------------------------------

@@ -10,8 +10,8 @@ from jmsclient.trigger.state.call_record import CallRecord
 from jmsclient.trigger.state.work_item import WorkItem
 
 
-def stage(key_of: OrderKeyFunction, call: CallRecord, items: Sequence[WorkItem]) -> None:
+def stage(key_of: OrderKeyFunction, call: CallRecord, items: Sequence[WorkItem], *, store_delays: bool) -> None:
     """Encode each outgoing message as an outbox row, with the `order_by` key of the received message that caused it."""
     keys = {item.token: key_of(item.arrival) for item in items}
     for message in call.outgoing:
-        message.row = to_record(message.destination, message.content, keys[message.token])
+        message.row = to_record(message.destination, message.content, keys[message.token], store_delays=store_delays)
