@@ -103,5 +103,6 @@ class Deployment:
         """Describe the work that the workers have not finished."""
         remaining = [f"{host.process.name} is busy" for host in self.hosts if host.busy]
         remaining = remaining or self.broker.unconsumed(ignored=(*OUTPUTS, *self.dead_letter_queues))
-        remaining = remaining or [f"the outbox has {entry}" for entry in self.history.store.outbox.backlog(TRIGGER)]
+        outbox = self.history.store.outbox
+        remaining = remaining or [f"the outbox has {entry}" for entry in outbox.backlog_with_delayed(TRIGGER, 0.0)]
         return remaining or [f"{name} is decided and not done" for name in self.history.decided]

@@ -27,7 +27,8 @@ def freeze(deployment: Deployment, host: Host, seconds: float) -> None:
 
 
 def set_clock(deployment: Deployment, host: Host, seconds: float) -> None:
-    host.process.wall_ahead += deployment.world.random.uniform(-86400, 86400)
+    if not deployment.application.config.delivery_delay:  # delays in an outbox need synchronized clocks
+        host.process.wall_ahead += deployment.world.random.uniform(-86400, 86400)
 
 
 def restart(deployment: Deployment, host: Host, seconds: float) -> None:

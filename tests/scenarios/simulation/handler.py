@@ -118,7 +118,7 @@ class Handler:
         elif not hasattr(arguments, "session"):
             for delivery, run in zip(deliveries, call.runs, strict=False):
                 for queue, message in self._outgoing([run]):
-                    delivery.send(queue, message)
+                    delivery.send(queue, message, delivery_delay=self._config.delivery_delay)
         world.fault_point("handler", worker, *(run.name for run in call.runs))
         try:
             yield call
@@ -137,7 +137,7 @@ class Handler:
     def _send_after_commit(self, delivery: Delivery, run: Run) -> None:
         for count, (queue, message) in enumerate(self._outgoing([run])):
             try:
-                delivery.send(queue, message)
+                delivery.send(queue, message, delivery_delay=self._config.delivery_delay)
             except (TransientError, ValueError):  # raised by send middleware, and Django would only log it
                 run.sent_before_error = count
                 return

@@ -15,6 +15,7 @@ from typing import Any
 
 from jmsclient.errors import HistoryUnavailableError, LeaseLostError
 from jmsclient.history.contract import (
+    NO_LIMIT,
     OPERATION_TIMEOUT,
     Completions,
     DocumentHistory,
@@ -25,13 +26,14 @@ from jmsclient.history.contract import (
 from jmsclient.history.entries import KNOWN, Claim, Command, Complete, Entry, Park, Reply, State
 from jmsclient.history.memory import MemoryHistory
 from jmsclient.message.envelope import decode
+from tests.scenarios.simulation.application import TRIGGER
 from tests.scenarios.simulation.middleware import Call
 from tests.scenarios.simulation.network import Pipe
 from tests.scenarios.simulation.orders import order_in
 from tests.scenarios.simulation.scheduler import SimpleQueue
 from tests.scenarios.simulation.world import World
 
-OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting")
+OUTBOX_CALLS = ("prepare", "destinations", "take", "settle", "backlog", "waiting", "next_due", "release_due")
 
 
 class ConstraintError(Exception):
@@ -64,6 +66,7 @@ class HistoryServer:
     def forget(self) -> None:
         """Lose all entries, and mark all later claim replies as cautious."""
         records = [record for queue in self.store.outbox._queues.values() for record in queue.waiting.values()]
+        records += self.store.outbox.delayed(TRIGGER, NO_LIMIT)
         self.forgotten |= {order_in(decode(record.envelope).body()) for record in records}
         self.forgotten |= {order_in(stored.copy.id) for stored in self.store._parked_records(None)}
         positions = self.store.outbox._positions  # on Redis they follow the clock
@@ -110,7 +113,7 @@ class SimulatedHistory(DocumentHistory):
         self._world = world
         self._server = server
         self._losses = 0
-        self.outbox = SimpleNamespace(**{name: partial(self._request_outbox, name) for name in OUTBOX_CALLS})
+        self.outbox = SimpleNamespace(supports_delays=True, **{name: partial(self._request_outbox, name) for name in OUTBOX_CALLS})
 
     def exchange(self, commands: Sequence[Command]) -> list[Reply]:
         world, worker = self._world, self._world.scheduler.current.process
@@ -174,7 +177,7 @@ class SimulatedHistory(DocumentHistory):
         """Do nothing, because there is no real connection."""
 
     def _request_outbox(self, name: str, *arguments: Any) -> Any:
-        if name in ("take", "settle"):
+        if name in ("take", "settle", "release_due"):
             self._world.fault_point("send", self._world.scheduler.current.process, "outbox", name)
         return self._request(lambda: getattr(self._server.store.outbox, name)(*arguments))
 

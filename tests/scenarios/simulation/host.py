@@ -101,7 +101,8 @@ class Host:
         world = self._world
         self._starts += 1
         self.process = Process(f"{self.name}:{self._starts}", monotonic_ahead=world.random.uniform(10, 1e5))
-        self.process.wall_ahead += world.random.uniform(-1200, 1200)
+        if not self._application.config.delivery_delay:  # delays in an outbox need synchronized clocks
+            self.process.wall_ahead += world.random.uniform(-1200, 1200)
         self.process.frozen_until = world.scheduler.now + after
         self.pending_commands = 1  # starting counts as a command
         self._commands = SimpleQueue(world.scheduler)

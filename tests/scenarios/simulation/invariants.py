@@ -233,6 +233,15 @@ def outbox_sends_once_per_order(state: FinalState) -> Iterator[str]:
         yield f"{state.repeated} messages were repeated"
 
 
+def delayed_messages_are_not_early(state: FinalState) -> Iterator[str]:
+    """Check that the relay sends no message before its delay has passed (TR-81)."""
+    if delay := state.config.delivery_delay:
+        started = {run.name: run.started + state.deployment.world.servers.wall_ahead for run in state.application.runs}
+        for message in (message for messages in state.outputs for message in messages):
+            if (waited := message.header("timestamp") - started[message.body()]) < delay - 0.001:
+                yield f"a message of {message.body()} was sent after {waited:.3f} s"
+
+
 def only_failures_are_dead_letters(state: FinalState) -> Iterator[str]:
     """Check that only handler errors dead-letter a message as failed, and a lost connection or a stop does not (TR-45)."""
     if state.refusal_fails_transaction():
@@ -334,6 +343,7 @@ INVARIANTS = (
     batches_send_in_order,
     sends_pass_through_middleware,
     outbox_sends_once_per_order,
+    delayed_messages_are_not_early,
     only_failures_are_dead_letters,
     in_doubt_has_a_cause,
     order_is_kept,

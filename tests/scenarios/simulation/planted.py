@@ -156,6 +156,13 @@ PLANTED = {
         "sends_match_run_outcome",
         {**SENDING, **RECORDING, "outbox": True, "history_unavailable": "suspend", "middleware": ("suppress",)},
     ),
+    "outbox-ignores-the-delay": PlantedFault(
+        "outbox.records:to_record",
+        "min(due, LATEST_DUE)",
+        "0.0",
+        "delayed_messages_are_not_early",
+        {**SENDING, **RECORDING, "outbox": True, "history_unavailable": "suspend", "delivery_delay": 8.0},
+    ),
     # Bugs that the simulation found.
     "suppressed-middleware-error-sends": PlantedFault(
         "trigger.execution.middleware_chain:_fail_on_error",

@@ -52,6 +52,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
     "handler": (0.1, None, ("decorated", "async middleware")),
     "parameter": (0.5, None, ("body", "message only", "session", "session", "transaction", "transaction", "transaction")),
     "sends": (0.4, 1, (3,)),
+    "delivery_delay": (0.4, None, (0.5, 8.0)),
     "oversized": (0.15, 0.0, (0.25,)),
     "on_commit": (0.3, False, (True,)),
     "abandoned": (0.05, "ask", ("retry",)),
@@ -68,7 +69,7 @@ FEATURES: dict[str, tuple[float, Any, tuple[Any, ...]]] = {
 
 Each feature is rare, because many features at once would hide each other's bugs. `sends` is the number of messages per queue.
 `oversized` is the fraction of runs whose messages the broker refuses permanently. With `on_commit`, a commit callback sends the
-messages.
+messages. `delivery_delay` applies to the messages that go through an outbox.
 """
 
 EXEMPT = {
@@ -133,5 +134,7 @@ def _fit_handler(config: SimpleNamespace) -> None:
         config.outputs = config.outputs or 1  # only its messages show whether a transaction has committed
     if config.outbox or config.parameter in ("session", "transaction") or not config.outputs:
         config.oversized = 0.0
+    if not config.outbox:
+        config.delivery_delay = None
     config.on_commit &= config.parameter == "transaction"
     config.commits = config.transacted or config.parameter == "transaction"
