@@ -147,7 +147,7 @@ def test_middleware_that_suppresses_an_error_drops_only_the_failed_message(shop)
 def test_messages_without_an_entry_commit_with_the_others(shop):
     shop.backend.deliver(QUEUE, ["a"], persistent=False)
     shop.process(fail_b, messages=[order(name) for name in "bcd"], non_persistent="bypass")
-    assert (shop.calls, shop.booked, shop.history.statistics()) == (["abcd", "acd"], OTHERS, {"completed": 3})
+    assert (shop.booked, shop.sent(ERRORS), shop.history.statistics()) == (OTHERS, ["b"], {"completed": 3})
 
 
 @on_servers
