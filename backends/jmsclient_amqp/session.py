@@ -32,7 +32,7 @@ from jmsclient_amqp.links.redelivering_receiver import RedeliveringReceiver
 from jmsclient_amqp.links.releasing_receiver import ReleasingReceiver
 from jmsclient_amqp.links.sender import AmqpSender
 from jmsclient_amqp.links.stream_receiver import StreamReceiver
-from jmsclient_amqp.links.subscriptions import SubscriptionRemoval
+from jmsclient_amqp.links.subscriptions import SubscriptionRemoval, check_definition
 from jmsclient_amqp.links.transaction import AmqpTransaction
 
 EMPTY_FRAME_DELAY: Final = 0.02
@@ -85,6 +85,8 @@ class AmqpSession(TransportSession):
             raise UnsupportedFeatureError(f"no_local: {self._context.peer.product} cannot filter out a connection's own messages")
         outcome = default_outcome(spec.default_outcome) if spec.pre_settled else ACCEPTED
         source = self._source_queue(spec, deadline)
+        if spec.keep_existing and source is None:
+            check_definition(self._context, self, spec, deadline)
         receiver: AmqpReceiver
         if source is not None and (source.type == "stream" or spec.destination.offset is not None):
             receiver = StreamReceiver(self._context, self, spec, sink, source)

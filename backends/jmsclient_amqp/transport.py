@@ -28,6 +28,7 @@ from jmsclient.events import emit
 from jmsclient.message import Content
 from jmsclient.transport.administration import Administration
 from jmsclient.transport.contract import Backend, Endpoint, Peer, Transport, TransportListener
+from jmsclient.transport.openings import ClientIdInUseError
 from jmsclient.transport.probe import ProbeReport, ProbeRequest
 from jmsclient_amqp.administration.dead_letter_routes import DeadLetterRoutes
 from jmsclient_amqp.administration.queue_check import QueueCheck
@@ -136,6 +137,8 @@ class AmqpTransport(Transport):
         except RequestTimeoutError as error:
             text = f"{peer} stopped responding after authentication ({error}); it may be overloaded or stopped, so check its log"
             raise RequestTimeoutError(text) from error
+        except ClientIdInUseError:
+            raise
         except ConnectionLostError as error:
             if self._settings.vhost and not self.product_name:  # RabbitMQ 4 refuses a virtual host by dropping the connection
                 name = self._settings.vhost.removeprefix(RABBITMQ_VHOST)

@@ -41,8 +41,8 @@ def distribute_triggers(worker: Worker, processes: int) -> list[list[str]]:
 
 def _single_process_reason(arguments: Mapping[str, Any]) -> str | None:
     history = arguments["history"]
-    if any(isinstance(destination, Topic) for destination in destinations_of(arguments)):
-        return "each process would get every message of its topic; use a queue to run it in all processes"
+    if arguments.get("subscription") is None and any(isinstance(destination, Topic) for destination in destinations_of(arguments)):
+        return "each process would get every message of its topic; set subscription= to run it in all processes"
     if arguments.get("order_by"):
         return (
             f"it orders messages by key; to run it in all processes, replace order_by={arguments['order_by']!r} with ordered=False"

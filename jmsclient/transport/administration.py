@@ -119,6 +119,18 @@ class MessageHolder:
 
 
 @dataclass(frozen=True, kw_only=True, slots=True)
+class SubscriptionInfo:
+    """A durable subscription as `Administration.subscriptions` lists it. Values that the broker does not report are None."""
+
+    name: str
+    client_id: str | None = None
+    topic: str | None = None
+    """The topic's address."""
+    statistics: DestinationStatistics
+    """The counters of this subscription alone. Its backlog is `messages_current`."""
+
+
+@dataclass(frozen=True, kw_only=True, slots=True)
 class ManagementResult:
     """The result of a move, delete or drain."""
 
@@ -194,6 +206,20 @@ class Administration(ABC):
         Returns:
             The holders, starting with the one whose last delivery is oldest, if known.
         """
+
+    def subscriptions(self, name: str | None = None) -> list[SubscriptionInfo]:
+        """List the durable subscriptions with their backlogs.
+
+        Args:
+            name: Only the subscriptions with this name. RabbitMQ needs it.
+
+        Returns:
+            The subscriptions, in no particular order.
+
+        Raises:
+            UnsupportedFeatureError: The broker does not support the request.
+        """
+        raise UnsupportedFeatureError("this broker does not report its subscriptions")
 
     # -- pausing ----------------------------------------------------------------------------------------------------
 

@@ -60,6 +60,8 @@ class Capabilities:
     """Subscriptions can outlive their consumers."""
     shared_subscriptions: bool = False
     """Several consumers can share a subscription."""
+    verifies_subscriptions: bool = False
+    """The backend applies `ReceiverSpec.keep_existing`."""
     topics: bool = False
     """The broker has topics."""
     commit_takes_delivered: bool = False

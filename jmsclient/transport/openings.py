@@ -23,6 +23,10 @@ class OpeningLostError(ConnectionLostError):
     """The broker closed the connection with an error while several open calls were pending. Any of them may be the cause."""
 
 
+class ClientIdInUseError(ConnectionLostError):
+    """The broker refused the connection, because another connection has its client id. A later attempt may succeed."""
+
+
 class QueueUnavailableError(ResourceAllocationError):
     """The queue exists, but the cluster node that hosts it is down. A later attempt may succeed."""
 

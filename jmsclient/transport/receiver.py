@@ -125,6 +125,8 @@ class ReceiverSpec:
     Its drain returns once all messages that were visible at the start have arrived."""
     name: str | None = None
     """The name of a durable or shared subscription."""
+    keep_existing: bool = False
+    """Whether to raise ConfigurationError instead of replacing a durable subscription that has another topic or selector."""
     no_local: bool = False
     pre_settled: bool = False
     takes_all: bool = False

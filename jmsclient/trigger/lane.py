@@ -14,7 +14,7 @@ from functools import partial
 from typing import Literal
 
 from jmsclient.clock import Clock
-from jmsclient.destination import Persistence, ReadAheadAllowed, Topic
+from jmsclient.destination import Persistence, ReadAheadAllowed
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, JmsClientError
 from jmsclient.events import emit, emit_messages, is_event_enabled
 from jmsclient.history.retention import warn_of_short_history_ttl
@@ -24,7 +24,8 @@ from jmsclient.prefetch.buffer import BufferCounters
 from jmsclient.prefetch.intake import Intake
 from jmsclient.prefetch.losses import loss_emitter
 from jmsclient.transport.capabilities import Capabilities
-from jmsclient.transport.contract import Arrival, Receiver, ReceiverSpec, SubscriptionKind, Transport
+from jmsclient.transport.contract import Arrival, Receiver, Transport
+from jmsclient.transport.failover import FailoverUrls
 from jmsclient.trigger.declaration.binding import takes_async_session
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.async_transaction import AsyncHandlerTransaction
@@ -38,6 +39,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.in_flight import UnseenMessages
 from jmsclient.trigger.state.lane_group import LaneGroup
+from jmsclient.trigger.subscription import receiver_spec, transport_for
 
 OPEN_TIMEOUT = 30.0
 CLOSE_TIMEOUT = 5.0
@@ -61,11 +63,12 @@ class Lane:
         watchdog: InlineWatchdog | None,
         is_first: bool,
         pool_role: Literal["first", "spare"] | None,
+        urls: FailoverUrls | None = None,
     ) -> None:
         """Open the session and the receiver. Errors of the transport propagate.
 
         Only a trigger's first lane (`is_first`) polls for decided copies and calls the monitor. For `pool_role`, see
-        `ReceiverSpec`.
+        `ReceiverSpec`. `urls` are those of `transport`, in case the lane needs a connection of its own.
         """
         self._clock = clock
         self._group = lane_group
@@ -75,6 +78,8 @@ class Lane:
         capabilities.check_destination(declaration.destination)
         _check_timeout(declaration)
         declaration = _with_window(declaration, capabilities)
+        spec = receiver_spec(declaration, capabilities)
+        transport = transport_for(spec, transport, urls, request_timeout)
         self._transaction: HandlerTransaction | None = None
         if declaration.transacted:
             transaction_type = AsyncHandlerTransaction if takes_async_session(declaration.function) else HandlerTransaction
@@ -108,15 +113,7 @@ class Lane:
             sent_settled=takes_all,
             wake_on_every_batch=declaration.order_key is not None or declaration.batch_wait > 0,
         )
-        kind: SubscriptionKind = "topic" if isinstance(declaration.destination, Topic) else "queue"
-        spec = ReceiverSpec(
-            destination=declaration.destination,
-            selector=declaration.selector,
-            kind=kind,
-            takes_all=takes_all,
-            read_ahead=initial_decision.used,
-            pool_role=pool_role,
-        )
+        spec = replace(spec, takes_all=takes_all, read_ahead=initial_decision.used, pool_role=pool_role)
         try:
             receiver = self._session.open_receiver(spec, intake, deadline)
         except BaseException:

@@ -24,6 +24,7 @@ from jmsclient.jms.read_ahead import ReadAhead
 from jmsclient.options import DefaultReadAhead, check_seconds
 from jmsclient.prefetch.buffer import GAUGE_NAMES
 from jmsclient.transport.contract import Transport
+from jmsclient.transport.failover import FailoverUrls
 from jmsclient.trigger.declaration.rates import parse_rate
 from jmsclient.trigger.declaration.spec import GROUP_ID, Declaration
 from jmsclient.trigger.execution.destination_checks import check_destinations
@@ -40,6 +41,7 @@ from jmsclient.trigger.state.lane_group import LaneGroup
 from jmsclient.trigger.state.rate_limiter import RateLimiter
 from jmsclient.trigger.state.stuck_calls import StuckCalls
 from jmsclient.trigger.state.work_item import WorkItem
+from jmsclient.trigger.subscription import log_subscriptions
 
 TriggerState = Literal["enabled", "suspended", "disabled"]
 
@@ -116,6 +118,7 @@ class RunningTrigger:
         watchdog: InlineWatchdog | None = None,
         default_read_ahead: DefaultReadAhead = DefaultReadAhead.UNKNOWN,
         state: TriggerState = "enabled",
+        urls: FailoverUrls | None = None,
     ) -> RunningTrigger:
         """Open the trigger's receivers and start its pipelines. Errors of the transport propagate.
 
@@ -161,6 +164,7 @@ class RunningTrigger:
                 default_read_ahead=default_read_ahead,
                 is_first=number == 0,
                 pool_role=("spare" if number % declaration.concurrency else "first") if is_elastic() else None,
+                urls=urls,
             )
 
         running = cls(
@@ -175,6 +179,7 @@ class RunningTrigger:
         )
         if declaration.order_key is not None:
             _log_order_scope(declaration.name, declaration.order_key)
+        log_subscriptions(declaration, transport.capabilities)
         check_destinations(declaration, transport, clock)
         return running
 

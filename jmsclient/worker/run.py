@@ -30,11 +30,13 @@ from jmsclient.history.registry import open_history
 from jmsclient.outbox.relay import NO_BROKER, STOP_TIMEOUT, Relay
 from jmsclient.settings import LayeredSettings
 from jmsclient.transport.contract import Transport
+from jmsclient.transport.failover import FailoverUrls
 from jmsclient.trigger.declaration.spec import Declaration
 from jmsclient.trigger.execution.watchdog import InlineWatchdog
 from jmsclient.trigger.middleware import Middleware, checked_middleware
 from jmsclient.trigger.pipeline.shutdown import DEFAULT_GRACE
 from jmsclient.trigger.running import RunningTrigger
+from jmsclient.trigger.subscription import check_unique_subscriptions
 from jmsclient.worker.async_host import HostedRun
 from jmsclient.worker.config import WorkerConfig
 from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
@@ -102,6 +104,7 @@ class WorkerRun:
         self._report = StopReport(())
         self._watchdog = InlineWatchdog(name, self._clock)
         self._histories: dict[tuple[str, float], DocumentHistory] = {}
+        self._urls: FailoverUrls | None = None
         self._connector: Connector | None = None
         self._journal: SharedJournal | None = None
         self._lifespan: AbstractContextManager[Any] | None = None
@@ -203,6 +206,7 @@ class WorkerRun:
         for name, definition in definitions.items():
             with tables.citing_origins(definition):
                 declarations.append(self._declaration(name, tables))
+        check_unique_subscriptions(declarations)
         return declarations
 
     def _declaration(self, name: str, tables: TriggerTables) -> Declaration:
@@ -236,7 +240,7 @@ class WorkerRun:
 
     def _connect(self) -> Transport:
         options = self._config.options
-        urls = self._config.broker_urls(options.client_id)
+        urls = self._urls = self._config.broker_urls(options.client_id)
         self._connector = Connector(urls, self, clock=self._clock, timeout=options.request_timeout, name=self._name)
         if self.stopping:  # the stop was requested before the connector existed
             raise StoppedEarly
@@ -294,6 +298,7 @@ class WorkerRun:
             watchdog=self._watchdog,
             default_read_ahead=self._config.options.default_read_ahead,
             state=self._config.initial_states.get(declaration.name, "enabled"),
+            urls=self._urls,
         )
 
     def _start_relay(self, store: OutboxStore, trigger: str) -> Relay:

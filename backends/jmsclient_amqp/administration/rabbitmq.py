@@ -7,19 +7,25 @@ Based on the observed behaviour of RabbitMQ 4.0.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import Any, Final
 
 from jmsclient.destination import Queue, Topic, parse_destination
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, UnsupportedFeatureError
 from jmsclient.selector import compile_selector
-from jmsclient.transport.administration import DestinationStatistics, ManagementResult, checked_ids, checked_target
+from jmsclient.transport.administration import (
+    DestinationStatistics,
+    ManagementResult,
+    SubscriptionInfo,
+    checked_ids,
+    checked_target,
+)
 from jmsclient_amqp.administration.browser import Browser
 from jmsclient_amqp.administration.forwarder import Forwarder
 from jmsclient_amqp.administration.partial import UNKNOWN_STATISTICS, DestinationLike, PartialAdministration
 from jmsclient_amqp.connection.context import AmqpContext
-from jmsclient_amqp.links.rabbitmq.declared_queues import DeclaredQueues, queue_path
+from jmsclient_amqp.links.rabbitmq.declared_queues import TOPIC_ARGUMENT, DeclaredQueues, queue_path
 
 REQUEST_TIMEOUT: Final = 30.0
 """The maximum time in seconds to wait for a response."""
@@ -71,15 +77,16 @@ class RabbitMQAdministration(PartialAdministration):
 
     def statistics(self, destination: DestinationLike) -> DestinationStatistics:
         """Return the numbers of available messages and of consumers. RabbitMQ reports no other statistics."""
-        _, details = self._inspect(destination)
-        return replace(
-            UNKNOWN_STATISTICS,
-            messages_current=int(details["message_count"]),
-            consumers_current=int(details["consumer_count"]),
-            production_paused=False,
-            insertion_paused=False,
-            consumption_paused=False,
-        )
+        return _statistics(self._inspect(destination)[1])
+
+    def subscriptions(self, name: str | None = None) -> list[SubscriptionInfo]:
+        if name is None:
+            raise UnsupportedFeatureError("RabbitMQ does not list its subscriptions over AMQP 1.0: specify a subscription's name")
+        details = self._queues.get_subscription(name, self._deadline())
+        if details is None:
+            return []
+        topic = details.get("arguments", {}).get(TOPIC_ARGUMENT)
+        return [SubscriptionInfo(name=name, topic=topic and Topic(topic).address, statistics=_statistics(details))]
 
     def move(
         self,
@@ -135,3 +142,14 @@ class RabbitMQAdministration(PartialAdministration):
         if details["consumer_count"]:
             raise IllegalStateError(f"delete_destination: {queue.address} has consumers; close them first")
         self._queues.delete(queue.name, self._deadline())
+
+
+def _statistics(details: Mapping[str, Any]) -> DestinationStatistics:
+    return replace(
+        UNKNOWN_STATISTICS,
+        messages_current=int(details["message_count"]),
+        consumers_current=int(details["consumer_count"]),
+        production_paused=False,
+        insertion_paused=False,
+        consumption_paused=False,
+    )

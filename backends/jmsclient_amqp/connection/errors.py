@@ -19,7 +19,7 @@ from jmsclient.errors import (
     ResourceAllocationError,
     UnsupportedFeatureError,
 )
-from jmsclient.transport.openings import OpeningLostError, QueueUnavailableError
+from jmsclient.transport.openings import ClientIdInUseError, OpeningLostError, QueueUnavailableError
 from jmsclient_amqp.engine.errors import MESSAGE_SIZE_EXCEEDED, Condition, EngineError
 
 _FORBIDDEN = ("amqp:unauthorized-access", "amqp:not-allowed")
@@ -137,7 +137,7 @@ def _reason(condition: Condition | None) -> str:
 def open_refused(peer: str, condition: Condition | None, client_id: str | None) -> JmsClientError:
     """Return the error for a connection that the broker closed instead of opening. `client_id` is None if the user set none."""
     if condition is not None and condition.name == "amqp:invalid-field" and client_id is not None:
-        return ConnectionLostError(  # This error is retried, because the client id may soon be free again.
+        return ClientIdInUseError(  # This error is retried, because the client id may soon be free again.
             f"{peer} refused the client id {client_id!r} ({condition}): another connection is using it; "
             "close that connection, or use another id"
         )

@@ -1,15 +1,101 @@
-"""Deletes a durable subscription by attaching and closing a link of its name (AMQP JMS mapping). Runs on the I/O thread."""
+"""Looks up or deletes a durable subscription by attaching a link of its name (AMQP JMS mapping).
+
+The classes run on the I/O thread.
+"""
 
 from __future__ import annotations
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import IllegalStateError, InvalidDestinationError, JmsClientError
+from jmsclient.transport.contract import ReceiverSpec
+from jmsclient.transport.subscriptions import definition_changed, describe_definition
 from jmsclient_amqp.connection.context import AmqpContext, LinkSession
 from jmsclient_amqp.connection.errors import link_refused
 from jmsclient_amqp.connection.link_names import global_link_name
 from jmsclient_amqp.engine.errors import Condition
-from jmsclient_amqp.engine.performatives import Target
+from jmsclient_amqp.engine.performatives import Source, Target
 from jmsclient_amqp.engine.receiving import ReceivingLink
+from jmsclient_amqp.links.termini import selector_of
+from jmsclient_amqp.primitives import symbols
+
+
+def check_definition(context: AmqpContext, session: LinkSession, spec: ReceiverSpec, deadline: float | None) -> None:
+    """Raise ConfigurationError if attaching to a durable subscription would make the broker replace it. Blocks."""
+
+    def begin(future: SignalSafeFuture[Source | None], source: Source | None) -> None:
+        if context.link_names.is_open(str(spec.name)):  # a broker does not replace a subscription that has a consumer
+            future.set_result(None)
+        else:
+            SubscriptionLookup(context, session, spec, source, future)
+
+    def look_up(source: Source | None) -> Source | None:
+        return context.loop.call(begin, deadline, f"looking up subscription {spec.name!r}", source)
+
+    existing, address = look_up(None), context.product.address_format.address(spec.destination)
+    if existing is None:
+        return
+    topic, selector = f"topic {existing.address!r}", selector_of(existing)
+    has_same_topic = existing.address == address
+    if context.product.lookup_names_queue:
+        has_same_topic = look_up(Source(f"{address}::{existing.address}", capabilities=symbols(["topic"]))) is not None
+        topic = spec.destination.address if has_same_topic else "another topic"
+    if not has_same_topic or selector != spec.selector:
+        raise definition_changed(spec, describe_definition(topic, selector))
+
+
+class SubscriptionLookup:
+    """Reads a durable subscription's source by attaching a link with its name and no source, and then detaching that link.
+
+    The future's result is None if the subscription does not exist. The link has no credit, so it receives no messages. With a
+    `source`, the lookup asks for that node instead.
+    """
+
+    def __init__(
+        self,
+        context: AmqpContext,
+        session: LinkSession,
+        spec: ReceiverSpec,
+        source: Source | None,
+        future: SignalSafeFuture[Source | None],
+    ) -> None:
+        self._context = context
+        self._session = session
+        self._subject = f"to look up the subscription {spec.name!r}"
+        self._future = context.track_attach(future, session, self._subject)
+        self._source: Source | None = None
+        self._link_name = context.link_names.acquire(spec)
+        session.add_member(self)
+        desired = () if context.has_client_id else ("shared", "global")
+        self._link = session.handle.receiver(self._link_name, source, Target(self._link_name), desired=desired)
+        self._link.owner = self
+        self._link.durable = True
+
+    def on_event(self) -> None:
+        """Handle an event of the link."""
+        link = self._link
+        if self._source is None and isinstance(link.remote_terminus, Source):
+            self._source = link.remote_terminus
+            link.detach()
+        if link.remote_closed:
+            condition = link.condition
+            is_answered = condition is None or condition.name == "amqp:not-found"
+            self._end(None if is_answered else link_refused(self._subject, condition))
+
+    def lost(self, error: JmsClientError) -> None:
+        """Handle the end of the session or connection."""
+        self._end(error)
+
+    def _end(self, error: JmsClientError | None) -> None:
+        if self._link.owner is not self:
+            return
+        self._link.owner = None
+        self._context.link_names.release(self._link_name)
+        self._session.remove_member(self)
+        self._context.untrack(self._future)
+        if error is None:
+            self._future.set_result(self._source)
+        else:
+            self._future.fail(error)
 
 
 class SubscriptionRemoval:

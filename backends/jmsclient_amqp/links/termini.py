@@ -10,7 +10,7 @@ from typing import Final
 from jmsclient.destination import Destination
 from jmsclient.transport.contract import ReceiverSpec
 from jmsclient_amqp.engine.performatives import DURABLE_NONE, DURABLE_UNSETTLED_STATE, Source, Target
-from jmsclient_amqp.primitives import encode_map, symbol, symbols, text
+from jmsclient_amqp.primitives import Described, encode_map, symbol, symbols, text
 from jmsclient_amqp.products.addresses import terminus_capability
 
 SELECTOR: Final = "jms-selector"
@@ -66,6 +66,12 @@ def _filters(spec: ReceiverSpec, offset: bytes | None) -> bytes | None:
     if spec.no_local:
         filters += (symbol(NO_LOCAL), _NO_LOCAL_FILTER)
     return encode_map(filters) if filters else None
+
+
+def selector_of(source: Source) -> str | None:
+    """Return the selector in a source that the broker has sent, or None. The filter's key differs between clients."""
+    filters = source.filter.values() if isinstance(source.filter, dict) else ()
+    return next((entry.value for entry in filters if isinstance(entry, Described) and isinstance(entry.value, str)), None)
 
 
 def requested_filters(spec: ReceiverSpec) -> frozenset[str]:

@@ -73,6 +73,11 @@ class ProductProfile:
     """Whether the terminus must be marked durable for the queue to survive a broker restart."""
     temporary_destinations: bool = True
     """Whether the broker can create temporary destinations."""
+    lookup_names_queue: bool = False
+    """Whether the broker answers the lookup of a durable subscription with the name of its queue, instead of its topic.
+
+    The topic is then checked by asking for the address `TOPIC::QUEUE`.
+    """
     no_local: bool = True
     """Whether the broker applies the no-local filter. Some brokers confirm the filter and then ignore it."""
     releases_unheard: bool = False
@@ -122,6 +127,7 @@ ARTEMIS: Final = ProductProfile(
         priorities=True,
         topics=True,
         durable_subscriptions=True,
+        verifies_subscriptions=True,
         shared_subscriptions=True,
         administration=True,
     ),
@@ -129,6 +135,7 @@ ARTEMIS: Final = ProductProfile(
     drain_flushes_presettled=True,
     requeues_asynchronously=True,
     queue_check="browse",
+    lookup_names_queue=True,
 )
 BROKER_J: Final = ProductProfile(
     provider="broker-j",
@@ -143,6 +150,7 @@ BROKER_J: Final = ProductProfile(
         selectors=True,
         topics=True,
         durable_subscriptions=True,
+        verifies_subscriptions=True,
         shared_subscriptions=True,
         administration=True,
     ),
@@ -165,7 +173,7 @@ CLASSIC: Final = ProductProfile(
         browse=True,
         selectors=True,
         topics=True,
-        durable_subscriptions=True,
+        durable_subscriptions=True,  # a lookup does not return the selector, so subscriptions cannot be verified
     ),
     dead_letters="ActiveMQ.DLQ",
     dead_letters_non_persistent=False,
@@ -213,6 +221,7 @@ RABBITMQ_4: Final = ProductProfile(
         hidden_moves=False,
         topics=True,
         durable_subscriptions=True,
+        verifies_subscriptions=True,
         shared_subscriptions=True,
         administration=True,
     ),

@@ -20,7 +20,14 @@ from jmsclient.message.conversion import checked_scalar
 from jmsclient.message.json_text import json_type
 from jmsclient.message.wire import check_content_headers
 from jmsclient.options import DefaultReadAhead
-from jmsclient.transport.administration import DestinationStatistics, ManagementResult, MessageHolder, MessageInfo, PendingByKind
+from jmsclient.transport.administration import (
+    DestinationStatistics,
+    ManagementResult,
+    MessageHolder,
+    MessageInfo,
+    PendingByKind,
+    SubscriptionInfo,
+)
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.contract import Outcome, ReceiverSpec, Verb
 from jmsclient_embedded.attach.frames import ProtocolError
@@ -36,6 +43,7 @@ _DATACLASSES = {
         Outcome,
         PendingByKind,
         ReceiverSpec,
+        SubscriptionInfo,
     )
 }
 _ENUMS: dict[str, type[Enum]] = {cls.__name__: cls for cls in (DefaultReadAhead, Verb)}

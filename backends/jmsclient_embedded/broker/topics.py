@@ -7,13 +7,14 @@ consumer (Jakarta Messaging 3.1 sections 4.2 and 8.3).
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from jmsclient.destination import Topic, is_valid_name
 from jmsclient.errors import IllegalStateError, InvalidDestinationError
 from jmsclient.message import Content
 from jmsclient.selector import Selector, compile_selector
 from jmsclient.transport.contract import ReceiverSpec
+from jmsclient.transport.subscriptions import definition_changed, describe_definition
 from jmsclient_embedded.broker.dispatcher import Dispatcher
 from jmsclient_embedded.pauses import Flags
 from jmsclient_embedded.queues.dispatch_queue import DispatchQueue
@@ -131,6 +132,10 @@ class Topics:
         )
         durable = spec.kind in DURABLE_KINDS
         subscription = self._find(client_id, spec.name, durable=durable) if spec.name else None
+        if spec.keep_existing and subscription is not None:
+            existing = subscription.definition
+            if replace(existing, shared=requested.shared) != requested:
+                raise definition_changed(spec, describe_definition(Topic(existing.topic).address, existing.selector))
         if subscription is not None and not self._may_join(subscription, requested):
             self.end(subscription)
             subscription = None

@@ -19,6 +19,7 @@ from jmsclient.transport.administration import (
     MessageInfo,
     PendingByKind,
     QuotaPolicy,
+    SubscriptionInfo,
     checked_ids,
     checked_target,
     oldest_first,
@@ -64,6 +65,21 @@ class EmbeddedAdministration(Administration):
         if isinstance(route, DispatchQueue):
             return replace(_queue_statistics(route), blocked_senders=blocked)
         return replace(_topic_statistics(route), blocked_senders=blocked)
+
+    def subscriptions(self, name: str | None = None) -> list[SubscriptionInfo]:
+        def list_subscriptions() -> list[SubscriptionInfo]:
+            return [
+                SubscriptionInfo(
+                    name=subscription.definition.name,
+                    client_id=subscription.definition.client_id,
+                    topic=subscription.topic.destination.address,
+                    statistics=_queue_statistics(subscription.dispatch_queue),
+                )
+                for subscription in self._broker.topics.subscriptions.values()
+                if subscription.durable and not subscription.ending and name in (None, subscription.definition.name)
+            ]
+
+        return self._call(list_subscriptions)
 
     def reset_statistics(self, destination: DestinationLike) -> None:
         resolved = parse_destination(destination)

@@ -59,6 +59,7 @@ class EmbeddedTransport(Transport):
             priorities=True,
             durable_subscriptions=True,
             shared_subscriptions=True,
+            verifies_subscriptions=True,
             topics=True,
         )
         self._listener = listener

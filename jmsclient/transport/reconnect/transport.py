@@ -226,13 +226,16 @@ class ReconnectingTransport(Transport):
                 except Exception as failure:  # noqa: BLE001  # a bug in a backend must not stop the attempts
                     last_error = failure
                     if self.final_error is None:
-                        self._failures.record(str(endpoint), failure)
+                        self._record_failure(endpoint, failure)
                 else:
                     self._log_when_stable()
                     return
             if step_timeout is not None and self.clock.monotonic() - round_started_at >= step_timeout / 2:
                 step_timeout *= 1.5
         self._give_up(last_error, attempts)
+
+    def _record_failure(self, endpoint: Endpoint, failure: Exception) -> None:
+        self._failures.record(str(endpoint), failure)
 
     def _log_when_stable(self) -> None:
         """If the connection was flapping, wait until it has stayed up long enough, and then log that it is stable."""
@@ -341,10 +344,14 @@ class ReconnectingTransport(Transport):
             self.peer, self.capabilities, self.in_process = transport.peer, transport.capabilities, transport.in_process
             self.error_destination = transport.error_destination
             closers = list(chain.from_iterable(map(ReopenedSession.install, reopened)))
-        if is_reconnect and not self._flapping:
+        if is_reconnect:
+            self._log_reconnect()
+        return closers
+
+    def _log_reconnect(self) -> None:
+        if not self._flapping:
             product = f"{self.peer.product} {self.peer.version}"
             emit("connection", "link_back", f"reconnected to {self._urls}: {product}", level=logging.WARNING)
-        return closers
 
     def _close_quietly(self, close: Callable[[float | None], Any], timeout: float = LOSS_REPORT_TIMEOUT) -> None:
         try:

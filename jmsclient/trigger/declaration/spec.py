@@ -41,6 +41,8 @@ from jmsclient.trigger.middleware import Middleware, is_async_hook
 
 GROUP_ID = "JMSXGroupID"
 _HEADER = re.compile("JMS(?!X|_)")
+_SUBSCRIPTION_NAME = re.compile(r"[\w.-]{1,100}")
+"""The names that every JMS provider must accept, with room for a suffix."""
 HISTORY_TTL = 86400.0
 """The default number of seconds for which a history remembers a message."""
 
@@ -226,8 +228,8 @@ class Declaration:
         if self.subscription is None:
             return
         subject = f"trigger {self.name!r}: subscription={self.subscription!r}"
-        if not isinstance(self.subscription, str) or not self.subscription.strip() or not self.subscription.isprintable():
-            raise ConfigurationError(f"{subject}: expected a name, such as 'billing'")
+        if not isinstance(self.subscription, str) or not _SUBSCRIPTION_NAME.fullmatch(self.subscription):
+            raise ConfigurationError(f"{subject}: expected a name of up to 100 letters, digits, '.', '-' and '_'")
         if not any(isinstance(source, Topic) or source.offset is not None for source in self.destinations):
             raise ConfigurationError(
                 f"{subject} needs a topic, such as 'topic:///{self.destination.name}', or a stream with an offset; "
@@ -236,10 +238,11 @@ class Declaration:
 
     def _check_topic(self) -> None:
         """Reject concurrent transacted handlers on a topic, because each has its own receiver and would get every message."""
-        if self.transacted and self.concurrency > 1 and any(isinstance(source, Topic) for source in self.destinations):
+        has_topic = any(isinstance(source, Topic) for source in self.destinations)
+        if self.transacted and self.concurrency > 1 and has_topic and self.subscription is None:
             raise ConfigurationError(
                 f"trigger {self.name!r}: transacted with concurrency={self.concurrency} on a topic would run each "
-                "message once per handler; use concurrency=1, or a queue"
+                "message once per handler; use concurrency=1, subscription=, or a queue"
             )
 
     def _check_transaction(self) -> None:
@@ -265,6 +268,14 @@ class Declaration:
     def destinations(self) -> tuple[Destination, ...]:
         """All destinations that the trigger consumes."""
         return (self.destination,) if self.join is None else self.join.destinations
+
+    @property
+    def subscriptions(self) -> dict[Topic, str]:
+        """The name of each topic's durable subscription. A subscription has one topic, so a join numbers its further topics."""
+        if self.subscription is None:
+            return {}
+        topics = [source for source in self.destinations if isinstance(source, Topic)]
+        return {topic: f"{self.subscription}.{index + 1}" if index else self.subscription for index, topic in enumerate(topics)}
 
     @property
     def same_transaction(self) -> bool:

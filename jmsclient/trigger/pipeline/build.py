@@ -87,7 +87,9 @@ def build_pipeline(
     )
     suspension = Suspension(context, in_flight, lane_group, capabilities)
     deferred = DeferredMessages(context, in_flight, waker.wake, capabilities().hold_limit)
-    decided = DecidedCopies(context, in_flight, polls=is_first)
+    decided = DecidedCopies(
+        context, in_flight, polls=is_first, can_commit=lambda: transaction is None or not transaction.is_disconnected()
+    )
     flow_control = FlowControl(context, in_flight, capabilities, source.idle_timeout)
     leases = Leases(context, in_flight)
     history_status = HistoryStatus(declaration, in_flight)

@@ -33,8 +33,12 @@ Key = tuple[str, str]
 class DecidedCopies(Receiver):
     """Holds parked copies with a decision until a handler is free. Each arrival's `tag` is its `ParkedMessage`."""
 
-    def __init__(self, context: TriggerContext, in_flight: InFlight, *, polls: bool) -> None:
-        """Create an empty collection. `polls` is whether this lane polls the history, which only one lane of a trigger does."""
+    def __init__(self, context: TriggerContext, in_flight: InFlight, *, polls: bool, can_commit: Callable[[], bool]) -> None:
+        """Create an empty collection. `polls` is whether this lane polls the history, which only one lane of a trigger does.
+
+        A transacted lane leaves the copies to other processes while `can_commit` returns False.
+        """
+        self._can_commit = can_commit
         self._in_flight = in_flight
         self._declaration = context.declaration
         self._history = context.declaration.history if polls else None
@@ -65,7 +69,7 @@ class DecidedCopies(Receiver):
             return
         self._poll_at = now + POLL_INTERVAL
         try:
-            decided = self._poll(self._history)
+            decided = self._poll(self._history) if self._can_commit() else []
         except HistoryUnavailableError:  # the next history exchange detects and reports the outage
             return
         self._waiting = [parked for parked in decided if (parked.id, parked.source) not in self._active]

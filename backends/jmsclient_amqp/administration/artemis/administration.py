@@ -21,6 +21,7 @@ from jmsclient.transport.administration import (
     ManagementResult,
     MessageHolder,
     MessageInfo,
+    SubscriptionInfo,
     checked_ids,
     checked_target,
 )
@@ -66,7 +67,17 @@ class ArtemisAdministration(PartialAdministration):
     def statistics(self, destination: DestinationLike) -> DestinationStatistics:
         parsed = parse_destination(destination)
         queues = self._queues.queues_of(parsed)
+        statistics = self._statistics_of(queues)
+        return replace(statistics, consumption_paused=self._is_paused(parsed)) if isinstance(parsed, Topic) else statistics
 
+    def subscriptions(self, name: str | None = None) -> list[SubscriptionInfo]:
+        return [
+            SubscriptionInfo(name=queue.subscription, topic=queue.destination.address, statistics=self._statistics_of([queue]))
+            for queue in self._queues.durable_subscriptions()
+            if name in (None, queue.subscription)
+        ]
+
+    def _statistics_of(self, queues: list[ListedQueue]) -> DestinationStatistics:
         def total(name: str) -> int:
             return sum(queue.counter(name) for queue in queues)
 
@@ -91,7 +102,7 @@ class ArtemisAdministration(PartialAdministration):
                 paused=0,
             ),
             insertion_paused=False,
-            consumption_paused=self._is_paused(parsed) if isinstance(parsed, Topic) else queues[0].attributes["paused"] == "true",
+            consumption_paused=any(queue.attributes["paused"] == "true" for queue in queues),
         )
 
     def messages(self, destination: DestinationLike, selector: str | None = None, state: str | None = None) -> list[MessageInfo]:

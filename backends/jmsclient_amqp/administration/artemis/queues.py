@@ -50,6 +50,11 @@ class ListedQueue(NamedTuple):
         address = self.attributes["address"]
         return Queue(self.name if address == self.name else f"{address}::{self.name}")
 
+    @property
+    def subscription(self) -> str:
+        """The name of the subscription that this queue holds, preceded by its client id and a dot if it has one."""
+        return self.name.removesuffix(":global").replace("\\.", ".")
+
     def counter(self, name: str) -> int:
         return int(self.attributes[name])
 
@@ -93,6 +98,14 @@ class ArtemisQueues:
         if not entries and not self._control.list_all("listAddresses", "name", destination.name):
             raise InvalidDestinationError(f"there is no topic {destination.address}")
         return [ListedQueue(destination, entry) for entry in entries]
+
+    def durable_subscriptions(self) -> list[ListedQueue]:
+        """Return the queues of all durable subscriptions."""
+        return [
+            ListedQueue(Topic(entry["address"]), entry)
+            for entry in self._control.list_all("listQueues")
+            if entry["routingType"] == "MULTICAST" and entry["durable"] == "true" and entry["internalQueue"] == "false"
+        ]
 
     # -- messages ---------------------------------------------------------------------------------------------------
 

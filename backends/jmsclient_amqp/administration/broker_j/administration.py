@@ -21,6 +21,7 @@ from jmsclient.transport.administration import (
     ManagementResult,
     MessageHolder,
     MessageInfo,
+    SubscriptionInfo,
     checked_ids,
     checked_target,
 )
@@ -128,6 +129,13 @@ class BrokerJAdministration(PartialAdministration):
             insertion_paused=False,
             consumption_paused=False,
         )
+
+    def subscriptions(self, name: str | None = None) -> list[SubscriptionInfo]:
+        return [
+            SubscriptionInfo(name=subscription, client_id=client_id, statistics=self.statistics(Queue(queue)))
+            for queue, client_id, subscription in self._queues.durable_subscriptions()
+            if name in (None, subscription)
+        ]
 
     def reset_statistics(self, destination: DestinationLike) -> None:
         """Set the high-water marks to the current values. Broker-J also resets the totals to 0."""

@@ -65,7 +65,8 @@ class BrokerJControl:
     def call_queue(self, queue: str, operation: str, body: Mapping[str, Any] | None = None, /, **arguments: Any) -> Any:
         """Run an operation on a queue and return the response body. List arguments are sent as JSON."""
         texts = {name: json.dumps(value) if isinstance(value, list) else value for name, value in arguments.items()}
-        return self.request(operation, body, type=QUEUE, index="object-path", key=queue, **texts).body
+        path = queue.replace("/", "\\/")  # the queue of a subscription has slashes in its name
+        return self.request(operation, body, type=QUEUE, index="object-path", key=path, **texts).body
 
     def query(self, kind: str | None, *attributes: str) -> list[dict[str, Any]]:
         """Return these attributes for every object of type `kind`.

@@ -24,6 +24,9 @@ OWNER_PREFIX: Final = "connection-"
 """The prefix that turns Broker-J's connection number into an owner name."""
 STATES: Final = {"Available": "visible", "Held": "delayed", "Acquired": "receive"}
 """Maps Broker-J's message states to this library's states, in the order in which messages are listed."""
+_SUBSCRIPTION_QUEUE: Final = re.compile(r"qpidsub_/(.+?)_/(.+)_/durable")
+_ESCAPES: Final = {"__": "_", "_:": ".", "_O": "(", "_C": ")", "_L": "<", "_R": ">"}
+"""The sequences that stand for special characters in the name of a subscription's queue."""
 _CONNECTION_NAME: Final = re.compile(r"\[(\d+)\] (.*)")
 
 
@@ -52,6 +55,11 @@ class BrokerJQueues:
             Topic(exchange["name"]) for exchange in self._control.query(EXCHANGE, "name") if not exchange["name"].startswith("amq.")
         ]
         return sorted([*map(Queue, self.names()), *topics], key=lambda destination: destination.address)
+
+    def durable_subscriptions(self) -> list[tuple[str, str | None, str]]:
+        """Return the queue name, client id and name of each durable subscription."""
+        matches = filter(None, map(_SUBSCRIPTION_QUEUE.fullmatch, self.names()))
+        return [(match[0], None if match[1] == "_global_" else _unescape(match[1]), _unescape(match[2])) for match in matches]
 
     # -- messages ---------------------------------------------------------------------------------------------------
 
@@ -165,3 +173,7 @@ class BrokerJQueues:
             outcomes=("retry",),
             ends="connection",
         )
+
+
+def _unescape(text: str) -> str:
+    return re.sub("_.", lambda match: _ESCAPES.get(match[0], match[0]), text)

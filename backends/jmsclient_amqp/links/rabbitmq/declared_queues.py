@@ -20,6 +20,7 @@ from jmsclient.destination import Destination, Queue, Topic
 from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.events import emit
 from jmsclient.transport.contract import ReceiverSpec
+from jmsclient.transport.subscriptions import definition_changed
 from jmsclient_amqp.connection.context import AmqpContext, SourceQueue
 from jmsclient_amqp.connection.errors import link_refused, queue_unavailable
 from jmsclient_amqp.links.rabbitmq.bindings import Binding, Bindings
@@ -37,6 +38,8 @@ _SHARED_QUEUE_SETTINGS: Final = {
 
 RabbitMQ 4.3 refuses transient queues, so the queue is durable. The expiry removes a queue that a broker crash left behind.
 """
+TOPIC_ARGUMENT: Final = "jmsclient-topic"
+"""The queue argument that records the topic of a durable subscription, because a client cannot list a queue's bindings."""
 _ALARM_INTERVAL: Final = 0.5
 _CONSUMER_EXIT_TIMEOUT: Final = 2.0
 """Seconds to wait for the broker to remove a subscription's consumer that was just closed or lost its connection."""
@@ -177,9 +180,9 @@ class DeclaredQueues:
         reply = self.request("GET", queue_path(name), None, deadline, f"to inspect queue {name!r}", allowed_statuses=(404,))
         return None if reply.status == 404 else reply.body
 
-    def _create_durable(self, name: str, deadline: float | None) -> Mapping[str, Any]:
+    def _create_durable(self, name: str, deadline: float | None, **arguments: str) -> Mapping[str, Any]:
         try:
-            return self._create(name, {"durable": True, "arguments": self.default_arguments(name)}, deadline)
+            return self._create(name, {"durable": True, "arguments": self.default_arguments(name) | arguments}, deadline)
         except ConfigurationError as error:
             raise ConfigurationError(f"there is no queue {name!r}, and {error}; {self._manual_instructions(name)}") from error
 
@@ -242,20 +245,29 @@ class DeclaredQueues:
     def _ensure_subscription_queue(self, name: str, spec: ReceiverSpec, deadline: float | None) -> Mapping[str, Any]:
         """Return the queue of a named subscription, and declare it if it is missing.
 
-        A queue of the same name that is bound to another topic is replaced, provided that it has no consumers.
+        A queue of the same name that is bound to another topic is replaced, provided that it has no consumers and `spec` allows it.
         """
         durable = spec.kind != "shared"
         queue = self.get_queue(name, deadline)
         if queue is not None:
             has_same_topic = bool(self._bindings.find(Binding(TOPIC_EXCHANGE, spec.destination.name, name), deadline))
+            # The queue is not bound yet if another process is creating it, or died while doing so.
+            created_for = queue.get("arguments", {}).get(TOPIC_ARGUMENT)
+            has_same_topic |= created_for == spec.destination.name
+            if spec.keep_existing and not has_same_topic:
+                raise definition_changed(spec, "another topic" if created_for is None else f"topic {created_for!r}")
             if spec.kind == "durable" or not has_same_topic:
                 self._check_unused(str(spec.name), name, deadline)
             if has_same_topic:
                 return queue
             self.delete(name, deadline)
         if durable:
-            return self._create_durable(name, deadline)
+            return self._create_durable(name, deadline, **{TOPIC_ARGUMENT: spec.destination.name})
         return self._create(name, _SHARED_QUEUE_SETTINGS, deadline)
+
+    def get_subscription(self, name: str, deadline: float | None) -> Mapping[str, Any] | None:
+        """Return the details of a durable subscription's queue, or None if the subscription does not exist."""
+        return self.get_queue(self._names.durable(name, None, deadline), deadline)
 
     def unsubscribe(self, name: str, deadline: float | None) -> None:
         """Delete the queue of a durable subscription. Implements `TransportSession.unsubscribe`."""

@@ -1,0 +1,48 @@
+"""Names the durable subscriptions of triggers, and protects them from being replaced.
+
+Jakarta Messaging replaces a durable subscription that is opened with another topic or selector, and deletes its messages. A trigger
+must not do that. A backend that can read a subscription's definition refuses such a receiver. On any other backend the name
+includes a hash of the definition, so a changed trigger opens another subscription and leaves the old one alone.
+"""
+
+from __future__ import annotations
+
+import hashlib
+
+from jmsclient.destination import Destination
+from jmsclient.errors import ConfigurationError
+from jmsclient.system.shell import quote_argument
+from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.receiver import ReceiverSpec
+
+
+def name_on_broker(name: str, topic: Destination, selector: str | None, capabilities: Capabilities) -> str:
+    """Return the name under which the broker keeps a trigger's subscription."""
+    if capabilities.verifies_subscriptions:
+        return name
+    definition = f"{topic.route}\n{(selector or '').strip()}".encode(errors="surrogatepass")
+    return f"{name}-{hashlib.sha256(definition).hexdigest()[:8]}"
+
+
+def client_id_of(name: str) -> str:
+    """Return the client id that owns a trigger's unshared subscription, unless the worker has a client id of its own."""
+    return f"jmsclient-{name}"
+
+
+def unsubscribe_command(name: str) -> str:
+    """Return the command that deletes a subscription."""
+    return f"jmsclient subscriptions unsubscribe {quote_argument(name, 'NAME')}"
+
+
+def definition_changed(spec: ReceiverSpec, existing: str) -> ConfigurationError:
+    """Return the error for a subscription whose `existing` definition, as text, differs from `spec`."""
+    return ConfigurationError(
+        f"subscription {spec.name!r} exists for {existing}, not for {describe_definition(spec.destination.address, spec.selector)}"
+        ", and changing it would delete its waiting messages. Give the trigger a new subscription name, and let the old "
+        f"version finish the old messages. To delete them instead, run: {unsubscribe_command(str(spec.name))}"
+    )
+
+
+def describe_definition(topic: str, selector: str | None) -> str:
+    """Return a subscription's topic and selector as text."""
+    return f"{topic} with selector {selector!r}" if selector else topic

@@ -1,0 +1,84 @@
+"""Decides how a lane receives from its destination: as a queue consumer, a plain topic consumer or a durable subscriber."""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Iterable
+
+from jmsclient.destination import Topic
+from jmsclient.errors import ConfigurationError, UnsupportedFeatureError
+from jmsclient.events import emit
+from jmsclient.transport.capabilities import Capabilities
+from jmsclient.transport.contract import ReceiverSpec, Transport
+from jmsclient.transport.failover import FailoverUrls
+from jmsclient.transport.reconnect.standby import StandbyTransport
+from jmsclient.transport.subscriptions import name_on_broker
+from jmsclient.trigger.declaration.spec import Declaration
+
+
+def subscriptions_of(declaration: Declaration, capabilities: Capabilities) -> dict[Topic, str]:
+    """Return the broker's name for the durable subscription of each of the trigger's topics."""
+    return {
+        topic: name_on_broker(name, topic, declaration.selector, capabilities) for topic, name in declaration.subscriptions.items()
+    }
+
+
+def receiver_spec(declaration: Declaration, capabilities: Capabilities) -> ReceiverSpec:
+    """Return the source from which a lane receives. Raises UnsupportedFeatureError if the broker cannot provide it."""
+    destination, selector = declaration.destination, declaration.selector
+    if not isinstance(destination, Topic):
+        return ReceiverSpec(destination=destination, selector=selector)
+    if declaration.subscription is None:
+        return ReceiverSpec(destination=destination, selector=selector, kind="topic")
+    subject = f"trigger {declaration.name!r}: subscription={declaration.subscription!r}"
+    if not capabilities.durable_subscriptions:
+        raise UnsupportedFeatureError(
+            f"{subject}, but this broker has no durable subscriptions; consume from a queue that is bound to the topic"
+        )
+    if selector and not capabilities.selectors:
+        raise UnsupportedFeatureError(f"{subject}: this broker does not support selectors; filter in the handler")
+    if declaration.parallel_lanes > 1 and not capabilities.shared_subscriptions:
+        raise UnsupportedFeatureError(
+            f"{subject}: each transacted handler needs a consumer, but this broker allows one per subscription; use concurrency=1"
+        )
+    return ReceiverSpec(
+        destination=destination,
+        selector=(selector or "").strip() or None,
+        kind="shared_durable" if capabilities.shared_subscriptions else "durable",
+        name=subscriptions_of(declaration, capabilities)[destination],
+        keep_existing=capabilities.verifies_subscriptions,
+    )
+
+
+def transport_for(spec: ReceiverSpec, transport: Transport, urls: FailoverUrls | None, timeout: float) -> Transport:
+    """Return the connection for a lane's session. An unshared subscription needs its own, unless the worker has a client id."""
+    if spec.kind != "durable" or urls is None or urls.client_id is not None:
+        return transport
+    return StandbyTransport(str(spec.name), transport, urls, timeout)
+
+
+def check_unique_subscriptions(declarations: Iterable[Declaration]) -> None:
+    """Raise ConfigurationError if two triggers have the same subscription, because each would get only some of its messages."""
+    owners: dict[str, str] = {}
+    for declaration in declarations:
+        for name in declaration.subscriptions.values():
+            if (owner := owners.setdefault(name, declaration.name)) != declaration.name:
+                raise ConfigurationError(
+                    f"triggers {owner!r} and {declaration.name!r} both have subscription={name!r}; give each its own, "
+                    "because a subscription has one topic and delivers each message once"
+                )
+
+
+def log_subscriptions(declaration: Declaration, capabilities: Capabilities) -> None:
+    """Log the trigger's durable subscriptions. If it has a durable history but no subscription, warn of what it will miss."""
+    name = declaration.name
+    for topic, subscription in subscriptions_of(declaration, capabilities).items():
+        text = f"trigger {name!r} consumes the durable subscription {subscription!r} of {topic.address}"
+        emit("trigger", "subscribed", text, trigger=name, destination=topic.address, subscription=subscription)
+    topics = ", ".join(source.address for source in declaration.destinations if isinstance(source, Topic))
+    if topics and declaration.durable and declaration.subscription is None:
+        text = (
+            f"trigger {name!r} misses the messages that are published to {topics} while it is stopped or disconnected, and a "
+            "crash loses those that it has not finished; set subscription='NAME' to have the broker keep them"
+        )
+        emit("trigger", "no_subscription", text, level=logging.WARNING, trigger=name)
