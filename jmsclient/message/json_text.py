@@ -1,6 +1,6 @@
 """Converts Python values to and from JSON text.
 
-It supports the types that a handler's parameter may have (`trigger/declaration/bodies.py`), so a handler can receive what a
+It supports the types that a handler's parameter may have (`message/typed_bodies.py`), so a handler can receive what a
 producer sends.
 """
 

@@ -10,6 +10,7 @@ import builtins
 from collections.abc import Callable, Mapping
 from copy import deepcopy
 from dataclasses import replace
+from functools import lru_cache
 from types import MappingProxyType
 from typing import Any, TypeVar
 
@@ -30,6 +31,7 @@ from jmsclient.message.content import (
 from jmsclient.message.conversion import DELIVERY_COUNT, Int, PropertyValue, V, checked_properties, checked_property, convert
 from jmsclient.message.copy_rules import LARGE_COMPRESSED, LARGE_SIZE, kept_by_forward
 from jmsclient.message.json_text import from_json, json_type
+from jmsclient.message.typed_bodies import convert_content, converter
 from jmsclient.message.wire import ORIGINAL_EXCHANGE, ORIGINAL_ROUTING_KEY
 
 __all__ = [
@@ -48,7 +50,7 @@ __all__ = [
     "kind_of",
 ]
 
-B = TypeVar("B", str, bytes, dict[str, Any], list[Any])
+B = TypeVar("B")
 _NOT_DECODED: Any = object()
 _new = object.__new__  # saves an attribute lookup per message
 # Flags for the read-only parts of a message: content that other messages share, the body, and the properties.
@@ -221,7 +223,8 @@ class Message:
         """Read the body as a given type.
 
         Args:
-            type: str, bytes, dict or list. With dict or list, text is parsed as JSON regardless of its content type.
+            type: str, bytes, dict or list, or a type that a handler can take, such as a dataclass or a pydantic model. Except for
+                str and bytes, text is parsed as JSON regardless of its content type.
 
         Returns:
             The converted body.
@@ -229,6 +232,9 @@ class Message:
         Raises:
             MessageFormatError: The body cannot be read as this type.
         """
+        if type not in (str, bytes, dict, list) and (convert := _cached_converter(type)) is not None:
+            typed_body: B = convert_content(convert, self.content)
+            return typed_body
         body = self._unparsed()
         if isinstance(body, str) and type in (dict, list):
             body = from_json(body)
@@ -477,6 +483,9 @@ class Message:
 
 
 _COPIED_HEADERS = ("content_type", "destination", "timestamp", "expiration", "delivery_time", "correlation_id", "reply_to", "type")
+
+
+_cached_converter: Callable[[Any], Callable[[Any], Any] | None] = lru_cache(maxsize=256)(converter)
 
 
 def _no_body() -> None:

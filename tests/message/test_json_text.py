@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 from jmsclient import Message, MessageFormatError, MessageKind
 from jmsclient.message.content import PlainContent
 from jmsclient.message.json_text import json_type
-from jmsclient.trigger.declaration.bodies import converter
+from jmsclient.message.typed_bodies import converter
 
 
 class Colour(Enum):

@@ -17,7 +17,7 @@ from jmsclient.errors import ConfigurationError
 from jmsclient.history.contract import HistoryTransaction
 from jmsclient.jms.session import Session
 from jmsclient.message import Message
-from jmsclient.trigger.declaration.bodies import body_argument, converter
+from jmsclient.message.typed_bodies import Convert, convert_content, converter
 from jmsclient.trigger.declaration.joins import JoinSpec, set_in_order
 from jmsclient.trigger.delivery import Delivery
 
@@ -278,6 +278,11 @@ def _name(function: Callable[..., Any]) -> str:
     return getattr(function, "__qualname__", repr(function))
 
 
+def body_argument(convert: Convert) -> Callable[[Message, object], Any]:
+    """Return the argument that applies `convert` to a message's body."""
+    return lambda message, _: convert_content(convert, message.content)
+
+
 def _message_argument(message: Message, _: Delivery) -> Message:
     return message
 
@@ -327,6 +332,6 @@ def _plan_argument(
         problem += " (for a method, decorate the bound method)" if name == "self" and annotation is None else ""
         raise ConfigurationError(
             f"handler {_name(function)}: parameter {name!r} {problem}; expected {expected}, "
-            "str, bytes, dict, a dataclass, a msgspec Struct or a pydantic model"
+            "str, bytes, dict, a TypedDict, a dataclass, a msgspec Struct or a pydantic model"
         )
     return body_argument(convert)

@@ -20,8 +20,7 @@ from jmsclient.message.json_text import parse_json
 from jmsclient.message.limits import MessageLimitError
 from jmsclient.system.fork import call_contained
 from jmsclient.transport.contract import Arrival
-from jmsclient.trigger.declaration.binding import bind_key_function
-from jmsclient.trigger.declaration.bodies import body_argument
+from jmsclient.trigger.declaration.binding import bind_key_function, body_argument
 
 KeyFunction = Callable[[Message], str]
 """Returns a message's key. Raises MessageFormatError if it has none, or whatever the application's function raises."""

@@ -11,9 +11,10 @@ from jmsclient import Delivery, Message, MessageFormatError, aio
 from jmsclient.cli.message_format import format_message
 from jmsclient.jms.sending.outgoing import with_overrides
 from jmsclient.message import text_codec
+from jmsclient.message.typed_bodies import converter
 from jmsclient.message.unreadable import UNREADABLE
 from jmsclient.operations.browse import fields_of
-from jmsclient.trigger.declaration.bodies import body_argument, converter
+from jmsclient.trigger.declaration.binding import body_argument
 from jmsclient_amqp.administration.forwarder import encode_forwarded
 from jmsclient_amqp.primitives import NULL, binary, described, encode_list, encode_map, long, symbol, text, timestamp, uint, ulong
 from tests.support.amqp.foreign_messages import copy, data, fields, park, receive, section, send

@@ -1,6 +1,6 @@
-"""Converts a message body to the annotated type of a handler's parameter.
+"""Converts a message body to the annotated type of a handler's parameter, or to the type passed to `Message.get_body`.
 
-The conversion is planned when the trigger is declared, which rejects unresolvable type hints. A mismatch raises
+The conversion is planned once per type, which rejects unresolvable type hints when a trigger is declared. A mismatch raises
 MessageFormatError with the field's name but never its value, to keep bodies out of logs.
 """
 
@@ -17,11 +17,11 @@ from enum import Enum
 from functools import partial, reduce
 from operator import or_
 from types import NoneType, UnionType
-from typing import Annotated, Any, Literal, NotRequired, Required, Union, get_args, get_origin, get_type_hints, is_typeddict
+from typing import Annotated, Any, Literal, NotRequired, Required, Union, get_args, get_origin, get_type_hints
 from uuid import UUID
 
 from jmsclient.errors import ConfigurationError, MessageFormatError
-from jmsclient.message import Message, MessageKind
+from jmsclient.message.content import Content, MessageKind
 from jmsclient.message.json_text import check_json_size, parse_json, to_json
 from jmsclient.message.text_codec import BOM, as_bytes, decode_text
 
@@ -60,12 +60,12 @@ def converter(hint: Any) -> Convert | None:
     """Return a function that converts a body to the annotated type, or None if the type is not supported.
 
     Raises:
-        ConfigurationError: The annotations of a dataclass cannot be resolved.
+        ConfigurationError: The annotations of a dataclass or TypedDict cannot be resolved.
     """
     hint = _resolve_alias(hint)
     if hint in (str, bytes, dict):
         return lambda body: _to_builtin(body, hint)
-    if get_origin(hint) is dict or (dataclasses.is_dataclass(hint) and isinstance(hint, type)):
+    if get_origin(hint) is dict or _is_typed_dict(hint) or (dataclasses.is_dataclass(hint) and isinstance(hint, type)):
         return _body_converter(hint)
     is_union = get_origin(hint) in (Union, UnionType)
     if all(_is_subclass(member, "pydantic", "BaseModel") for member in (get_args(hint) if is_union else (hint,))):
@@ -88,6 +88,11 @@ def _resolve_alias(hint: Any) -> Any:
     """Return the type behind a `type` statement or `Annotated`."""
     hint = getattr(hint, "__value__", hint)
     return get_args(hint)[0] if get_origin(hint) is Annotated else hint
+
+
+def _is_typed_dict(hint: Any) -> bool:
+    """Return whether `hint` is a TypedDict. Unlike `typing.is_typeddict`, this also recognizes those of `typing_extensions`."""
+    return isinstance(hint, type) and issubclass(hint, dict) and hasattr(hint, "__required_keys__")
 
 
 def _is_subclass(hint: Any, library: str, base: str) -> bool:
@@ -114,22 +119,20 @@ def _union_converter(members: tuple[Any, ...]) -> Convert | None:
     return convert_body if len(options) == len(members) else None
 
 
-def body_argument(convert: Convert) -> Callable[[Message, object], Any]:
-    """Return a function that applies `convert` to a message's body.
+def convert_content(convert: Convert, content: Content) -> Any:
+    """Apply `convert` to a message's body.
 
-    If the raw body of a BYTES message cannot be converted, the function decompresses it, decodes it as text and tries again.
+    If the raw body of a BYTES message cannot be converted, decompress it, decode it as text and try again.
     """
-
-    def argument(message: Message, _: object) -> Any:
-        body = message.content.body()
-        try:
-            return convert(body)
-        except MessageFormatError:
-            if not isinstance(body, bytes) or message.kind is not MessageKind.BYTES:
-                raise
-        return convert(decode_text(body, message.content_type, message.content_encoding))
-
-    return argument
+    body = content.body()
+    try:
+        return convert(body)
+    except MessageFormatError:
+        if not isinstance(body, bytes) or content.kind is not MessageKind.BYTES:
+            raise
+    wire = content.wire_details()
+    content_type = (wire and wire.content_type) or content.header("content_type")
+    return convert(decode_text(body, content_type, wire.content_encoding if wire else None))
 
 
 def _to_builtin(body: Any, target: type, parse_float: Convert | None = None) -> Any:
@@ -145,10 +148,8 @@ def _to_builtin(body: Any, target: type, parse_float: Convert | None = None) -> 
             raise MessageFormatError(f"the body is not a JSON object: {error}") from error
         if isinstance(value, dict):
             return value
-        raise MessageFormatError(
-            f"the body is a JSON {'null' if value is None else type(value).__name__}; the handler takes an object"
-        )
-    raise MessageFormatError(f"the body is a {_type_name(type(body))}; the handler takes {target.__name__}")
+        raise MessageFormatError(f"the body is a JSON {'null' if value is None else type(value).__name__}; expected an object")
+    raise MessageFormatError(f"the body is a {_type_name(type(body))}; expected {target.__name__}")
 
 
 def _library_converter(
@@ -232,16 +233,15 @@ def _value_converter(hint: Any, cache: dict[Any, Convert]) -> Convert:
         return cache.get(hint) or _dataclass_converter(hint, cache)
     if origin in (Union, UnionType):
         return _alternatives_converter([_value_converter(member, cache) for member in type_args], hint)
-    if is_typeddict(hint):
+    if _is_typed_dict(hint):
         return cache.get(hint) or _typed_dict_converter(hint, cache)
     if (origin or hint) in COLLECTION_TYPES:
         return _collection_converter(origin or hint, type_args, cache)
     if origin is list:
-        return _container_converter(
-            list, enumerate, lambda pairs: [value for _, value in pairs], _value_converter(type_args[0], cache)
-        )
+        convert_item = _value_converter(type_args[0] if type_args else Any, cache)
+        return _container_converter(list, enumerate, lambda pairs: [value for _, value in pairs], convert_item)
     if origin is dict:
-        return _container_converter(dict, dict.items, dict, _value_converter(type_args[1], cache))
+        return _container_converter(dict, dict.items, dict, _value_converter(type_args[1] if type_args else Any, cache))
     if origin is Literal:
         return _literal_converter(type_args)
     if isinstance(hint, type) and issubclass(hint, Enum):
@@ -256,11 +256,15 @@ def _value_converter(hint: Any, cache: dict[Any, Convert]) -> Convert:
     return lambda value: check(_with_plain_floats(value) if Decimal in cache else value)
 
 
-def _dataclass_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
+def _field_types(target: Any, *, include_extras: bool = False) -> dict[str, Any]:
     try:
-        hints = get_type_hints(target)
+        return get_type_hints(target, include_extras=include_extras)
     except (NameError, TypeError) as error:
         raise ConfigurationError(f"{target.__name__}: its annotations cannot be resolved: {error}") from error
+
+
+def _dataclass_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
+    hints = _field_types(target)
     init_fields = [field for field in dataclasses.fields(target) if field.init]
     required = [
         field.name for field in init_fields if field.default is dataclasses.MISSING and field.default_factory is dataclasses.MISSING
@@ -292,7 +296,7 @@ def _dataclass_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
 def _typed_dict_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
     """Return a converter for a TypedDict. The converter rejects missing and unknown keys."""
     converters: dict[str, Convert] = {}
-    qualifiers = {name: get_origin(hint) for name, hint in get_type_hints(target, include_extras=True).items()}
+    qualifiers = {name: get_origin(hint) for name, hint in _field_types(target, include_extras=True).items()}
     required = {
         name
         for name in qualifiers
@@ -310,7 +314,7 @@ def _typed_dict_converter(target: Any, cache: dict[Any, Convert]) -> Convert:
         return {name: _convert_element(name, converters[name], element) for name, element in value.items()}
 
     cache[target] = convert
-    converters.update((name, _value_converter(hint, cache)) for name, hint in get_type_hints(target).items())
+    converters.update((name, _value_converter(hint, cache)) for name, hint in _field_types(target).items())
     return convert
 
 

@@ -1,0 +1,83 @@
+"""A handler's parameter and `Message.get_body` accept the same body types."""
+
+import typing
+from dataclasses import dataclass
+from decimal import Decimal
+from typing import NotRequired, TypedDict
+
+import msgspec
+import pydantic
+import pytest
+import typing_extensions
+
+from jmsclient import ConfigurationError, Delivery, Message, MessageFormatError, Worker, connect
+
+
+class Order(TypedDict):
+    id: int
+    note: NotRequired[str]
+
+
+class BackportedOrder(typing_extensions.TypedDict):
+    id: int
+
+
+@dataclass
+class Quote:
+    price: Decimal
+
+
+class QuoteModel(pydantic.BaseModel):
+    price: Decimal
+
+
+class QuoteStruct(msgspec.Struct):
+    price: Decimal
+
+
+@pytest.mark.parametrize("order_type", [Order, BackportedOrder])
+def test_handler_takes_a_typed_dict_and_invalid_bodies_are_dead_lettered(jms, order_type):
+    worker, seen = Worker(), []
+
+    @worker.trigger("orders")
+    def book(order: order_type):
+        seen.append(order)
+
+    jms.run(worker)
+    jms.send("orders", {"id": 7})
+    jms.send("orders", {"id": "seven"})
+    assert [message.body for message in jms.dead_letters] == [{"id": "seven"}]
+    assert seen == [{"id": 7}]
+
+
+@pytest.mark.parametrize("quote_type", [Quote, QuoteModel, QuoteStruct])
+def test_reply_arrives_as_the_type_that_the_handler_sent(jms, quote_type):
+    worker = Worker()
+
+    @worker.trigger("quotes")
+    def quote(order: Order, delivery: Delivery):
+        delivery.reply(quote_type(price=Decimal("1.10")))
+
+    jms.run(worker)
+    with connect(jms.url) as connection:
+        assert connection.request("quotes", Order(id=7)).get_body(quote_type) == quote_type(price=Decimal("1.10"))
+
+
+def test_get_body_names_the_invalid_field():
+    with pytest.raises(MessageFormatError, match="field 'id' of Order is missing"):
+        Message({"note": "x"}).get_body(Order)
+
+
+def test_bare_typing_containers_accept_any_values():
+    basket = TypedDict("basket", {"lines": typing.List, "tags": typing.Dict})  # noqa: UP006, UP013
+    body = {"lines": [1, "a"], "tags": {"a": 1}}
+    assert Message(body).get_body(basket) == body
+    assert Message(body).get_body(typing.Dict) == body  # noqa: UP006
+
+
+def test_typed_dict_with_an_unresolvable_annotation_is_refused():
+    class Broken(TypedDict):
+        line: "Missing"  # noqa: F821
+
+    with pytest.raises(ConfigurationError, match="Broken: its annotations cannot be resolved"):
+        Message({}).get_body(Broken)
