@@ -30,7 +30,7 @@ from jmsclient.message import Content
 from jmsclient.transport.capabilities import Capabilities
 from jmsclient.transport.endpoint import Endpoint, Peer
 from jmsclient.transport.outcomes import ACCEPT, EXPIRE, RELEASE, RETRY, RETRY_ELSEWHERE, Outcome, Verb
-from jmsclient.transport.receiver import Arrival, Receiver, ReceiverSpec, Sink, SubscriptionKind
+from jmsclient.transport.receiver import Arrival, PositionStore, Receiver, ReceiverSpec, Sink, SubscriptionKind
 from jmsclient.transport.sender import Begun, Receipt, Sender
 
 if TYPE_CHECKING:
@@ -55,6 +55,7 @@ __all__ = [
     "Receiver",
     "ReceiverSpec",
     "Sender",
+    "PositionStore",
     "Sink",
     "SubscriptionKind",
     "Transport",

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Literal, Protocol
 
@@ -111,6 +111,20 @@ class Sink(Protocol):
         """
 
 
+class PositionStore(Protocol):
+    """Keeps a receiver's position in a stream across restarts. The position is text in a format that the backend chooses."""
+
+    stored: str
+    """The position at which to start. If it is empty, the destination's offset applies."""
+
+    def moved(self, read: Callable[[], str]) -> None:
+        """Report that the receiver has opened, or that its position has changed. Returns quickly and never raises.
+
+        Args:
+            read: Returns the current position. Any thread may call it, also after the receiver has closed.
+        """
+
+
 SubscriptionKind = Literal["queue", "topic", "durable", "shared", "shared_durable", "browse"]
 
 
@@ -137,7 +151,9 @@ class ReceiverSpec:
     """
     default_outcome: str | None = "accepted"
     resume: object = field(default=None, compare=False, repr=False)
-    """The `resume_state` of the receiver that was lost before a reconnect. That receiver may belong to another backend."""
+    """The `resume_state` of the receiver that this one replaces, as after a reconnect. It may belong to another backend."""
+    positions: PositionStore | None = field(default=None, compare=False, repr=False)
+    """The store for the position in a stream, if the receiver serves a subscription. `resume` takes precedence over it."""
     settled_together: bool = False
     """Whether messages are acknowledged in groups of any size, as in CLIENT and DUPS_OK modes.
 
@@ -182,7 +198,7 @@ class Receiver(ABC):
     hold_limit: float | None = None
     """This destination's value of `Capabilities.hold_limit`, once known. Ignored if the provider has no limit."""
     resume_state: object = None
-    """Backend state for the receiver that replaces this one after a reconnect, such as a stream position."""
+    """Backend state for the receiver that replaces this one, as after a reconnect: for example, a stream position."""
     hand_over_waits = False
     """Whether `handing_over` waits for another process, in which case an event loop must not call it directly."""
 
@@ -230,6 +246,17 @@ class Receiver(ABC):
         Args:
             arrivals: Persistent deliveries that the application is about to see.
         """
+
+    def position_id(self, arrival: Arrival) -> str | None:
+        """Identify a message by its position in a stream. A trigger calls this if the message has no id of its own.
+
+        Args:
+            arrival: A delivery of this receiver.
+
+        Returns:
+            Text that is the same for every delivery of the message to this subscription, or None if there is no such text.
+        """
+        return None
 
     def drain(self, deadline: float | None) -> None:
         """Cancel all demand and wait until the sink has every message in transit. Nothing more arrives before `request`.

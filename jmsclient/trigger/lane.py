@@ -39,6 +39,7 @@ from jmsclient.trigger.state.context import TriggerContext
 from jmsclient.trigger.state.counters import Counters
 from jmsclient.trigger.state.in_flight import UnseenMessages
 from jmsclient.trigger.state.lane_group import LaneGroup
+from jmsclient.trigger.stream_subscription import StreamSubscription
 from jmsclient.trigger.subscription import receiver_spec, transport_for
 
 OPEN_TIMEOUT = 30.0
@@ -64,15 +65,17 @@ class Lane:
         is_first: bool,
         pool_role: Literal["first", "spare"] | None,
         urls: FailoverUrls | None = None,
+        resume: object = None,
     ) -> None:
         """Open the session and the receiver. Errors of the transport propagate.
 
-        Only a trigger's first lane (`is_first`) polls for decided copies and calls the monitor. For `pool_role`, see
+        Only a trigger's first lane (`is_first`) polls for decided copies and calls the monitor. For `pool_role` and `resume`, see
         `ReceiverSpec`. `urls` are those of `transport`, in case the lane needs a connection of its own.
         """
         self._clock = clock
         self._group = lane_group
         self._close_error: JmsClientError | None = None
+        self._stream: StreamSubscription | None = None
         deadline = clock.deadline(OPEN_TIMEOUT)
         capabilities = transport.capabilities
         capabilities.check_destination(declaration.destination)
@@ -113,12 +116,16 @@ class Lane:
             sent_settled=takes_all,
             wake_on_every_batch=declaration.order_key is not None or declaration.batch_wait > 0,
         )
-        spec = replace(spec, takes_all=takes_all, read_ahead=initial_decision.used, pool_role=pool_role)
+        spec = replace(spec, takes_all=takes_all, read_ahead=initial_decision.used, pool_role=pool_role, resume=resume)
+        if declaration.subscription is not None and declaration.destination.offset is not None:
+            self._stream = StreamSubscription(declaration, self._session, spec, intake, clock, worker)
         try:
-            receiver = self._session.open_receiver(spec, intake, deadline)
+            receiver = self._stream.open(deadline) if self._stream else self._session.open_receiver(spec, intake, deadline)
         except BaseException:
             self.close_session()
             raise
+        self.resume_state = receiver.resume_state
+        """The state for the lane that replaces this one, such as the position in a stream."""
         default = receiver.default_read_ahead
         default = default_read_ahead if default is DefaultReadAhead.UNKNOWN else default
         decision = _decide_read_ahead(declaration, default, options, capable=capable)
@@ -153,6 +160,8 @@ class Lane:
         if group.begins_exhausted:
             self.pipeline.suspend_exhausted("already suspended before a stuck handler was freed")
         self.pipeline.start()
+        if self._stream is not None:
+            self._stream.start()
         if group.begins_suspended_by is None and not group.begins_exhausted:
             self._intake.start()
 
@@ -179,6 +188,8 @@ class Lane:
                 self._session.close(self._clock.monotonic() + CLOSE_TIMEOUT)
         except JmsClientError as error:
             self._close_error = error
+        if self._stream is not None:
+            self._stream.release()
 
     @property
     def buffer(self) -> BufferCounters:

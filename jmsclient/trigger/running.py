@@ -146,12 +146,13 @@ class RunningTrigger:
         publisher = Publisher(transport, clock, declaration.name, declaration.destination_settings, declaration.ordered)
 
         lanes = lane_declarations(declaration)
+        resume_states: dict[int, object] = {}  # by lane number, so that a reopened lane keeps its position in a stream
 
         def is_elastic() -> bool:
             return declaration.transacted and declaration.concurrency > 1 and transport.capabilities.commit_takes_delivered
 
         def open_lane(number: int, counters: Counters, lane_group: LaneGroup) -> Lane:
-            return Lane(
+            lane = Lane(
                 lanes[number],
                 transport,
                 publisher,
@@ -165,7 +166,10 @@ class RunningTrigger:
                 is_first=number == 0,
                 pool_role=("spare" if number % declaration.concurrency else "first") if is_elastic() else None,
                 urls=urls,
+                resume=resume_states.get(number),
             )
+            resume_states[number] = lane.resume_state
+            return lane
 
         running = cls(
             declaration,

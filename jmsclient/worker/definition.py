@@ -34,7 +34,7 @@ class TriggerSettings(TypedDict, total=False):
     """A JMS selector that messages must match."""
     subscription: str | None
     """The name of a durable subscription, which keeps a topic's messages while the trigger is down. Processes that use the same
-    name share the messages. Default: None."""
+    name share the messages. On a stream, the history stores the position under this name. Default: None."""
     history: str | DocumentHistory | None
     """A URL, an open history, or None for no duplicate detection. Default: the worker's."""
     resolver: Callable[..., Any] | None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import logging
 from typing import Any, Final, cast
+from zlib import crc32
 
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival, ReceiverSpec, Sink
@@ -17,7 +18,8 @@ from jmsclient_amqp.links.stream_position import StreamPosition
 
 _RESUME_TIMEOUT: Final = 5.0
 _RECREATED_STREAM_ADVICE: Final = (
-    "if the stream was deleted and created again, its first messages are skipped: restart the consumer"
+    "if the stream was deleted and created again, its first messages are skipped: "
+    "restart the consumer, and rename its subscription if it has one"
 )
 
 
@@ -30,6 +32,8 @@ class StreamReceiver(RedeliveringReceiver):
     def __init__(self, context: AmqpContext, session: LinkSession, spec: ReceiverSpec, sink: Sink, source: SourceQueue) -> None:
         super().__init__(context, session, spec, sink)
         previous = spec.resume.position if isinstance(spec.resume, ResumeState) else None
+        if previous is None and spec.positions is not None and spec.positions.stored:
+            previous = StreamPosition.from_text(spec.positions.stored)
         start = spec.destination.offset
         self._position = position = previous or StreamPosition("next" if start is None else start, context.clock.wall())
         self.resume_state = ResumeState(source, position)
@@ -37,11 +41,16 @@ class StreamReceiver(RedeliveringReceiver):
         self._expected_offset = position.first_needed
         self._must_verify_resume = position.last is not None
         self._offsets: dict[int, int] = {}  # the stream offset of each delivery, by delivery number
-        if self._expected_offset is None and position.start in ("next", "last"):
+        self._report_position()
+        starts_at_end = self._expected_offset is None and position.start in ("next", "last")
+        if starts_at_end and previous is not None:
             self._warn(
                 "resumes from the time of its first start, which skips messages if this machine's clock is ahead of the broker's"
-                if previous
-                else "starts at the end and skips messages published while it was stopped; set offset to first, a number or a time"
+            )
+        elif starts_at_end and spec.positions is None:
+            self._warn(
+                "starts at the end and skips messages published while it was stopped; "
+                "set offset to first, a number or a time, and give a trigger subscription="
             )
 
     def _request(self, count: int, _: Any) -> None:
@@ -64,33 +73,48 @@ class StreamReceiver(RedeliveringReceiver):
             arrival.delivery_count, arrival.count_derived = 1, False
             offset = integer_annotation(arrival, "x-stream-offset")
             if offset is not None:
-                raw = cast("AmqpContent", arrival.content).encoded()
-                self._check_sequence(offset, raw)
-                if previous := position.unfinished.get(offset):
-                    arrival.delivery_count = previous.delivery_count + previous.handed_over
-                elif position.next is not None and offset < position.next:  # the message was acknowledged before the reconnect
+                checksum = crc32(cast("AmqpContent", arrival.content).encoded())
+                self._check_sequence(offset, checksum)
+                if position.is_finished(offset):  # an earlier link has acknowledged the message
                     self._apply([arrival], ACCEPT)
                     self._replace_credit()
                     continue
-                if offset >= (position.next or 0):
-                    position.next, position.last = offset + 1, (offset, raw)
-                if not arrival.settled:
+                if previous := position.unfinished.get(offset):
+                    arrival.delivery_count = previous.delivery_count + previous.handed_over
+                if arrival.settled:
+                    position.unfinished.pop(offset, None)
+                else:
                     position.unfinished[offset], self._offsets[arrival.tag] = arrival, offset
+                if position.last is None or offset > position.last[0]:
+                    position.last = offset, checksum
             deliverable.append(arrival)
         if deliverable:
+            self._report_position()
             super()._deliver(deliverable)
 
-    def _check_sequence(self, offset: int, raw: bytes) -> None:
+    def _check_sequence(self, offset: int, checksum: int) -> None:
         position = self._position
         expected, self._expected_offset = self._expected_offset, offset + 1
         if expected is None:
             return
-        if offset > expected:
-            self._warn(f"did not get offsets {expected} to {offset - 1}; retention may have removed those messages")
-            position.unfinished = {key: arrival for key, arrival in position.unfinished.items() if not expected <= key < offset}
-        elif offset < expected or (position.last and position.last[0] == offset and position.last[1] != raw):
+        # The broker's own tracking records also use offsets, so the count is an upper limit.
+        if offset > expected and (missed := position.skip(range(expected, offset))):
+            self._warn(
+                f"did not get offsets {expected} to {offset - 1}, missing up to {missed} messages; retention may have removed them"
+            )
+        if offset < expected or (position.last and position.last[0] == offset and position.last[1] != checksum):
             self._warn(f"found an unexpected message at offset {offset}; {_RECREATED_STREAM_ADVICE}")
-            position.next, position.unfinished = offset, {}
+            position.start, position.last, position.unfinished = offset, None, {}
+            position.opened_at = self._context.clock.wall()
+
+    def position_id(self, arrival: Arrival) -> str | None:
+        offset = None if self.spec.positions is None else integer_annotation(arrival, "x-stream-offset")
+        # A recreated stream uses the same offsets again, so the time at which this position began is part of the id.
+        return None if offset is None else f"{self.spec.destination.address}@{self._position.opened_at:.3f}:{offset}"
+
+    def _report_position(self) -> None:
+        if self.spec.positions is not None:
+            self.spec.positions.moved(self._position.to_text)
 
     def _redelivery(self, arrival: Arrival) -> Arrival:
         redelivery = super()._redelivery(arrival)
@@ -104,9 +128,17 @@ class StreamReceiver(RedeliveringReceiver):
                 continue
             if state.code == MODIFIED:
                 arrival.delivery_count += 1
+                self._redelivery(arrival)  # record it as unseen, or the next link would count this delivery again
             elif state.code != RELEASED and arrival.tag in self._offsets:
                 self._position.unfinished.pop(self._offsets.pop(arrival.tag), None)
+        self._report_position()
         super()._apply(arrivals, state)
+
+    def _on_stopped(self) -> None:
+        if self.spec.positions is None:
+            super()._on_stopped()
+        else:  # a subscription that has lost its lease never settles its buffered messages
+            self._detach()
 
     def _warn(self, problem: str) -> None:
         address = self.spec.destination.address

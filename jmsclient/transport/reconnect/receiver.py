@@ -95,6 +95,7 @@ class ReconnectingReceiver(Receiver):
         self.may_drop_released = inner.may_drop_released
         self.release_counts = inner.release_counts
         self.redelivery_delay = inner.redelivery_delay
+        self.resume_state = inner.resume_state
 
     def notify_sink(self, error: Exception | None) -> None:
         """Notify the sink that the backend receiver has changed. A sink that is not renewable is closed with `error`, if given."""

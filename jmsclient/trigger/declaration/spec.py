@@ -235,6 +235,8 @@ class Declaration:
                 f"{subject} needs a topic, such as 'topic:///{self.destination.name}', or a stream with an offset; "
                 "a queue keeps its messages without a subscription"
             )
+        if self.history is None and any(source.offset is not None for source in self.destinations):
+            raise ConfigurationError(f"{subject} stores its position in a stream in the history; set history='sqlite:FILE'")
 
     def _check_topic(self) -> None:
         """Reject concurrent transacted handlers on a topic, because each has its own receiver and would get every message."""

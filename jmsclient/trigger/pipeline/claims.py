@@ -95,6 +95,8 @@ class ClaimBatcher:
                 self._policy_runner.begin(item, policy.failed(item, error) if self._id_from is None else policy.no_key(item, error))
                 continue
             needs_check = self._checks_all or (self._checks_persistent and arrival.persistent)
+            if key is None and (position_id := arrival.receiver.position_id(arrival)):
+                key = stored_id(position_id), "key"
             if key is None or not needs_check:
                 id_, source_of_id = key or (None, None)
                 self._decide_unclaimed(WorkItem(arrival, message, id_, source_of_id, new_token()), checked=needs_check)

@@ -1,0 +1,198 @@
+"""A durable subscription to a stream, whose position is stored in the history because the broker does not store it.
+
+A stream gives every consumer every message. Only the process that holds the position's lease therefore consumes, and the others
+stand by. Saving the position is the stream's form of acknowledgement: it follows the completion of a message, and if a crash comes
+between the two, the message is delivered again.
+"""
+
+from __future__ import annotations
+
+import logging
+import threading
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import replace
+
+from jmsclient.clock import Clock
+from jmsclient.errors import ConnectionLostError, HistoryUnavailableError, JmsClientError, RequestTimeoutError
+from jmsclient.events import emit
+from jmsclient.history.positions import PositionLease
+from jmsclient.prefetch.intake import Intake
+from jmsclient.transport.contract import Arrival, Outcome, Receiver, ReceiverSpec, TransportSession
+from jmsclient.trigger.declaration.spec import Declaration
+
+SAVE_INTERVAL = 0.01
+"""The minimum number of seconds between two writes of the position."""
+RETRY_INTERVAL = 1.0
+"""The maximum number of seconds between attempts to take the lease, or to reach the history."""
+BROKER_TIMEOUT = 5.0
+
+
+class ReportedPosition:
+    """The `PositionStore` of one period in which this process holds the lease."""
+
+    def __init__(self, stored: str, on_moved: Callable[[], None]) -> None:
+        self.stored = stored
+        self.is_reported = False
+        self._read: Callable[[], str] = lambda: stored
+        self._on_moved = on_moved
+
+    def moved(self, read: Callable[[], str]) -> None:
+        self._read, self.is_reported = read, True
+        self._on_moved()
+
+    def read(self) -> str:
+        """Return the receiver's current position, or the stored one if no receiver has opened."""
+        return self._read()
+
+
+class StreamSubscription(Receiver):
+    """A receiver that consumes while it holds the lease. While it stands by, it behaves like a receiver during an outage.
+
+    Call `open`, then `start`, and finally `release`. After `start`, only the subscription's thread uses the lease.
+    """
+
+    def __init__(
+        self, declaration: Declaration, session: TransportSession, spec: ReceiverSpec, intake: Intake, clock: Clock, worker: str
+    ) -> None:
+        assert declaration.history is not None
+        assert declaration.subscription is not None
+        self._declaration = declaration
+        self._session = session
+        self._spec = spec
+        self._intake = intake
+        self._clock = clock
+        self._lease = PositionLease(
+            declaration.history, declaration.subscription, spec.destination.address, owner=worker, seconds=declaration.lease
+        )
+        self._retry_interval = min(RETRY_INTERVAL, declaration.lease / 3)
+        self._position: ReportedPosition | None = None  # None while another process holds the lease
+        self._receiver: Receiver | None = None
+        self._is_closed = False
+        self._is_standing_by = False
+        self._is_history_down = False
+        self._moved = clock.wakeup()
+        self._closing = clock.wakeup()
+        self._thread = threading.Thread(target=self._run, name=f"jmsclient-{declaration.name}-position", daemon=True)
+
+    def open(self, deadline: float | None) -> Receiver:
+        """Check the stream, and take the lease if it is free. Raises the errors of `TransportSession.open_receiver`.
+
+        Returns this subscription, or a plain receiver if the backend reads the destination as a queue, as the embedded broker does.
+        """
+        position = ReportedPosition("", lambda: None)
+        probe = self._session.open_receiver(replace(self._spec, positions=position), self._intake, deadline)
+        if not position.is_reported:
+            self._is_closed = True
+            return probe
+        self.default_read_ahead, self.error_destination = probe.default_read_ahead, probe.error_destination
+        probe.close(deadline)
+        if not self._declaration.durable:
+            self._emit("stream_position_unsaved", "loses its position at a restart; use a durable history", logging.WARNING)
+        self._step()
+        return self
+
+    def start(self) -> None:
+        """Start saving the position, or waiting for the lease."""
+        if not self._is_closed:
+            self._thread.start()
+
+    def release(self) -> None:
+        """Save the final position and end the lease. Call this after the session has closed. Idempotent."""
+        self._stop_thread()
+        if self._thread.is_alive():
+            self._thread.join()
+        position, self._position = self._position, None
+        if position is not None:
+            try:
+                self._lease.release(position.read())
+            except HistoryUnavailableError as error:
+                self._emit(
+                    "stream_position_unsaved", f"cannot save its final position and will resume earlier: {error}", logging.WARNING
+                )
+
+    # -- the lease ----------------------------------------------------------------------------------------------------
+
+    def _run(self) -> None:
+        try:
+            while not self._is_closed:
+                if self._receiver is None or self._is_history_down:
+                    self._closing.wait(self._retry_interval)
+                else:
+                    self._closing.wait(SAVE_INTERVAL)
+                    self._moved.wait(self._lease.seconds / 3)
+                if not self._is_closed:
+                    with suppress(ConnectionLostError, RequestTimeoutError):  # the next step opens the receiver again
+                        self._step()
+        except Exception as error:  # noqa: BLE001  # the pipeline fails with this error
+            if not self._is_closed:
+                self._intake.closed(error)
+
+    def _stop_thread(self) -> None:
+        self._is_closed = True
+        self._closing.wake()
+        self._moved.wake()
+
+    def _step(self) -> None:
+        """Take or renew the lease, and save the position. A history outage is reported once."""
+        try:
+            self._hold_lease()
+        except HistoryUnavailableError as error:
+            if not self._is_history_down:
+                self._emit(
+                    "stream_position_unsaved", f"cannot read or save its position, and keeps trying: {error}", logging.WARNING
+                )
+            self._is_history_down = True
+        else:
+            self._is_history_down = False
+
+    def _hold_lease(self) -> None:
+        if self._position is None:
+            stored = self._lease.acquire()
+            if stored is None:
+                self._stand_by(f"{self._lease.holder} is consuming", logging.INFO)
+                return
+            self._position, self._is_standing_by = ReportedPosition(stored, self._moved.wake), False
+            start = "its stored position" if stored else f"offset {self._spec.destination.offset}, because no position is stored"
+            self._emit("stream_active", f"starts at {start}", logging.INFO)
+        if self._receiver is None:
+            spec = replace(self._spec, positions=self._position)
+            self._receiver = self._session.open_receiver(spec, self._intake, self._clock.deadline(BROKER_TIMEOUT))
+        if self._lease.save(self._position.read()):
+            self._intake.renewed()  # a new receiver gets demand only once its start is stored
+        else:
+            self._stand_by("its lease expired and another process has taken over", logging.WARNING)
+
+    def _stand_by(self, reason: str, level: int) -> None:
+        if not self._is_standing_by:
+            self._emit("stream_standby", f"stands by, because {reason}", level)
+        receiver, self._receiver, self._position, self._is_standing_by = self._receiver, None, None, True
+        if receiver is not None:
+            self._intake.renewed()
+            with suppress(JmsClientError):
+                receiver.close(self._clock.deadline(BROKER_TIMEOUT))
+
+    def _emit(self, event: str, text: str, level: int) -> None:
+        trigger, subscription, address = self._declaration.name, self._declaration.subscription, self._spec.destination.address
+        text = f"trigger {trigger!r}: subscription {subscription!r} of stream {address} {text}"
+        emit("trigger", event, text, level=level, trigger=trigger, destination=address)
+
+    # -- Receiver interface -------------------------------------------------------------------------------------------
+
+    @property
+    def present(self) -> Receiver | None:
+        receiver = self._receiver
+        return None if receiver is None else receiver.present
+
+    def request(self, count: int) -> None:
+        if (receiver := self._receiver) is not None:
+            receiver.request(count)
+
+    def settle(self, arrivals: Sequence[Arrival], outcome: Outcome) -> None:
+        for arrival in arrivals:
+            arrival.receiver.settle((arrival,), outcome)
+
+    def close(self, deadline: float | None) -> None:
+        self._stop_thread()
+        if (receiver := self._receiver) is not None:
+            receiver.close(deadline)

@@ -1,0 +1,244 @@
+"""Tests that a trigger keeps its position in a RabbitMQ stream, with and without a subscription."""
+
+import os
+import re
+import secrets
+import subprocess
+import sys
+import threading
+from collections import Counter
+
+import pytest
+
+from jmsclient import Retry, TransientError, Worker, connect
+from jmsclient.errors import HistoryUnavailableError
+from jmsclient.history import open_history
+from jmsclient.history.positions import SOURCE
+from jmsclient.message import envelope
+from tests.support.amqp.rabbitmq import channel_to, texts
+from tests.support.waiting import TIMEOUT, wait_until
+
+pytestmark = [pytest.mark.real, pytest.mark.timeout(300), pytest.mark.filterwarnings("ignore:BlockingConnection is deprecated")]
+
+KILLS = int(os.environ.get("JMSCLIENT_TEST_STREAM_KILLS", "2"))
+PROGRAM = """
+import os, sys, time
+from jmsclient import Retry, TransientError, Worker
+
+url, history, stream, path = sys.argv[1:]
+worker, file, failed = Worker(url, history=history), os.open(path, os.O_WRONLY | os.O_APPEND), set()
+
+@worker.trigger(f"{stream}?offset=first", subscription=stream, name=stream, concurrency=4, lease=3, retry=Retry(3, first=0.05))
+def book(body: bytes) -> None:
+    if body.endswith(b"7") and body not in failed:
+        failed.add(body)
+        raise TransientError("busy")
+    time.sleep(0.02)
+    os.write(file, b"%s %d\\n" % (body, os.getpid()))
+
+worker.run()
+"""
+
+
+@pytest.fixture
+def url(rabbitmq42_url):
+    return rabbitmq42_url
+
+
+@pytest.fixture
+def stream(url):
+    name = "s" + secrets.token_hex(4)
+    with channel_to(url) as channel:
+        channel.queue_declare(name, durable=True, arguments={"x-queue-type": "stream"})
+    return name
+
+
+@pytest.fixture
+def send(url, stream):
+    """Return a function that publishes messages without ids."""
+
+    def send(bodies):
+        with channel_to(url) as channel:
+            for body in bodies:
+                channel.basic_publish("", stream, body.encode())
+
+    return send
+
+
+@pytest.fixture
+def history(tmp_path):
+    with open_history(f"sqlite:{tmp_path}/history.db") as opened:
+        yield opened
+
+
+@pytest.fixture
+def ran():
+    return []
+
+
+@pytest.fixture
+def subscriber(url, stream, history, ran):
+    def create(offset="first", handler=lambda body: None, subscription="billing", **settings):
+        worker = Worker(url, history=history)
+
+        @worker.trigger(f"{stream}?offset={offset}", name="book", subscription=subscription, **settings)
+        def book(body: bytes) -> None:
+            handler(body.decode())
+            ran.append(body.decode())
+
+        return worker
+
+    return create
+
+
+@pytest.mark.parametrize("subscription", [None, "billing"])
+@pytest.mark.parametrize("offset", ["first", "next"])
+def test_disable_and_enable_keep_position(subscriber, send, ran, offset, subscription):
+    with subscriber(offset, subscription=subscription) as worker:
+        send("abc")
+        wait_until(lambda: "c" in ran)
+        worker.triggers["book"].disable(TIMEOUT)
+        send("de")
+        worker.triggers["book"].enable()
+        wait_until(lambda: "e" in ran)
+    assert "".join(ran) == "abcde"
+
+
+def test_stated_offset_applies_to_first_start_only(subscriber, send, ran, emitted):
+    for offset, bodies in (("next", "ab"), ("first", "cd"), ("last", "ef")):
+        with subscriber(offset):
+            if offset == "next":
+                send(bodies)
+            wait_until(lambda last=bodies[-1]: last in ran)
+        send({"next": "cd", "first": "ef", "last": ""}[offset])
+    assert "".join(ran) == "abcdef"
+    assert not texts(emitted, "stream_position")
+    assert not texts(emitted, "duplicate")
+
+
+def test_subscription_that_has_received_nothing_misses_nothing(subscriber, send, ran):
+    with subscriber("next"):
+        pass
+    send("ab")
+    with subscriber("next"):
+        wait_until(lambda: ran == ["a", "b"])
+
+
+def test_restart_delivers_only_unfinished_messages(subscriber, send, ran, emitted):
+    def fail_b(body):
+        if body == "b":
+            raise TransientError("busy")
+
+    send("abcd")
+    with subscriber(handler=fail_b, concurrency=2, retry=Retry(2, first=3600)):
+        wait_until(lambda: len(ran) == 3)
+    send("e")
+    with subscriber():
+        wait_until(lambda: len(ran) == 5)
+    assert sorted(ran[3:]) == ["b", "e"]
+    assert not texts(emitted, "duplicate")
+
+
+def test_one_worker_consumes_and_another_takes_over(subscriber, send, ran, emitted):
+    others = []
+    with subscriber() as first, subscriber(handler=others.append, lease=3):
+        send("abc")
+        wait_until(lambda: "c" in ran)
+        first.stop()
+        send("de")
+        wait_until(lambda: "e" in ran)
+    assert ("".join(ran), others) == ("abcde", ["d", "e"])
+    assert len(texts(emitted, "stream_standby")) == 1
+
+
+def test_worker_stands_by_after_losing_its_lease(subscriber, send, history, ran, emitted, monkeypatch):
+    exchange, is_cut_off = history.exchange, threading.Event()
+
+    def fail_for_first(commands):
+        if is_cut_off.is_set() and commands[0].source == SOURCE and commands[0].token == tokens[0]:
+            raise HistoryUnavailableError("no route")
+        tokens.append(commands[0].token)
+        return exchange(commands)
+
+    tokens, others = [], []
+    monkeypatch.setattr(history, "exchange", fail_for_first)
+    with subscriber(lease=0.5):
+        is_cut_off.set()
+        with subscriber(handler=others.append):
+            wait_until(lambda: len(texts(emitted, "stream_active")) == 2)
+            is_cut_off.clear()
+            wait_until(lambda: any("taken over" in text for text in texts(emitted, "stream_standby")))
+            send("ab")
+            wait_until(lambda: "b" in ran)
+        send("c")
+        wait_until(lambda: "c" in ran)
+    assert ("".join(ran), others) == ("abc", ["a", "b"])
+    assert any("no route" in text for text in texts(emitted, "stream_position_unsaved"))
+
+
+def test_gap_left_by_retention_is_reported(url, stream, subscriber, send, ran, emitted):
+    with channel_to(url) as channel:
+        channel.queue_delete(stream)
+        limits = {"x-queue-type": "stream", "x-max-length-bytes": 2000, "x-stream-max-segment-size-bytes": 1000}
+        channel.queue_declare(stream, durable=True, arguments=limits)
+    with subscriber():
+        send("a")
+        wait_until(lambda: ran)
+    send(f"{number:500}" for number in range(1, 41))
+
+    def oldest():
+        with connect(url) as connection:
+            return connection.create_session().create_consumer(f"{stream}?offset=first").receive(TIMEOUT).body
+
+    wait_until(lambda: oldest() != b"a")
+    emitted.clear()
+    with subscriber():
+        wait_until(lambda: ran[-1].strip() == "40")
+    missed = re.search(r"missing up to (\d+) messages; retention", texts(emitted, "stream_position")[0])
+    assert int(missed[1]) >= int(ran[1]) - 1 > 0
+
+
+@pytest.mark.slow
+def test_processes_run_each_message_once_despite_kills(request, tmp_path):
+    broker = request.getfixturevalue("rabbitmq42") if KILLS > 2 else None
+    url = broker.url if broker else request.getfixturevalue("url")
+    stream, log, bodies = "s" + secrets.token_hex(4), tmp_path / "ran", [b"%d" % number for number in range(100 * KILLS + 200)]
+    history_url = os.environ.get("JMSCLIENT_TEST_STREAM_HISTORY", f"sqlite:{tmp_path}/history.db")
+    log.touch()
+    with channel_to(url) as channel, connect(url) as connection:
+        channel.queue_declare(stream, durable=True, arguments={"x-queue-type": "stream"})
+        connection.create_session().create_producer(stream).send_many(bodies[::2])
+        for body in bodies[1::2]:  # without ids
+            channel.basic_publish("", stream, body)
+    processes = {}
+
+    def start():
+        process = subprocess.Popen([sys.executable, "-c", PROGRAM, url, history_url, stream, log])
+        processes[process.pid] = process
+
+    def kill(pid):
+        processes[pid].kill()
+        processes.pop(pid).wait()
+
+    def runs():
+        return [line.split() for line in log.read_bytes().split(b"\n")[:-1]]
+
+    def parked():
+        return [envelope.decode(message.envelope).body() for message in history.in_doubt(stream)]
+
+    with open_history(history_url) as history:
+        try:
+            start()
+            for number in range(KILLS):
+                start()
+                wait_until(lambda: sum(int(pid) in processes for _, pid in runs()) >= 30, timeout=4 * TIMEOUT)
+                if broker and number == KILLS // 2:
+                    broker.kill()
+                    broker.start()
+                kill(int(runs()[-1][1]))
+            wait_until(lambda: {body for body, _ in runs()} | set(parked()) == set(bodies), timeout=4 * TIMEOUT)
+        finally:
+            for pid in list(processes):
+                kill(pid)
+        assert max(Counter(body for body, _ in runs()).values()) == 1
+        assert len(parked()) <= 4 * KILLS
