@@ -42,3 +42,11 @@ def test_large_trigger_counters_are_not_rounded(monkeypatch: pytest.MonkeyPatch,
 
 def test_json_output_encodes_bytes_nan_and_infinity() -> None:
     assert format_json(['"NaN\\', float("nan"), float("-inf"), b"\xff"]) == r'["\"NaN\\", "NaN", "-Infinity", {"$bytes": "/w=="}]'
+
+
+@pytest.mark.parametrize("encoding", ["cp1252", "ascii", "latin-1:strict"])
+def test_table_escapes_characters_that_the_output_encoding_lacks(jmsclient, encoding):
+    (jmsclient.folder / "jmsclient.toml").write_text('namespace = "Łukasz"', encoding="utf-8")
+    result = jmsclient("config", PYTHONIOENCODING=encoding)
+    assert result.returncode == 0, result.stderr
+    assert r"\u0141ukasz" in result.stdout
