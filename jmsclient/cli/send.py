@@ -16,6 +16,7 @@ from jmsclient.cli.send_lines import send_lines
 from jmsclient.errors import ConfigurationError, MessageFormatError
 from jmsclient.message import Body, Message, MessageKind, PropertyValue
 from jmsclient.message.json_text import JSON
+from jmsclient.message.text_codec import BOM
 
 BATCH_SIZE = 500
 """The number of messages per `send_many` call.
@@ -74,7 +75,7 @@ def read_seconds(context: click.Context, parameter: click.Parameter, text: str |
     metavar="NAME[:TYPE]=VALUE",
     help="A property; TYPE is str, int, float or bool.",
 )
-@click.option("--lines", is_flag=True, help="BODY is a JSON Lines file: send each line as one message.")
+@click.option("--lines", is_flag=True, help="BODY is a file: send each line, or each item of its JSON array, as a message.")
 @click.option("--count", type=click.IntRange(min=1), default=1, show_default=True, metavar="N", help="Number of copies to send.")
 @click.option(
     "--kind",
@@ -147,7 +148,7 @@ def send(
     if lines:
         if count != 1:
             raise ConfigurationError("--lines sends each line once; remove --count")
-        send_lines(body, lambda line: message(*_parse_body(line.encode(), kind or "json")), open_producer(), BATCH_SIZE)
+        send_lines(body, lambda text: message(*_parse_body(text.encode(), kind or "json")), open_producer(), BATCH_SIZE, kind=kind)
         return
     parsed = read_body(body, kind)
     try:
@@ -170,20 +171,25 @@ def _parse_body(data: bytes, kind: str | None) -> tuple[Body, MessageKind, str |
     try:
         text = data.decode()
     except UnicodeDecodeError as error:
-        raise ConfigurationError(f"BODY is not UTF-8 text ({error}); send it with --kind bytes") from error
+        raise ConfigurationError(f"the body is not UTF-8 text ({error}); send it with --kind bytes") from error
     if kind == "text":
         return text, MessageKind.TEXT, None
     try:
-        value = json.loads(text, parse_constant=_reject_constant)
+        value = json.loads(text.removeprefix(BOM), parse_constant=_reject_constant)
     except (ValueError, RecursionError) as error:
-        if kind is None:
-            return text, MessageKind.TEXT, None
-        raise ConfigurationError(f"BODY is not valid JSON ({error}); --kind {kind} requires JSON") from error
+        problem = f"{error.msg} at character {error.pos + 1}" if isinstance(error, json.JSONDecodeError) else str(error)
+        if kind is not None:
+            raise ConfigurationError(f"the body is not valid JSON ({problem})") from error
+        if text.lstrip(f"{BOM}'\" \t\r\n").startswith(("{", "[")):
+            echo(f"warning: the body is not valid JSON ({problem}), so it is sent as text; --kind json refuses it", err=True)
+        return text, MessageKind.TEXT, None
     if kind is None or kind == "json":
-        return text, MessageKind.TEXT, JSON if isinstance(value, dict | list) else None
+        return (
+            (text.removeprefix(BOM), MessageKind.TEXT, JSON) if isinstance(value, dict | list) else (text, MessageKind.TEXT, None)
+        )
     expected_type, name = (dict, "object") if kind == "map" else (list, "array")
     if not isinstance(value, expected_type):
-        raise ConfigurationError(f"BODY is a JSON {type(value).__name__}; --kind {kind} takes a JSON {name}")
+        raise ConfigurationError(f"the body is a JSON {type(value).__name__}; --kind {kind} takes a JSON {name}")
     return value, MessageKind(kind), None
 
 

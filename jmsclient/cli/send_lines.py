@@ -1,11 +1,13 @@
-"""`jmsclient send --lines`: sends each line of a file as one message."""
+"""`jmsclient send --lines`: sends each line of a file, or each item of a JSON array, as one message."""
 
 from __future__ import annotations
 
+import json
+import re
 import sys
 import tempfile
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractContextManager
 from itertools import islice
 from typing import IO, TYPE_CHECKING
@@ -20,18 +22,34 @@ if TYPE_CHECKING:
     from jmsclient.jms.producer import MessageProducer
 
 PROGRESS_INTERVAL = 1.0
+_SEPARATORS = re.compile(r"[\s,]*")
 
 
 def send_lines(
-    path: str, parse: Callable[[str], Message], producer_context: AbstractContextManager[MessageProducer], batch_size: int
+    path: str,
+    parse: Callable[[str], Message],
+    producer_context: AbstractContextManager[MessageProducer],
+    batch_size: int,
+    *,
+    kind: str | None,
 ) -> None:
-    """Validate the whole file, then send it in order. Raises ConfigurationError for an invalid line, before connecting."""
+    """Validate the whole file, then send it in order. Raises ConfigurationError for an invalid line, before connecting.
+
+    `kind` is the value of `--kind`.
+    """
     # The input is read twice, so copy it to a temporary file. This also works for a pipe, and keeps memory use constant.
     with tempfile.TemporaryFile("w+", encoding="utf-8") as copy:
         _copy(path, copy)
-        total = sum(1 for _ in _messages(copy, parse))
+        items = None if kind in ("text", "bytes") else _array_items(copy, has_kind=kind is not None)
+        unit = "line" if items is None else "item"
+
+        def messages() -> Iterator[tuple[int, Message]]:
+            copy.seek(0)
+            return _messages(copy if items is None else items, unit, parse)
+
+        total = sum(1 for _ in messages())
         with producer_context as producer:
-            _send(producer, _messages(copy, parse), total, batch_size)
+            _send(producer, messages(), unit, total, batch_size)
 
 
 def _copy(path: str, target: IO[str]) -> None:
@@ -44,20 +62,57 @@ def _copy(path: str, target: IO[str]) -> None:
         raise ConfigurationError(f"--lines: {path!r} is neither UTF-8 nor UTF-16; save it as UTF-8") from None
 
 
-def _messages(file: IO[str], parse: Callable[[str], Message]) -> Iterator[tuple[int, Message]]:
+def _array_items(file: IO[str], *, has_kind: bool) -> list[str] | None:
+    """Return the unchanged text of each item if the file is one JSON array, or None if it is to be read line by line.
+
+    An array on a single line is also valid JSON Lines. It counts as a list of messages only if all its items are objects and the
+    user gave no `--kind`.
+    """
     file.seek(0)
-    for number, line in enumerate(file, 1):
+    lines = (text for line in file if (text := line.removeprefix(BOM).strip()))
+    first_line, is_single_line = next(lines, ""), next(lines, None) is None
+    if not first_line.startswith("["):
+        return None
+    try:
+        values = json.loads(first_line)
+    except (ValueError, RecursionError):
+        if is_single_line:
+            return None
+    else:
+        if has_kind or not (is_single_line and values and all(isinstance(value, dict) for value in values)):
+            return None
+    file.seek(0)
+    return _split_array(file.read().removeprefix(BOM))
+
+
+def _split_array(text: str) -> list[str]:
+    try:
+        count = len(json.loads(text))
+    except (ValueError, RecursionError) as error:
+        raise ConfigurationError(f"--lines: the file is neither JSON Lines nor a JSON array ({error}). Nothing was sent") from error
+    items, decoder, end = [], json.JSONDecoder(), text.index("[") + 1
+    for _ in range(count):
+        separators = _SEPARATORS.match(text, end)
+        assert separators is not None
+        _, end = decoder.raw_decode(text, separators.end())
+        items.append(text[separators.end() : end])
+    return items
+
+
+def _messages(texts: Iterable[str], unit: str, parse: Callable[[str], Message]) -> Iterator[tuple[int, Message]]:
+    for number, line in enumerate(texts, 1):
         # Any line may start with a byte order mark if several files were concatenated.
         text = line.removeprefix(BOM).removesuffix("\n")
         if text.strip():
             try:
                 yield number, parse(text)
             except (ConfigurationError, MessageFormatError) as error:
-                advice = "Nothing was sent. Write one JSON value per line, or use --kind text"
-                raise ConfigurationError(f"line {number}: {error}. {advice}") from error
+                is_plain_text = unit == "line" and text.lstrip()[0] not in '{["'
+                advice = "; for lines of plain text, use --kind text" if is_plain_text else ""
+                raise ConfigurationError(f"{unit} {number}: {error}. Nothing was sent{advice}") from error
 
 
-def _send(producer: MessageProducer, messages: Iterator[tuple[int, Message]], total: int, batch_size: int) -> None:
+def _send(producer: MessageProducer, messages: Iterator[tuple[int, Message]], unit: str, total: int, batch_size: int) -> None:
     sent, reported_at = 0, time.monotonic()
     while messages_by_line := dict(islice(messages, batch_size)):
         try:
@@ -65,7 +120,7 @@ def _send(producer: MessageProducer, messages: Iterator[tuple[int, Message]], to
         except BaseException as error:
             if isinstance(error, SendError):
                 echo(*error.confirmed)
-            echo(f"stopped: all lines before {min(messages_by_line)} were sent, and none after {max(messages_by_line)}", err=True)
+            echo(f"stopped: all {unit}s before {min(messages_by_line)} were sent, and none after {max(messages_by_line)}", err=True)
             raise
         sent += len(messages_by_line)
         if sent < total and time.monotonic() - reported_at >= PROGRESS_INTERVAL:

@@ -1,5 +1,7 @@
 """`jmsclient send --lines` sends a whole file in order, or nothing."""
 
+import json
+
 import pytest
 from click.testing import CliRunner
 
@@ -18,7 +20,16 @@ BODIES = [{"id": 1}, {"name": "é\u2028"}]
         (LINES.encode("utf-16"), [], BODIES, "sent 2 of 2"),
         (b"-\n a\n", ["--kind", "text"], ["-", " a"], "sent 2 of 2"),
         (b"", [], [], "sent 0 of 0"),
-        (b"{}\n\n{", [], [], "line 3"),
+        (b"{}\n\n{", [], [], "line 3: the body is not valid JSON (Expecting property name"),
+        (b"tea\n", [], [], "use --kind text"),
+        (json.dumps(BODIES, indent=2).encode("utf-8-sig"), [], BODIES, "sent 2 of 2"),
+        (json.dumps(BODIES).encode(), [], BODIES, "sent 2 of 2"),
+        (json.dumps(BODIES).encode(), ["--kind", "json"], [BODIES], "sent 1 of 1"),
+        (b"[1, 2]\n", [], [[1, 2]], "sent 1 of 1"),
+        (b"[{}]\n[{}]\n", [], [[{}], [{}]], "sent 2 of 2"),
+        (b"[\n]", [], [], "sent 0 of 0"),
+        (b"[\n{},\n{},\n]", [], [], "neither JSON Lines nor a JSON array"),
+        (b'[\n{},\n{"a": NaN}]', [], [], "item 2: the body is not valid JSON"),
         (b'"\xe9"', [], [], "save it as UTF-8"),
     ],
 )
@@ -30,3 +41,20 @@ def test_lines_option_sends_all_lines_or_none(tmp_path, monkeypatch, piped, data
     assert text in str(result.exception or result.output)
     with jmsclient.connect(url) as connection:
         assert [message.body for message in connection.create_session().create_browser("q")] == bodies
+
+
+@pytest.mark.parametrize(
+    ("body", "warns"),
+    [
+        ('{"id": 17,}', True),
+        ("{id: 17}", True),
+        ("'{\"id\": 17}'", True),
+        ("[NaN]", True),
+        ("tea", False),
+        ('\ufeff{"id": 1}', False),
+    ],
+)
+def test_body_that_looks_like_json_but_is_invalid_gets_a_warning(tmp_path, body, warns):
+    result = CliRunner().invoke(send, ["q", body, "--url", f"embedded:?store={tmp_path}/store"])
+    assert result.exit_code == 0
+    assert ("not valid JSON" in result.stderr) == warns
