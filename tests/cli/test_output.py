@@ -46,7 +46,6 @@ def test_json_output_encodes_bytes_nan_and_infinity() -> None:
 
 @pytest.mark.parametrize("encoding", ["cp1252", "ascii", "latin-1:strict"])
 def test_table_escapes_characters_that_the_output_encoding_lacks(jmsclient, encoding):
-    (jmsclient.folder / "jmsclient.toml").write_text('namespace = "Łukasz"', encoding="utf-8")
-    result = jmsclient("config", PYTHONIOENCODING=encoding)
+    result = jmsclient("config", "--control", "Łukasz", PYTHONIOENCODING=encoding)
     assert result.returncode == 0, result.stderr
     assert r"\u0141ukasz" in result.stdout
