@@ -9,6 +9,7 @@ from contextlib import contextmanager
 from typing import Any
 
 from jmsclient.errors import ConfigurationError
+from jmsclient.history.failures import driver_error, sqlstate
 from jmsclient.history.sql.drivers import NO_TABLE_SQLSTATE, driver_of, run
 from jmsclient.history.sql.outbox import COLUMNS, INSERT, MISSING_TABLES_TEXT, ROW
 
@@ -66,7 +67,7 @@ def _explain_missing_table() -> Iterator[None]:
     try:
         yield
     except Exception as error:
-        raw = getattr(error, "orig", error)
-        if "jmsclient_outbox" in str(raw) and (getattr(raw, "sqlstate", None) == NO_TABLE_SQLSTATE or "no such table" in str(raw)):
+        raw = driver_error(error)
+        if "jmsclient_outbox" in str(raw) and (sqlstate(raw) == NO_TABLE_SQLSTATE or "no such table" in str(raw)):
             raise ConfigurationError(MISSING_TABLES_TEXT) from error
         raise

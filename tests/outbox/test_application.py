@@ -121,3 +121,18 @@ def test_async_send_copies_its_body_at_the_call(postgresql_url, broker, receive)
     with Outbox(postgresql_url, namespace=uuid4().hex) as outbox, outbox.relay(broker):
         asyncio.run(write())
     assert [message.body for message in receive("orders", 2)] == [{"id": 1}, {"id": 2}]
+
+
+def test_missing_table_is_recognized_in_a_psycopg2_error(tmp_path):
+    """SQLAlchemy wraps psycopg2's error, which has `pgcode` instead of `sqlstate`."""
+
+    class UndefinedTableError(sqlite3.ProgrammingError):
+        pgcode = "42P01"
+
+    def fail(*_):
+        raise UndefinedTableError('relation "jmsclient_outbox" does not exist')
+
+    engine = sqlalchemy.create_engine(f"sqlite:///{tmp_path / 'shop.db'}", poolclass=sqlalchemy.NullPool)
+    sqlalchemy.event.listen(engine, "do_execute", fail)
+    with engine.connect() as connection, pytest.raises(ConfigurationError, match="migration"):
+        Outbox().send("orders", "x", connection=connection)
