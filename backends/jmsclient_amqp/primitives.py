@@ -218,7 +218,10 @@ def _read_compound(code: int, raw: bytes, start: int, end: int, depth: int, budg
             if constructor == 0x40:
                 value, offset = None, offset + 1
             elif constructor == 0xA1 and (stop := offset + 2 + raw[offset + 1]) <= end:
-                value, offset = raw[offset + 2 : stop].decode(), stop
+                try:
+                    value, offset = raw[offset + 2 : stop].decode(), stop
+                except UnicodeDecodeError:  # possibly Java's modified UTF-8
+                    value, offset = _read(raw, offset, depth, budget)
             else:
                 value, offset = _read(raw, offset, depth, budget)
             values.append(value)

@@ -186,3 +186,10 @@ def test_unencodable_value_raises_message_format_error() -> None:
     for value in (1 << 63, object(), "\ud800"):
         with pytest.raises(MessageFormatError):
             encode_simple(value)
+
+
+def test_short_string_in_modified_utf8_is_read_inside_lists_and_maps() -> None:
+    java = b"\xa1\x08\xed\xa0\xbd\xed\xb8\x80\xc0\x80"
+    assert read(encode_list([java, encode_map([java, java])]))[0] == ["😀\0", {"😀\0": "😀\0"}]
+    with pytest.raises(MessageFormatError):
+        read(encode_list([b"\xa1\x01\xff"]))
