@@ -39,6 +39,8 @@ class AmqpTransaction:
         self._end_callbacks: list[Callable[[DeliveryState | None], None]] = []
         self._begin_future: SignalSafeFuture[None] | None = None
         self._pending_discharge: tuple[SignalSafeFuture[None] | None, bool] | None = None  # a discharge that waits for credit
+        # The discharges that wait for the id or for credit, and whether each is a rollback. Abandoned discharges are left out.
+        self._unsent: dict[SignalSafeFuture[None], bool] = {}
         self.abort_error: JmsClientError | None = None
         """The error with which the current transaction was aborted, if any. Its work has already been rolled back."""
         self.rollback_error: JmsClientError | None = None
@@ -153,18 +155,24 @@ class AmqpTransaction:
 
     def discharge(self, future: SignalSafeFuture[None] | None, *, fail: bool) -> None:
         """Commit or roll back the transaction, and declare the next. The future completes when the broker reports the outcome."""
-        abort_error, self.abort_error = self.abort_error, None
-        if abort_error is not None:
-            self._run_end_callbacks(rolled_back=True)
+        if self.abort_error is not None:
+            self._end_aborted(future, fail, self.abort_error)
             self._attach()  # the transaction is already rolled back, so only declare the next transaction
-            if future is not None:
-                self._context.untrack(future)
-                if fail:
-                    future.set_result(None)
-                else:
-                    future.fail(abort_error)
             return
+        if future is not None:
+            self._unsent[future] = fail
         self.when_declared(lambda: self._discharge(future, fail))
+
+    def _end_aborted(self, future: SignalSafeFuture[None] | None, fail: bool, error: JmsClientError) -> None:
+        """End a transaction that the broker has already rolled back. A rollback succeeds, and a commit fails with `error`."""
+        self.abort_error = self.rollback_error = None
+        self._run_end_callbacks(rolled_back=True)
+        if future is not None:
+            self._context.untrack(future)
+            if fail:
+                future.set_result(None)
+            else:
+                future.fail(error)
 
     def _discharge(self, future: SignalSafeFuture[None] | None, fail: bool) -> None:
         link, transaction_id = self.link, self._id
@@ -173,6 +181,8 @@ class AmqpTransaction:
         if link.credit < 1:
             self._pending_discharge = (future, fail)
             return
+        if future is not None:
+            self._unsent.pop(future, None)
         self._run_end_callbacks(rolled_back=fail or self.rollback_error is not None)
         rollback_error, self.rollback_error = self.rollback_error, None
         body = described(0x32, encode_list([binary(transaction_id), b"\x41" if fail or rollback_error is not None else b"\x42"]))
@@ -207,6 +217,7 @@ class AmqpTransaction:
 
         The next transaction gets a new coordinator link, so that the old discharge cannot delay it.
         """
+        self._unsent.pop(future, None)
         for number, pending in self._discharging.items():
             if pending is future:
                 self._context.untrack(future)
@@ -218,17 +229,14 @@ class AmqpTransaction:
             self._discharging.clear()
 
     def lost(self, error: JmsClientError) -> None:
-        """Handle the end of the session or connection.
-
-        A discharge that was already sent is in doubt. An unsent discharge is dropped, and the end of the connection fails its
-        future.
-        """
+        """Handle the end of the session or connection."""
+        self._end_callbacks.clear()  # their links have ended too
         self._on_coordinator_lost(error)
 
     def _on_coordinator_lost(self, error: JmsClientError) -> None:
         """Handle the loss of the coordinator link.
 
-        The current work is rolled back, and a commit that was already sent is in doubt.
+        The current work is rolled back. A commit that was already sent is in doubt, and an unsent commit fails.
         """
         if self.used:
             self.abort_error = error
@@ -239,4 +247,7 @@ class AmqpTransaction:
             if future is not None:
                 self._context.untrack(future)
                 future.fail(TransactionInDoubtError(f"the outcome of the commit is unknown: {error}"))
+        unsent, self._unsent = self._unsent, {}
+        for future, fail in unsent.items():
+            self._end_aborted(future, fail, TransactionRolledBackError(f"the commit was not sent: {error}"))
         self._complete_begin(error)

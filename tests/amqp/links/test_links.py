@@ -10,6 +10,8 @@ import struct
 import threading
 import time
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -738,6 +740,9 @@ def test_accepts_and_sends_carry_transaction_id(peer: Peer, connect: Connect) ->
     assert discharge in [frame.payload for frame in peer.last.frames_of(TRANSFER)]
 
 
+DECLARE = b"\x00\x53\x77\x00\x53\x31"
+
+
 def swallow_discharges(conversation: Conversation, frame: Frame) -> None:
     if not frame.payload.startswith(b"\x00\x53\x77\x00\x53\x32"):
         answer(conversation, frame)
@@ -789,6 +794,30 @@ def test_coordinator_loss_before_commit_rolls_back(peer: Peer, connect: Connect)
     peer.last.wait_for(lambda: peer.last.frames_of(DETACH), "no answer to the detach")
     with pytest.raises(TransactionRolledBackError, match="amqp:transaction:rollback"):
         client.session.commit(client.deadline())
+    client.send("b")
+    client.session.commit(client.deadline())
+
+
+@pytest.mark.rule("IF-28")
+@pytest.mark.parametrize("waits_for", ["id", "credit"])
+@pytest.mark.parametrize("commits", [True, False])
+def test_coordinator_loss_ends_a_discharge_that_was_not_sent(peer: Peer, connect: Connect, waits_for: str, commits: bool) -> None:
+    client = connect(peer.url, transacted=True)
+    transaction = client.session.transaction
+    client.send("a")
+    if waits_for == "id":
+        peer.on[TRANSFER] = lambda conversation, frame: frame.payload.startswith(DECLARE) or answer(conversation, frame)
+        client.session.commit(client.deadline())
+    else:
+        transaction.link._limit = transaction.link.count
+    with ThreadPoolExecutor(1) as pool:
+        end = client.session.commit if commits else partial(client.session.rollback, redelivery_delay=0.0)
+        ending = pool.submit(end, deadline=client.deadline())
+        wait_until(lambda: transaction._declared_callbacks or transaction._pending_discharge)
+        peer.on[TRANSFER] = answer
+        coordinator = next(link for link in peer.last.links.values() if "coordinator" in link.name)
+        peer.last.detach(coordinator, error("amqp:internal-error"))
+        assert type(ending.exception()) is (TransactionRolledBackError if commits else type(None))
     client.send("b")
     client.session.commit(client.deadline())
 
