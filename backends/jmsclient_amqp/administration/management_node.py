@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, NoReturn
 
 from jmsclient.concurrency.future import SignalSafeFuture
 from jmsclient.errors import ConfigurationError, MessageFormatError, UnsupportedFeatureError
-from jmsclient_amqp.codec.sections import APPLICATION, PROPERTIES, VALUE, scan
+from jmsclient_amqp.codec.sections import APPLICATION, PROPERTIES, VALUE, Sections
 from jmsclient_amqp.connection.context import AmqpContext
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.fields import encode
@@ -25,7 +25,6 @@ REQUEST_TIMEOUT: Final = 30.0
 """The maximum time in seconds to wait for a response."""
 BULK_TIMEOUT: Final = 600.0
 """The maximum time in seconds to wait for an operation that may move, list or remove very many messages."""
-_CORRELATION_ID_INDEX: Final = 5
 
 
 class BrokerAttributes(dict[str, Any]):
@@ -88,21 +87,11 @@ class ManagementNode(RequestChannel[Request, Response]):
     def transfer(self, links: ChannelLinks, request_id: str, request: Request) -> int:
         return links.requests.send([_encode_request(request_id, links.responses.remote_address, request)])
 
-    def on_response(self, message: bytes) -> None:
-        sections = scan(message)
-        fields = read(message, sections.properties)[0] if sections.properties else []
-        future = (
-            self.pop_future(fields[_CORRELATION_ID_INDEX])
-            if isinstance(fields, list) and len(fields) > _CORRELATION_ID_INDEX
-            else None
-        )
-        if future is None:
-            return
+    def decode(self, message: bytes, sections: Sections, fields: list[Any]) -> Response:
         properties = read(message, sections.application)[0] if sections.application else {}
-        try:
-            future.set_result(Response(properties, read(message, sections.body)[0] if sections.body else None))
-        except MessageFormatError as error:
-            future.fail(error)
+        if not isinstance(properties, dict):
+            raise MessageFormatError("its application properties are not a map")
+        return Response(properties, read(message, sections.body)[0] if sections.body else None)
 
     def refusal(self, condition: Condition | None) -> ConfigurationError:
         reason = "gave no reason" if condition is None else f"reported {condition}"

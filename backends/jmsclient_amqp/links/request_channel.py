@@ -8,9 +8,11 @@ from __future__ import annotations
 
 from abc import ABC, abstractmethod
 from collections import deque
-from typing import Generic, NamedTuple, TypeVar
+from typing import Any, Generic, NamedTuple, TypeVar
 
 from jmsclient.concurrency.future import SignalSafeFuture
+from jmsclient.errors import MessageFormatError
+from jmsclient_amqp.codec.sections import Sections, scan
 from jmsclient_amqp.connection.context import AmqpContext
 from jmsclient_amqp.connection.errors import limit_reached
 from jmsclient_amqp.engine.delivery_states import ACCEPT, ACCEPTED
@@ -18,9 +20,11 @@ from jmsclient_amqp.engine.errors import Condition, EngineError
 from jmsclient_amqp.engine.receiving import ReceivingLink
 from jmsclient_amqp.engine.sending import SendingLink
 from jmsclient_amqp.engine.session import Session
+from jmsclient_amqp.primitives import read
 
 RequestT = TypeVar("RequestT")
 ResponseT = TypeVar("ResponseT")
+_CORRELATION_ID_INDEX = 5
 
 
 class ChannelLinks(NamedTuple):
@@ -65,8 +69,8 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
         """Encode and send a request. Return its delivery number, or None if it is pre-settled."""
 
     @abstractmethod
-    def on_response(self, message: bytes) -> None:
-        """Decode a response, and complete the future that `pop_future` returns for its correlation id."""
+    def decode(self, message: bytes, sections: Sections, fields: list[Any]) -> ResponseT:
+        """Decode a response. `fields` is its properties section, at least up to the correlation id. Raises MessageFormatError."""
 
     @abstractmethod
     def refusal(self, condition: Condition | None) -> Exception:
@@ -90,7 +94,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
         self._queued.append((self.context.track(future), request))
         self._send_queued()
 
-    def pop_future(self, request_id: str) -> SignalSafeFuture[ResponseT] | None:
+    def _pop_future(self, request_id: str) -> SignalSafeFuture[ResponseT] | None:
         """Remove an open request and return its future, or None if the id is unknown."""
         future = self._open_requests.pop(request_id, None)
         if future is not None:
@@ -106,11 +110,11 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
             if not run.settled:
                 links.responses.settle([*range(run.first, run.first + len(run.messages))], ACCEPT)
             for message in run.messages:
-                self.on_response(message)
+                self._on_response(message)
         for first, count, outcome in links.requests.take_outcomes():
             for number in range(first, first + count):
                 request_id = self._unsettled.pop(number, "")
-                if outcome.code != ACCEPTED and (future := self.pop_future(request_id)) is not None:
+                if outcome.code != ACCEPTED and (future := self._pop_future(request_id)) is not None:
                     future.fail(self.refusal(outcome.condition))
         closed = next((endpoint for endpoint in links if endpoint.remote_closed), None)
         if closed is not None:
@@ -120,6 +124,23 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
             self._unsettled.clear()
             self._fail_oldest(error, self._max_open)
         self._send_queued()
+
+    def _on_response(self, message: bytes) -> None:
+        """Complete the request that a response belongs to. If that is unknown, fail every request that it could belong to."""
+        try:
+            sections = scan(message)
+            fields = read(message, sections.properties)[0] if sections.properties else []
+            request_id = fields[_CORRELATION_ID_INDEX] if isinstance(fields, list) and len(fields) > _CORRELATION_ID_INDEX else None
+            if not isinstance(request_id, str):
+                raise MessageFormatError("it has no correlation id")
+        except MessageFormatError as error:
+            self._fail_oldest(_unreadable(error), len(self._open_requests))
+            return
+        if (future := self._pop_future(request_id)) is not None:
+            try:
+                future.set_result(self.decode(message, sections, fields))
+            except MessageFormatError as error:
+                future.fail(_unreadable(error))
 
     def _has_sendable(self) -> bool:
         return bool(self._queued) and len(self._open_requests) != self._max_open
@@ -159,3 +180,7 @@ class RequestChannel(ABC, Generic[RequestT, ResponseT]):
         for future in futures:
             self.context.untrack(future)
             future.fail(error)
+
+
+def _unreadable(error: MessageFormatError) -> MessageFormatError:
+    return MessageFormatError(f"cannot read the broker's response to a management request, which may have taken effect: {error}")

@@ -10,9 +10,11 @@ from typing import Any
 import pytest
 
 import jmsclient
+from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.errors import ConfigurationError, ConnectionLostError, JmsClientError, MessageFormatError, UnsupportedFeatureError
 from jmsclient.transport.administration import Administration
 from jmsclient_amqp.codec.sections import APPLICATION, PROPERTIES, VALUE, scan
+from jmsclient_amqp.links.rabbitmq.link_pair import LinkPair
 from jmsclient_amqp.primitives import NULL, described, encode_list, encode_map, read, text
 from tests.support.amqp.peer import ATTACH, DISPOSITION, TRANSFER, TRUE, Conversation, Frame, Peer, answer, attach, uint
 from tests.support.waiting import TIMEOUT
@@ -28,6 +30,7 @@ class FakeManagementNode:
         self.holds: dict[str, int] = {}
         """The number of responses to hold back, starting at the named request. They are then sent in reverse order."""
         self._holding = 0
+        self.damage: Callable[[bytes], bytes] = lambda message: message
         self.results: dict[str, Any] = {
             "listQueues": json.dumps(
                 {"data": [dict.fromkeys(COUNTER_FIELDS, "0") | {"name": "q", "address": "q", "paused": "false"}]}
@@ -60,7 +63,7 @@ class FakeManagementNode:
         link = [candidate for candidate in conversation.links.values() if candidate.is_receiver][
             -1
         ]  # the client's credit may not have arrived yet
-        self.held.append(lambda: conversation.transfer(link, message))
+        self.held.append(lambda: conversation.transfer(link, self.damage(message)))
         if len(self.held) > self._holding:
             held, self.held, self._holding = self.held, [], 0
             for respond in reversed(held):
@@ -100,6 +103,45 @@ def test_malformed_response_fails_only_its_request(admin: Administration, manage
             admin.statistics("q")
     manager.results["listQueues"] = good
     assert admin.statistics("q").messages_current == 0
+
+
+@pytest.mark.parametrize(
+    "damage",
+    [
+        pytest.param(lambda message: message[:-1], id="truncated"),
+        pytest.param(lambda message: message.replace(text("a"), b"\xa1\x01\xff", 1), id="properties"),
+        pytest.param(lambda message: message.replace(b"Succeeded", b"Succeede\xff"), id="application properties"),
+        pytest.param(lambda message: described(PROPERTIES, encode_list([NULL] * 5 + [encode_list([])])), id="correlation id"),
+    ],
+)
+def test_undecodable_response_does_not_end_the_connection(
+    admin: Administration, manager: FakeManagementNode, damage: Callable[[bytes], bytes]
+) -> None:
+    manager.damage = damage
+    with pytest.raises(MessageFormatError):
+        admin.statistics("q")
+    manager.damage = lambda message: message
+    assert admin.statistics("q").messages_current == 0
+
+
+@pytest.mark.parametrize(("status", "body"), [("²", NULL), ("OK", NULL), ("200", b"\xa1\x01\xff")])
+def test_undecodable_rabbitmq_response_fails_only_its_request(peer: Peer, status: str, body: bytes) -> None:
+    responses = [(status, body), ("200", text("fine"))]
+
+    def respond(conversation: Conversation, frame: Frame) -> None:
+        request_id = read(frame.payload, scan(frame.payload).properties)[0][0]
+        status, body = responses.pop(0)
+        fields = encode_list([NULL, NULL, NULL, text(status), NULL, text(request_id)])
+        link = next(link for link in conversation.links.values() if link.is_receiver)
+        conversation.transfer(link, described(PROPERTIES, fields) + described(VALUE, body))
+
+    peer.on[TRANSFER] = respond
+    with jmsclient.connect(f"{peer.url}?reconnect=no") as connection:
+        transport = connection._core.transport
+        pair = LinkPair(getattr(transport, "present", transport).context)
+        with pytest.raises(MessageFormatError):
+            pair.call("GET", "/queues/q", None, SYSTEM_CLOCK.deadline(TIMEOUT))
+        assert pair.call("GET", "/queues/q", None, SYSTEM_CLOCK.deadline(TIMEOUT)) == (200, "fine")
 
 
 def test_missing_response_field_is_named_in_the_error(admin: Administration, manager: FakeManagementNode) -> None:

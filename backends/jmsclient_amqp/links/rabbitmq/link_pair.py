@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from jmsclient.errors import MessageFormatError, ResourceAllocationError
-from jmsclient_amqp.codec.sections import PROPERTIES, VALUE, scan
+from jmsclient_amqp.codec.sections import PROPERTIES, VALUE, Sections
 from jmsclient_amqp.connection.context import AmqpContext
 from jmsclient_amqp.engine.errors import Condition
 from jmsclient_amqp.engine.fields import encode
@@ -95,14 +95,11 @@ class LinkPair(RequestChannel[RabbitMqRequest, RabbitMqReply]):
         links.responses.send_credit()
         links.requests.send([described(PROPERTIES, properties) + described(VALUE, value)], settled=True)
 
-    def on_response(self, message: bytes) -> None:
-        sections = scan(message)
-        properties = read(message, sections.properties)[0] if sections.properties else []
-        if not isinstance(properties, list) or len(properties) < 6 or not str(properties[3]).isdigit():
-            raise MessageFormatError("a management response has no status or no correlation id")
-        status, correlation_id = properties[3], properties[5]
-        if isinstance(correlation_id, str) and (future := self.pop_future(correlation_id)) is not None:
-            future.set_result(RabbitMqReply(int(status), read(message, sections.body)[0] if sections.body else None))
+    def decode(self, message: bytes, sections: Sections, fields: list[Any]) -> RabbitMqReply:
+        status = str(fields[3])
+        if len(status) != 3 or not status.isdecimal():
+            raise MessageFormatError("it has no status code")
+        return RabbitMqReply(int(status), read(message, sections.body)[0] if sections.body else None)
 
     def refusal(self, condition: Condition | None) -> RefusedError:
         return RefusedError(condition)
