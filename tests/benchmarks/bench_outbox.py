@@ -1,4 +1,4 @@
-"""The outbox relay from PostgreSQL to RabbitMQ 4, against a hand-written loop and against itself with a long backlog."""
+"""The outbox relay from PostgreSQL to RabbitMQ 4, against a hand-written loop and against itself with many stored rows."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def _servers(size: Size) -> Iterator[tuple[psycopg.Connection, Connection, Queue
         broker.administration.delete_destination(queue)
 
 
-def relay(size: Size, *, keys: int = 0, long_backlog: bool = False) -> float:
+def relay(size: Size, *, keys: int = 0, long_backlog: bool = False, delayed: bool = False) -> float:
     """Return the rows per second for the first 10,000 rows."""
     rows = min(ROWS, size.messages)
     with _servers(size) as (database, broker, queue), Outbox(_database()) as outbox:
@@ -77,6 +77,14 @@ def relay(size: Size, *, keys: int = 0, long_backlog: bool = False) -> float:
             FROM jmsclient_outbox, generate_series(2, %s) AS n""",
             (keys, max(rows, size.many) if long_backlog else rows),
         )
+        if delayed:
+            outbox.send(queue, BODY, connection=database, delivery_delay=86400)
+            database.execute(
+                """INSERT INTO jmsclient_outbox (namespace, trigger_id, destination, stored_at, envelope, order_key, state)
+                SELECT namespace, trigger_id, destination, stored_at, envelope, '', left(state, -7) || lpad(n::text, 7, '0')
+                FROM jmsclient_outbox, generate_series(2, %s) AS n WHERE state <> 'waiting'""",
+                (size.many,),
+            )
         started = time.perf_counter()
         with outbox.relay(broker) as running:
             while (sent := running.sent) < rows:
@@ -107,4 +115,5 @@ RATIOS = (
     Ratio(
         name="relay: 1,000,000 waiting rows, to 10,000", ours=partial(relay, long_backlog=True), theirs=relay, target=0.8, pairs=3
     ),
+    Ratio(name="relay: 1,000,000 delayed rows, to none", ours=partial(relay, delayed=True), theirs=relay, target=0.8, pairs=3),
 )

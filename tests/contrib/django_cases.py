@@ -76,6 +76,18 @@ def test_on_commit_callback_sends_unless_transaction_rolls_back(jms, worker, set
     assert len(jms.dead_letters) == 1
 
 
+def test_delayed_messages_wait_in_the_outbox(jms, worker):
+    @worker.trigger("in", outbox=True)
+    def handle(cents: str, delivery: Delivery, atomic: HistoryTransaction):
+        delivery.send("out", "from the trigger", delivery_delay=1200)
+        outbox.send("out", "from the application", delivery_delay=600)
+
+    jms.run(worker)
+    jms.send("in", "5")
+    assert (len(jms.sent("out")), jms.messages("out")) == (2, [])
+    assert [jms.receive("out").body for _ in range(2)] == ["from the application", "from the trigger"]
+
+
 @pytest.mark.parametrize(("action", "call_count", "error"), FIRST_CALLS.values(), ids=FIRST_CALLS)
 def test_writes_and_sends_commit_with_the_history(jms, worker, action, call_count, error):
     calls = []
