@@ -1,4 +1,4 @@
-"""Quotes the arguments of a suggested command for this platform's shells, so that pasting it runs nothing else."""
+"""Builds suggested commands that work when pasted, and quotes their arguments so that pasting runs nothing else."""
 
 from __future__ import annotations
 
@@ -11,6 +11,20 @@ _FISH_SHELL_ESCAPE = re.compile(r"\\(?=[\\']|$)")
 """A backslash that fish would read as an escape even between single quotes."""
 _EXPANDED_ON_WINDOWS = re.compile("[$!\u201c-\u201e]")
 """Characters that PowerShell, or cmd.exe with delayed expansion, interprets even between double quotes."""
+
+
+_program = "jmsclient"
+
+
+def set_program(program: str) -> None:
+    """Set how users of this process start the command line, such as through Django's `manage.py`."""
+    global _program
+    _program = program
+
+
+def command_line(arguments: str) -> str:
+    """Return the command to suggest for these arguments, which must already be quoted."""
+    return f"{_program} {arguments}"
 
 
 def quote_argument(text: str, placeholder: str, *, windows: bool = sys.platform == "win32") -> str:

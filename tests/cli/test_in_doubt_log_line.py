@@ -61,3 +61,11 @@ def test_logged_command_fits_the_message_and_omits_credentials(parked_id, reason
     assert expected in text
     assert "--history 'redis://***@history.invalid:6379/2'`" in text
     assert "secret" not in text
+
+
+def test_logged_command_leaves_a_secret_url_to_the_environment_that_has_it(monkeypatch):
+    url = "redis://ada:secret@history.invalid:6379/2"
+    monkeypatch.setenv("JMSCLIENT_HISTORY", url)
+    with open_history(url) as history:
+        text = instructions(history, "queue:///orders", "7", "abandoned")
+    assert "`jmsclient in-doubt show 7 --trigger orders --namespace default` in the worker's environment" in text

@@ -2,9 +2,15 @@
 
 from __future__ import annotations
 
-from jmsclient.errors import printable
+from contextlib import suppress
+
+from jmsclient.destination import display_name
+from jmsclient.errors import ConfigurationError, printable
 from jmsclient.history.contract import DocumentHistory
-from jmsclient.system.shell import quote_argument
+from jmsclient.history.registry import without_secrets
+from jmsclient.settings import read_settings
+from jmsclient.system.shell import command_line, quote_argument
+from jmsclient.transport.redaction import HIDDEN
 
 _CAUSES = {
     "abandoned": "its worker stopped mid-handler, so it may be partly processed",
@@ -33,7 +39,12 @@ def describe(reason: str, policy: str) -> str:
 def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, reason: str) -> str:
     """Return instructions for resolving a parked message. The id is quoted for the shell, because any sender can choose it."""
     url = history.display_url or "URL"
-    options = {"trigger": trigger, "namespace": history.namespace, "history": url}
+    options = {"trigger": display_name(trigger), "namespace": history.namespace, "history": url}
+    is_complete = url != "URL" and HIDDEN not in url
+    note = "" if is_complete else " (add the history's credentials)"
+    if not is_complete and _is_configured(url):
+        note = " in the worker's environment"
+        del options["history"]
     arguments = [f"--{name} {quote_argument(value, name.upper())}" for name, value in options.items()]
     if parked_id is None:  # a message without an id gets one only when it is parked
         verb, decide_command = "list", "decide ID"
@@ -41,9 +52,14 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
         verb, decide_command = "show", "decide"
         quoted_id = quote_argument(printable(parked_id), "ID")  # the command accepts the escaped form of an id
         arguments = [*arguments, "--", quoted_id] if parked_id.startswith("-") else [quoted_id, *arguments]
-    note = "" if url.startswith("sqlite:") else " (use the worker's full history URL, with any credentials and options)"
-    resend_hint = f"`{decide_command} --send-again` to resend its messages, " if reason == "send_in_doubt" else ""
-    return (
-        f"Review it with `jmsclient in-doubt {verb} {' '.join(arguments)}`{note}, then replace `{verb}` with "
-        f"{resend_hint}`{decide_command} --new` to run the handler, or `{decide_command} --duplicate` if the work was done."
-    )
+    command = command_line(f"in-doubt {verb} {' '.join(arguments)}")
+    resend_hint = f"`{decide_command} --send-again`, " if reason == "send_in_doubt" else ""
+    choices = f"{resend_hint}`{decide_command} --new` or `{decide_command} --duplicate`"
+    return f"Run `{command}`{note}, then replace `{verb}` with {choices}."
+
+
+def _is_configured(display_url: str) -> bool:
+    """Return whether the environment or the settings file names this history, so that a command finds it without `--history`."""
+    with suppress(ConfigurationError):
+        return without_secrets(read_settings()["history"] or "") == display_url
+    return False

@@ -190,7 +190,7 @@ def test_failing_decided_message_is_parked_again_if_there_is_no_error_destinatio
             (parked_message,) = history.in_doubt(Q)
             assert (parked_message.reason, parked_message.decision, parked_message.attempt) == ("failed", None, 2)
             assert backend.settlements == []
-            wait_until(lambda: f"(failed). Review it with `jmsclient in-doubt show 1 --trigger {Q}" in caplog.text)
+            wait_until(lambda: "(failed). Run `jmsclient in-doubt show 1 --trigger orders" in caplog.text)
 
 
 @pytest.mark.rule("TR-45")
