@@ -38,7 +38,7 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     """Run the worker WORKER of the module MODULE, such as app:worker.
 
     The first Ctrl-C or SIGTERM stops gracefully: running handlers finish, read-ahead messages are handled, other buffered
-    messages return to the broker, and each trigger prints a summary. The second stops at once (exit code 130) and leaves
+    messages return to the broker, and their counts are printed. The second stops at once (exit code 130) and leaves
     running messages unacknowledged. The third kills the process.
     """
     settings = read_settings().overridden_by(flags_source(flags))

@@ -24,6 +24,7 @@ from jmsclient.errors import describe_error, printable
 from jmsclient.system.fork import around_fork
 from jmsclient.system.lifeline import VARIABLE, read_byte
 from jmsclient.system.signals import STOP_SIGNALS, block, kill_self, unblock
+from jmsclient.worker.stop_report import summary
 from jmsclient.worker.worker import Worker, run_until_stopped
 
 INTERRUPTED = 130
@@ -111,7 +112,7 @@ class Signals:
 
 
 def _plain_line(level: int, text: str) -> str:
-    return f"jmsclient: {text}"
+    return f"jmsclient: {text}" if level >= logging.ERROR else text
 
 
 def run_with_signals(worker: Worker, line_of: Callable[[int, str], str] = _plain_line) -> int:
@@ -134,7 +135,8 @@ def run_with_signals(worker: Worker, line_of: Callable[[int, str], str] = _plain
 
     with Signals(stop) as signals:
         report = run_until_stopped(worker, signals.dispatch_requests)
-    lines = [line_of(logging.INFO, printable(line)) for line in report.lines()]
+    texts = summary(report) if line_of is _plain_line else report.lines()  # programs read the other formats, and expect every count
+    lines = [line_of(logging.INFO, printable(text)) for text in texts]
     lines += [line_of(logging.ERROR, f"{type(error).__name__}: {describe_error(error)}") for error in report.errors]
     for line in lines:
         print(f"{line}\n", end="", file=sys.stderr)  # a single write, because other workers share stderr

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+from jmsclient.destination import display_name
 from jmsclient.trigger.pipeline.shutdown import TriggerReport
 
 
@@ -32,3 +33,18 @@ class StopReport:
             f"{report.unfinished} unfinished during shutdown"
             for report in self.triggers
         ]
+
+
+def summary(report: StopReport) -> list[str]:
+    """Return a line for each trigger that still had messages when the stop began. Counts of zero are left out."""
+    lines = []
+    for trigger in report.triggers:
+        counts = {
+            "finished": trigger.finished,
+            "returned to the broker": trigger.released,
+            "discarded": trigger.discarded,
+            "unfinished": trigger.unfinished,
+        }
+        if text := ", ".join(f"{count} {outcome}" for outcome, count in counts.items() if count):
+            lines.append(f"while {display_name(trigger.trigger)} stopped: {text}")
+    return lines

@@ -78,7 +78,9 @@ def test_first_signal_finishes_the_handler_and_releases_buffered_messages(jmscli
     assert running.wait_for_exit() == 0, running.text()
     output = running.text()
     assert output.count("begun") == output.count("ended")
-    finished, released = (int(number) for number in re.findall(r"(\d+) (?:finished|given back)", output.splitlines()[-1]))
+    counts = {outcome: int(number) for number, outcome in re.findall(r"(\d+) (finished|returned)", output.splitlines()[-1])}
+    assert all(counts.values())
+    finished, released = counts.get("finished", 0), counts.get("returned", 0)
     assert released == 5 - output.count("ended")
     assert finished <= output.count("ended")
     second_run = jmsclient.start("run", "app:worker")
@@ -256,7 +258,7 @@ def test_sigterm_finishes_running_handlers_and_requeues_the_rest(jmsclient: Comm
     assert running.text().count("begun") == 3  # no handler starts after the signal
     written = (jmsclient.folder / "written.txt").read_text().split()
     assert len(written) == len(set(written)) == 3
-    assert "3 finished, 7 given back" in running.text()  # only the prefetched messages had left the broker
+    assert "3 finished, 7 returned to the broker" in running.text()  # only the prefetched messages had left the broker
     jmsclient.write("app.py", DRAIN_APP.format(grace=10.0, hangs=False, quick=True))
     second = jmsclient.start("run", "app:worker")
     second.wait_for("begun", times=17)
@@ -332,7 +334,7 @@ def test_sigterm_cancels_async_handlers_that_exceed_the_grace_period(jmsclient: 
         assert expected in text
     assert "cancelled short" not in text
     assert "begun never begun" not in text
-    assert "1 finished, 1 given back, 0 discarded, 1 unfinished" in text
+    assert "while orders stopped: 1 finished, 1 returned to the broker, 1 unfinished" in text
 
     second = jmsclient.start("run", "app:worker")  # The cancelled handler may have had its effect, so its message becomes In Doubt.
     second.wait_for("begun never begun")
