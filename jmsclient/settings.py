@@ -274,7 +274,10 @@ def _read_secret(path: Path, origin: str) -> str:
 def _read_text(path: Path, description: str) -> str:
     try:
         with as_text(path.open("rb")) as file:
-            return file.read(MAX_FILE_LENGTH)
+            text = file.read(MAX_FILE_LENGTH + 1)
     except (OSError, ValueError) as error:
         reason = error.strerror if isinstance(error, OSError) else "it is not text in UTF-8 or UTF-16; save it as UTF-8"
         raise ConfigurationError(f"{description} {str(path)!r} cannot be read: {reason}") from None
+    if len(text) > MAX_FILE_LENGTH:
+        raise ConfigurationError(f"{description} {str(path)!r} is too long: the limit is {MAX_FILE_LENGTH:,} characters")
+    return text

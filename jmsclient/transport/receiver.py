@@ -39,6 +39,7 @@ class Arrival:
         "handed_over",
         "locked_until",
         "order_key",
+        "order_key_error",
         "persistent",
         "receiver",
         "settled",
@@ -47,6 +48,8 @@ class Arrival:
     )
     order_key: str | None
     """The cached result of a trigger's `order_by` function. The attribute is unset until the trigger calls that function."""
+    order_key_error: str
+    """Why a trigger's `order_by` function gave no key. The attribute is unset if it gave one."""
     exceeded_limit: str
     """The text of the MessageLimitError that a trigger's `order_by` function raised for this message.
 

@@ -39,7 +39,10 @@ HANDLER_RETURNED = (
     "the handler of this message has returned; "
     "to send from a thread or task that outlives it, use a producer of your own connection"
 )
-SEND_AFTER_RETURN = f"send: {HANDLER_RETURNED}; an on_commit callback can send only if the handler takes a HistoryTransaction"
+SEND_AFTER_RETURN = (
+    "send: the handler of this message has returned; call delivery.send in the handler itself, not in an on_commit callback: "
+    "the message is sent only if the handler succeeds. A thread or task that outlives the handler needs its own connection"
+)
 
 
 @forward_deprecated_members

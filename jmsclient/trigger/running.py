@@ -494,11 +494,12 @@ class RunningTrigger:
 
 def _log_order_scope(name: str, order_by: str) -> None:
     """Log that `order_by` holds only within this worker, because brokers keep order only for message groups (TR-71)."""
+    key = "order_by key" if order_by.endswith("()") else repr(order_by)
     caveat = (
         ", unless the broker gives each group to one consumer, as Artemis and ActiveMQ Classic do" if order_by == GROUP_ID else ""
     )
     text = (
-        f"trigger {name!r} keeps messages with the same {order_by!r} in order within this worker; "
+        f"trigger {name!r} keeps messages with the same {key} in order within this worker; "
         f"other workers may run them concurrently{caveat}"
     )
     emit("trigger", "order_within_worker", text, trigger=name, order_by=order_by)

@@ -13,7 +13,7 @@ from functools import partial
 from typing import Any
 from uuid import UUID
 
-from jmsclient.errors import ConfigurationError, MessageFormatError
+from jmsclient.errors import ConfigurationError, MessageFormatError, describe_error
 from jmsclient.history.contract import stored_id
 from jmsclient.message import Message, PropertyValue
 from jmsclient.message.json_text import parse_json
@@ -92,8 +92,10 @@ def _computed_key(function: KeyFunction, max_deliveries: int, arrival: Arrival) 
                 arrival.order_key = key if len(key) <= _MAX_ORDER_KEY_LENGTH else stored_id(key)
             except MessageLimitError as error:
                 arrival.exceeded_limit = str(error)  # store only the text, because the traceback would keep the parsed body alive
-            except Exception:  # noqa: BLE001  # reported later by the event `no_order_key`
-                return None
+            except MessageFormatError as error:
+                arrival.order_key_error = str(error)
+            except Exception as error:  # noqa: BLE001  # reported later by the event `no_order_key`
+                arrival.order_key_error = f"order_by raised {type(error).__name__}: {describe_error(error)}"
     return arrival.order_key
 
 

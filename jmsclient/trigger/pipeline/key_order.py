@@ -13,7 +13,6 @@ from collections.abc import Callable, Collection
 
 from jmsclient.events import emit
 from jmsclient.transport.contract import Arrival
-from jmsclient.trigger.declaration.keys import is_expression
 from jmsclient.trigger.pipeline.claims import ClaimBatcher
 from jmsclient.trigger.pipeline.deferred import DeferredMessages
 from jmsclient.trigger.pipeline.flow_control import FlowControl
@@ -95,7 +94,7 @@ class KeyOrder:
         self._warned_no_key = True
         name, order_by = self._context.declaration.name, self._context.declaration.order_key
         message_id = keyless_arrival.content.message_id
-        is_computed = callable(self._context.declaration.order_by) or is_expression(order_by)
-        missing_key_text = f"key, because {order_by} returned none or raised" if is_computed else f"property {order_by!r}"
+        error = getattr(keyless_arrival, "order_key_error", None)
+        missing_key_text = f"property {order_by!r}" if error is None else f"key ({error})"
         text = f"trigger {name!r}: message {message_id} has no {missing_key_text}; such messages run unordered"
         emit("trigger", "no_order_key", text, level=logging.WARNING, trigger=name, message_id=message_id, order_by=order_by)

@@ -53,8 +53,8 @@ def instructions(history: DocumentHistory, trigger: str, parked_id: str | None, 
         quoted_id = quote_argument(printable(parked_id), "ID")  # the command accepts the escaped form of an id
         arguments = [*arguments, "--", quoted_id] if parked_id.startswith("-") else [quoted_id, *arguments]
     command = command_line(f"in-doubt {verb} {' '.join(arguments)}")
-    resend_hint = f"`{decide_command} --send-again`, " if reason == "send_in_doubt" else ""
-    choices = f"{resend_hint}`{decide_command} --new` or `{decide_command} --duplicate`"
+    resend_hint = f"`{decide_command} --send-again` to resend, " if reason == "send_in_doubt" else ""
+    choices = f"{resend_hint}`{decide_command} --new` to run it, or `{decide_command} --duplicate` if it was done"
     return f"Run `{command}`{note}, then replace `{verb}` with {choices}."
 
 
