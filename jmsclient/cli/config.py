@@ -6,6 +6,7 @@ The command opens no connection and hides all secrets.
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 from difflib import get_close_matches
 from typing import Any
 
@@ -17,6 +18,7 @@ from jmsclient.cli.output import echo, print_json_lines, print_table, table_opti
 from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.settings import CONFIG_VARIABLE, PREFIX, SETTINGS, TABLE_PREFIXES, VARIABLES, LayeredSettings, read_settings
 from jmsclient.transport.redaction import HIDDEN, redact
+from jmsclient.worker import Worker
 from jmsclient.worker.trigger_tables import TriggerTables
 from jmsclient.worker.worker import config_of
 
@@ -31,21 +33,13 @@ def config(address: str | None, form: str, **flags: object) -> None:
     Precedence: flags, the module, the environment, then jmsclient.toml or [tool.jmsclient].
     """
     settings = read_settings().overridden_by(flags_source(flags))
-    trigger_rows, worker = [], None
-    if address is not None:
-        worker = load_worker(address, settings["app_dir"])
-        worker_config = config_of(worker)
-        worker_config.flags = flags_source(flags)
-        settings = worker_config.settings()
-        trigger_rows = [
-            _row(worker_config.settings(trigger), name, trigger)
-            for trigger in worker_config.declared()
-            for name in ("history", "concurrency")
-            if worker_config.settings(trigger).origin(name) != settings.origin(name)
-            or worker_config.settings(trigger).overridden(name) != settings.overridden(name)
-        ]
+    worker = None if address is None else load_worker(address, settings["app_dir"])
     tables = TriggerTables()
-    rows = [*(_row(settings, name) for name in SETTINGS), *trigger_rows, *table_rows(tables, worker)]
+    if worker is None:
+        rows = [*(_row(settings, name) for name in SETTINGS), *table_rows(tables, None)]
+    else:
+        config_of(worker).flags = flags_source(flags)
+        rows = _worker_rows(worker, tables)
     if form == "json":
         print_json_lines(rows)
     else:
@@ -53,6 +47,39 @@ def config(address: str | None, form: str, **flags: object) -> None:
     for warning in () if worker is None else tables.unmatched(config_of(worker).definitions.values()):
         echo(f"jmsclient: {warning}", err=True)
     _warn_of_unknown_variables()
+
+
+def overridden_by_code(worker: Worker) -> list[str]:
+    """Return a warning for each variable or settings file value that has no effect, because the code sets another value."""
+    rows: list[dict[str, Any]] = _worker_rows(worker, TriggerTables())
+    warnings = [
+        f"{override['from']} is ignored, because {row['from']} sets {row['setting']}"
+        + ("" if row["value"] in (None, HIDDEN) else f" to {row['value']}")
+        for row in rows
+        if row["from"].startswith(("the module", "trigger "))
+        for override in row.get("overrides", ())
+        if not override["from"].startswith(("the module", "trigger ")) and _may_differ(row["value"], override["value"])
+    ]
+    return list(dict.fromkeys(warnings))
+
+
+def _may_differ(value: Any, unparsed: Any) -> bool:
+    with suppress(TypeError, ValueError):
+        return float(value) != float(unparsed)
+    return value == HIDDEN or str(value) != str(unparsed)
+
+
+def _worker_rows(worker: Worker, tables: TriggerTables) -> list[dict[str, object]]:
+    worker_config = config_of(worker)
+    settings = worker_config.settings()
+    trigger_rows = [
+        _row(worker_config.settings(trigger), name, trigger)
+        for trigger in worker_config.declared()
+        for name in ("history", "concurrency")
+        if worker_config.settings(trigger).origin(name) != settings.origin(name)
+        or worker_config.settings(trigger).overridden(name) != settings.overridden(name)
+    ]
+    return [*(_row(settings, name) for name in SETTINGS), *trigger_rows, *table_rows(tables, worker)]
 
 
 def _row(settings: LayeredSettings, name: str, trigger: str | None = None) -> dict[str, object]:

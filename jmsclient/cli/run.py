@@ -13,11 +13,13 @@ from pathlib import Path
 
 import click
 
+from jmsclient.cli.config import overridden_by_code
 from jmsclient.cli.loader import load_worker
 from jmsclient.cli.logs import json_line, set_up_logging
 from jmsclient.cli.run_http import TERMINAL_TOKEN_VARIABLE, serve_http
 from jmsclient.cli.setting_options import flags_source, run_flags
 from jmsclient.errors import importing_extra
+from jmsclient.events import logger_of
 from jmsclient.settings import read_settings
 from jmsclient.supervisor.assignment import Assignment, take_assignment
 from jmsclient.supervisor.child import ChildCommand, terminate_on_stop_request
@@ -50,6 +52,8 @@ def run(address: str, *, reload: bool, **flags: object) -> int:
     if reload:
         return _run_reloading(command, settings["app_dir"])
     worker = _load(address, settings["app_dir"], flags)
+    for warning in overridden_by_code(worker):
+        logger_of("worker").warning("%s", warning)
     if config_of(worker).settings()["workers"] > 1:
         with Supervisor(worker, command) as supervisor, serve_http(worker, supervisor):
             return supervisor.run()

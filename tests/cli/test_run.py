@@ -384,3 +384,12 @@ def test_restart_after_a_kill_does_not_wait_for_the_lease(jmsclient: CommandLine
 def test_import_error_names_the_line_in_the_application(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", "import os\nos.environ['NO_SUCH_DATABASE']\n")
     assert "app.py, line 2" in jmsclient("run", "app:worker").stderr
+
+
+def test_run_warns_of_each_value_that_the_code_overrides(jmsclient: CommandLine) -> None:
+    jmsclient.write("app.py", SLOW_APP)
+    variables = {"JMSCLIENT_URL": "amqp://ada:secret@broker.invalid", "JMSCLIENT_GRACE": "20", "JMSCLIENT_HISTORY": "memory:"}
+    running = jmsclient.start("run", "app:worker", "--history", "sqlite:other.db", **variables)
+    running.wait_for("runs")
+    warnings = re.findall(r"\w+ is ignored.*", running.text())
+    assert warnings == [f"JMSCLIENT_URL is ignored, because the module sets url to {STORE}"]

@@ -28,8 +28,12 @@ class Command(BaseCommand):
         command, *arguments = _without_django_options(args) or ["--help"]
         if command in ("run", "config"):
             arguments.insert(0, WORKER)
+        variables = _environment_variables(command)
+        for name in ("JMSCLIENT_URL", "JMSCLIENT_HISTORY", "JMSCLIENT_NAMESPACE") if command == "run" else ():
+            if name in variables and os.environ.get(name) not in (None, "", variables[name]):
+                self.stderr.write(f"{name} is ignored, because the JMSCLIENT setting has another value")
         with (
-            _patched_environment(_environment_variables(command)),
+            _patched_environment(variables),
             redirect_stdout(options.get("stdout") or sys.stdout),
             redirect_stderr(options.get("stderr") or sys.stderr),
         ):
@@ -49,6 +53,8 @@ def _without_django_options(arguments: tuple[str, ...]) -> list[str]:
 
 
 def _environment_variables(command: str) -> dict[str, str]:
+    if command == "config":  # it shows the sources of the settings, and must not list variables that the user never set
+        return {}
     settings = project_settings()
     history = settings.history
     if command == "outbox" and connection_for(settings.database).vendor in VENDORS:
