@@ -14,6 +14,7 @@ from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.concurrency.event_loops import ApplicationLoop
+from jmsclient.destination import display_name
 from jmsclient.errors import (
     ConfigurationError,
     ConnectionLostError,
@@ -156,7 +157,8 @@ class WorkerRun:
             self._close(0.0)
             self._stop_journal()
             raise
-        emit("worker", "started", f"worker {self._name!r} runs {', '.join(self.triggers)}", worker=self._name)
+        work = ", ".join(map(display_name, self.triggers)) or "no trigger, and only relays the outbox"
+        emit("worker", "started", f"worker {self._name!r} runs {work}", worker=self._name)
 
     def unblock_application(self) -> None:
         """Let `async with worker` enter its block."""

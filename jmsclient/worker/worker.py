@@ -338,9 +338,13 @@ class Worker:
         self._discard_inherited_run()
         if self.running:
             raise IllegalStateError("the worker is already running")
-        if not self._config.definitions:
+        if not self._config.definitions and not self._relays_outbox():
             raise ConfigurationError("the worker has no trigger: decorate a function with @worker.trigger(destination)")
         return WorkerRun(self._config, self.name, self.middleware, self._hosted, thread)
+
+    def _relays_outbox(self) -> bool:
+        """Return whether the worker will relay the application's outbox, and so has work even without a trigger."""
+        return self._config.outbox is not None
 
     def _discard_inherited_run(self) -> None:
         """Drop the parent's run after a fork. Its resources belong to the parent, and its threads do not exist in the child."""

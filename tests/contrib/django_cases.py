@@ -298,3 +298,10 @@ def test_burst_of_async_handlers_waits_for_connections(jms, monkeypatch):
     jms.run(worker)
     assert (jms.dead_letters, Order.objects.count()) == ([], 6)
     assert max(counts) <= 2
+
+
+def test_worker_without_triggers_relays_what_a_view_sent(jms, worker):
+    with transaction.atomic():
+        outbox.send("orders", {"id": 1})
+    jms.run(worker)
+    assert [message.body for message in jms.sent("orders")] == [{"id": 1}]

@@ -49,6 +49,10 @@ class DjangoWorker(Worker):
         for router in _discover_routers() if discover else ():
             self.include(router)
 
+    def _relays_outbox(self) -> bool:
+        # Under the `jms` fixture the worker always relays, because a test has no separate relay process.
+        return self._has_outbox and (self._project_settings.relay or config_of(self).isolated)
+
     @contextmanager
     def _database_resources(self) -> Iterator[None]:
         """Open the outbox while the worker runs, and leave no connection open afterwards."""
@@ -57,8 +61,7 @@ class DjangoWorker(Worker):
                 logger_of("django").warning("%s: %s. %s", problem.id, problem.msg, problem.hint or "")
         with self._connections.around_run(), ExitStack() as stack:
             config = config_of(self)
-            # Under the `jms` fixture the worker always relays, because a test has no separate relay process.
-            if self._has_outbox and (self._project_settings.relay or config.isolated):
+            if self._relays_outbox():
                 config.outbox = Outbox(stack.enter_context(DjangoHistory(self._project_settings.database, namespace=self.name)))
                 stack.callback(setattr, config, "outbox", None)
             yield
