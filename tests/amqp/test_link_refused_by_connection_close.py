@@ -190,9 +190,7 @@ def test_worker_stops_when_trigger_is_refused_on_reconnect(peer: Peer, caplog: p
     reports: list[Any] = []
     running = threading.Thread(target=lambda: reports.append(worker.run()))
     running.start()
-    wait_until(
-        lambda: attach_counts(peer) == {"good": 1, "bad": 1} and "runs queue:///good" in caplog.text
-    )  # the worker has started
+    wait_until(lambda: attach_counts(peer) == {"good": 1, "bad": 1} and "runs good" in caplog.text)  # the worker has started
     peer.on[ATTACH] = closing("amqp:internal-error", "bad")
     peer.last.socket.shutdown(2)
     running.join(TIMEOUT)

@@ -126,7 +126,7 @@ def test_bad_input_prints_one_line_and_exits_with_2(jmsclient: CommandLine, argu
 def test_second_worker_on_the_same_store_is_refused(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", WORKER.format(url=STORE, history=None, destination="orders"))
     first = jmsclient.start("run", "app:worker")
-    first.wait_for("runs queue:///orders")
+    first.wait_for("runs orders")
     assert_usage_error(jmsclient("run", "app:worker"), "shop.db", "process")
     assert first.process.poll() is None
 

@@ -58,7 +58,7 @@ class OrderService:
         """Start a worker and wait until it consumes."""
         self._command.write("app.py", APP.format(url=self._url, name=self.name, bug=bug))
         worker = self._command.start("run", "app:worker")
-        worker.wait_for("runs queue")
+        worker.wait_for("' runs ")
         return worker
 
     def fail(self, number: int) -> RunningCommand:

@@ -186,7 +186,7 @@ def book(body: str) -> None:
 """,
     )
     running = jmsclient.start("run", "app:worker")
-    running.wait_for("runs queue:///orders")
+    running.wait_for("runs orders")
     for key, decision in (("order-17", "--new"), ("order-18", "--duplicate")):
         assert jmsclient("in-doubt", "decide", key, decision, *HISTORY).returncode == 0
     running.wait_for("booked tea")

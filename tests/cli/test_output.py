@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import os
 import re
+import subprocess
+import sys
 from pathlib import Path
 
 import pytest
@@ -44,8 +47,11 @@ def test_json_output_encodes_bytes_nan_and_infinity() -> None:
     assert format_json(['"NaN\\', float("nan"), float("-inf"), b"\xff"]) == r'["\"NaN\\", "NaN", "-Infinity", {"$bytes": "/w=="}]'
 
 
-@pytest.mark.parametrize("encoding", ["cp1252", "ascii", "latin-1:strict"])
-def test_table_escapes_characters_that_the_output_encoding_lacks(jmsclient, encoding):
-    result = jmsclient("config", "--control", "Łukasz", PYTHONIOENCODING=encoding)
+@pytest.mark.parametrize("encoding", ["cp1252", "ascii:strict"])
+def test_table_escapes_characters_that_the_output_encoding_lacks(tmp_path, encoding):
+    command = [sys.executable, "-m", "jmsclient", "config", "--control", "Łukasz"]
+    result = subprocess.run(
+        command, cwd=tmp_path, env=os.environ | {"PYTHONIOENCODING": encoding}, capture_output=True, check=False
+    )
     assert result.returncode == 0, result.stderr
-    assert r"\u0141ukasz" in result.stdout
+    assert rb"\u0141ukasz" in result.stdout

@@ -60,7 +60,8 @@ def test_readme_worker_books_each_order_once(jmsclient: CommandLine) -> None:
     assert running.wait_for_exit() == 0, running.text()
     output = running.text()
     assert sorted(re.findall(r"booking order (\d+)", output)) == ["17", "18"]
-    assert "jmsclient: queue:///orders: " in output
+    assert "jmsclient: " not in output
+    assert " 0 " not in output
     assert "Traceback" not in output
 
 
@@ -164,7 +165,7 @@ def book(body: str) -> None:
 def test_first_signal_reports_read_ahead_messages_and_second_discards_them(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", READ_AHEAD_APP)
     running = jmsclient.start("run", "app:worker")
-    running.wait_for("runs queue:///orders")
+    running.wait_for("runs orders")
     sent = jmsclient("send", "orders", "tea", "--count", "4", "--non-persistent", "--url", STORE)
     assert sent.returncode == 0, sent.stderr
     running.wait_for("begun tea")
@@ -223,7 +224,7 @@ def test_log_format_json_writes_structured_lines(jmsclient: CommandLine) -> None
     assert started["level"] == "info"
     assert started["logger"] == "jmsclient.worker"
     assert started["worker"] == "default"
-    assert "queue:///orders" in started["message"]
+    assert started["message"].endswith("runs orders")
 
 
 DRAIN_APP = """
@@ -387,7 +388,7 @@ def test_import_error_names_the_line_in_the_application(jmsclient: CommandLine) 
 
 
 def test_run_warns_of_each_value_that_the_code_overrides(jmsclient: CommandLine) -> None:
-    jmsclient.write("app.py", SLOW_APP)
+    jmsclient.write("app.py", SLOW_APP.format(seconds=0, concurrency=1))
     variables = {"JMSCLIENT_URL": "amqp://ada:secret@broker.invalid", "JMSCLIENT_GRACE": "20", "JMSCLIENT_HISTORY": "memory:"}
     running = jmsclient.start("run", "app:worker", "--history", "sqlite:other.db", **variables)
     running.wait_for("runs")

@@ -142,7 +142,7 @@ def test_generated_token_is_shown_only_on_a_terminal(jmsclient: CommandLine, ter
     os.close(writer)
     output = ""
     try:
-        while "runs queue:///orders" not in output:
+        while "runs orders" not in output:
             output += os.read(reader, 65536).decode()
         (url,) = set(re.findall(r"answers at (http://\S+)", output))
         if terminal:

@@ -22,7 +22,7 @@ NAME = "queue:///orders"
 def test_triggers_can_be_suspended_disabled_and_restarted(jmsclient: CommandLine) -> None:
     jmsclient.write("app.py", APP)
     running = jmsclient.start("run", "app:worker", "--control", "worker.sock")
-    running.wait_for("runs queue:///orders")
+    running.wait_for("runs orders")
     control = ("--control", "worker.sock")
     for verb, state in (("suspend", "suspended (application)"), ("disable", "disabled (disabled)")):
         result = jmsclient("triggers", verb, NAME, *control)
