@@ -45,11 +45,28 @@ _WRITE_OUTAGE_PREFIXES = (
     "SQLITE_FULL",
     "SQLITE_IOERR",
     "SQLITE_READONLY",
+    "MYSQL_ROLLBACK",
 )
+# MySQL's SQLSTATE codes are too coarse, and mysqlclient does not report them. Its error numbers are therefore translated.
+_MYSQL_ERRORS = {
+    "22000": (1048, 1264, 1366, 1406),  # an invalid or oversized value
+    "23000": (1062, 1451, 1452, 3819, 4025),  # a violated constraint
+    "54000": (1118, 1153, 1301),  # a row or statement that is too large
+    "28000": (1045, 1698),
+    "3D000": (1046, 1049),
+    "42000": (1044, 1054, 1064, 1071, 1142, 1143, 1227, 1235, 1286, 1665),  # also a missing feature, or binlog_format=STATEMENT
+    "42P01": (1146,),
+    "3B001": (1305,),  # no such savepoint
+    "25006": (1290, 1792, 1836),
+    "53100": (1021, 1114),
+    "58030": (1026, 1030),
+    "MYSQL_ROLLBACK": (1020, 1205, 1213, 1053, 1317, 1927, 4031),  # a lock conflict, a shutdown, KILL or wait_timeout
+}
+_MYSQL_SQLSTATES = {number: code for code, numbers in _MYSQL_ERRORS.items() for number in numbers}
 # These errors are matched by text, because psycopg has no SQLSTATE for a failed connection attempt. The last two patterns are the
 # timeouts of psycopg's and SQLAlchemy's pools.
 _CONNECTIONS_EXHAUSTED_PATTERN = re.compile(
-    "too many (clients|connections)|connection slots are reserved|no more connections allowed"
+    "too many (clients|connections)|connection slots are reserved|no more connections allowed|max_user_connections"
     "|couldn't get a connection|QueuePool limit",
     re.IGNORECASE,
 )
@@ -105,8 +122,16 @@ def driver_error(error: BaseException) -> BaseException:
 
 
 def sqlstate(error: BaseException) -> str | None:
-    """Return the SQLSTATE code of a psycopg or psycopg2 error, or None."""
+    """Return the SQLSTATE code of a PostgreSQL error, or the equivalent code for a MySQL error, or None."""
+    if (number := mysql_error_number(error)) is not None:
+        return _MYSQL_SQLSTATES.get(number)
     return getattr(error, "sqlstate", None) or getattr(error, "pgcode", None)
+
+
+def mysql_error_number(error: BaseException) -> int | None:
+    """Return the number of a PyMySQL, aiomysql or mysqlclient error, or None for any other error."""
+    is_mysql = type(error).__module__.partition(".")[0] in ("pymysql", "MySQLdb")
+    return error.args[0] if is_mysql and error.args and isinstance(error.args[0], int) else None
 
 
 def _matches(error: BaseException, prefixes: tuple[str, ...]) -> bool:

@@ -18,7 +18,7 @@ _ESCAPED_BYTE = re.compile("[\udc80-\udcff]")
 """The surrogates with which Python represents the bytes of a file name that is not UTF-8."""
 URL_FORMS = (
     "memory:, sqlite:PATH, redis://HOST:PORT/DB, rediss://HOST:PORT/DB, redis+sentinel://HOST:PORT/SERVICE, "
-    "redis+cluster://HOST:PORT, postgresql://HOST/DATABASE"
+    "redis+cluster://HOST:PORT, postgresql://HOST/DATABASE, mysql://HOST/DATABASE"
 )
 
 
@@ -62,6 +62,8 @@ def open_history(url: str, *, namespace: str = "default", operation_timeout: flo
         return _open_redis(f"{scheme.lower().replace('valkey', 'redis')}:{location}", namespace, operation_timeout)
     if colon and re.fullmatch(r"(?i)postgres(ql)?\+\w+", scheme):  # SQLAlchemy's URLs name a driver
         return _open_postgresql("postgresql:" + location, namespace, operation_timeout)
+    if colon and re.fullmatch(r"(?i)(mysql|mariadb)(\+\w+)?", scheme):  # after the plugins, one of which may serve this scheme
+        return _open_mysql("mysql:" + location, namespace, operation_timeout)
     expected_forms = ", ".join([URL_FORMS, *(f"{name}:" for name in sorted(plugins))])
     redacted = without_secrets(url)
     quoted_scheme = f" {scheme!r}" if redacted.startswith(f"{scheme}:") else ""
@@ -135,6 +137,25 @@ def _open_postgresql(url: str, namespace: str, operation_timeout: float) -> Docu
         return psycopg.connect(conninfo.make_conninfo(**settings), prepare_threshold=None)
 
     history = SqlHistory(connect, namespace=namespace, operation_timeout=operation_timeout)
+    history.display_url = without_secrets(url)
+    return history
+
+
+def _open_mysql(url: str, namespace: str, operation_timeout: float) -> DocumentHistory:
+    from jmsclient.history.sql import mysql_url
+    from jmsclient.history.sql.store import SqlHistory
+
+    try:
+        settings = mysql_url.parse(url)
+    except ValueError as error:
+        raise ConfigurationError(f"history {without_secrets(url)!r}: {error}") from None
+    try:
+        import pymysql  # noqa: F401
+    except ImportError as error:
+        raise ConfigurationError(
+            f"history {without_secrets(url)!r}: the package PyMySQL is not installed; run: pip install 'jmsclient[mysql]'"
+        ) from error
+    history = SqlHistory(lambda: mysql_url.connect(settings), namespace=namespace, operation_timeout=operation_timeout)
     history.display_url = without_secrets(url)
     return history
 

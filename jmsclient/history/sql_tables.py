@@ -1,14 +1,13 @@
-"""Re-exports `jmsclient.history.sql.tables` under its released import path."""
+"""Re-exports the SQL history's tables and statements under their released import path."""
 
 from typing import TYPE_CHECKING
 
 from jmsclient.deprecated import forward_deprecated_names
-from jmsclient.history.sql.tables import (
+from jmsclient.history.sql.statements import (
     ADD,
     COPY,
     DECIDED,
     DELETE,
-    NAMES,
     PARK,
     PURGE,
     SELECT,
@@ -16,12 +15,8 @@ from jmsclient.history.sql.tables import (
     UNDECIDED,
     UNPARK,
     WRITE,
-    create,
-    missing,
-    renewal_key,
-    schema,
-    uses_snapshot,
 )
+from jmsclient.history.sql.tables import NAMES, create, missing, renewal_key, schema, uses_snapshot
 
 __all__ = [
     "ADD",

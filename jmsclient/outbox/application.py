@@ -30,8 +30,8 @@ class Outbox:
     """Stores messages in your database transaction, so that they are sent if and only if it commits. Thread-safe.
 
     Args:
-        database: How the relay reaches the database: a `postgresql://…` or `sqlite:PATH` URL, a SQLAlchemy Engine, a function that
-            returns a psycopg or sqlite3 connection, or a `SqlHistory`. A process that only sends can omit it.
+        database: How the relay reaches the database: a `postgresql://…`, `mysql://…` or `sqlite:PATH` URL, a SQLAlchemy Engine, a
+            function that returns a driver's connection, or a `SqlHistory`. A process that only sends can omit it.
         namespace: Separates applications that share the database. Default: the `SqlHistory`'s, else the setting `namespace`.
 
     Raises:
@@ -53,7 +53,9 @@ class Outbox:
         self._history: DocumentHistory | None = database
         if database is not None and not isinstance(database.outbox, SqlOutbox):
             self.close()
-            raise ConfigurationError("an Outbox must be in the PostgreSQL or SQLite database that your transactions write to")
+            raise ConfigurationError(
+                "an Outbox must be in the PostgreSQL, MySQL or SQLite database that your transactions write to"
+            )
 
     def send(
         self,
@@ -69,7 +71,7 @@ class Outbox:
         Args:
             destination: The queue or topic.
             body: A body or a `Message`.
-            connection: The SQLAlchemy Session or Connection, or the psycopg or sqlite3 connection, of the transaction.
+            connection: The SQLAlchemy Session or Connection, or the driver's connection, of the transaction.
             key: Messages with the same destination and `str(key)` are sent in order.
             **options: Headers and sending options.
 

@@ -10,6 +10,7 @@ from typing import Any
 
 from jmsclient.errors import ConfigurationError
 from jmsclient.history.failures import driver_error, sqlstate
+from jmsclient.history.sql import mysql_driver
 from jmsclient.history.sql.drivers import NO_TABLE_SQLSTATE, driver_of, run
 from jmsclient.history.sql.outbox import COLUMNS, INSERT, MISSING_TABLES_TEXT, ROW
 
@@ -20,9 +21,9 @@ def insert(connection: Any, values: Sequence[Any]) -> None:
     """Insert a row on a blocking connection or session."""
     if _is_async(connection):
         raise ConfigurationError(f"connection=<{type(connection).__name__}> is asynchronous: use `await outbox.send_async(…)`")
-    with _explain_missing_table():
+    with _explain_errors():
         if _belongs_to("sqlalchemy", connection) and hasattr(connection, "execute"):
-            _execute_named(connection, values)
+            _insert_with_sqlalchemy(connection, values)
             return
         try:
             driver_of(connection)
@@ -30,16 +31,17 @@ def insert(connection: Any, values: Sequence[Any]) -> None:
         except (ConfigurationError, AttributeError):
             raise ConfigurationError(
                 f"connection=<{type(connection).__name__}>: expected the SQLAlchemy Session or Connection, "
-                "or the psycopg or sqlite3 connection, of your transaction"
+                "or the psycopg, PyMySQL, mysqlclient or sqlite3 connection, of your transaction"
             ) from None
         run(connection, INSERT + ROW, values)
 
 
 async def insert_async(connection: Any, values: Sequence[Any]) -> None:
     """Insert a row on an asynchronous connection or session."""
-    with _explain_missing_table():
+    with _explain_errors():
         if _is_async(connection) and _belongs_to("sqlalchemy", connection):
-            await _execute_named(connection, values)
+            target = connection if hasattr(connection, "run_sync") else connection()  # calling a scoped session returns its session
+            await target.run_sync(_insert_with_sqlalchemy, values)
         elif _is_async(connection) and _belongs_to("psycopg", connection):
             async with sys.modules["psycopg"].AsyncCursor(connection) as cursor:
                 await cursor.execute(INSERT + ROW.replace("?", "%s"), values, prepare=False)
@@ -50,8 +52,15 @@ async def insert_async(connection: Any, values: Sequence[Any]) -> None:
             )
 
 
-def _execute_named(connection: Any, values: Sequence[Any]) -> Any:
-    return connection.execute(sys.modules["sqlalchemy"].text(_SQLALCHEMY_INSERT), dict(zip(COLUMNS, values, strict=True)))
+def _insert_with_sqlalchemy(target: Any, values: Sequence[Any]) -> None:
+    statement = sys.modules["sqlalchemy"].text(_SQLALCHEMY_INSERT)
+    connection = target if hasattr(target, "exec_driver_sql") else target.connection(bind_arguments={"clause": statement})
+    if connection.dialect.name in ("mysql", "mariadb"):
+        rendered = mysql_driver.render(INSERT + ROW, values)
+        mysql_driver.check_size(rendered, lambda query: connection.exec_driver_sql(query).all())
+        connection.exec_driver_sql(rendered)
+    else:
+        target.execute(statement, dict(zip(COLUMNS, values, strict=True)))
 
 
 def _is_async(connection: object) -> bool:
@@ -63,11 +72,13 @@ def _belongs_to(package: str, connection: object) -> bool:
 
 
 @contextmanager
-def _explain_missing_table() -> Iterator[None]:
+def _explain_errors() -> Iterator[None]:
     try:
         yield
     except Exception as error:
         raw = driver_error(error)
         if "jmsclient_outbox" in str(raw) and (sqlstate(raw) == NO_TABLE_SQLSTATE or "no such table" in str(raw)):
             raise ConfigurationError(MISSING_TABLES_TEXT) from error
+        if advice := mysql_driver.advice_for(raw):
+            raise ConfigurationError(f"the outbox cannot store this message{advice}") from error
         raise

@@ -17,7 +17,9 @@ _ADVICE = {
     "vm memory": "write embedded: for a broker inside this process",
     "wmq mq": "write ibmmq://HOST:1414/QUEUE_MANAGER?channel=CHANNEL&classpath=JARS",
     "tibjmsnaming": "write ems://HOST:7222?classpath=JARS",
-    "redis rediss valkey valkeys postgres postgresql sqlite": "this URL names a history: pass it as history= or JMSCLIENT_HISTORY",
+    "redis rediss valkey valkeys postgres postgresql mysql mariadb sqlite": (
+        "this URL names a history: pass it as history= or JMSCLIENT_HISTORY"
+    ),
 }
 
 

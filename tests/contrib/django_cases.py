@@ -233,7 +233,7 @@ def test_middleware_is_loaded_by_path(settings):
 
 
 def test_unsupported_database_engine_requires_separate_history(jms, settings, monkeypatch):
-    monkeypatch.setattr(type(connections["default"]), "vendor", "mysql")
+    monkeypatch.setattr(type(connections["default"]), "vendor", "oracle")
     for call in (DjangoHistory, lambda: outbox.send("out", "x")):
         with pytest.raises(ConfigurationError, match="redis://"):
             call()

@@ -37,7 +37,7 @@ def test_each_url_scheme_opens_matching_history_with_namespace(
 
 @pytest.mark.parametrize(
     "url",
-    ["", "history.db", "mysql://user:s3cret@host/db?password=s3cret", "memory:shop", "sqlite:", "sqlite::memory:", "sqlite:a\0b"],
+    ["", "history.db", "oracle://user:s3cret@host/db?password=s3cret", "memory:shop", "sqlite:", "sqlite::memory:", "sqlite:a\0b"],
 )
 def test_invalid_url_is_rejected_with_one_line_error(url: str) -> None:
     with pytest.raises(ConfigurationError, match=r"expected|write memory:") as raised:

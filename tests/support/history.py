@@ -25,11 +25,11 @@ from tests.support.servers.mariadb import MariadbServer, mariadb_program
 from tests.support.servers.postgresql import PostgresqlServer, postgresql_programs
 from tests.support.servers.redis import RedisServer, valkey_server
 
-REAL = [pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "valkey", "postgresql")]
+REAL = [pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "valkey", "postgresql", "mysql")]
 KINDS = ["memory", "sqlite", "sql", "fakeredis", *REAL]
 POSTGRESQL_URL = "JMSCLIENT_TEST_POSTGRESQL_URL"
 MYSQL_URL = "JMSCLIENT_TEST_MYSQL_URL"
-SHARED = ["sqlite", *[pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "postgresql")]]
+SHARED = ["sqlite", *[pytest.param(kind, marks=pytest.mark.real) for kind in ("redis", "postgresql", "mysql")]]
 Forge = Callable[..., None]
 
 

@@ -22,9 +22,12 @@ from jmsclient.history.failures import (
     is_write_outage,
     sqlstate,
 )
+from jmsclient.history.sql.drivers import is_closed
+from jmsclient.history.sql.sources import reset_session
 from jmsclient.history.sql.watchdog import Watchdog
 
-VENDORS = ("postgresql", "sqlite")
+SERVER_VENDORS = ("postgresql", "mysql")
+VENDORS = (*SERVER_VENDORS, "sqlite")
 CONNECT_TIMEOUT = 2
 _CONFLICT_SQLSTATES = ("40001", "40P01")  # serialization failure, deadlock
 
@@ -39,12 +42,12 @@ def connection_for(alias: str) -> Any:
 
 
 def supported_connection(alias: str) -> Any:
-    """Return this thread's Django connection. Raises ConfigurationError unless the database is PostgreSQL or SQLite."""
+    """Return this thread's Django connection. Raises ConfigurationError unless the database is one of `VENDORS`."""
     connection = connection_for(alias)
     if connection.vendor not in VENDORS:
         raise ConfigurationError(
-            f"database {alias!r} uses {connection.settings_dict['ENGINE']}, but the history and the outbox need PostgreSQL or "
-            "SQLite; set JMSCLIENT['HISTORY'] to a redis:// URL, and send through jmsclient.connect()"
+            f"database {alias!r} uses {connection.settings_dict['ENGINE']}, but the history and the outbox need PostgreSQL, "
+            "MySQL, MariaDB or SQLite; set JMSCLIENT['HISTORY'] to a redis:// URL, and send through jmsclient.connect()"
         )
     return connection
 
@@ -108,6 +111,12 @@ class DjangoDatabase:
         connection = connections[self._alias]
         raw = None
         committed: list[bool] = []
+
+        def reset() -> None:
+            if raw is not None and connection.connection is raw and not reset_session(raw, watchdog, timeout):
+                with suppress(db.Error):
+                    connection.close()
+
         try:
             # The connect timeout covers the whole block, because Django reconnects after a failed rollback.
             with _connect_timeout(connection), ExitStack() as commit_time_limit:
@@ -117,6 +126,7 @@ class DjangoDatabase:
                     raw = connection.connection
                     connection.on_commit(lambda: committed.append(True))
                     connection.on_commit(commit_time_limit.close)  # the handler's `on_commit` callbacks run without a time limit
+                    connection.on_commit(reset)
                     try:
                         yield raw
                     finally:
@@ -132,22 +142,23 @@ class DjangoDatabase:
                 raise
             raise error_type(f"database {self._alias!r}: {type(error).__name__}: {error}") from error
         finally:
+            reset()
             # Close a stale connection here, because a worker other than DjangoWorker has no middleware that does so.
-            if connection.vendor == "postgresql" and not connection.in_atomic_block:
+            if connection.vendor in SERVER_VENDORS and not connection.in_atomic_block:
                 with suppress(db.Error, HistoryUnavailableError), time_limit(connection, watchdog, timeout):
                     connection.close_if_unusable_or_obsolete()
 
 
 def time_limit(connection: Any, watchdog: Watchdog, seconds: float) -> AbstractContextManager[None]:
-    """Return a context manager that disconnects a PostgreSQL connection if the block takes longer than `seconds`."""
-    return watchdog.limit_current(lambda: connection.connection, seconds) if connection.vendor == "postgresql" else nullcontext()
+    """Return a context manager that disconnects a connection to a server if the block takes longer than `seconds`."""
+    return watchdog.limit_current(lambda: connection.connection, seconds) if connection.vendor in SERVER_VENDORS else nullcontext()
 
 
 @contextmanager
 def _connect_timeout(connection: Any) -> Iterator[None]:
-    """Limit the time of the block's attempts to connect to PostgreSQL, unless the settings specify `connect_timeout`."""
+    """Limit the time of the block's attempts to connect to a server, unless the settings specify `connect_timeout`."""
     settings = connection.settings_dict
-    if connection.vendor == "postgresql":
+    if connection.vendor in SERVER_VENDORS:
         connection.settings_dict = {**settings, "OPTIONS": {"connect_timeout": CONNECT_TIMEOUT, **settings["OPTIONS"]}}
     try:
         yield
@@ -181,7 +192,7 @@ def _history_error_class(error: Exception, raw: Any) -> type[HistoryUnavailableE
         return None
     if raw is None and isinstance(error, db.Error):
         return ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
-    if getattr(raw, "closed", False) and isinstance(error, db.Error):
+    if is_closed(raw) and isinstance(error, db.Error):
         return DatabaseDisconnectedError
     cause = error.__cause__ or error
     conflict = sqlstate(cause) in _CONFLICT_SQLSTATES or getattr(cause, "sqlite_errorname", "").startswith("SQLITE_BUSY")

@@ -20,7 +20,7 @@ class DjangoHistory(SqlHistory):
     """A history whose `HistoryTransaction` is Django's `atomic()` block. Thread-safe.
 
     Args:
-        using: The alias of a migrated PostgreSQL or SQLite database.
+        using: The alias of a migrated PostgreSQL, MySQL, MariaDB or SQLite database.
         **options: `namespace` and `operation_timeout`, as for `SqlHistory`.
 
     Raises:

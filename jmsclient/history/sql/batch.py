@@ -9,15 +9,12 @@ from itertools import compress, groupby
 from typing import Any, cast
 
 from jmsclient.history.entries import Claim, Command, Complete, Entry, Renew, Reply, State, StoredEntry, apply
-from jmsclient.history.sql import postgresql, shortcuts, tables
-from jmsclient.history.sql.drivers import driver_of, run, run_script
+from jmsclient.history.sql import statements, tables
+from jmsclient.history.sql.dialects import dialect_of
+from jmsclient.history.sql.dialects.base import Write
+from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.outbox import SqlOutbox
-from jmsclient.history.sql.rows import Key, RowWriter, from_row
-
-_SQLITE_WRITER = RowWriter(
-    delete=tables.DELETE, write=tables.WRITE, park=tables.PARK, copy=tables.COPY, add=tables.ADD, unpark=tables.UNPARK
-)
-_POSTGRESQL_WRITER = replace(_SQLITE_WRITER, copy=None, add=tables.APPEND)
+from jmsclient.history.sql.rows import Key, from_row
 
 
 class EntryBatch:
@@ -35,19 +32,17 @@ class EntryBatch:
         self._store_clock = store_clock
         self._outbox = outbox
         self._in_snapshot = in_snapshot
-        self._is_sqlite = driver_of(connection) == "sqlite3"
-        self._writer = _SQLITE_WRITER if self._is_sqlite else _POSTGRESQL_WRITER
-        # For PostgreSQL, rows are read in advance and writes are buffered, to save round trips. SQLite does not use these buffers.
+        self._dialect = dialect_of(connection)
+        # For a server, rows are read in advance and writes are buffered, to save round trips. SQLite does not use these buffers.
         self._rows: dict[Key, StoredEntry | None] = {}
-        self._statements: list[str] = []
-        self._values: list[Any] = []
+        self._writes: list[Write] = []
 
     def exchange(self, commands: Sequence[Command], preamble: Sequence[str] = (), since_loss: float = math.inf) -> list[Reply]:
         """Apply commands in order and store their outgoing messages.
 
         Args:
             commands: The commands.
-            preamble: Statements that PostgreSQL runs first, in the same round trip.
+            preamble: Statements to run first, in the same round trip if possible.
             since_loss: The seconds since the database may have lost entries. A claim is cautious if this is less than its
                 `history_ttl` (TR-53).
         """
@@ -55,24 +50,21 @@ class EntryBatch:
         cautious = [since_loss < command.history_ttl and isinstance(command, Claim) for command in commands]
         if not all(cast("Claim", command).undeterred for command in compress(commands, cautious)):
             # Skip the fast paths below, because they would claim any id that has no entry.
-            postgresql.lock(self._connection, self._namespace, commands, preamble)
+            self._dialect.lock(self._connection, self._namespace, commands, preamble)
         elif len(commands) == 1 and isinstance(claim := commands[0], Claim) and not claim.decided:
-            if reply := shortcuts.claim_new(self._connection, self._key(claim), claim, self._store_clock, preamble):
+            if reply := self._dialect.claim_new(self._connection, self._key(claim), claim, self._store_clock, preamble):
                 reply.cautious = cautious[0]
                 return [reply]
-        elif not self._is_sqlite:
-            offset = self._store_clock.server_time_offset()
-            replies = postgresql.lock_and_upsert(
-                self._connection, self._namespace, commands, preamble=preamble, clock_offset=offset
-            )
+        else:
+            replies = self._dialect.lock_and_upsert(self._connection, self._namespace, commands, self._store_clock, preamble)
         changed = [reply is not None for reply in replies]
         if not all(changed):
             remaining = {index: self._key(commands[index]) for index, done in enumerate(changed) if not done}
             now = self._load(list(remaining.values()))
             for index, key in remaining.items():
                 replies[index], changed[index] = self._apply(key, commands[index], now, cautious[index])
-            if self._statements:
-                run_script(self._connection, self._statements, self._values)
+            if self._writes:
+                self._dialect.write(self._connection, self._writes)
         with_outgoing = [command for command in compress(commands, changed) if isinstance(command, Complete) and command.outgoing]
         for trigger, completions in groupby(with_outgoing, lambda command: command.trigger):
             self._outbox.add(self._connection, trigger, [message for command in completions for message in command.outgoing])
@@ -84,13 +76,11 @@ class EntryBatch:
     def complete(self, completions: Sequence[Complete], preamble: Sequence[str]) -> list[Complete]:
         """Run the `preamble` statements and apply the completions. Return those whose entries another owner holds."""
         completion = completions[0]
-        if self._is_sqlite:
-            for statement in preamble:
-                run(self._connection, statement)
         # At SERIALIZABLE, an UPDATE's predicate locks would make handlers with neighbouring ids fail. Such handlers use the upsert
         # in `exchange`, which takes no predicate locks.
-        if len(completions) == 1 and completion.outcome != "joined" and not self._in_snapshot:
-            if shortcuts.complete_own(self._connection, self._key(completion), completion, self._store_clock, preamble):
+        avoid_update = self._in_snapshot and self._dialect.has_predicate_locks
+        if len(completions) == 1 and completion.outcome != "joined" and not avoid_update:
+            if self._dialect.complete_own(self._connection, self._key(completion), completion, self._store_clock, preamble):
                 if completion.outgoing:
                     self._outbox.add(self._connection, completion.trigger, completion.outgoing)
                 return []
@@ -107,8 +97,8 @@ class EntryBatch:
 
     def _load(self, keys: Sequence[Key]) -> float:
         """Prepare to read these entries, and return the store's time."""
-        if not self._is_sqlite:
-            self._rows.update(postgresql.read(self._connection, [*keys, *map(tables.renewal_key, keys)]))
+        if self._dialect.has_server:
+            self._rows.update(self._dialect.read(self._connection, [*keys, *map(tables.renewal_key, keys)]))
         return self._store_clock.now(self._connection)
 
     def _apply(self, key: Key, command: Command, now: float, cautious: bool) -> tuple[Reply, bool]:
@@ -120,16 +110,15 @@ class EntryBatch:
         if isinstance(command, Renew) and new_entry is not None and (key, command.token) in self._in_snapshot:
             key, new_entry = tables.renewal_key(key), replace(new_entry, expires_at=new_entry.locked_until)
         self._rows[key] = new_entry
-        self._writer.save(
+        self._dialect.writer.save(
             self._write, tables.encode_key(self._connection, key), command, before=old_entry, after=new_entry, now=now
         )
         return reply, True
 
     def _write(self, statement: str, values: Sequence[Any]) -> Sequence[Any]:
-        if self._is_sqlite:
+        if not self._dialect.has_server:
             return run(self._connection, statement, values).rows
-        self._statements.append(statement)
-        self._values += values
+        self._writes.append((statement, values))
         return ()
 
     def _read(self, key: Key, now: float) -> StoredEntry | None:
@@ -141,8 +130,8 @@ class EntryBatch:
         return stored
 
     def _read_row(self, key: Key, now: float) -> StoredEntry | None:
-        if self._is_sqlite:
-            rows = run(self._connection, tables.SELECT, key).rows
+        if not self._dialect.has_server:
+            rows = run(self._connection, statements.SELECT, key).rows
             stored = from_row(rows[0]) if rows else None
         else:
             stored = self._rows.get(key)

@@ -1,22 +1,32 @@
-"""Runs statements and translates errors for `SqlHistory` on SQLAlchemy, sqlite3 and psycopg, without importing them."""
+"""Runs statements and translates errors for `SqlHistory` on SQLAlchemy and on each driver, without importing them."""
 
 from __future__ import annotations
 
 import contextlib
 import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager
 from functools import lru_cache
 from typing import Any
 
-from jmsclient.errors import ConfigurationError, HistorySetupError, HistoryUnavailableError, IllegalStateError, describe_error
+from jmsclient.errors import ConfigurationError, HistoryUnavailableError, IllegalStateError, describe_error
 from jmsclient.history.failures import DatabaseDisconnectedError, causes, driver_error, history_error, is_write_outage, sqlstate
+from jmsclient.history.sql import mysql_driver
 
-DRIVERS = {"sqlite3": "sqlite", "psycopg": "postgresql", "psycopg2": "postgresql"}
-EXPECTED_SOURCE = "a SQLAlchemy Engine, or a function that returns a sqlite3 or psycopg connection"
-
+DRIVERS = {
+    "sqlite3": "sqlite",
+    "psycopg": "postgresql",
+    "psycopg2": "postgresql",
+    "pymysql": "mysql",
+    "MySQLdb": "mysql",
+}
+"""The name of each supported driver's package, and of its database."""
+EXPECTED_SOURCE = "a SQLAlchemy Engine, or a function that returns a sqlite3, psycopg, PyMySQL or mysqlclient connection"
+TIMEOUT_MARGIN = 1.0
+"""The seconds that client and server wait beyond a statement's time limit before they consider the other side dead."""
 
 SAVEPOINT_NAME = "jmsclient_handler"
+SET_SAVEPOINT = f"SAVEPOINT {SAVEPOINT_NAME}"
 RELEASE_SAVEPOINT = f"RELEASE SAVEPOINT {SAVEPOINT_NAME}"
 NO_SAVEPOINT_SQLSTATES = ("3B001", "25P01")
 """PostgreSQL's SQLSTATE codes for an unknown savepoint and for a missing transaction."""
@@ -24,6 +34,7 @@ ABORTED_SQLSTATE = "25P02"
 ACTIVE, IN_TRANSACTION, IN_FAILED_TRANSACTION = 1, 2, 3
 """libpq's transaction states."""
 _PSYCOPG2_BROKEN = 2
+_BEGIN = {"sqlite": "BEGIN IMMEDIATE", "postgresql": "BEGIN ISOLATION LEVEL READ COMMITTED", "mysql": "BEGIN"}
 TRANSACTION_ENDED_TEXT = (
     "the handler committed or rolled back the history's transaction, so its work and the history "
     "entry could not be committed together; to roll back, raise an exception instead"
@@ -33,6 +44,9 @@ MISSING_TABLES_ADVICE = (
     "; the history tables do not exist: create them with jmsclient.history.sql_tables.schema, or pass create=True. "
     "If they were dropped, restore a backup, or processed messages may run again when redelivered"
 )
+
+Transaction = Callable[[], AbstractContextManager[Any]]
+"""A function that lends a connection in a new transaction."""
 
 
 class Result:
@@ -46,7 +60,7 @@ class Result:
 
 
 def driver_of(connection: Any) -> str:
-    """Return the driver's name for a DB-API or SQLAlchemy connection: `sqlite3`, `psycopg` or `psycopg2`.
+    """Return the driver's name for a DB-API or SQLAlchemy connection, which is a key of `DRIVERS`.
 
     Raises ConfigurationError for any other driver.
     """
@@ -55,6 +69,11 @@ def driver_of(connection: Any) -> str:
     raise ConfigurationError(
         f"an SQL history on {type(connection).__module__}.{type(connection).__name__}: expected {EXPECTED_SOURCE}"
     )
+
+
+def database_of(connection: Any) -> str:
+    """Return the name of a connection's database: `sqlite`, `postgresql` or `mysql`."""
+    return DRIVERS[driver_of(connection)]
 
 
 @lru_cache(maxsize=32)
@@ -76,6 +95,8 @@ def run(connection: Any, statement: str, values: Sequence[Any] = ()) -> Result:
     driver, raw = driver_of(connection), raw_connection(connection)
     if driver == "sqlite3" and raw.row_factory is None and raw.text_factory is str:
         return _execute(connection, statement, values)
+    if DRIVERS[driver] == "mysql":
+        return Result(*mysql_driver.execute(connection, raw, mysql_driver.render(statement, values)))
     required = _required_settings(driver)
     original = {name: getattr(raw, name) for name in required}
     try:
@@ -139,12 +160,12 @@ def errors_of(connection: Any) -> tuple[type[BaseException], ...]:
 @contextmanager
 def atomic(connection: Any) -> Iterator[None]:
     """Run the block in the connection's transaction, or in a new one if the connection would commit each statement."""
-    raw, is_sqlite = raw_connection(connection), driver_of(connection) == "sqlite3"
-    autocommit = getattr(raw, "autocommit", None) is True or (is_sqlite and raw.isolation_level is None)
-    if not autocommit or (raw.in_transaction if is_sqlite else raw.info.transaction_status):
+    raw, database = raw_connection(connection), database_of(connection)
+    autocommit = autocommits(raw) or (database == "sqlite" and raw.isolation_level is None)
+    if not autocommit or in_transaction(connection):
         yield
         return
-    run(connection, "BEGIN IMMEDIATE" if is_sqlite else "BEGIN ISOLATION LEVEL READ COMMITTED")
+    run(connection, _BEGIN[database])
     try:
         yield
     except BaseException:
@@ -154,23 +175,46 @@ def atomic(connection: Any) -> Iterator[None]:
     run(connection, "COMMIT")
 
 
-def set_savepoint(connection: Any, label: str, preamble: Sequence[str]) -> bool:
-    """Set a savepoint, so that `RELEASE_SAVEPOINT` fails later if the handler has ended the transaction.
+def in_transaction(connection: Any) -> bool:
+    """Return whether the connection has an open transaction."""
+    raw, database = raw_connection(connection), database_of(connection)
+    if database == "mysql":
+        return mysql_driver.in_transaction(connection, raw)
+    return bool(raw.in_transaction if database == "sqlite" else raw.info.transaction_status)
 
-    On PostgreSQL, also run the `preamble` statements, and append `label` to `application_name` for this transaction.
 
-    Returns:
-        Whether the isolation level is REPEATABLE READ or SERIALIZABLE. Such a transaction cannot write a row that another
-            transaction has changed since its first query.
-    """
-    if driver_of(connection) == "sqlite3":
-        run(connection, f"SAVEPOINT {SAVEPOINT_NAME}")
-        return False
-    name = (raw_connection(connection).info.parameter_status("application_name") or "").encode("ascii", "replace").decode()
-    script = [*preamble, "SET LOCAL application_name = ?", f"SAVEPOINT {SAVEPOINT_NAME}", "SHOW transaction_isolation"]
-    # `application_name` has at most 63 bytes.
-    [(level,)] = run_script(connection, script, (f"{name[: 62 - len(label)]} {label}".lstrip(),))
-    return level in ("repeatable read", "serializable")
+def autocommits(raw: Any) -> bool:
+    """Return whether a driver connection is set to commit each statement."""
+    return bool(raw.get_autocommit()) if database_of(raw) == "mysql" else getattr(raw, "autocommit", None) is True
+
+
+def set_autocommit(raw: Any, value: bool) -> None:
+    """Turn a driver connection's autocommit mode on or off."""
+    if database_of(raw) == "mysql":
+        raw.autocommit(value)
+    else:
+        raw.autocommit = value
+
+
+def is_closed(raw: Any) -> bool:
+    """Return whether a driver connection to a server was closed or lost."""
+    return mysql_driver.is_closed(raw) if _is_mysql(raw) else bool(getattr(raw, "closed", False))
+
+
+def is_streaming(raw: Any) -> bool:
+    """Return whether a driver connection is in the middle of a stream of rows, so that it cannot run a statement."""
+    if _is_mysql(raw):
+        return mysql_driver.is_streaming(raw)
+    return database_of(raw) == "postgresql" and not raw.closed and raw.info.transaction_status == ACTIVE
+
+
+def socket_of(raw: Any) -> int:
+    """Return the file descriptor of a driver connection's socket. Raises an exception if it has none."""
+    return int((raw if hasattr(raw, "fileno") else raw._sock).fileno())  # PyMySQL has no public access to its socket
+
+
+def _is_mysql(raw: Any) -> bool:
+    return DRIVERS.get(driver_name(raw.__class__) or "") == "mysql"
 
 
 @contextmanager
@@ -211,17 +255,8 @@ def handler_errors(connection: Any) -> Iterator[None]:
     if is_lost(raw, connection):
         raise DatabaseDisconnectedError("the history's database: the handler's connection was lost")
     # The handler has closed the connection, for example with psycopg's `with connection:`.
-    if getattr(raw, "closed", False) or getattr(connection, "closed", False):
+    if is_closed(raw) or getattr(connection, "closed", False):
         raise IllegalStateError(TRANSACTION_ENDED_TEXT)
-
-
-def check_encoding(connection: Any) -> None:
-    """Raise HistorySetupError if the driver would return text as bytes."""
-    if driver_of(connection) == "psycopg" and raw_connection(connection).info.encoding == "ascii":
-        raise HistorySetupError(
-            "the history's database: the connection's encoding is SQL_ASCII, in which psycopg cannot read text; "
-            "add client_encoding='UTF8' to the connection's settings"
-        )
 
 
 def is_lost(raw: Any, connection: Any = None) -> bool:
@@ -229,9 +264,11 @@ def is_lost(raw: Any, connection: Any = None) -> bool:
 
     psycopg2 loses this distinction when SQLAlchemy closes the connection, so the SQLAlchemy `connection` is checked too.
     """
-    return bool(
-        getattr(connection, "invalidated", False) or getattr(raw, "broken", False) or getattr(raw, "closed", 0) == _PSYCOPG2_BROKEN
-    )
+    if getattr(connection, "invalidated", False):
+        return True
+    if _is_mysql(raw):
+        return mysql_driver.is_lost(raw)
+    return bool(getattr(raw, "broken", False) or getattr(raw, "closed", 0) == _PSYCOPG2_BROKEN)
 
 
 class history_errors:  # noqa: N801  # a class, because a generator-based context manager is slower and runs per message
@@ -248,5 +285,6 @@ class history_errors:  # noqa: N801  # a class, because a generator-based contex
             return
         cause = driver_error(error)
         tables_missing = "jmsclient_" in str(cause) and (sqlstate(cause) == NO_TABLE_SQLSTATE or "no such table" in str(cause))
-        text = f"the history's database: {type(error).__name__}: {error}{MISSING_TABLES_ADVICE if tables_missing else ''}"
+        advice = MISSING_TABLES_ADVICE if tables_missing else mysql_driver.advice_for(cause)
+        text = f"the history's database: {type(error).__name__}: {error}{advice}"
         raise (DatabaseDisconnectedError(text) if is_lost(self._raw, self._connection) else history_error(text, error)) from error

@@ -1,4 +1,4 @@
-"""Detects that a PostgreSQL history has failed over or was restored, and may have lost entries (TR-53).
+"""Detects that a history's database server has failed over or was restored, and may have lost entries (TR-53).
 
 There are two kinds of evidence. Any process can compare the server with the history's stored mark (`marks.py`). A process that was
 running at the time also checks that its latest completions still exist. That detects a copied data directory and
@@ -20,9 +20,8 @@ from jmsclient.errors import HistoryUnavailableError
 from jmsclient.events import emit
 from jmsclient.history.entries import Claim, Command, Complete, Reply, State
 from jmsclient.history.failures import driver_error, sqlstate
-from jmsclient.history.sql import postgresql
-from jmsclient.history.sql.drivers import run
-from jmsclient.history.sql.marks import LOCK, ServerMark, ServerState, read_backup_time, read_mark, write_mark
+from jmsclient.history.sql.dialects import dialect_of
+from jmsclient.history.sql.marks import ServerMark, ServerState, write_mark
 
 CHECK_INTERVAL = 1.0
 UNSUPPORTED_CHECK_INTERVAL = 60.0
@@ -58,7 +57,7 @@ class FailoverDetector:
         self, namespace: str, transaction: Callable[[], AbstractContextManager[Any]], display_name: Callable[[], str]
     ) -> None:
         self.enabled = False
-        """Whether the database is known to be PostgreSQL."""
+        """Whether the database is known to be a server."""
         self.lost_at: float | None = None
         """The time of the latest data loss, or None if a check is pending."""
         self._namespace = namespace
@@ -138,7 +137,7 @@ class FailoverDetector:
     def _update(self, connection: Any, *, trust: bool) -> tuple[_Observation | None, bool]:
         observation = self._inspect(connection)
         if observation is not None and (trust or not observation.is_stored):
-            run(connection, LOCK)
+            dialect_of(connection).lock_marks(connection)
             # Another process may have written the mark while this process waited for the lock.
             observation = self._inspect(connection)
         if observation is None:
@@ -157,14 +156,14 @@ class FailoverDetector:
     def _inspect(self, connection: Any, preamble: Sequence[str] = ()) -> _Observation | None:
         """Compare the server with the stored mark and with this process's own writes. Return None on a standby."""
         last = self._last_observation
-        now, server, mark = read_mark(connection, preamble)
+        now, server, mark = dialect_of(connection).read_mark(connection, preamble)
         if server.timeline is None:
             return None
         changed = last is None or last.server != server
         # Processes may use different durability settings. The weakest setting wins, so that they do not keep overwriting each
         # other's marks.
         outdated = mark is None or (mark.server != server and (changed or server.durability < mark.server.durability))
-        backup_at = read_backup_time(connection) if outdated else None
+        backup_at = dialect_of(connection).read_backup_time(connection) if outdated else None
         previous = mark or (last and last.mark)
         cause = previous.loss_cause(server, backup_at) if previous else None
         if cause is None and changed and last is not None and (mark is None or mark.lost_at <= last.mark.lost_at):
@@ -185,7 +184,7 @@ class FailoverDetector:
             if now < committed.valid_until
         ]
         tokens = {(self._namespace, command.trigger, command.source, command.id): command.token for command in completions}
-        stored = postgresql.read(connection, list(tokens))
+        stored = dialect_of(connection).read(connection, list(tokens))
         return any(
             key not in stored or (stored[key].state, stored[key].token) == (State.PROCESSING, token)
             for key, token in tokens.items()
@@ -213,7 +212,8 @@ class FailoverDetector:
             text = (
                 f"history {self._display_name()}: a failover or restore that loses entries cannot be detected "
                 f"({_first_line(error)}); "
-                "the role needs SELECT and INSERT on jmsclient_clock, and EXECUTE on PostgreSQL's system information functions"
+                "the role needs SELECT and INSERT on jmsclient_clock, and also UPDATE on MySQL, "
+                "or EXECUTE on the system information functions on PostgreSQL"
             )
             emit("history", "history_loss_undetectable", text, level=logging.WARNING, history=self._display_name())
 

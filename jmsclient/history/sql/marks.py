@@ -1,4 +1,4 @@
-"""Marks that record which PostgreSQL server a history last used, and the rule that detects data loss from them (TR-53).
+"""Marks that record which database server a history last used, and the rule that detects data loss from them (TR-53).
 
 Marks are rows of `jmsclient_clock`, a table that every release creates and that only SQLite uses for timekeeping. The row with the
 highest `clock_offset` is the current mark, and its `boot_id` holds JSON. Rows are only inserted, because the table has no primary
@@ -35,7 +35,7 @@ _WRITE = "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (?, ?)"
 
 @dataclass(frozen=True, kw_only=True, slots=True)
 class ServerState:
-    """The identity and settings of a PostgreSQL server. Times come from the server, in seconds since the epoch."""
+    """The identity and settings of a server, in PostgreSQL's terms. Times come from the server, in seconds since the epoch."""
 
     database: str
     """The ids of the cluster, the database and the table of entries. Restoring a dump changes them."""
@@ -81,12 +81,12 @@ class ServerMark:
         if None not in (backup_at, self.backup_at) and backup_at not in (0, self.backup_at):
             return "was restored from a base backup"
         if old_server.durability == NOT_DURABLE and server.recovered_to not in (None, old_server.recovered_to):
-            return "crashed with synchronous_commit off"
+            return "restarted while synchronous_commit was off or innodb_flush_log_at_trx_commit was not 1"
         return None
 
 
 def read_mark(connection: Any, preamble: Sequence[str] = ()) -> tuple[float, ServerState, ServerMark | None]:
-    """Run the `preamble` statements, and return the server's time, its state and the current mark."""
+    """Run the `preamble` statements, and return a PostgreSQL server's time, its state and the current mark."""
     [row] = run_script(connection, [*preamble, _READ])
     now, number, mark_json, database, timeline, started_at, recovered_to, table_file, commit_mode, standby_names, standbys = row
     durability = _durability(commit_mode, standby_names, len(standbys))
@@ -99,15 +99,20 @@ def read_mark(connection: Any, preamble: Sequence[str] = ()) -> tuple[float, Ser
         durability=durability,
         standbys=standbys if durability == ON_STANDBYS else [],
     )
+    return now, server, parse_mark(number, mark_json)
+
+
+def parse_mark(number: float, mark_json: str | None) -> ServerMark | None:
+    """Return the mark that a row of `jmsclient_clock` holds, or None if there is no row."""
     if mark_json is None:
-        return now, server, None
+        return None
     stored = json.loads(mark_json)
     stored |= {"number": number, "server": ServerState(**_known_fields(ServerState, stored["server"]))}
-    return now, server, ServerMark(**_known_fields(ServerMark, stored))
+    return ServerMark(**_known_fields(ServerMark, stored))
 
 
 def write_mark(connection: Any, mark: ServerMark) -> None:
-    """Store the current mark. The transaction must have taken `LOCK` before it read the previous mark."""
+    """Store the current mark. The transaction must have called `Dialect.lock_marks` before it read the previous mark."""
     stored = asdict(mark)
     run(connection, _WRITE, (stored.pop("number"), json.dumps(stored)))
 

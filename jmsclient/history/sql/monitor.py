@@ -17,13 +17,12 @@ import sys
 import threading
 import time
 from collections.abc import Callable, Generator, Iterator, Sequence
-from contextlib import contextmanager, suppress
-from typing import Any
+from contextlib import AbstractContextManager, contextmanager, suppress
+from typing import Any, NamedTuple, Protocol
 
 from jmsclient.errors import HistoryUnavailableError
-from jmsclient.history.sql.drivers import IN_FAILED_TRANSACTION, IN_TRANSACTION, run
-from jmsclient.history.sql.notices import Transaction
-from jmsclient.history.sql.tables import idle_timeout
+from jmsclient.history.sql.drivers import IN_FAILED_TRANSACTION, IN_TRANSACTION, Transaction, run
+from jmsclient.history.sql.postgresql import idle_timeout
 from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
 
 UNREACHABLE_TIMEOUT = 60.0
@@ -44,6 +43,23 @@ cannot send a ping.
 """
 
 Steps = Generator[Any, Any, Any]
+
+
+class MonitorContext(NamedTuple):
+    """What a history provides to the monitor of a transaction. `TransactionMonitor` describes the fields."""
+
+    lease: float
+    limit: float
+    watchdog: Watchdog
+    reading: Transaction
+    unblock: Callable[[], None]
+
+
+class HandlerMonitor(Protocol):
+    """The monitor of one handler's transaction, on any database."""
+
+    def watching(self) -> AbstractContextManager[None]:
+        """Monitor the transaction for the duration of the `with` block, in which the caller runs the handler."""
 
 
 def label_of(key: Sequence[str]) -> str:
@@ -97,8 +113,7 @@ class TransactionMonitor:
         self._reading = reading
         self._unblock = unblock
         self._wait = raw.wait
-        self.idle_timeout = idle_timeout(lease + limit)
-        """The SQL statement that sets the idle timeout. The transaction must run it first."""
+        self._idle_timeout = idle_timeout(lease + limit)
         self._waiting_since: float | None = None
         """The time of the last socket activity while the handler waits for the server, or None if it is not waiting."""
         # This lock is held while the monitor uses the connection, so that the monitor never uses it after the handler has returned.
@@ -207,7 +222,7 @@ class TransactionMonitor:
                     self._stop_timer_in_pipeline()
                 elif (status := pgconn.transaction_status) in (IN_TRANSACTION, IN_FAILED_TRANSACTION):
                     with self._watchdog.limit(raw, max(self._response_timeout, self._lease / 4)):
-                        self._wait(self._execute("" if status == IN_FAILED_TRANSACTION else self.idle_timeout))
+                        self._wait(self._execute("" if status == IN_FAILED_TRANSACTION else self._idle_timeout))
             finally:
                 raw.lock.release()
         return True

@@ -3,23 +3,16 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import AbstractContextManager
 from typing import Any
 from urllib.parse import quote
 
 from jmsclient.history.notices import Notice
-from jmsclient.history.sql.drivers import run
+from jmsclient.history.sql.dialects import dialect_of
+from jmsclient.history.sql.drivers import Transaction, run
 
 TABLE = "jmsclient_notices"
-CREATE = f"""CREATE TABLE IF NOT EXISTS {TABLE} (namespace TEXT NOT NULL, subject TEXT NOT NULL, name TEXT NOT NULL,
-        text TEXT NOT NULL, posted_at DOUBLE PRECISION NOT NULL, expires_at DOUBLE PRECISION NOT NULL,
-        PRIMARY KEY (namespace, subject, name))"""
-_POST = """INSERT INTO jmsclient_notices VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (namespace, subject, name)
-    DO UPDATE SET text = excluded.text, posted_at = excluded.posted_at, expires_at = excluded.expires_at"""
 _PURGE = "DELETE FROM jmsclient_notices WHERE expires_at <= ?"
 _READ = "SELECT name, text, posted_at FROM jmsclient_notices WHERE namespace = ? AND subject = ? AND expires_at > ?"
-
-Transaction = Callable[[], AbstractContextManager[Any]]
 
 
 class SqlNoticeBoard:
@@ -35,7 +28,7 @@ class SqlNoticeBoard:
         with self._borrow_write_connection() as connection:
             now = self._now(connection)
             run(connection, _PURGE, (now,))
-            run(connection, _POST, (self._namespace, subject, name, text, now, now + ttl))
+            run(connection, dialect_of(connection).post_notice, (self._namespace, subject, name, text, now, now + ttl))
 
     def read(self, subject: str) -> list[Notice]:
         with self._borrow_read_connection() as connection:

@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import time
 from bisect import bisect_left
-from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import accumulate
 from typing import Any
 from urllib.parse import quote, unquote
 
-from jmsclient.errors import ConfigurationError, JmsClientError
+from jmsclient.errors import ConfigurationError, HistorySetupError, JmsClientError
 from jmsclient.history.commands import DelayedOutgoing, Outgoing
 from jmsclient.history.outbox import (
     BATCH_BYTES,
@@ -24,8 +24,9 @@ from jmsclient.history.outbox import (
     Row,
 )
 from jmsclient.history.sql import tables
-from jmsclient.history.sql.drivers import Result, driver_of, run
-from jmsclient.history.sql.notices import Transaction
+from jmsclient.history.sql.dialects import dialect_named, dialect_of
+from jmsclient.history.sql.drivers import Result, Transaction, history_errors, run
+from jmsclient.history.sql.statements import KEY_INDEX, ORDER_INDEX
 
 TABLES = ("jmsclient_outbox", "jmsclient_outbox_leases")
 MISSING_TABLES_TEXT = (
@@ -36,13 +37,8 @@ INSERT = f"INSERT INTO jmsclient_outbox ({', '.join(COLUMNS)}) VALUES "
 ROW = "(?, ?, ?, ?, ?, ?, ?)"
 EXACT_COUNT = 10_000
 _ROWS_PER_INSERT = 140  # old SQLite versions allow 999 parameters
+_BYTES_PER_INSERT = 1 << 18  # MySQL limits the size of a statement
 _KEYS_PER_QUERY = 500
-_KEY_INDEX = "jmsclient_outbox_keys"
-"""The index that finds refused and held messages by key. Tables from older releases may lack it, which only costs speed."""
-# The key index is built on one expression rather than on several columns, so that PostgreSQL cannot answer its queries from the
-# primary key. PostgreSQL indexes a hash of the expression, because a hash always fits in an index row.
-_KEY_EXPRESSION = "namespace || ' ' || trigger_id || ' ' || destination || ' ' || state || ' ' || order_key"
-_INDEX_FORMATS = {"sqlite": "({})", "postgresql": "hashtextextended({}, 0)"}
 
 _QUEUE_CONDITION = "namespace = ? AND trigger_id = ? AND destination = ?"
 _WAITING_CONDITION = f"{_QUEUE_CONDITION} AND state = 'waiting'"
@@ -53,31 +49,18 @@ _DELAYED = "delayed"
 _IS_DELAYED = f"state > '{_DELAYED}' AND state <= '{_DELAYED}{'9' * 18}'"
 _DELAYED_CONDITION = f"namespace = ? AND trigger_id = ? AND {_IS_DELAYED}"
 _DUE_ORDER = "ORDER BY state, destination, id"
-_LEASE = """INSERT INTO jmsclient_outbox_leases AS lease VALUES (?, ?, ?, ?, ?) ON CONFLICT (namespace, trigger_id, destination)
-    DO UPDATE SET owner = excluded.owner, lease_until = excluded.lease_until
-    WHERE lease.owner = excluded.owner OR lease.lease_until <= ?"""
-# This query does one index seek per distinct value, whereas DISTINCT would read every row.
-_SELECT_DISTINCT = """WITH RECURSIVE found (name) AS (
-    SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} ORDER BY {0} LIMIT 1) UNION ALL
-    SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} AND {0} > name ORDER BY {0} LIMIT 1) FROM found WHERE name IS NOT NULL)
-    SELECT name FROM found WHERE name IS NOT NULL"""
-_TRIGGERS = _SELECT_DISTINCT.format("trigger_id", "namespace = ?")
-_HAS_WAITING = """(SELECT id FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = name AND state = 'waiting'
-    ORDER BY destination, id LIMIT 1) IS NOT NULL"""
-_FIRST_DELAYED_STATE = f"""(SELECT state FROM jmsclient_outbox WHERE namespace = ? AND trigger_id = name AND {_IS_DELAYED}
-    ORDER BY state LIMIT 1)"""
+_FIRST_WAITING = "SELECT id FROM jmsclient_outbox WHERE {} AND state = 'waiting' ORDER BY destination, id LIMIT 1"
+_FIRST_DELAYED_STATE = f"SELECT state FROM jmsclient_outbox WHERE {{}} AND {_IS_DELAYED} ORDER BY state LIMIT 1"
 _SELECT_SIZE_AND_AGE = f"""SELECT count(*), min(stored_at), min(id), max(id),
     (SELECT id FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = ? ORDER BY id DESC LIMIT 1)
     FROM (SELECT id, stored_at FROM jmsclient_outbox WHERE {_QUEUE_CONDITION} AND state = ? ORDER BY id LIMIT ?) AS head"""
-# PostgreSQL's statistics for this table are always out of date, and any plan other than an index scan reads the whole backlog.
-_FORCE_INDEX = "SELECT set_config('enable_seqscan', 'off', true), set_config('enable_bitmapscan', 'off', true)"
 
 
 def schema(dialect: str) -> list[str]:
     """Generate the outbox tables' definitions for a migration.
 
     Args:
-        dialect: "postgresql" or "sqlite".
+        dialect: "postgresql", "mysql" (also for MariaDB) or "sqlite".
 
     Returns:
         The SQL statements.
@@ -85,29 +68,7 @@ def schema(dialect: str) -> list[str]:
     Raises:
         ConfigurationError: The dialect is unsupported.
     """
-    if dialect not in ("postgresql", "sqlite"):
-        raise ConfigurationError(f"dialect={dialect!r}: the outbox supports 'postgresql' and 'sqlite'")
-    queue_columns = "namespace TEXT NOT NULL, trigger_id TEXT NOT NULL, destination TEXT NOT NULL"
-    columns = f"""{queue_columns}, state TEXT NOT NULL DEFAULT 'waiting', order_key TEXT NOT NULL,
-        stored_at DOUBLE PRECISION NOT NULL, reason TEXT"""
-    order = "(namespace, trigger_id, state, destination, id)"
-    create_leases = f"""CREATE TABLE IF NOT EXISTS jmsclient_outbox_leases ({queue_columns}, owner TEXT NOT NULL,
-        lease_until DOUBLE PRECISION NOT NULL, PRIMARY KEY (namespace, trigger_id, destination))"""
-    create = "CREATE TABLE IF NOT EXISTS jmsclient_outbox"
-    if dialect == "sqlite":
-        return [
-            f"{create} (id INTEGER PRIMARY KEY AUTOINCREMENT, {columns}, envelope BLOB NOT NULL)",
-            f"CREATE INDEX IF NOT EXISTS jmsclient_outbox_order ON jmsclient_outbox {order}",
-            create_leases,
-            _key_index(dialect),
-        ]
-    # Deleted rows slow down reading a queue's head, so vacuum after a fixed number of rows, regardless of the table's size.
-    vacuum = "WITH (autovacuum_vacuum_scale_factor = 0, autovacuum_vacuum_threshold = 10000)"
-    return [
-        f"{create} (id BIGINT GENERATED ALWAYS AS IDENTITY, {columns}, envelope BYTEA NOT NULL, PRIMARY KEY {order}) {vacuum}",
-        create_leases,
-        _key_index(dialect),
-    ]
+    return dialect_named(dialect).outbox_schema()
 
 
 def row_values(namespace: str, trigger: str, message: Outgoing) -> tuple[Any, ...]:
@@ -133,12 +94,16 @@ class SqlOutbox(OutboxStore):
 
     def add(self, connection: Any, trigger: str, messages: Sequence[Outgoing]) -> None:
         """Append messages in the connection's transaction."""
-        if not self._seen_tables and self._may_create:
+        if not self._seen_tables and self._may_create and dialect_of(connection).has_transactional_ddl:
             _create(connection)
-        for start in range(0, len(messages), _ROWS_PER_INSERT):
-            part = messages[start : start + _ROWS_PER_INSERT]
+        for part in _split_for_inserts(messages):
             values = [value for message in part for value in row_values(self._namespace, trigger, message)]
             run(connection, INSERT + ", ".join([ROW] * len(part)), values)
+
+    def try_create(self, connection: Any) -> None:
+        """Create the missing tables, unless the user may not. An application without an outbox does not need them."""
+        with suppress(HistorySetupError), history_errors(connection):
+            _create(connection)
 
     def prepare(self) -> None:
         if not self._exists():
@@ -160,8 +125,7 @@ class SqlOutbox(OutboxStore):
         return self._destinations(trigger, "waiting")
 
     def waiting(self, triggers: Collection[str]) -> list[str]:
-        unsent = self._query(f"SELECT name FROM ({_TRIGGERS}) AS unsent WHERE {_HAS_WAITING}", self._key() * 3)
-        return [trigger for (name,) in unsent if (trigger := _unescape(name)) in triggers]
+        return list(self._by_trigger(_FIRST_WAITING, triggers))
 
     def take(self, queue: OutboxQueue, owner: str, lease: float) -> list[Row] | None:
         key = self._key(*queue)
@@ -169,7 +133,7 @@ class SqlOutbox(OutboxStore):
         with self._writing() as connection:
             _lock(connection, key)
             now = self._now(connection)
-            if not run(connection, _LEASE, (*key, owner, now + lease, now)).count:
+            if not dialect_of(connection).lease_queue(connection, key, owner, now, now + lease):
                 return None
             head_rows = _run_indexed(
                 connection, f"SELECT id, length(envelope) {waiting} ORDER BY id LIMIT ?", (*key, BATCH_MESSAGES)
@@ -240,8 +204,7 @@ class SqlOutbox(OutboxStore):
                 _run_indexed(connection, update, (envelope, *key, position))
 
     def next_due(self, triggers: Collection[str]) -> dict[str, float]:
-        states = self._query(f"SELECT name, {_FIRST_DELAYED_STATE} FROM ({_TRIGGERS}) AS unsent", self._key() * 3)
-        return {trigger: _due_time(state) for name, state in states if state and (trigger := _unescape(name)) in triggers}
+        return {trigger: _due_time(state) for trigger, state in self._by_trigger(_FIRST_DELAYED_STATE, triggers).items()}
 
     def release_due(self, trigger: str, now: float) -> int:
         if not self._exists():
@@ -290,16 +253,11 @@ class SqlOutbox(OutboxStore):
         if not self._has_key_index(connection):
             condition = f"{_QUEUE_CONDITION} AND state = ? AND order_key IN ({', '.join('?' * len(keys))})"
             return _run_indexed(connection, f"{statement} WHERE {condition}", (*queue, state, *keys))
-        index_expression = _INDEX_FORMATS[_dialect(connection)].format
-        condition = (
-            f"state <> 'waiting' AND {index_expression(_KEY_EXPRESSION)} IN ({', '.join([index_expression('?')] * len(keys))})"
-        )
-        return _run_indexed(
-            connection, f"{statement} WHERE {condition}", [" ".join((*queue, state, key)) for key in keys], _KEY_INDEX
-        )
+        condition, values = dialect_of(connection).key_condition(queue, state, keys)
+        return _run_indexed(connection, f"{statement} WHERE {condition}", values, KEY_INDEX)
 
     def _has_key_index(self, connection: Any) -> bool:
-        self._seen_key_index = self._seen_key_index or not tables.missing(connection, [_KEY_INDEX])
+        self._seen_key_index = self._seen_key_index or not tables.missing(connection, [KEY_INDEX])
         return self._seen_key_index
 
     def _add_key_index(self) -> None:
@@ -307,7 +265,7 @@ class SqlOutbox(OutboxStore):
             if self._has_key_index(connection):
                 return
         with self._writing() as connection:
-            tables.create(connection, [_key_index(_dialect(connection))])
+            tables.create(connection, [dialect_of(connection).key_index()])
 
     def _key(self, *parts: str) -> tuple[str, ...]:
         return tuple(map(_escape, (self._namespace, *parts)))
@@ -334,45 +292,54 @@ class SqlOutbox(OutboxStore):
         return count * (last - first + 1) // (last_counted_position - first + 1), max(0.0, time.time() - oldest)
 
     def _distinct(self, column: str, condition: str, values: tuple[str, ...]) -> list[str]:
-        return [_unescape(name) for (name,) in self._query(_SELECT_DISTINCT.format(column, condition), values * 2)]
+        names = self._read(lambda connection: dialect_of(connection).distinct(connection, column, condition, values))
+        return list(map(_unescape, names))
+
+    def _by_trigger(self, query: str, triggers: Collection[str]) -> dict[str, Any]:
+        """Return the value of a query for each member of `triggers` for which it finds a row."""
+        rows = self._read(lambda connection: dialect_of(connection).by_trigger(connection, _escape(self._namespace), query))
+        return {trigger: value for name, value in rows if value is not None and (trigger := _unescape(name)) in triggers}
 
     def _query(self, statement: str, values: Sequence[Any]) -> Sequence[Any]:
+        return self._read(lambda connection: _run_indexed(connection, statement, values).rows)
+
+    def _read(self, read: Callable[[Any], Sequence[Any]]) -> Sequence[Any]:
         if not self._exists():
             return ()
         with self._reading() as connection:
-            if driver_of(connection) != "sqlite3":
-                run(connection, _FORCE_INDEX)
-            return _run_indexed(connection, statement, values).rows
+            dialect_of(connection).prefer_indexes(connection)
+            return read(connection)
 
 
-def _run_indexed(connection: Any, statement: str, values: Sequence[Any], index: str = "jmsclient_outbox_order") -> Result:
-    """Run a statement through an index. After ANALYZE, SQLite would scan the table, because most rows share one state."""
-    if driver_of(connection) == "sqlite3":
-        statement = statement.replace("jmsclient_outbox ", f"jmsclient_outbox INDEXED BY {index} ")
-    return run(connection, statement, values)
+def _run_indexed(connection: Any, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
+    return dialect_of(connection).run_indexed(connection, statement, values, index)
 
 
 def _create(connection: Any) -> None:
     if tables.missing(connection, TABLES):
-        tables.create(connection, schema(_dialect(connection)))
+        tables.create(connection, dialect_of(connection).outbox_schema())
 
 
-def _dialect(connection: Any) -> str:
-    return "sqlite" if driver_of(connection) == "sqlite3" else "postgresql"
+def _split_for_inserts(messages: Sequence[Outgoing]) -> Iterator[list[Outgoing]]:
+    """Yield the messages in parts that each fit in one INSERT. A large message gets a statement of its own."""
+    part: list[Outgoing] = []
+    size = 0
+    for message in messages:
+        size += len(message.envelope)
+        if part and (len(part) == _ROWS_PER_INSERT or size > _BYTES_PER_INSERT):
+            yield part
+            part, size = [], len(message.envelope)
+        part.append(message)
+    if part:
+        yield part
 
 
-def _key_index(dialect: str) -> str:
-    expression = _INDEX_FORMATS[dialect].format(_KEY_EXPRESSION)
-    return f"CREATE INDEX IF NOT EXISTS {_KEY_INDEX} ON jmsclient_outbox ({expression}) WHERE state <> 'waiting'"
-
-
-def _lock(connection: Any, key: Iterable[str]) -> None:
+def _lock(connection: Any, key: Sequence[str]) -> None:
     """Lock an outbox queue until the transaction ends.
 
     Without the lock, a message could be held back behind a refused message that another transaction has just resolved.
     """
-    if driver_of(connection) != "sqlite3":
-        run(connection, f"{_FORCE_INDEX}, pg_advisory_xact_lock(hashtextextended(?, 5065))", (" ".join(key),))
+    dialect_of(connection).lock_queue(connection, key)
 
 
 def _within_batch_bytes(rows: Sequence[Any]) -> Sequence[Any]:

@@ -14,11 +14,11 @@ from collections.abc import Sequence
 from typing import Any
 
 from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
-from jmsclient.history.sql.drivers import run_script
+from jmsclient.history.sql.drivers import TIMEOUT_MARGIN, run_script
 from jmsclient.history.sql.rows import COLUMNS, Key, from_row
-from jmsclient.history.sql.tables import escape
 
 NO_FLUSH = "SET LOCAL synchronous_commit = off"
+_SET_TIMEOUTS = "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET LOCAL lock_timeout = {0}; SET LOCAL statement_timeout = {0}"
 # All releases take these locks in the same order, so that workers of different versions do not deadlock.
 _LOCK = """SELECT count(pg_advisory_xact_lock(name))
     FROM (SELECT hashtextextended(json_array_elements_text(?), 5064) AS name ORDER BY 1) AS names"""
@@ -75,6 +75,21 @@ def read(connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
     """Return the stored entries of these keys, including expired ones."""
     rows = run_script(connection, [_READ], (_to_json([list(map(escape, key)) for key in keys]),))
     return {keys[row[0] - 1]: from_row(row[1:]) for row in rows}
+
+
+def timeout_statements(seconds: float) -> str:
+    """Return the statements of `Dialect.limit_transaction`."""
+    return f"{_SET_TIMEOUTS.format(max(1, int(seconds * 1000)))}; {idle_timeout(seconds + TIMEOUT_MARGIN)}"
+
+
+def idle_timeout(seconds: float) -> str:
+    """Return the statement that makes PostgreSQL end this transaction after `seconds` of inactivity. 0 disables the timeout."""
+    return f"SET LOCAL idle_in_transaction_session_timeout = {int(min(seconds * 1000, 2**31 - 1))}"
+
+
+def escape(text: str) -> str:
+    """Escape backslashes and NUL characters in a part of a key, because PostgreSQL's text cannot contain NUL."""
+    return text.replace("\\", "\\\\").replace("\0", "\\0")
 
 
 def _lock_names(namespace: str, commands: Sequence[Command]) -> str:

@@ -26,22 +26,28 @@ from jmsclient.history.failures import (
     driver_error,
     is_exhausted,
     is_write_outage,
+    mysql_error_number,
 )
+from jmsclient.history.sql.dialects import dialect_of
 from jmsclient.history.sql.drivers import (
-    ACTIVE,
+    DRIVERS,
     EXPECTED_SOURCE,
+    autocommits,
     driver_name,
     driver_of,
     errors_of,
     history_errors,
+    is_closed,
+    is_streaming,
     raw_connection,
     run,
+    set_autocommit,
 )
 from jmsclient.history.sql.sqlite_pool import SqlitePool
-from jmsclient.history.sql.watchdog import TICK, Watchdog
+from jmsclient.history.sql.watchdog import TICK, Watchdog, disconnect
 
 IDLE_TIMEOUT = 5.0
-"""The seconds after which an unused PostgreSQL connection is closed, long before a firewall would drop it."""
+"""The seconds after which an unused connection to a server is closed, long before a firewall would drop it."""
 _WAS_AUTOCOMMIT = "jmsclient_was_autocommit"
 
 
@@ -53,12 +59,27 @@ def _connect_error(error: Exception) -> HistoryUnavailableError:
     """
     text = str(driver_error(error))
     quotes_input = type(error).__name__ == "ProgrammingError" or any(mark in text for mark in ("=", "@", "://"))
+    quotes_input = quotes_input and mysql_error_number(driver_error(error)) is None  # MySQL's errors name user@host
     if quotes_input:
         text = f"{type(error).__name__} (its text may contain a password and is hidden); check the connection string"
     error_class = ConnectionsExhaustedError if is_exhausted(error) else HistoryUnavailableError
     failure = error_class(f"cannot connect to the history's database: {text}")
     failure.__cause__ = None if quotes_input else error
     return failure
+
+
+def reset_session(raw: Any, watchdog: Watchdog, limit: float) -> bool:
+    """Undo what a transaction has changed in a driver connection's session. If that fails, disconnect it and return False."""
+    dialect = dialect_of(raw)
+    if not dialect.needs_reset(raw):
+        return True
+    try:
+        with watchdog.limit(raw, limit), history_errors(raw):
+            dialect.reset(raw)
+    except HistoryUnavailableError:
+        disconnect(raw)
+        return False
+    return True
 
 
 class SqlSource(ABC):
@@ -108,7 +129,10 @@ class SqlSource(ABC):
             raise
         finally:
             self._handler_connections.discard(connection)
-        self._release(connection)
+        if reset_session(raw, self._watchdog, self._time_limit):
+            self._release(connection)
+        else:
+            self._discard(connection, raw, reusable=False)
 
     def close(self) -> None:
         """Close the idle connections and stop the threads that open connections."""
@@ -167,17 +191,18 @@ class SqlSource(ABC):
         if connection is not raw and connection.closed:
             return
         # A rollback would block forever if the handler has left a stream of rows unfinished.
-        streaming = driver_of(raw) != "sqlite3" and not raw.closed and raw.info.transaction_status == ACTIVE
+        reusable = not is_streaming(raw)
         try:
-            if not streaming:
+            if reusable:
                 with self._watchdog.limit(raw, self._time_limit):
                     # Also roll back the driver's connection, because an AUTOCOMMIT engine may skip the rollback.
                     for target in dict.fromkeys((connection, raw)):
                         with contextlib.suppress(*errors_of(connection)):
                             target.rollback()
+                reusable = reset_session(raw, self._watchdog, self._time_limit)
         finally:
             # After a write outage, a new connection may reach the new primary.
-            self._discard(connection, raw, reusable=not streaming and not any(map(is_write_outage, causes(error))))
+            self._discard(connection, raw, reusable=reusable and not any(map(is_write_outage, causes(error))))
 
     def _begin_sqlite(self, raw: Any, busy_timeout: float | None, writes: bool, flush: bool) -> None:
         """Take the write lock at once, because SQLite does not wait for it in a transaction that has already read."""
@@ -218,7 +243,7 @@ def _connector_pool() -> ThreadPool:
 
 
 class DriverSource(SqlSource):
-    """Pools the connections that `connect` opens. PostgreSQL connections move between threads, but SQLite connections do not."""
+    """Pools the connections that `connect` opens. Connections to a server move between threads, but SQLite's do not."""
 
     def __init__(self, connect: Callable[[], Any], watchdog: Watchdog, limit: float) -> None:
         super().__init__(watchdog, limit)
@@ -279,8 +304,8 @@ class DriverSource(SqlSource):
         return connection
 
     def _begin(self, connection: Any) -> None:
-        if driver_of(connection) != "sqlite3" and connection.autocommit:
-            connection.autocommit = False
+        if driver_of(connection) != "sqlite3" and autocommits(connection):
+            set_autocommit(connection, False)
 
     def _commit(self, connection: Any) -> None:
         if getattr(connection, "autocommit", None) is True:  # in this mode, sqlite3's commit() does nothing
@@ -311,7 +336,7 @@ class DriverSource(SqlSource):
 
     def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
         # After a restart or failover, every idle connection is dead too, and each would fail one more call.
-        if getattr(raw, "closed", False) or not reusable:
+        if is_closed(raw) or not reusable:
             self._close_idle()
         if not self._sqlite.release(connection, reusable=False):
             self._close(connection)
@@ -330,7 +355,7 @@ def _opens_sqlite(connect: Any) -> bool:
     function = getattr(connect, "func", connect)
     if isinstance(function, type):
         return driver_name(function) == "sqlite3"
-    return function is sqlite3.connect or not {"psycopg", "psycopg2"} & sys.modules.keys()
+    return function is sqlite3.connect or not (DRIVERS.keys() - {"sqlite3"}) & sys.modules.keys()
 
 
 class EngineSource(SqlSource):
@@ -389,9 +414,9 @@ class EngineSource(SqlSource):
     def _begin(self, connection: Any) -> None:
         raw = raw_connection(connection)
         # With autocommit, SQLAlchemy would begin no transaction, and locks would be released at once.
-        if getattr(raw, "autocommit", None) is True:
+        if autocommits(raw):
             connection.info[_WAS_AUTOCOMMIT] = True
-            raw.autocommit = False
+            set_autocommit(raw, False)
         connection.begin()
 
     def _commit(self, connection: Any) -> None:
@@ -401,12 +426,12 @@ class EngineSource(SqlSource):
     def _release(self, connection: Any) -> None:
         with contextlib.suppress(*errors_of(connection)), contextlib.closing(connection):
             if not connection.invalidated and connection.info.pop(_WAS_AUTOCOMMIT, False):
-                raw_connection(connection).autocommit = True
+                set_autocommit(raw_connection(connection), True)
 
     def _discard(self, connection: Any, raw: Any, *, reusable: bool) -> None:
         """Return a failed connection to the pool. If it was lost, SQLAlchemy's rollback has already invalidated the whole pool."""
         self._recently_used_until = 0.0
-        if driver_of(raw) != "sqlite3" and (raw.closed or not reusable):
+        if driver_of(raw) != "sqlite3" and (is_closed(raw) or not reusable):
             connection.invalidate()
         self._release(connection)
 

@@ -13,7 +13,7 @@ import time
 from pathlib import Path
 
 from jmsclient.history.contract import OPERATION_TIMEOUT
-from jmsclient.history.sql import notices
+from jmsclient.history.sql import notices, statements
 from jmsclient.system.boot_clock import BootClock
 from jmsclient.system.fork import after_fork
 from jmsclient.system.locks import lock_range_shared
@@ -48,7 +48,7 @@ _MIGRATE_FROM_FORMAT_1 = tuple(
 )
 _FORMAT_1_VIEW = """CREATE TEMP VIEW IF NOT EXISTS entries AS
     SELECT *, NULL AS decision, NULL AS decided_by, NULL AS decided_at FROM main.entries"""
-_ADDED_TABLES = {"losses": "CREATE TABLE IF NOT EXISTS losses (at REAL NOT NULL)", notices.TABLE: notices.CREATE}
+_ADDED_TABLES = {"losses": "CREATE TABLE IF NOT EXISTS losses (at REAL NOT NULL)", notices.TABLE: statements.CREATE_NOTICES}
 """Tables that a file of any format may lack. Older releases ignore them."""
 
 

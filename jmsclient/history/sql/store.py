@@ -7,6 +7,7 @@ writes and its message counts as New, and a worker that has lost its claim rolls
 from __future__ import annotations
 
 import logging
+import math
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -33,26 +34,24 @@ from jmsclient.history.contract import (
 )
 from jmsclient.history.entries import Claim, Command, CommandBatch, Complete, Entry, Reply
 from jmsclient.history.failures import ConnectionsExhaustedError, DatabaseDisconnectedError
-from jmsclient.history.sql import notices, tables
+from jmsclient.history.sql import notices, statements, tables
 from jmsclient.history.sql.batch import EntryBatch
+from jmsclient.history.sql.dialects import dialect_of
 from jmsclient.history.sql.drivers import (
     RELEASE_SAVEPOINT,
+    TIMEOUT_MARGIN,
     atomic,
-    check_encoding,
     checking_savepoint,
-    driver_of,
     handler_errors,
     history_errors,
     raw_connection,
     run,
-    set_savepoint,
 )
 from jmsclient.history.sql.failover import FailoverDetector
-from jmsclient.history.sql.monitor import TransactionMonitor, blockers, check_standby, label_of, terminate
+from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext, label_of
 from jmsclient.history.sql.outbox import SqlOutbox
-from jmsclient.history.sql.postgresql import NO_FLUSH
 from jmsclient.history.sql.rows import Key, list_namespaces, parked_from_row
-from jmsclient.history.sql.sources import open_source
+from jmsclient.history.sql.sources import open_source, reset_session
 from jmsclient.history.sql.watchdog import TICK, Watchdog
 from jmsclient.history.sweeper import Sweeper
 from jmsclient.system.boot_clock import BootClock
@@ -63,6 +62,7 @@ NO_ROW_LIMIT = 2**31 - 1
 MAX_OWN_CONNECTIONS = 8
 """The limit on the history's own concurrent calls. Without it, a stalled database would open one connection per trigger."""
 DEFAULT_LEASE = 30.0
+DEAD_TRANSACTION_CHECK_INTERVAL = 2.0
 SHORTAGE_LOG_GAP = 60.0
 """The seconds that must pass without a shortage of connections before the next shortage is logged."""
 # A call's time limit grows by one operation timeout each time its outgoing messages reach this count, and each time they reach
@@ -86,8 +86,8 @@ class SqlHistory(DocumentHistory):
     """A `DocumentHistory` in the database that handlers write to. Thread-safe.
 
     Args:
-        source: A SQLAlchemy Engine, or a function that returns a sqlite3 or psycopg connection. The history opens its own
-            connections from it.
+        source: A SQLAlchemy Engine, or a function that returns a sqlite3, psycopg, PyMySQL or mysqlclient connection. The
+            history opens its own connections from it.
         namespace: Separates the entries of unrelated workers.
         create: Create missing tables at the first use. Otherwise, create them from `jmsclient.history.sql_tables.schema`.
         clock: Replaces the system clock in tests.
@@ -112,7 +112,7 @@ class SqlHistory(DocumentHistory):
     ) -> None:
         self.namespace = namespace
         self._watchdog = Watchdog()
-        self._time_limit = operation_timeout + tables.TIMEOUT_MARGIN
+        self._time_limit = operation_timeout + TIMEOUT_MARGIN
         self._source = open_source(source, self._watchdog, self._time_limit)
         self._connection_slots = threading.Semaphore(MAX_OWN_CONNECTIONS)
         self._shortage_over_at = 0.0
@@ -133,7 +133,8 @@ class SqlHistory(DocumentHistory):
         self._transactional_triggers: set[str] = set()
         self._leases: dict[str, float | None] = {}
         """The lease duration of each trigger's latest claim, in seconds."""
-        self._is_postgresql = False
+        self._has_server = False
+        self._dead_transaction_check_at = math.inf
         writing, reading = partial(self._notice_transaction, writes=True), partial(self._notice_transaction, writes=False)
         self.notices = notices.SqlNoticeBoard(namespace, writing=writing, reading=reading, now=self._store_clock.now)
         self.outbox: SqlOutbox = SqlOutbox(
@@ -150,12 +151,12 @@ class SqlHistory(DocumentHistory):
         self.prepare()
         self._failover.watch()
         flush = not all(map(self._may_skip_flush, commands))
-        preamble = [tables.timeout_statements(self._timeout)] if flush else [tables.timeout_statements(self._timeout), NO_FLUSH]
         with self._connection(self._timeout_for(commands), flush=flush) as connection:
+            preamble = dialect_of(connection).limit_transaction(connection, self._timeout, flush=flush)
             replies = self._batch(connection).exchange(
                 commands, preamble, self._failover.since_loss(connection, commands, preamble)
             )
-        if self._is_postgresql:
+        if self._has_server:
             self._failover.record_batch(commands, replies)
             self._record_claims(commands, replies)
         self._sweeper.watch(min(command.history_ttl for command in commands))
@@ -171,20 +172,23 @@ class SqlHistory(DocumentHistory):
             return self._batch(connection).lookup(keys)
 
     def in_doubt(self, trigger: str | None = None) -> list[ParkedMessage]:
-        return self._read_parked(tables.UNDECIDED, trigger, NO_ROW_LIMIT)
+        return self._read_parked(statements.UNDECIDED, trigger, NO_ROW_LIMIT)
 
     def decided(self, trigger: str | None = None, *, limit: int = 100) -> list[ParkedMessage]:
         if trigger is not None:  # Check for a failover here, because a trigger calls this method regularly even while it is idle.
             self.prepare()
             self._failover.watch()
-        return self._read_parked(tables.DECIDED, trigger, limit)
+            if (now := time.monotonic()) >= self._dead_transaction_check_at:
+                self._dead_transaction_check_at = now + DEAD_TRANSACTION_CHECK_INTERVAL
+                self._end_dead_blockers()
+        return self._read_parked(statements.DECIDED, trigger, limit)
 
     def purge_expired(self) -> int:
         removed = 0
         while True:
             with self._writing() as connection:
                 now = self._store_clock.now(connection)
-                swept = run(connection, tables.PURGE, (now, SWEEP_BATCH_SIZE, now)).count
+                swept = dialect_of(connection).purge(connection, now, SWEEP_BATCH_SIZE)
             removed += swept
             if swept < SWEEP_BATCH_SIZE:
                 return removed
@@ -201,7 +205,7 @@ class SqlHistory(DocumentHistory):
     def statistics(self) -> dict[str, int]:
         with self._reading() as connection:
             (namespace, *_) = tables.encode_key(connection, (self.namespace, "", "", ""))
-            return dict(map(tuple, run(connection, tables.STATES, (namespace, self._store_clock.now(connection))).rows))
+            return dict(map(tuple, run(connection, statements.STATES, (namespace, self._store_clock.now(connection))).rows))
 
     def trust(self, triggers: Iterable[str] = ()) -> bool:
         self.prepare()
@@ -212,7 +216,7 @@ class SqlHistory(DocumentHistory):
 
     def has_single_writer(self) -> bool:
         with self._limited_transaction(writes=False) as connection:
-            return driver_of(connection) == "sqlite3"
+            return not dialect_of(connection).has_server
 
     def close(self) -> None:
         self._closed = True
@@ -243,7 +247,7 @@ class SqlHistory(DocumentHistory):
             self._disconnected_at = time.monotonic()
             raise
         except HistorySetupError as error:
-            if self._is_postgresql and "jmsclient_entries" in str(error) and self._may_update_entries():
+            if self._has_server and "jmsclient_entries" in str(error) and self._may_update_entries():
                 raise IllegalStateError(ENTRIES_NOT_WRITABLE_TEXT) from error
             raise
         self._failover.record_completion(completions[-1] if completions else None)
@@ -253,7 +257,7 @@ class SqlHistory(DocumentHistory):
         """Run a handler in a transaction that the caller begins and commits, such as a framework's. Call `prepare` first.
 
         Args:
-            connection: A sqlite3, psycopg or SQLAlchemy connection with an open transaction.
+            connection: A driver's or SQLAlchemy connection with an open transaction.
             completion: Written with its outgoing messages when the block ends. None writes nothing.
 
         Returns:
@@ -266,8 +270,12 @@ class SqlHistory(DocumentHistory):
         """
         self._check_open()
         completions = as_completions(completion)
-        with self._prepare_for_handler(connection, completions, commit_within=self._lease_of(completions)):
-            yield HistoryTransaction(connection)
+        raw = raw_connection(connection)
+        try:
+            with self._prepare_for_handler(connection, completions, caller_commits=True):
+                yield HistoryTransaction(connection)
+        finally:
+            reset_session(raw, self._watchdog, self._time_limit)
 
     def _begin(self, lend: Lender, completions: Sequence[Complete]) -> tuple[ExitStack, Any, AbstractContextManager[None]]:
         """Begin a handler's transaction. Wait for a free connection, and retry lost connections for up to one lease.
@@ -281,7 +289,7 @@ class SqlHistory(DocumentHistory):
             try:
                 with ExitStack() as block:
                     connection = block.enter_context(lend(self._watchdog, self._time_limit))
-                    handler_context = self._prepare_for_handler(connection, completions, commit_within=self._time_limit)
+                    handler_context = self._prepare_for_handler(connection, completions, caller_commits=False)
                     self.transaction_standstill = None
                     return block.pop_all(), connection, handler_context
             except ConnectionsExhaustedError as error:
@@ -292,26 +300,17 @@ class SqlHistory(DocumentHistory):
             time.sleep(TICK)
 
     def _prepare_for_handler(
-        self, connection: Any, completions: Sequence[Complete], *, commit_within: float
+        self, connection: Any, completions: Sequence[Complete], *, caller_commits: bool
     ) -> AbstractContextManager[None]:
         """Prepare an open transaction for a handler, and return the context manager to run the handler in."""
-        raw, monitor = raw_connection(connection), None
-        driver = driver_of(raw)
-        label = "" if driver == "sqlite3" else label_of(self._key(completions[0]) if completions else [uuid4().hex])
-        if driver == "psycopg":
-            lease = self._lease_of(completions)
-            monitor = TransactionMonitor(
-                raw,
-                label,
-                lease=lease,
-                limit=self._time_limit,
-                watchdog=self._watchdog,
-                reading=self._reading,
-                unblock=self._end_dead_blockers,
-            )
+        raw, dialect, lease = raw_connection(connection), dialect_of(connection), self._lease_of(completions)
+        label = label_of(self._key(completions[0]) if completions else [uuid4().hex]) if dialect.has_server else ""
+        context = MonitorContext(lease, self._time_limit, self._watchdog, self._reading, self._end_dead_blockers)
+        monitor = dialect.monitor(raw, label, context)
         with self._watchdog.limit(raw, self._time_limit), history_errors(connection):
-            snapshot = set_savepoint(connection, label, [monitor.idle_timeout] if monitor else [])
-        return self._handler_context(connection, completions, snapshot, monitor, commit_within)
+            snapshot = dialect.begin_handler(connection, label, lease + self._time_limit if monitor else None)
+        preamble = dialect.end_handler(connection, lease if caller_commits else self._time_limit, resets=not caller_commits)
+        return self._handler_context(connection, completions, snapshot, monitor, preamble)
 
     @contextmanager
     def _handler_context(
@@ -319,12 +318,11 @@ class SqlHistory(DocumentHistory):
         connection: Any,
         completions: Sequence[Complete],
         snapshot: bool,
-        monitor: TransactionMonitor | None,
-        commit_within: float,
+        monitor: HandlerMonitor | None,
+        preamble: Sequence[str],
     ) -> Iterator[None]:
         """Run the handler in the `with` block, and then write its completions, which lock their entries until the commit."""
         raw = raw_connection(connection)
-        preamble = [RELEASE_SAVEPOINT] if driver_of(raw) == "sqlite3" else [RELEASE_SAVEPOINT, tables.idle_timeout(commit_within)]
         # If the handler works on a snapshot, lease renewals go to a separate row. If they changed the entry's row, a handler that
         # outlasts one renewal could never commit. A takeover by another worker does change the entry's row, so it still makes the
         # handler's transaction roll back.
@@ -379,7 +377,10 @@ class SqlHistory(DocumentHistory):
 
     def _complete(self, connection: Any, completions: Sequence[Complete], *preamble: str) -> None:
         if self._create and not self._prepared and tables.missing(connection):  # this may be the first use of the history
-            tables.create(connection)
+            if dialect_of(connection).has_transactional_ddl:
+                tables.create(connection)
+            else:
+                self.prepare()
         if lost := self._batch(connection).complete(completions, preamble):
             raise LeaseLostError(
                 f"trigger {lost[0].trigger!r}, id {lost[0].id!r}: another owner holds the entry; roll this transaction back"
@@ -404,7 +405,7 @@ class SqlHistory(DocumentHistory):
         if labels:
             # If this fails, the idle timeout still ends those transactions.
             with suppress(HistoryUnavailableError), self._reading() as connection:
-                terminate(connection, labels)
+                dialect_of(connection).terminate(connection, labels)
 
     def _end_dead_blockers(self) -> None:
         """End the blocking transactions whose leases have expired.
@@ -412,16 +413,17 @@ class SqlHistory(DocumentHistory):
         Taking over their messages would end them too, but no message is taken over while all handlers are waiting for their locks.
         """
         with suppress(HistoryUnavailableError), self._reading() as connection:
-            if not (labels := blockers(connection)):  # avoid the table scan below
-                return
-            rows = run(connection, tables.EXPIRED_LEASES, (self._store_clock.now(connection),)).rows
-            expired_keys: list[Any] = [tuple(tables.decode_key_part(connection, text) for text in row) for row in rows]
-            keys = [key for key in expired_keys if label_of(key) in labels]
-            # `lookup` also reads the lease renewals that are stored in separate rows.
-            entries = self._batch(connection).lookup(keys)
-            terminate(
-                connection, [label_of(key) for key, entry in zip(keys, entries, strict=True) if entry and not entry.lease_left]
-            )
+            dialect = dialect_of(connection)
+
+            def expired() -> dict[str, Key]:
+                rows = run(connection, statements.EXPIRED_LEASES, (self._store_clock.now(connection),)).rows
+                keys: list[Any] = [tuple(map(dialect.decode_key_part, row)) for row in rows]
+                return {label_of(key): key for key in keys}
+
+            if keys := dialect.dead_blockers(connection, expired):
+                # `lookup` also reads the lease renewals that are stored in separate rows.
+                entries = zip(keys, self._batch(connection).lookup(keys), strict=True)
+                dialect.terminate(connection, [label_of(key) for key, entry in entries if entry and not entry.lease_left])
 
     def _may_update_entries(self) -> bool:
         with suppress(HistoryUnavailableError), self._writing() as connection:
@@ -485,7 +487,7 @@ class SqlHistory(DocumentHistory):
         if self._may_lack_notices:
             with self._limited_transaction(writes=True) as connection:
                 if tables.missing(connection, [notices.TABLE]):
-                    tables.create(connection, [notices.CREATE])
+                    tables.create(connection, dialect_of(connection).history_schema()[-1:])
             self._may_lack_notices = False
         return self._limited_transaction(writes=writes)
 
@@ -501,10 +503,14 @@ class SqlHistory(DocumentHistory):
         if self._prepared:
             return
         with self._limited_transaction(writes=True) as connection:
-            check_encoding(connection)
+            dialect = dialect_of(connection)
+            dialect.check(connection)
             if self._create and tables.missing(connection):
                 tables.create(connection)
-            self._is_postgresql = self._failover.enabled = driver_of(connection) != "sqlite3"
+            if self._create and not dialect.has_transactional_ddl:  # a handler's transaction could not create these tables
+                self.outbox.try_create(connection)
+            self._has_server = self._failover.enabled = dialect.has_server
+            self._dead_transaction_check_at = math.inf if dialect.ends_dead_transactions else 0.0
             self._may_be_unshared = tables.is_in_memory(connection)
             self._store_clock.now(connection)
         if self._may_be_unshared and not self._is_shared_between_threads():
@@ -536,14 +542,13 @@ class SqlHistory(DocumentHistory):
     def _connection(self, limit: float, *, writes: bool = True, flush: bool = True) -> Iterator[Any]:
         """Lend a connection for one of the history's own transactions, which may take `limit` seconds."""
         self._check_open()
-        needs_slot = self._is_postgresql
+        needs_slot = self._has_server
         if needs_slot and not self._connection_slots.acquire(timeout=self._time_limit):
             raise HistoryUnavailableError(f"the history's database: all connections were busy for {self._time_limit:g} s")
         try:
             with self._source.transaction(limit, wait=self._timeout, writes=writes, flush=flush) as connection:
                 if writes and needs_slot and (disconnected_at := self._disconnected_at) is not None:
-                    tables.set_timeouts(connection, self._timeout)
-                    check_standby(connection, time.monotonic() - disconnected_at)
+                    dialect_of(connection).check_commits(connection, time.monotonic() - disconnected_at, self._timeout)
                     if self._disconnected_at == disconnected_at:
                         self._disconnected_at = None
                 yield connection

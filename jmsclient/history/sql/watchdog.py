@@ -16,7 +16,7 @@ from typing import Any
 
 from jmsclient.clock import SYSTEM_CLOCK
 from jmsclient.history.failures import DatabaseDisconnectedError
-from jmsclient.history.sql.drivers import driver_of
+from jmsclient.history.sql.drivers import driver_of, socket_of
 
 TICK = 0.5
 """The longest time that the watchdog's thread sleeps. No timer is shorter, so setting a timer never has to wake the thread."""
@@ -100,5 +100,5 @@ class _TimeLimit:
 
 def disconnect(raw: Any) -> None:
     """Make every call on a driver connection fail, from any thread. Does nothing if it is closed or has no socket."""
-    with suppress(Exception), socket.socket(fileno=socket.dup(raw.fileno())) as duplicate:
+    with suppress(Exception), socket.socket(fileno=socket.dup(socket_of(raw))) as duplicate:
         duplicate.shutdown(socket.SHUT_RDWR)

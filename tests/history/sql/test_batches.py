@@ -15,7 +15,7 @@ from jmsclient.history import Claim, Complete, SqlHistory
 from jmsclient.history.commands import Outgoing, Park, Release, Renew
 from jmsclient.history.entries import apply
 from jmsclient.history.outbox import OutboxQueue
-from jmsclient.history.sql import failover, tables
+from jmsclient.history.sql import failover, statements, tables
 from jmsclient.history.sql.drivers import run
 from jmsclient.history.sql.rows import from_row, to_row
 
@@ -61,7 +61,7 @@ def test_stored_rows_match_state_machine(connect, history, size, fields):
     for commands in (group(Claim, size, **fields), group(Complete, size, outcome=SPECIAL_TEXT, history_ttl=600)):
         submit(history, commands)
         with closing(connect()) as connection:
-            [row] = run(connection, tables.SELECT, tables.encode_key(connection, key_of(history, commands[-1]))).rows
+            [row] = run(connection, statements.SELECT, tables.encode_key(connection, key_of(history, commands[-1]))).rows
         stored = from_row(row)
         assert row == pytest.approx(to_row(apply(before, commands[-1], stored.updated_at)[0]), abs=0.9)
         before = stored

@@ -161,7 +161,7 @@ def test_entries_persist_across_history_instances(source: Any) -> None:
 @pytest.mark.parametrize("wrong", [None, "sqlite:shop.db", 5])
 def test_invalid_connection_source_is_rejected(wrong: Any) -> None:
     with pytest.raises(
-        ConfigurationError, match="expected a SQLAlchemy Engine, or a function that returns a sqlite3 or psycopg connection"
+        ConfigurationError, match="expected a SQLAlchemy Engine, or a function that returns a sqlite3, psycopg, PyMySQL or"
     ):
         SqlHistory(wrong)
 

@@ -31,6 +31,7 @@ def connect(url: str, **options: Any) -> Any:
 
     parts = urlsplit(url)
     login = {"user": unquote(parts.username or ""), "password": unquote(parts.password or "")}
+    options.setdefault("ssl_disabled", True)  # PyMySQL's default TLS context takes a tenth of a second to create
     return pymysql.connect(host=parts.hostname, port=parts.port or 3306, database=parts.path[1:] or None, **login, **options)
 
 

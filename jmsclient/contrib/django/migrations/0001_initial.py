@@ -15,8 +15,9 @@ def create(apps: Any, schema_editor: Any) -> None:
 
 def drop(apps: Any, schema_editor: Any) -> None:
     if schema_editor.connection.vendor in VENDORS:
-        for table in TABLES:
-            schema_editor.execute(f"DROP TABLE IF EXISTS jmsclient_{table}")
+        with schema_editor.connection.cursor() as cursor:  # on MySQL, the editor refuses DDL in RunPython
+            for table in TABLES:
+                cursor.execute(f"DROP TABLE IF EXISTS jmsclient_{table}")
 
 
 class Migration(migrations.Migration):

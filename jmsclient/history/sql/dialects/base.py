@@ -1,0 +1,218 @@
+# ruff: noqa: S608, B027  statements are built from constants, and most hooks are optional
+"""The interface between `SqlHistory` and a database. The defaults are the SQL that several databases share."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Sequence
+from typing import TYPE_CHECKING, Any
+
+from jmsclient.history.entries import Claim, Command, Complete, Reply, StoredEntry
+from jmsclient.history.sql.drivers import Result, run, run_script
+from jmsclient.history.sql.rows import Key, RowWriter
+from jmsclient.history.sql.statements import KEY_EXPRESSION, KEY_INDEX, ORDER_INDEX, POST_NOTICE, PURGE, WRITER
+
+if TYPE_CHECKING:
+    from jmsclient.history.sql.marks import ServerMark, ServerState
+    from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
+    from jmsclient.history.sql.tables import StoreClock
+
+Write = tuple[str, Sequence[Any]]
+"""A statement and its values."""
+
+_LEASE = """INSERT INTO jmsclient_outbox_leases AS lease VALUES (?, ?, ?, ?, ?) ON CONFLICT (namespace, trigger_id, destination)
+    DO UPDATE SET owner = excluded.owner, lease_until = excluded.lease_until
+    WHERE lease.owner = excluded.owner OR lease.lease_until <= ?"""
+# This query does one index seek per distinct value, whereas DISTINCT would read every row.
+_SELECT_DISTINCT = """WITH RECURSIVE found (name) AS (
+    SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} ORDER BY {0} LIMIT 1) UNION ALL
+    SELECT (SELECT {0} FROM jmsclient_outbox WHERE {1} AND {0} > name ORDER BY {0} LIMIT 1) FROM found WHERE name IS NOT NULL)
+    SELECT name FROM found WHERE name IS NOT NULL"""
+_TRIGGERS = _SELECT_DISTINCT.format("trigger_id", "namespace = ?")
+
+
+class Dialect(ABC):
+    """The SQL and the locking of one database. A dialect has no state.
+
+    Each `connection` has an open transaction. A `preamble` lists statements to run first, in the same round trip if possible.
+    """
+
+    name: str
+    """The database's name in SQLAlchemy and Django."""
+    has_server = True
+    """Whether the database is a server: it has its own clock, runs writers in parallel, and can fail over."""
+    has_transactional_ddl = True
+    """Whether tables can be created in the middle of a transaction without committing it."""
+    has_predicate_locks = False
+    """Whether an UPDATE at SERIALIZABLE can conflict with writes to neighbouring rows."""
+    ends_dead_transactions = True
+    """Whether the database ends a dead worker's transaction by itself. Otherwise, the other workers look for such transactions."""
+    writer: RowWriter = WRITER
+    post_notice: str = POST_NOTICE
+
+    # -- tables -------------------------------------------------------------------------------------------------------
+
+    @abstractmethod
+    def history_schema(self) -> list[str]:
+        """Return the statements that create the history's missing tables. The last creates the table of notices."""
+
+    @abstractmethod
+    def outbox_schema(self) -> list[str]:
+        """Return the statements that create the outbox's missing tables."""
+
+    @abstractmethod
+    def missing(self, connection: Any, names: Sequence[str]) -> bool:
+        """Return whether any of the named tables or indexes is missing, without taking locks."""
+
+    def lock_schema(self, connection: Any) -> None:
+        """Wait until no other process is creating tables."""
+
+    def check(self, connection: Any) -> None:
+        """Raise HistorySetupError if the history cannot keep its guarantees on this connection."""
+
+    def encode_key(self, key: Sequence[str]) -> Sequence[str]:
+        """Return the parts of a key in the form that the database stores."""
+        return key
+
+    def decode_key_part(self, text: str) -> str:
+        """Reverse `encode_key` for one part."""
+        return text
+
+    # -- transactions -------------------------------------------------------------------------------------------------
+
+    def limit_transaction(self, connection: Any, seconds: float, *, flush: bool = True) -> list[str]:
+        """Make a new transaction READ COMMITTED, and limit its waits for locks and for the client (TR-49).
+
+        Returns:
+            The statements for this that the caller still has to run, as a preamble. If `flush` is false, they may allow the commit
+                to return before it is on disk.
+        """
+        return []
+
+    @abstractmethod
+    def begin_handler(self, connection: Any, label: str, idle_limit: float | None) -> bool:
+        """Label a handler's transaction for `terminate`, and set the savepoint that shows whether the handler has ended it.
+
+        `idle_limit` is the seconds after which the server may end the transaction without a ping, or None without a monitor.
+
+        Returns:
+            Whether the transaction may be unable to write a row that another transaction has changed since its first query.
+        """
+
+    @abstractmethod
+    def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
+        """Return the preamble of a completion, which releases the savepoint and limits the time until the commit.
+
+        `resets` is false if `reset` will not be called, because the application ends the transaction.
+        """
+
+    def needs_reset(self, raw: Any) -> bool:
+        """Return whether the last transaction has changed the session of the driver connection `raw`."""
+        return False
+
+    def reset(self, raw: Any) -> None:
+        """Undo the changes to the session. Call this after the commit or rollback."""
+
+    def monitor(self, raw: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
+        """Return a monitor for a handler's transaction on the driver connection `raw`, or None if it cannot be watched."""
+        return None
+
+    def terminate(self, connection: Any, labels: list[str]) -> None:
+        """End the transactions that have these labels."""
+
+    def dead_blockers(self, connection: Any, expired: Callable[[], dict[str, Key]]) -> list[Key]:
+        """Return the keys whose transactions may block others, among the entries with `expired` leases, given by label."""
+        return []
+
+    def check_commits(self, connection: Any, age: float, timeout: float) -> None:
+        """Raise HistoryUnavailableError if the server still holds a commit whose client disconnected `age` seconds ago."""
+
+    # -- entries ------------------------------------------------------------------------------------------------------
+
+    @abstractmethod
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
+        """Insert the row that `entries.apply` gives for a first claim. If the key has a row, lock it and return None."""
+
+    @abstractmethod
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
+        """Complete a claim that has the completion's token and no parked copy. Return False if the entry is no such claim."""
+
+    def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+        """Lock the commands' entries against other writers, including entries that do not exist yet."""
+
+    def lock_and_upsert(
+        self, connection: Any, namespace: str, commands: Sequence[Command], clock: StoreClock, preamble: Sequence[str]
+    ) -> list[Reply | None]:
+        """Lock the entries, and apply the commands that have a fast path. Return their replies, and None for the others."""
+        self.lock(connection, namespace, commands, preamble)
+        return [None] * len(commands)
+
+    def write(self, connection: Any, writes: Sequence[Write]) -> None:
+        """Run the statements of `writer` in order."""
+        run_script(connection, [statement for statement, _ in writes], [value for _, values in writes for value in values])
+
+    def purge(self, connection: Any, now: float, limit: int) -> int:
+        """Delete at most `limit` expired entries, and return their number."""
+        return run(connection, PURGE, (now, limit, now)).count
+
+    # -- a server's entries, time and marks; see `marks.py` -----------------------------------------------------------
+
+    def read(self, connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
+        """Return the stored entries of these keys, including expired ones."""
+        raise NotImplementedError
+
+    def server_time(self, connection: Any) -> float:
+        """Return the server's current time in seconds since the epoch."""
+        raise NotImplementedError
+
+    def read_mark(self, connection: Any, preamble: Sequence[str]) -> tuple[float, ServerState, ServerMark | None]:
+        """Return the server's time, its state and the current mark."""
+        raise NotImplementedError
+
+    def lock_marks(self, connection: Any) -> None:
+        """Wait until no other process is writing a mark."""
+        raise NotImplementedError
+
+    def read_backup_time(self, connection: Any) -> float | None:
+        """Return the server's `ServerMark.backup_at`."""
+        return None
+
+    # -- the outbox ---------------------------------------------------------------------------------------------------
+
+    def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
+        """Lock a queue, or with a key of two parts a trigger's delayed messages, until the transaction ends."""
+
+    def lease_queue(self, connection: Any, key: Sequence[str], owner: str, now: float, until: float) -> bool:
+        """Lease a locked queue. Return False if another owner has the lease."""
+        return bool(run(connection, _LEASE, (*key, owner, until, now)).count)
+
+    def prefer_indexes(self, connection: Any) -> None:
+        """Prepare a transaction that has not called `lock_queue` for `run_indexed`."""
+
+    def run_indexed(self, connection: Any, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
+        """Run a statement on the table of messages through an index, whatever the table's statistics say."""
+        return run(connection, statement, values)
+
+    def distinct(self, connection: Any, column: str, condition: str, values: Sequence[Any]) -> list[str]:
+        """List the values of a column among the messages that meet a condition on the index's earlier columns."""
+        return [name for (name,) in self.run_indexed(connection, _SELECT_DISTINCT.format(column, condition), [*values] * 2).rows]
+
+    def by_trigger(self, connection: Any, namespace: str, query: str) -> Sequence[Any]:
+        """Return each trigger that has messages, with the value of `query`, in which `{}` stands for the trigger's condition."""
+        value = query.format("namespace = ? AND trigger_id = name")
+        return self.run_indexed(connection, f"SELECT name, ({value}) FROM ({_TRIGGERS}) AS unsent", [namespace] * 3).rows
+
+    def key_condition(self, queue: Sequence[str], state: str, keys: Sequence[str]) -> Write:
+        """Return a condition that finds the refused or held messages with these keys through the key index, and its values."""
+        expressions = ", ".join([self.indexed_form("?")] * len(keys))
+        condition = f"state <> 'waiting' AND {self.indexed_form(KEY_EXPRESSION)} IN ({expressions})"
+        return condition, [" ".join((*queue, state, key)) for key in keys]
+
+    def indexed_form(self, expression: str) -> str:
+        """Return the form in which the key index stores an expression."""
+        return f"({expression})"
+
+    def key_index(self) -> str:
+        """Return the statement that adds the key index to the tables of an older release."""
+        expression = self.indexed_form(KEY_EXPRESSION)
+        return f"CREATE INDEX IF NOT EXISTS {KEY_INDEX} ON jmsclient_outbox ({expression}) WHERE state <> 'waiting'"

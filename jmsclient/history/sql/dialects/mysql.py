@@ -1,0 +1,275 @@
+# ruff: noqa: S608  statements are built from constants and integers
+"""MySQL 8 and MariaDB, on InnoDB.
+
+Writers lock an entry by inserting an expired row for it, or by locking its row if it has one. Every write finds its rows by their
+whole primary key. It therefore locks no range, and never waits for the uncommitted outbox messages of the application.
+"""
+
+from __future__ import annotations
+
+import logging
+import math
+import re
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from itertools import groupby
+from typing import TYPE_CHECKING, Any
+
+from jmsclient.errors import HistorySetupError
+from jmsclient.events import emit
+from jmsclient.history.entries import VERSION, Claim, Command, Complete, Reply, StoredEntry
+from jmsclient.history.sql import marks, mysql_monitor, mysql_tables, statements
+from jmsclient.history.sql.dialects.base import Dialect, Write
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, TIMEOUT_MARGIN, Result, raw_connection, run
+from jmsclient.history.sql.monitor import HandlerMonitor, MonitorContext
+from jmsclient.history.sql.mysql_monitor import LOCK_NAME, MysqlMonitor
+from jmsclient.history.sql.rows import COLUMNS, Key, from_row
+from jmsclient.history.sql.statements import INSERT_CLAIM, NEW_CLAIM_VALUES, ORDER_INDEX
+
+if TYPE_CHECKING:
+    from jmsclient.history.sql.tables import StoreClock
+
+
+def _upsert(statement: str) -> str:
+    """Translate an INSERT with an ON CONFLICT clause."""
+    statement = re.sub(r"ON CONFLICT \(.*?\)\s+DO UPDATE SET", "ON DUPLICATE KEY UPDATE", statement)
+    return re.sub(r"excluded\.(\w+)", r"VALUES(\1)", statement)
+
+
+_ROWS_PER_STATEMENT = 200
+_KEY_COLUMNS = "namespace, trigger_id, source, id"
+_NOW = "@@timestamp + ?"
+# The driver reports the argument of LAST_INSERT_ID, which is the fencing token if the row is new, and otherwise 0.
+_CLAIM = f"""{INSERT_CLAIM} VALUES ({NEW_CLAIM_VALUES}, LAST_INSERT_ID(FLOOR(({_NOW}) * 1000000)),
+    {_NOW}, {_NOW}, {_NOW}, {_NOW}) ON DUPLICATE KEY UPDATE revision = revision + LAST_INSERT_ID(0)"""
+_COMPLETE = statements.COMPLETE_OWN.format(time=_NOW)
+# At REPEATABLE READ, a handler's transaction reads the current version of a row only after it has changed that row.
+_LOCK = f"""INSERT INTO jmsclient_entries ({_KEY_COLUMNS}, revision, state, token, fencing_token, attempt, started_at, updated_at,
+    expires_at, copies, version) VALUES {{}} ON DUPLICATE KEY UPDATE revision = revision + VALUES(revision)"""
+_EXPIRED_ROW = f"(?, ?, ?, ?, ?, 'completed', '', 0, 0, 0, 0, 0, 0, {VERSION})"
+_ENTRY_ROW = f"({', '.join('?' * 23)})"
+_LOCK_QUEUE = "INSERT INTO jmsclient_outbox_leases VALUES (?, ?, ?, '', 0) ON DUPLICATE KEY UPDATE owner = owner"
+_QUEUE = "namespace = ? AND trigger_id = ? AND destination = ?"
+# UUID_SHORT contains the time at which the server started. MariaDB ignores the comment, because it has no server UUID.
+_READ_MARK = """SELECT @@timestamp, clock_offset, boot_id, CONCAT_WS('/', @@server_id /*!80000 , @@server_uuid */), @@read_only,
+        (UUID_SHORT() >> 24) & 0xFFFFFFFF, @@innodb_flush_log_at_trx_commit, (SELECT UNIX_TIMESTAMP(create_time)
+        FROM information_schema.tables WHERE table_schema = DATABASE() AND table_name = 'jmsclient_clock')
+    FROM (SELECT 1) AS one LEFT JOIN (
+        SELECT * FROM jmsclient_clock WHERE clock_offset > 0 ORDER BY clock_offset DESC LIMIT 1) AS mark ON true"""
+_TABLES = "FROM information_schema.tables AS t WHERE table_schema = DATABASE()"
+_WITHOUT_TRANSACTIONS = f"""SELECT table_name, engine {_TABLES}
+    AND engine IN (SELECT engine FROM information_schema.engines WHERE transactions = 'NO') ORDER BY 1"""
+_UNDO = "_jmsclient_undo"
+"""The attribute of a driver connection that holds the assignments with which `reset` restores its session, by variable."""
+_MAX_LISTED_TABLES = 5
+
+
+class MysqlDialect(Dialect):
+    """The dialect of MySQL and MariaDB."""
+
+    name = "mysql"
+    has_transactional_ddl = False
+    ends_dead_transactions = False
+    writer = replace(
+        statements.WRITER,
+        write=_upsert(statements.WRITE),
+        park=_upsert(statements.PARK),
+        copy=None,
+        add=statements.APPEND.replace("envelope || ?", "CONCAT(envelope, ?)"),
+    )
+    post_notice = _upsert(statements.POST_NOTICE)
+
+    def history_schema(self) -> list[str]:
+        return list(mysql_tables.HISTORY)
+
+    def outbox_schema(self) -> list[str]:
+        return list(mysql_tables.OUTBOX)
+
+    def missing(self, connection: Any, names: Sequence[str]) -> bool:
+        existing = {name for (name,) in run(connection, f"SELECT table_name {_TABLES}").rows}
+        return any(mysql_tables.TABLE_OF_INDEX.get(name, name) not in existing for name in names)
+
+    def check(self, connection: Any) -> None:
+        engines = dict(run(connection, _WITHOUT_TRANSACTIONS).rows)
+        for table, engine in engines.items():
+            if table.startswith("jmsclient_"):
+                raise HistorySetupError(
+                    f"the history's database: table {table} uses the engine {engine}, which has no transactions; "
+                    f"run: ALTER TABLE {table} ENGINE=InnoDB"
+                )
+        if engines:
+            listed = ", ".join([*engines][:_MAX_LISTED_TABLES]) + (" and others" if len(engines) > _MAX_LISTED_TABLES else "")
+            text = (
+                f"the history's database has tables without transactions ({listed}); a HistoryTransaction cannot roll back writes "
+                "to them, so a retry repeats those writes; run: ALTER TABLE … ENGINE=InnoDB"
+            )
+            emit("history", "tables_without_transactions", text, level=logging.WARNING)
+
+    def limit_transaction(self, connection: Any, seconds: float, *, flush: bool = True) -> list[str]:
+        limit, idle_limit = math.ceil(seconds), math.ceil(seconds + TIMEOUT_MARGIN)
+        run(connection, "SET TRANSACTION ISOLATION LEVEL READ COMMITTED")
+        return [_set_until_reset(connection, innodb_lock_wait_timeout=limit, lock_wait_timeout=limit, wait_timeout=idle_limit)]
+
+    def begin_handler(self, connection: Any, label: str, idle_limit: float | None) -> bool:
+        _undo_of(connection)["label"] = _RELEASE_LABEL
+        # The connection of an earlier run holds the lock for a moment after it was terminated.
+        run(connection, f"DO GET_LOCK(@jmsclient_label := {LOCK_NAME.format('?')}, 1)", (label,))
+        run(connection, SET_SAVEPOINT)
+        return True  # MariaDB's `innodb_snapshot_isolation` may be on, and asking costs more than assuming it
+
+    def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
+        return [RELEASE_SAVEPOINT, *([_set_until_reset(connection, wait_timeout=math.ceil(commit_within))] if resets else [])]
+
+    def needs_reset(self, raw: Any) -> bool:
+        return _UNDO in vars(raw)
+
+    def reset(self, raw: Any) -> None:
+        run(raw, f"SET {', '.join(vars(raw).pop(_UNDO).values())}")
+
+    def monitor(self, raw: Any, label: str, context: MonitorContext) -> HandlerMonitor | None:
+        return MysqlMonitor(raw, label, context)
+
+    def terminate(self, connection: Any, labels: list[str]) -> None:
+        mysql_monitor.terminate(connection, labels)
+
+    def dead_blockers(self, connection: Any, expired: Callable[[], dict[str, Key]]) -> list[Key]:
+        keys = expired()  # an ordinary user cannot see which transactions block others
+        return [keys[label] for label in mysql_monitor.holders(connection, list(keys))]
+
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
+        offset = clock.server_time_offset()
+        times = (offset, None if claim.lease is None else offset + claim.lease, offset, offset, offset + claim.history_ttl)
+        _run_after(connection, preamble, _CLAIM, (*key, claim.token, claim.owner, claim.body_hash, *times))
+        fencing_token = raw_connection(connection).insert_id()
+        return Reply(done=True, token=claim.token, fencing_token=fencing_token) if fencing_token else None
+
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
+        offset = clock.server_time_offset()
+        values = (completion.outcome, offset, offset, offset + completion.history_ttl, *key, completion.token, offset, math.inf)
+        return _run_after(connection, preamble, _COMPLETE, values).count == 1
+
+    def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+        # All writers lock in the same order, so that they do not deadlock.
+        rows = sorted({(namespace, c.trigger, c.source, c.id, isinstance(c, Complete)) for c in commands})
+        for part in _parts(rows):
+            _run_after(connection, preamble, _LOCK.format(_repeat(_EXPIRED_ROW, part)), _flatten(part))
+            preamble = ()
+
+    def read(self, connection: Any, keys: Sequence[Key]) -> dict[Key, StoredEntry]:
+        entries = {}
+        for prefix, group in groupby(sorted(set(keys)), lambda key: key[:3]):
+            for ids in _parts([key[3] for key in group]):
+                condition = f"namespace = ? AND trigger_id = ? AND source = ? AND id IN ({_repeat('?', ids)})"
+                select = f"SELECT id, {COLUMNS} FROM jmsclient_entries FORCE INDEX (PRIMARY) WHERE {condition}"
+                entries |= {(*prefix, row[0]): from_row(row[1:]) for row in run(connection, select, (*prefix, *ids)).rows}
+        return entries
+
+    def write(self, connection: Any, writes: Sequence[Write]) -> None:
+        for statement, group in groupby(writes, lambda write: write[0]):
+            rows = [values for _, values in group]
+            for part in _parts(rows, _ROWS_PER_STATEMENT if statement == self.writer.write else 1):
+                run(connection, statement.replace(_ENTRY_ROW, _repeat(_ENTRY_ROW, part)), _flatten(part))
+
+    def purge(self, connection: Any, now: float, limit: int) -> int:
+        select = (
+            f"SELECT {_KEY_COLUMNS} FROM jmsclient_entries FORCE INDEX (jmsclient_entries_expire) WHERE expires_at <= ? LIMIT ?"
+        )
+        if not (keys := sorted(run(connection, select, (now, limit)).rows)):
+            return 0
+        condition = " OR ".join(["namespace = ? AND trigger_id = ? AND source = ? AND id = ?"] * len(keys))
+        delete = f"DELETE e FROM jmsclient_entries AS e FORCE INDEX (PRIMARY) WHERE ({condition}) AND expires_at <= ?"
+        return run(connection, delete, (*_flatten(keys), now)).count
+
+    def server_time(self, connection: Any) -> float:
+        return float(run(connection, "SELECT @@timestamp").rows[0][0])
+
+    def read_mark(self, connection: Any, preamble: Sequence[str]) -> tuple[float, marks.ServerState, marks.ServerMark | None]:
+        [row] = _run_after(connection, preamble, _READ_MARK).rows
+        now, number, mark_json, server_id, read_only, started_at, flush_mode, created_at = row
+        server = marks.ServerState(
+            database=str(created_at),
+            timeline=None if read_only not in (0, "OFF") else server_id,
+            started_at=float(started_at),
+            recovered_to=str(started_at),  # the server does not tell whether it had crashed
+            table_file=0,
+            durability=marks.ON_DISK if flush_mode in (1, 3) else marks.NOT_DURABLE,
+            standbys=[],
+        )
+        return float(now), server, marks.parse_mark(number, mark_json)
+
+    def lock_marks(self, connection: Any) -> None:
+        run(connection, "INSERT INTO jmsclient_clock (clock_offset, boot_id) VALUES (0, '') ON DUPLICATE KEY UPDATE boot_id = ''")
+
+    def lock_queue(self, connection: Any, key: Sequence[str]) -> None:
+        run(connection, _LOCK_QUEUE, (*key, "")[:3])
+
+    def lease_queue(self, connection: Any, key: Sequence[str], owner: str, now: float, until: float) -> bool:
+        [(holder, held_until)] = run(connection, f"SELECT owner, lease_until FROM jmsclient_outbox_leases WHERE {_QUEUE}", key).rows
+        if holder != owner and held_until > now:
+            return False
+        run(connection, f"UPDATE jmsclient_outbox_leases SET owner = ?, lease_until = ? WHERE {_QUEUE}", (owner, until, *key))
+        return True
+
+    def run_indexed(self, connection: Any, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
+        if statement.startswith("SELECT"):
+            return run(connection, statement.replace("jmsclient_outbox ", f"jmsclient_outbox FORCE INDEX ({index}) "), values)
+        # Read the ids first, because a write that scans an index waits for the uncommitted messages that it passes.
+        action, _, condition = statement.partition(" WHERE ")
+        action_values, condition_values = values[: action.count("?")], values[action.count("?") :]
+        rows = self.run_indexed(connection, f"SELECT id FROM jmsclient_outbox WHERE {condition}", condition_values, index).rows
+        action = action.replace("jmsclient_outbox", "jmsclient_outbox AS o FORCE INDEX (PRIMARY)").replace("DELETE", "DELETE o")
+        for part in _parts(rows, 999):  # MariaDB turns a longer list into a join
+            run(connection, f"{action} WHERE id IN ({', '.join(str(row[0]) for row in part)})", action_values)
+        return Result((), len(rows))
+
+    def distinct(self, connection: Any, column: str, condition: str, values: Sequence[Any]) -> list[str]:
+        # Seek once per value from here, because MySQL scans the index for a range that depends on an outer query.
+        select = f"SELECT {column} FROM jmsclient_outbox WHERE {condition} AND {column} >= ? ORDER BY {column} LIMIT 1"
+        names: list[str] = []
+        while rows := self.run_indexed(connection, select, (*values, names[-1] + "\0" if names else "")).rows:
+            names.append(rows[0][0])
+        return names
+
+    def by_trigger(self, connection: Any, namespace: str, query: str) -> Sequence[Any]:
+        select = query.format("namespace = ? AND trigger_id = ?")
+        triggers = self.distinct(connection, "trigger_id", "namespace = ?", (namespace,))
+        return [(name, row[0]) for name in triggers for row in self.run_indexed(connection, select, (namespace, name)).rows]
+
+    def key_condition(self, queue: Sequence[str], state: str, keys: Sequence[str]) -> Write:
+        return f"{_QUEUE} AND state = ? AND order_key IN ({_repeat('?', keys)})", (*queue, state, *keys)
+
+
+_RELEASE_LABEL = "@jmsclient_label = RELEASE_LOCK(@jmsclient_label)"
+
+
+def _set_until_reset(connection: Any, **settings: int) -> str:
+    """Return a statement that changes session variables, and note how to restore them. MySQL has no SET LOCAL."""
+    assignments = []
+    for name, value in settings.items():
+        saved = f"@jmsclient_{name}"
+        _undo_of(connection)[name] = f"SESSION {name} = CAST(COALESCE({saved}, @@{name}) AS UNSIGNED), {saved} = NULL"
+        assignments.append(f"{saved} = COALESCE({saved}, @@{name}), SESSION {name} = {value}")
+    return f"SET {', '.join(assignments)}"
+
+
+def _undo_of(connection: Any) -> dict[str, str]:
+    undo: dict[str, str] = vars(raw_connection(connection)).setdefault(_UNDO, {})
+    return undo
+
+
+def _run_after(connection: Any, preamble: Sequence[str], statement: str, values: Sequence[Any] = ()) -> Result:
+    for earlier in preamble:
+        run(connection, earlier)
+    return run(connection, statement, values)
+
+
+def _parts(items: Sequence[Any], size: int = _ROWS_PER_STATEMENT) -> list[Sequence[Any]]:
+    return [items[start : start + size] for start in range(0, len(items), size)]
+
+
+def _repeat(placeholder: str, items: Sequence[Any]) -> str:
+    return ", ".join([placeholder] * len(items))
+
+
+def _flatten(rows: Sequence[Sequence[Any]]) -> list[Any]:
+    return [value for row in rows for value in row]

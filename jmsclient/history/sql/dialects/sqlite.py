@@ -1,0 +1,70 @@
+"""SQLite, on which a transaction holds the only write lock, so that nothing else needs locking."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+from jmsclient.history.entries import Claim, Command, Complete, Reply
+from jmsclient.history.sql import statements
+from jmsclient.history.sql.dialects.base import Dialect
+from jmsclient.history.sql.drivers import RELEASE_SAVEPOINT, SET_SAVEPOINT, Result, run
+from jmsclient.history.sql.rows import Key
+from jmsclient.history.sql.statements import MESSAGE_COLUMNS, ORDER_COLUMNS, ORDER_INDEX
+
+if TYPE_CHECKING:
+    from jmsclient.history.sql.tables import StoreClock
+
+_CLAIM = f"{statements.INSERT_CLAIM} VALUES ({statements.NEW_CLAIM_VALUES}, ?, ?, ?, ?, ?) ON CONFLICT DO NOTHING"
+_COMPLETE = statements.COMPLETE_OWN.format(time="?")
+
+
+class SqliteDialect(Dialect):
+    """The dialect of SQLite."""
+
+    name = "sqlite"
+    has_server = False
+
+    def history_schema(self) -> list[str]:
+        return statements.history_schema("BLOB")
+
+    def outbox_schema(self) -> list[str]:
+        columns = f"id INTEGER PRIMARY KEY AUTOINCREMENT, {MESSAGE_COLUMNS}, envelope BLOB NOT NULL"
+        return [
+            f"CREATE TABLE IF NOT EXISTS jmsclient_outbox ({columns})",
+            f"CREATE INDEX IF NOT EXISTS {ORDER_INDEX} ON jmsclient_outbox {ORDER_COLUMNS}",
+            statements.CREATE_LEASES,
+            self.key_index(),
+        ]
+
+    def missing(self, connection: Any, names: Sequence[str]) -> bool:
+        return not {name for (name,) in run(connection, "SELECT name FROM sqlite_master").rows}.issuperset(names)
+
+    def begin_handler(self, connection: Any, label: str, idle_limit: float | None) -> bool:
+        run(connection, SET_SAVEPOINT)
+        return False
+
+    def end_handler(self, connection: Any, commit_within: float, *, resets: bool) -> list[str]:
+        return [RELEASE_SAVEPOINT]
+
+    def claim_new(self, connection: Any, key: Key, claim: Claim, clock: StoreClock, preamble: Sequence[str]) -> Reply | None:
+        now = clock.now(connection)
+        fencing_token, lease_until = int(now * 1_000_000), None if claim.lease is None else now + claim.lease
+        values = (*key, claim.token, claim.owner, claim.body_hash, fencing_token, lease_until, now, now, now + claim.history_ttl)
+        return Reply(done=True, token=claim.token, fencing_token=fencing_token) if run(connection, _CLAIM, values).count else None
+
+    def complete_own(self, connection: Any, key: Key, completion: Complete, clock: StoreClock, preamble: Sequence[str]) -> bool:
+        for statement in preamble:
+            run(connection, statement)
+        now = clock.now(connection)
+        values = (completion.outcome, now, now, now + completion.history_ttl, *key, completion.token, now, math.inf)
+        return run(connection, _COMPLETE, values).count == 1
+
+    def lock(self, connection: Any, namespace: str, commands: Sequence[Command], preamble: Sequence[str]) -> None:
+        for statement in preamble:
+            run(connection, statement)
+
+    def run_indexed(self, connection: Any, statement: str, values: Sequence[Any], index: str = ORDER_INDEX) -> Result:
+        # After ANALYZE, SQLite would scan the table, because most rows share one state.
+        return run(connection, statement.replace("jmsclient_outbox ", f"jmsclient_outbox INDEXED BY {index} "), values)
