@@ -161,7 +161,7 @@ class Lane:
             self.pipeline.suspend_exhausted("already suspended before a stuck handler was freed")
         self.pipeline.start()
         if self._stream is not None:
-            self._stream.start()
+            self._stream.start(self.pipeline.post)
         if group.begins_suspended_by is None and not group.begins_exhausted:
             self._intake.start()
 

@@ -71,6 +71,7 @@ class StreamSubscription(Receiver):
         self._is_closed = False
         self._is_standing_by = False
         self._is_history_down = False
+        self._post: Callable[[Callable[[], None]], None] = lambda _: None
         self._moved = clock.wakeup()
         self._closing = clock.wakeup()
         self._thread = threading.Thread(target=self._run, name=f"jmsclient-{declaration.name}-position", daemon=True)
@@ -92,8 +93,9 @@ class StreamSubscription(Receiver):
         self._step()
         return self
 
-    def start(self) -> None:
-        """Start saving the position, or waiting for the lease."""
+    def start(self, post: Callable[[Callable[[], None]], None]) -> None:
+        """Start saving the position, or waiting for the lease. `post` has the lane's pipeline call a function."""
+        self._post = post
         if not self._is_closed:
             self._thread.start()
 
@@ -158,10 +160,26 @@ class StreamSubscription(Receiver):
         if self._receiver is None:
             spec = replace(self._spec, positions=self._position)
             self._receiver = self._session.open_receiver(spec, self._intake, self._clock.deadline(BROKER_TIMEOUT))
-        if self._lease.save(self._position.read()):
+        if self._save(self._position):
             self._intake.renewed()  # a new receiver gets demand only once its start is stored
         else:
             self._stand_by("its lease expired and another process has taken over", logging.WARNING)
+
+    def _save(self, position: ReportedPosition) -> bool:
+        history = self._declaration.history
+        if history is None or not self._declaration.same_transaction or not history.has_single_writer():
+            return self._lease.save(position.read())
+        # One handler's transaction after another would keep the only write lock, so the pipeline waits for this write.
+        saved = threading.Event()
+
+        def wait_until_saved() -> None:
+            saved.wait()
+
+        self._post(wait_until_saved)
+        try:
+            return self._lease.save(position.read())
+        finally:
+            saved.set()
 
     def _stand_by(self, reason: str, level: int) -> None:
         if not self._is_standing_by:

@@ -3,9 +3,11 @@
 import os
 import re
 import secrets
+import sqlite3
 import subprocess
 import sys
 import threading
+import time
 from collections import Counter
 
 import pytest
@@ -13,7 +15,9 @@ import pytest
 from jmsclient import Retry, TransientError, Worker, connect
 from jmsclient.errors import HistoryUnavailableError
 from jmsclient.history import open_history
+from jmsclient.history.contract import HistoryTransaction
 from jmsclient.history.positions import SOURCE
+from jmsclient.history.sql.store import SqlHistory
 from jmsclient.message import envelope
 from tests.support.amqp.rabbitmq import channel_to, texts
 from tests.support.waiting import TIMEOUT, wait_until
@@ -174,6 +178,23 @@ def test_worker_stands_by_after_losing_its_lease(subscriber, send, history, ran,
         wait_until(lambda: "c" in ran)
     assert ("".join(ran), others) == ("abc", ["a", "b"])
     assert any("no route" in text for text in texts(emitted, "stream_position_unsaved"))
+
+
+def test_position_advances_between_transactions_on_sqlite(url, stream, send, tmp_path):
+    send(map(str, range(40)))
+    positions = []
+    with SqlHistory(lambda: sqlite3.connect(tmp_path / "shop.db")) as history:
+        worker = Worker(url, history=history)
+
+        @worker.trigger(f"{stream}?offset=first", subscription="billing")
+        def book(body: bytes, transaction: HistoryTransaction) -> None:
+            time.sleep(0.02)  # holds the write lock
+            query = "SELECT reason FROM jmsclient_entries WHERE source = ?"
+            positions.append(transaction.connection.execute(query, (SOURCE,)).fetchone())
+
+        with worker:
+            wait_until(lambda: len(positions) == 40)
+    assert len(set(positions)) > 5
 
 
 def test_gap_left_by_retention_is_reported(url, stream, subscriber, send, ran, emitted):
