@@ -47,6 +47,7 @@ READ_ONLY_COMMANDS = {
     "in-doubt list",
     "in-doubt show",
     "outbox list",
+    "outbox show",
     "outbox stats",
     "top",
     "trace",

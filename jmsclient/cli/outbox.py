@@ -1,7 +1,8 @@
-"""`jmsclient outbox`: runs a relay, shows the backlog, and retries or drops refused messages."""
+"""`jmsclient outbox`: runs a relay, shows the backlog, and inspects, retries or drops refused messages."""
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import asdict
@@ -12,25 +13,32 @@ from typing import Any
 import click
 
 from jmsclient.cli.connection import checked_url, url_option
+from jmsclient.cli.error_queues import physical_destination
 from jmsclient.cli.logs import set_up_logging
+from jmsclient.cli.message_format import print_fields
 from jmsclient.cli.output import echo, print_json_lines, print_table, table_option
+from jmsclient.cli.progress import Progress
 from jmsclient.cli.setting_options import SettingOption, namespace_option
 from jmsclient.clock import SYSTEM_CLOCK
+from jmsclient.destination import display_name, with_display_names
 from jmsclient.errors import ConfigurationError, HistoryUnavailableError, MessageFormatError
-from jmsclient.history.contract import NO_LIMIT
-from jmsclient.history.outbox import DelayedMessage, OutboxBacklog, OutboxQueue, OutboxStore, RefusedMessage
+from jmsclient.history.outbox import DelayedMessage, OutboxBacklog, OutboxQueue, OutboxStore
 from jmsclient.message import Message
 from jmsclient.operations.browse import fields_of
+from jmsclient.operations.console.text import format_duration, pluralize
+from jmsclient.operations.refused_messages import Refusal, oldest_refusal_time, redirect, refusals_in
 from jmsclient.outbox.application import open_database
-from jmsclient.outbox.records import read
+from jmsclient.outbox.records import is_addressed_to, plain_address, read
 from jmsclient.outbox.relay import Relay
 from jmsclient.settings import read_settings
 from jmsclient.transport.redaction import redact
 from jmsclient.transport.registry import parse_failover_urls
 from jmsclient.worker.connector import CLOSE_TIMEOUT, Connector, StoppedEarly
 from jmsclient.worker.shutdown import Signals
+from jmsclient.worker.trigger_names import match_trigger
 
 MAX_LISTED_DELAYED = 1000
+_REFUSAL_COLUMNS = ("trigger", "destination", "uuid", "key", "reason")
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -102,7 +110,13 @@ def show_backlog(database: str | None, namespace: str, form: str) -> None:
     """Show the number and age of unsent messages."""
     with _open_outbox(database, namespace) as store:
         backlogs = [backlog for trigger in store.triggers() for backlog in store.backlog_with_delayed(trigger, SYSTEM_CLOCK.wall())]
-        rows = [asdict(backlog) | {"age": round(backlog.age, 1)} for backlog in backlogs]
+        rows = [
+            asdict(backlog) | {"age": round(backlog.age, 1), "refused_age": _refused_age(store, backlog)} for backlog in backlogs
+        ]
+        if form != "json":  # People get one age, that of the oldest message that should have been sent.
+            rows = [
+                row | {"age": format_duration(age) if (age := max(row["age"], row["refused_age"] or 0)) else ""} for row in rows
+            ]
         columns = ("trigger", "destination", "waiting", "refused", "held", "age", "delayed")
         _print_rows(rows, columns, form, f"the outbox of namespace {namespace} is empty")
         _print_other_namespaces(store)
@@ -115,48 +129,132 @@ def show_backlog(database: str | None, namespace: str, form: str) -> None:
 def list_refused(database: str | None, namespace: str, form: str, *, delayed: bool) -> None:
     """List the messages that the broker refused. JSON includes their contents."""
     with _open_outbox(database, namespace) as store:
-        columns = ("trigger", "destination", "uuid", "key")
         if delayed:
             rows = [_describe_delayed(message) for message in _delayed_messages(store)]
-            _print_rows(rows, (*columns, "due"), form, f"no message is delayed in namespace {namespace}")
+            _print_rows(rows, (*_REFUSAL_COLUMNS[:-1], "due"), form, f"no message is delayed in namespace {namespace}")
         else:
-            rows = [_describe(message) for message in _refused_messages(store)]
-            _print_rows(rows, (*columns, "reason"), form, f"no message is set aside in namespace {namespace}")
+            rows = [_describe(refusal, form) for refusal in refusals_in(store)]
+            _print_rows(rows, _REFUSAL_COLUMNS, form, f"no message is refused in namespace {namespace}")
             if store.next_due(store.triggers()):
                 echo("the outbox also has delayed messages (list them with --delayed)", err=True)
         _print_other_namespaces(store)
 
 
-@outbox.command("retry")
-@click.argument("uuids", metavar="[UUID]...", nargs=-1)
-@click.option("--all", "everything", is_flag=True, help="Retry all refused messages.")
+@outbox.command("show")
+@click.argument("uuid")
+@table_option
 @_store_options
-def retry_refused(database: str | None, namespace: str, uuids: tuple[str, ...], *, everything: bool) -> None:
-    """Send refused messages again, followed by those held behind them."""
-    if bool(uuids) == everything:
-        raise click.UsageError("give either UUIDs or --all")
-    echo(f"{_retry_or_drop(database, namespace, uuids, retry=True)} queued again")
+def show_refused(database: str | None, namespace: str, uuid: str, form: str) -> None:
+    """Show why a message was refused, with its headers, properties and body."""
+    with _open_outbox(database, namespace) as store:
+        rows = [_describe(refusal, form) for refusal in _select(store, (uuid,), None, None)]
+    if form == "json":
+        print_json_lines(rows)
+        return
+    for row in rows:
+        print_fields({name: row.pop(name) or None for name in _REFUSAL_COLUMNS} | row)
+
+
+def _selection_options(command: Callable[..., Any]) -> Callable[..., Any]:
+    """Add the arguments and options that `retry` and `drop` share."""
+    for option in (
+        _store_options,
+        click.option("--trigger", metavar="NAME", help="Only messages that this trigger sent."),
+        click.option("--destination", metavar="DESTINATION", help="Only messages for this queue, topic or exchange."),
+        click.option("--all", "everything", is_flag=True, help="All refused messages."),
+        click.argument("uuids", metavar="[UUID]...", nargs=-1),
+    ):
+        command = option(command)
+    return command
+
+
+@outbox.command("retry")
+@_selection_options
+@click.option("--to", metavar="DESTINATION", help="Send to this destination instead of the original one.")
+def retry_refused(
+    database: str | None,
+    namespace: str,
+    uuids: tuple[str, ...],
+    *,
+    everything: bool,
+    destination: str | None,
+    trigger: str | None,
+    to: str | None,
+) -> int:
+    """Send refused messages again, followed by those held behind them.
+
+    With --to, the held messages that have the same destination follow to the new one. Exits with 1 if a message remains refused.
+    """
+    _check_selection(uuids, everything=everything)
+    target = None if to is None else physical_destination(to)
+    with _open_outbox(database, namespace) as store:
+        selected = queued = _select(store, uuids, destination, trigger)
+        suffix = ""
+        if target is not None:
+            if everything and destination is None:
+                _check_one_destination(selected)
+            followers = dict(Progress("redirecting", len(selected)).track(redirect(selected, target)))
+            queued = [refusal for refusal in selected if followers[refusal] is not None]
+            unreadable = [refusal.uuid for refusal in selected if followers[refusal] is None]
+            echo(*(f"{uuid} is unreadable, so its destination cannot be changed" for uuid in unreadable), err=True)
+            held = sum(filter(None, followers.values()))
+            suffix = f" for {display_name(target)}" + (f", followed by {held} held" if held else "")
+        for refusal in Progress("queueing", len(queued)).track(queued):
+            refusal.resolve(retry=True)
+    echo(f"{len(queued)} queued again{suffix}")
+    return int(len(queued) < len(selected))
 
 
 @outbox.command("drop")
-@click.argument("uuids", metavar="UUID...", nargs=-1, required=True)
-@_store_options
-def drop_refused(database: str | None, namespace: str, uuids: tuple[str, ...]) -> None:
+@_selection_options
+@click.option("--yes", is_flag=True, help="With --all: do not ask for confirmation.")
+def drop_refused(
+    database: str | None,
+    namespace: str,
+    uuids: tuple[str, ...],
+    *,
+    everything: bool,
+    destination: str | None,
+    trigger: str | None,
+    yes: bool,
+) -> None:
     """Delete refused messages, and send those held behind them."""
-    echo(f"{_retry_or_drop(database, namespace, uuids, retry=False)} dropped")
-
-
-def _retry_or_drop(database: str | None, namespace: str, uuids: tuple[str, ...], *, retry: bool) -> int:
+    _check_selection(uuids, everything=everything)
     with _open_outbox(database, namespace) as store:
-        by_uuid = [(_describe(refused)["uuid"], refused) for refused in _refused_messages(store)]
-        _print_other_namespaces(store)
-        requested = set(uuids)
-        for unknown in sorted(requested - {uuid for uuid, _ in by_uuid}):
-            raise click.ClickException(f"no refused message has the uuid {unknown!r}; see: jmsclient outbox list")
-        selected = [refused for uuid, refused in by_uuid if not requested or uuid in requested]
-        for message in selected:
-            store.resolve(message, retry=retry)
-    return len(selected)
+        selected = _select(store, uuids, destination, trigger)
+        if selected and everything and not yes:
+            counts = Counter(display_name(refusal.destination) for refusal in selected)
+            echo(*(f"{count} for {name}" for name, count in counts.most_common()), err=True)
+            click.confirm(f"Delete {pluralize(len(selected), 'message')} permanently?", abort=True, err=True)
+        for refusal in Progress("deleting", len(selected)).track(selected):
+            refusal.resolve(retry=False)
+    echo(f"{len(selected)} dropped")
+
+
+def _check_selection(uuids: tuple[str, ...], *, everything: bool) -> None:
+    if bool(uuids) == everything:
+        raise click.UsageError("give either UUIDs or --all")
+
+
+def _check_one_destination(refusals: list[Refusal]) -> None:
+    if len(names := sorted({display_name(plain_address(refusal.destination)) for refusal in refusals})) > 1:
+        listed = ", ".join(names[:5]) + ", …" * (len(names) > 5)
+        raise ConfigurationError(f"--to would redirect the messages for {len(names)} destinations ({listed}); add --destination")
+
+
+def _select(store: OutboxStore, uuids: tuple[str, ...], destination: str | None, trigger: str | None) -> list[Refusal]:
+    """Return the refused messages that match. Raises ClickException if one of `uuids` does not."""
+    refusals, requested = refusals_in(store), set(uuids)
+    _print_other_namespaces(store)
+    if trigger is not None:
+        trigger = match_trigger(trigger, {refusal.stored.queue.trigger for refusal in refusals})
+        refusals = [refusal for refusal in refusals if refusal.stored.queue.trigger == trigger]
+    if destination is not None:
+        address = plain_address(physical_destination(destination).address)
+        refusals = [refusal for refusal in refusals if is_addressed_to(refusal.destination, address)]
+    for unknown in sorted(requested - {refusal.uuid for refusal in refusals}):
+        raise click.ClickException(f"no refused message has the uuid {unknown!r}; see: jmsclient outbox list")
+    return [refusal for refusal in refusals if not requested or refusal.uuid in requested]
 
 
 @contextmanager
@@ -172,13 +270,9 @@ def _open_outbox(url: str | None, namespace: str) -> Iterator[OutboxStore]:
         yield history.outbox
 
 
-def _backlog(store: OutboxStore) -> list[OutboxBacklog]:
-    return [backlog for trigger in store.triggers() for backlog in store.backlog(trigger)]
-
-
-def _refused_messages(store: OutboxStore) -> list[RefusedMessage]:
-    queues = [OutboxQueue(backlog.trigger, backlog.destination) for backlog in _backlog(store) if backlog.refused]
-    return [message for queue in queues for message in store.refused(queue, NO_LIMIT)]
+def _refused_age(store: OutboxStore, backlog: OutboxBacklog) -> float | None:
+    stored_at = oldest_refusal_time(store, OutboxQueue(backlog.trigger, backlog.destination)) if backlog.refused else None
+    return stored_at and round(max(0.0, SYSTEM_CLOCK.wall() - stored_at), 1)
 
 
 def _delayed_messages(store: OutboxStore) -> list[DelayedMessage]:
@@ -199,18 +293,27 @@ def _describe_delayed(delayed: DelayedMessage) -> dict[str, Any]:
     return (_stored_fields(delayed.envelope) or {"uuid": "unreadable"}) | delayed.queue._asdict() | {"key": delayed.key, "due": due}
 
 
-def _describe(refused: RefusedMessage) -> dict[str, Any]:
-    fields = _stored_fields(refused.envelope) or {"uuid": f"unreadable-{refused.position}"}
-    return fields | refused.queue._asdict() | {"key": refused.key, "reason": refused.reason}
+def _describe(refusal: Refusal, form: str) -> dict[str, Any]:
+    """Return a refused message's fields. In JSON, `destination` names its outbox queue, and `to` its exact destination."""
+    stored = refusal.stored
+    fields = _stored_fields(stored.envelope) | stored.queue._asdict() | {"uuid": refusal.uuid, "key": stored.key}
+    if form == "json":
+        return fields | {"reason": stored.reason, "to": refusal.destination}
+    texts = {"trigger": stored.queue.trigger, "destination": refusal.destination, "reason": stored.reason}
+    return fields | {name: with_display_names(text) for name, text in texts.items()}
 
 
 def _print_rows(rows: list[dict[str, Any]], columns: tuple[str, ...], form: str, empty_text: str) -> None:
     if form == "json":
         print_json_lines(rows)
     elif rows:
-        print_table(columns, [[str(row[name]) or "-" for name in columns] for row in rows])
+        print_table(columns, [[_cell(name, row[name]) for name in columns] for row in rows])
     else:
         echo(empty_text)
+
+
+def _cell(column: str, value: object) -> str:
+    return (with_display_names(str(value)) if column in ("trigger", "destination") else str(value)) or "-"
 
 
 def _print_other_namespaces(store: OutboxStore) -> None:

@@ -114,6 +114,19 @@ def destination_of(queue: str, row: Row) -> str:
     return queue
 
 
+def is_addressed_to(destination: str, address: str) -> bool:
+    """Return whether a message's destination is the canonical `address`, or a routing key of the exchange at `address`."""
+    plain = plain_address(destination)
+    return plain == address or ((exchange := _EXCHANGE.match(plain)) is not None and exchange[0] == address)
+
+
+def redirected(envelope: bytes, target: Destination) -> bytes:
+    """Return a stored message that the relay sends to `target`, whichever queue holds it. Raises MessageFormatError."""
+    content = read(envelope).plain()
+    content.destination = target.address
+    return b"%b%b\n%b" % (_ROUTE_PREFIX, target.route.encode(), encode(content))
+
+
 def read(envelope: bytes) -> EnvelopeContent:
     """Decode a stored message. Raises MessageFormatError."""
     return decode(envelope.partition(b"\n")[2] if envelope.startswith(_ROUTE_PREFIX) else envelope)

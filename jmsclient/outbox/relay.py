@@ -10,6 +10,7 @@ from typing import Self
 
 from jmsclient.clock import SYSTEM_CLOCK, Clock
 from jmsclient.concurrency.standstill import Standstill, longest_standstill
+from jmsclient.destination import with_display_names
 from jmsclient.errors import HistoryDataError, HistoryUnavailableError, JmsClientError, describe_error
 from jmsclient.events import emit
 from jmsclient.history.contract import new_token
@@ -249,6 +250,7 @@ class Relay:
         self._standstills.setdefault(queue, Standstill(self._clock, f"the broker has not confirmed a send to {queue.destination}"))
         result = self._sender.send(queue.destination, rows)
         result.refused |= blocked_positions
+        result.destinations |= dict.fromkeys(blocked_positions, queue.destination)
         self.sent += len(result.sent)
         progressed = result.error is None or bool(result.sent or result.refused)
         if progressed:
@@ -267,7 +269,7 @@ class Relay:
         self._retry_at[queue] = self._clock.monotonic() + RETRY_INTERVAL * (1 + len(self._retry_at))
         if queue not in self._delayed:
             self._delayed.add(queue)
-            text = f"outbox messages for {queue.destination} are delayed, and the relay keeps trying: {error}"
+            text = with_display_names(f"outbox messages for {queue.destination} are delayed, and the relay keeps trying: {error}")
             emit("outbox", "outbox_delayed", text, level=logging.WARNING, trigger=queue.trigger, destination=queue.destination)
 
     def _unblock(self, queue: OutboxQueue) -> None:
@@ -284,7 +286,13 @@ class Relay:
         queue, result = self._unsettled
         self.store.settle(queue, self._owner, result.sent, result.refused)
         self._unsettled = None
-        if count := len(result.refused):
-            reason = next(iter(result.refused.values()))
-            text = f"set aside {count} of the outbox messages for {queue.destination}: {reason}; see jmsclient outbox list"
+        if result.refused:
+            text = _refusal_text(result)
             emit("outbox", "outbox_refused", text, level=logging.ERROR, trigger=queue.trigger, destination=queue.destination)
+
+
+def _refusal_text(result: BatchResult) -> str:
+    """Describe the refusals of a batch by the first of them, whose reason names the same destination."""
+    (position, reason), count = next(iter(result.refused.items())), len(result.refused)
+    subject = "1 outbox message was refused. It" if count == 1 else f"{count} outbox messages were refused. The first"
+    return with_display_names(f"{subject} is for {result.destinations[position]}: {reason}; see jmsclient outbox list")

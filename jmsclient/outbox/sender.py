@@ -30,6 +30,8 @@ class BatchResult:
     sent: list[int] = field(default_factory=list)
     refused: dict[int, str] = field(default_factory=dict)
     error: JmsClientError | None = None
+    destinations: dict[int, str] = field(default_factory=dict)
+    """The exact destination of each refused position."""
 
 
 class BatchSender:
@@ -88,6 +90,7 @@ class BatchSender:
             self._transport.ready(self._clock.deadline(REQUEST_TIMEOUT))
             if sender is None or len(unconfirmed) <= 1:
                 result.refused.update((row[0], describe_error(error)) for row in unconfirmed)
+                result.destinations.update((row[0], destination) for row in unconfirmed)
                 return
             middle = len(unconfirmed) // 2  # bisect to find the messages that the broker refuses
             self._send_group(destination, unconfirmed[:middle], result, deadline)

@@ -43,7 +43,7 @@ class SpellingOrder:
         """
         blocked = self._refused_keys(queue) if any(key for _, key, _ in rows) else {}
         first_positions = {key: position for position, key, _ in reversed(rows) if key in blocked}
-        reason = "an earlier message with its key is set aside under {}; retry or drop that one, then retry this one"
+        reason = "an earlier message with its key was refused under {}; retry or drop that one, then retry this one"
         return [row for row in rows if row[1] not in blocked], {
             first_positions[key]: reason.format(blocked[key]) for key in first_positions
         }

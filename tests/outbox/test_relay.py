@@ -4,12 +4,14 @@ import json
 import subprocess
 import sys
 import time
+from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
 
 from jmsclient import HistoryUnavailableError, Queue, SendError, connect
 from jmsclient.cli.main import main
+from jmsclient.history.outbox import OutboxQueue
 from jmsclient.outbox import Outbox, relay
 from jmsclient.outbox.records import from_record, new_content, to_record
 from jmsclient_embedded.local.sender import EmbeddedSender
@@ -154,6 +156,69 @@ def test_refused_messages_are_listed_retried_and_dropped(outbox, store, database
     assert "is empty" in command("stats")
 
 
+@pytest.fixture
+def command(database_url, capsys):
+    def command(words, code=0):
+        assert main(["outbox", *words.split(), "--database", database_url]) == code
+        return "".join(capsys.readouterr())
+
+    return command
+
+
+@pytest.fixture
+def refuse(outbox):
+    def refuse():
+        """Refuse the first message of each key, as a relay does if the destination is missing, and hold the others."""
+        for destination in outbox.store.destinations(""):
+            queue = OutboxQueue("", destination)
+            first = {key: position for position, key, _ in reversed(outbox.store.take(queue, "relay", 60))}
+            outbox.store.settle(queue, "relay", [], dict.fromkeys(first.values(), f"{destination} is missing"))
+            outbox.store.settle(queue, "relay", [row[0] for row in outbox.store.take(queue, "relay", 60)], {})
+
+    return refuse
+
+
+def test_retry_to_another_destination_takes_the_held_messages_along_in_order(outbox, store, refuse, command, broker, receive):
+    uuids = store("a1", "a2", "b1", "a3", queue="/exchanges/billing/paid", priority=7)
+    store("a4", queue="/exchanges/billing/refunded")
+    store("c1", queue="ordres")
+    refuse()
+    assert "2 destinations (/exchanges/billing/paid, ordres); add --destination" in command("retry --all --to billing", 2)
+    assert "name is missing" in command("retry --all --to queue:///", 2)
+    assert (
+        command("retry --all --destination /exchanges/billing --to billing") == "2 queued again for billing, followed by 2 held\n"
+    )
+    with outbox.relay(broker):
+        received = sorted(receive("billing", 4), key=lambda message: message.body[0])
+        assert receive("/exchanges/billing/refunded", 1)[0].body == "a4"
+    assert [message.properties["uuid"] for message in received] == [uuids[index] for index in (0, 1, 3, 2)]
+    assert {(message.destination, message.priority) for message in received} == {(Queue("billing"), 7)}
+    assert command("drop --all --trigger book --yes") == "0 dropped\n"
+    assert command("drop --all --destination ordres --yes") == "1 dropped\n"
+
+
+def test_refused_message_is_shown_with_short_names_and_its_age(store, refuse, command, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("jmsclient.outbox.records.SYSTEM_CLOCK", SimpleNamespace(wall=lambda: time.time() - 7300))
+        uuid, _ = store("a1", "a2", queue="/exchanges/billing/paid")
+    refuse()
+    for words, expected in (("stats", " 2 h "), ("list", " /exchanges/billing/paid "), (f"show {uuid}", " a1\n")):
+        assert expected in (output := command(words))
+        assert "queue:" not in output
+    listed = json.loads(command("list --format json"))
+    assert (listed["destination"], listed["to"]) == ("queue:////exchanges/billing", "queue:////exchanges/billing/paid")
+    assert json.loads(command("stats --format json"))["age"] == 0
+
+
+def test_unreadable_message_is_not_redirected(store, refuse, command, database):
+    store("a1", "damaged")
+    refuse()
+    with database:
+        database.execute("UPDATE jmsclient_outbox SET envelope = x'00' WHERE order_key = 'd'")
+    assert command("retry --all --to other", 1).startswith("1 queued again for other\nunreadable-2 is unreadable")
+    assert "unreadable-2" in command("show unreadable-2")
+
+
 @pytest.mark.parametrize("words", ["stats", "list --format json", "retry --all"])
 def test_commands_name_the_other_namespaces_that_have_messages(store, database_url, capsys, words):
     store("a1")
@@ -172,13 +237,20 @@ def test_application_code_and_commands_share_the_namespace_setting(outbox, datab
 
 
 @pytest.mark.parametrize("url", BROKERS[:1], indirect=True)
-def test_rabbitmq_refusals_are_set_aside(outbox, store, broker, receive):
+def test_rabbitmq_refusals_are_explained_and_redirected(outbox, store, broker, receive, command, caplog):
     queue = uuid4().hex
     store("a", "b", queue="/exchanges/missing/key")
     store("a" * (17 << 20), "b", queue=queue)
     with outbox.relay(broker):
         assert receive(queue, 1)[0].body == "b"
     assert sorted((backlog.waiting, backlog.refused) for backlog in outbox.backlog()) == [(0, 1), (0, 2)]
+    (line,) = (line for line in caplog.messages if "no exchange" in line)
+    assert line.startswith("2 outbox messages were refused. The first is for /exchanges/missing/key: ")
+    assert "; create the exchange on the broker;" in line
+    assert "queue:" not in line
+    command(f"retry --all --destination /exchanges/missing --to {queue}")
+    with outbox.relay(broker):
+        assert [message.body for message in receive(queue, 2)] == ["a", "b"]
 
 
 @pytest.mark.slow

@@ -61,6 +61,8 @@ def link_refused(subject: str, condition: Condition | None, *, selector: bool = 
     text = f"the broker refused {subject}: {condition}"
     name = condition.name
     if name == "amqp:not-found":
+        if condition.description.startswith("no exchange"):  # RabbitMQ's wording; exchanges are never created automatically
+            return InvalidDestinationError(f"{text}; create the exchange on the broker")
         return InvalidDestinationError(f"{text}; create the destination on the broker, or enable automatic creation")
     # Artemis reports a missing send permission as an internal error.
     if name in _FORBIDDEN or (name == "amqp:internal-error" and "permission" in condition.description):
