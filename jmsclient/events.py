@@ -41,6 +41,8 @@ MAX_LINE_LENGTH = 12_000
 """The maximum length of an event's text. It leaves room for `MAX_IDS_PER_EVENT` message ids."""
 MAX_ID_LENGTH = 200
 MAX_WARNING_LENGTH = 240
+MAX_REPORTED_LENGTH = 1000
+"""The maximum length of a warning in a worker's status. It leaves room for a suggested command."""
 MAX_IDS_PER_EVENT = 50
 """The maximum number of message ids in one event, chosen so that log systems do not truncate the line."""
 MAX_FRAMES = 5
@@ -224,7 +226,7 @@ def latest_warnings() -> list[tuple[float, str]]:
     A listener could collect the same data, but subscribing would make the library build all of its per-message events.
     """
     return sorted(
-        (time.monotonic() - emitted_at, printable(text, MAX_WARNING_LENGTH)) for emitted_at, text in _warnings.copy().values()
+        (time.monotonic() - emitted_at, printable(text, MAX_REPORTED_LENGTH)) for emitted_at, text in _warnings.copy().values()
     )
 
 

@@ -46,9 +46,10 @@ def render_overview(overview: Json, *, stale: bool = False) -> RenderableType:
 
 def _problem_line(problem: Json, now: float) -> Text:
     symbol, style = LEVELS[problem["level"]]
+    age = ("" if problem.get("since_known", True) else "at least ") + format_duration(max(1, now - problem["since"]))
     return Text.assemble(
         (symbol + printable(problem["title"]), style),
-        (f" ({format_duration(max(1, now - problem['since']))}) ", "dim"),
+        (f" ({age}) ", "dim"),
         printable(problem["text"]),
     )
 

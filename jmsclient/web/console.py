@@ -64,6 +64,8 @@ class ConsoleApplication:
             "in-doubt": lambda query: service.messages.in_doubt(_row_offset(query)),
             "reasons": lambda query: service.messages.reasons(rescan="more" not in query),
             "dead-letters": lambda query: service.messages.dead_letters(query.get("reason", ""), _row_offset(query)),
+            "outbox": lambda _: service.messages.outbox(),
+            "refused": lambda query: service.messages.refused(query.get("reason", ""), _row_offset(query)),
             "find": lambda query: service.messages.find(query.get("q", ""), _row_offset(query)),
             "message": lambda query: service.messages.message(MessageKey.parse(query.get("key", ""))),
         }

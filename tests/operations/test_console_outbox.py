@@ -1,19 +1,99 @@
-"""The console shows the outbox backlog."""
+"""The console shows the outbox backlog, and repairs refused messages (OP-11)."""
+
+import json
+import time
 
 import pytest
 
-from jmsclient.history.commands import Complete, Outgoing
+from jmsclient.destination import Queue
+from jmsclient.history.commands import Complete
 from jmsclient.history.outbox import OutboxQueue
+from jmsclient.outbox.records import destination_of, new_content, to_record
+from tests.support.browser import click_link, wait_for_text
+from tests.support.shop import BEARER, HOSTILE
+
+QUEUE = OutboxQueue("book", "queue:///invoices")
+
+
+def store_refused(shop, refused, waiting=0, name="invoice"):
+    """Store messages five minutes ago, and refuse the first `refused` of them."""
+    contents = [
+        new_content(Queue("invoices"), {"total": 7}, {"properties": {"uuid": f"{name}-{n}"}}) for n in range(refused + waiting)
+    ]
+    for content in contents:
+        content.timestamp -= 300
+    outgoing = [to_record(Queue("invoices"), content, None) for content in contents]
+    shop.history.exchange([Complete(trigger="book", id=name, token="t", outgoing=outgoing)])
+    rows = shop.history.outbox.take(QUEUE, "relay", 60)[:refused]
+    shop.history.outbox.settle(QUEUE, "relay", [], {row[0]: f"no queue:///invoices {HOSTILE}" for row in rows})
+
+
+def waiting_destinations(shop):
+    return [destination_of(QUEUE.destination, row) for row in shop.history.outbox.take(QUEUE, "relay", 60)]
+
+
+@pytest.mark.rule("OP-11")
+def test_refused_messages_are_inspected_and_repaired_with_a_token(open_shop):
+    shop = open_shop(bodies=False)
+    store_refused(shop, 3)
+    problem = shop.wait_for_problem("refused 3 outbox messages")
+    assert (problem["go"], problem["since_known"]) == (["outbox"], True)
+    assert problem["since"] <= time.time() - 300
+    (group,) = shop.get("outbox")["items"]
+    assert (group["destination"], group["text"]) == ("invoices", f"no invoices {HOSTILE}")
+    first, second, third = group["keys"]
+    assert [row["key"] for row in shop.get("refused", reason=group["reason"], after=1)["items"]] == [second, third]
+    assert [row["key"] for row in shop.get("find", q="invoice-1")["items"]] == [second]
+    message = shop.get("message", key=first)
+    assert (message["state"], message["content"]["body"], message["hint"]) == ("refused", None, "")
+    assert [step["text"] for step in message["steps"]] == ["Stored in the outbox."]
+
+    cookie = {"Cookie": shop.http("api/session", BEARER, "").headers["Set-Cookie"].partition(";")[0]}
+    assert [shop.http(f"api/{view}", headers).status for view in ("outbox", "refused") for headers in ({}, cookie)] == [
+        401,
+        200,
+    ] * 2
+    assert shop.http("api/act", cookie, json.dumps({"act": "drop", "on": [first]})).status == 401
+    for act, to in (("retry", ""), ("retry", 7), ("retry", "http://x"), ("drop", "billing")):
+        assert shop.http("api/act", BEARER, json.dumps({"act": act, "on": [first], "to": to})).status == 400
+
+    assert shop.act("retry", first, to="billing")["text"] == "invoice-0: requeued for billing."
+    assert shop.act("retry", second)["whole"]
+    assert shop.act("drop", second, third)["text"].startswith("invoice-2: dropped. 1 refused: it was already handled")
+    assert waiting_destinations(shop) == ["queue:///billing", "queue:///invoices"]
+    assert "invoice-2: dropped." in str(shop.get("now")["log"])
+
+
+def test_overview_reports_the_progress_of_an_action(shop, monkeypatch):
+    store_refused(shop, 2)
+    seen = []
+    monkeypatch.setattr(
+        "jmsclient.operations.refused_messages.Refusal.resolve", lambda *_, **__: seen.extend(shop.get("now")["actions"])
+    )
+    shop.act("drop", *shop.get("outbox")["items"][0]["keys"])
+    assert seen == [{"act": "drop", "by": "ada", "done": done, "total": 2} for done in (0, 1)]
+    assert shop.get("now")["actions"] == []
 
 
 @pytest.mark.real
-def test_outbox_backlog_and_refusals_are_shown_without_a_relay(shop, visit, monkeypatch):
+def test_outbox_page_repairs_only_the_messages_that_it_listed(shop, visit, monkeypatch):
     monkeypatch.setattr("jmsclient.operations.console.problems.MAX_OUTBOX_AGE", 0.0)
-    queue, store = OutboxQueue("book", "queue:///invoices"), shop.history.outbox
-    shop.history.exchange([Complete(trigger="book", id="1", token="t", outgoing=[Outgoing(queue.destination, "", b"")] * 3)])
-    store.settle(queue, "relay", [], {store.take(queue, "relay", 60)[0][0]: "too large"})
-    assert shop.wait_for_problem("refused 1 outbox message")["level"] == "wrong"
+    store_refused(shop, 111, waiting=2)
     assert shop.wait_for_problem("Outbox messages have waited")["level"] == "look"
-    shown = visit(shop.address).get_by_role("region", name="Outbox").inner_text()
-    assert "2 waiting, 1 refused" in shown
-    assert "from book, oldest" in shown
+    page = visit(shop.address)
+    shown = page.get_by_role("region", name="Outbox").inner_text()
+    assert "2 waiting\n111 refused" in shown
+    assert "invoices\nfrom book, oldest" in shown
+    click_link(page, "See why")
+    page.get_by_label("Select invoice-0", exact=True).check()
+    page.get_by_role("button", name="Drop 1 selected").click()
+    page.get_by_role("dialog").get_by_role("button", name="Drop").click()
+    wait_for_text(page, "Retry all 110")
+    store_refused(shop, 2, name="later")
+    wait_for_text(page, "new, show")
+    page.get_by_role("button", name="Retry to…").click()
+    page.get_by_label("Destination", exact=True).fill("billing")
+    page.keyboard.press("Enter")
+    wait_for_text(page, "No messages remain.")
+    assert page.get_by_role("button", name="Retry all", exact=True).is_disabled()
+    assert waiting_destinations(shop) == ["queue:///billing"] * 110 + ["queue:///invoices"] * 2

@@ -83,6 +83,31 @@ def test_message_action_buttons_apply_and_update_their_rows(shop: Shop, visit: V
 
 
 @pytest.mark.rule("OP-11")
+def test_bulk_actions_cover_the_rows_that_are_not_loaded(shop: Shop, visit: Visit) -> None:
+    for number in range(105):
+        shop.history.park("book", f"doubt-{number}", source="uuid", token="t", envelope=b"", reason="abandoned")
+    texts = ["no price"] * 109 + ["an odd one"]
+    letters = [Message("x", properties={names.ERROR_TYPE: "KeyError", names.ERROR_TEXT: text}) for text in texts]
+    shop.session.create_producer("DLQ").send_many(letters)
+    page = visit(shop.address)
+    click_link(page, "In Doubt")
+    press(page, "Select all 105")
+    press(page.get_by_role("group"), "Mark as done")
+    confirm(page, "Mark as done")
+    wait_for_text(page.get_by_role("status"), "105 messages: marked as done.")
+    click_link(page, "Dead letters")
+    wait_for_text(page, "109 of 110 have this text")
+    assert page.locator(".lead").inner_text() == "no price"
+    press(page, "Retry to…")
+    page.get_by_label("Destination", exact=True).fill("repaired")
+    confirm(page, "Retry")
+    wait_for_text(page, "No messages remain.")
+    wait_for_updates(page, 2)
+    assert page.get_by_role("main").get_by_role("button").all_inner_texts()[:4] == ["Refresh", "Retry all", "Retry to…", "Drop all"]
+    assert shop.connection.administration.statistics("repaired").messages_current == 110
+
+
+@pytest.mark.rule("OP-11")
 @pytest.mark.usefixtures("every_run_is_long")
 def test_buttons_control_hung_handlers_triggers_and_destinations(open_shop: Callable[..., Shop], visit: Visit) -> None:
     shop = open_shop(lease=1.0)

@@ -10,20 +10,22 @@ import logging
 import threading
 import time
 from collections import defaultdict, deque
-from collections.abc import Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cache, partial
 
-from jmsclient.destination import parse_destination
-from jmsclient.errors import ConfigurationError, IllegalStateError, JmsClientError
+from jmsclient.destination import Destination, parse_destination, with_display_names
+from jmsclient.errors import ConfigurationError, IllegalStateError, InvalidDestinationError, JmsClientError
 from jmsclient.events import emit, emit_messages
-from jmsclient.history.contract import NO_LIMIT
+from jmsclient.history.contract import NO_LIMIT, DocumentHistory, ParkedMessage
+from jmsclient.jms.settings.destinations import DestinationSettings
 from jmsclient.message import Message
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, identify
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import PAUSE_KINDS
-from jmsclient.operations.console.keys import MessageKey
+from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey
+from jmsclient.operations.console.outbox import REFUSED, resolve_refusals
 from jmsclient.operations.console.processes import WorkerProcesses
 from jmsclient.operations.console.text import Json, as_text, pluralize, short_name
 from jmsclient.operations.dead_letter_queue import TRANSACTION_SIZE, DeadLetterQueue
@@ -53,35 +55,29 @@ RESULT_TEXTS = {
     "look": "received and requeued",
 }
 """Maps each action to the text that reports its success."""
-MAX_LISTED_KEYS = 5000
-"""The maximum length of each list of keys in a response."""
+ParkedIndex = Callable[[str], dict[tuple[str, str], tuple[DocumentHistory, ParkedMessage]]]
+"""A function that returns a trigger's parked messages with their histories, by id and source."""
 
 
 def settle_dead_letters(
-    deployment: Deployment, queue: str, keys: Sequence[MessageKey], *, retry_by: str | None
-) -> dict[MessageKey, str | None]:
+    deployment: Deployment, queue: str, keys: Sequence[MessageKey], *, retry_by: str | None, target: Destination | None = None
+) -> Iterator[tuple[MessageKey, str | None]]:
     """Requeue these dead letters on behalf of the user `retry_by`, or drop them if `retry_by` is None.
 
-    Returns:
-        For each key, None on success or the reason for the failure.
+    Yields:
+        The key of each message that was found, with None on success or the reason for the failure.
     """
-    requested = dict.fromkeys(keys)
-    problems: dict[MessageKey, str | None] = {}
-    default_problem = ALREADY_HANDLED
-    try:
-        with DeadLetterQueue(deployment.connection(), parse_destination(queue)) as letters:
-            messages = letters.find(lambda message: identify(queue, message)[0] in requested, len(keys))
-            if retry_by is None:
-                for start in range(0, len(messages), TRANSACTION_SIZE):
-                    letters.drop(group := messages[start : start + TRANSACTION_SIZE])
-                    problems |= {identify(queue, message)[0]: None for message in group}
-            else:
-                to_trigger, advice = partial(_park_in_own_history, deployment, retry_by), "use jmsclient dead-letters retry --to"
-                for result in DeadLetterRetry(letters=letters, to_trigger=to_trigger, advice=advice).run(messages):
-                    problems[identify(queue, result.message)[0]] = result.problem
-    except JmsClientError as error:
-        default_problem = str(error)
-    return {key: problems.get(key, default_problem) for key in requested}
+    requested = set(keys)
+    with DeadLetterQueue(deployment.connection(), parse_destination(queue)) as letters:
+        messages = letters.find(lambda message: identify(queue, message)[0] in requested, len(keys))
+        if retry_by is None:
+            for start in range(0, len(messages), TRANSACTION_SIZE):
+                letters.drop(group := messages[start : start + TRANSACTION_SIZE])
+                yield from ((identify(queue, message)[0], None) for message in group)
+        else:
+            to_trigger, advice = partial(_park_in_own_history, deployment, retry_by), "choose “Retry to…” and name its queue"
+            for result in DeadLetterRetry(letters=letters, to_trigger=to_trigger, target=target, advice=advice).run(messages):
+                yield identify(queue, result.message)[0], result.problem
 
 
 def _park_in_own_history(deployment: Deployment, by: str, message: Message) -> str | None:
@@ -107,6 +103,7 @@ class ActionRequest:
         reason: Selects a whole group of dead letters instead of single keys.
         until: Limits `reason` to the messages that had failed by this time, because the operator has not seen later ones.
         tokens: The tokens of the handler runs that the action `free` applies to.
+        to: The destination for the action `retry`. Default: that of each message.
     """
 
     act: str
@@ -114,6 +111,7 @@ class ActionRequest:
     reason: str = ""
     until: float = 0.0
     tokens: list[str] = field(default_factory=list)
+    to: str | None = None
 
     def __post_init__(self) -> None:
         lists_are_valid = all(
@@ -121,6 +119,36 @@ class ActionRequest:
         )
         if str(self.act) not in RESULT_TEXTS or not lists_are_valid or type(self.until) not in (int, float):
             raise ConfigurationError(f'expected {{"act": ACT, "on": [KEY, …]}}, with one of these acts: {", ".join(RESULT_TEXTS)}')
+        if self.to is not None and (self.act != "retry" or type(self.to) is not str):
+            raise ConfigurationError('"to" must be the name of a destination, and applies only to the act retry')
+
+    def target(self) -> Destination | None:
+        """Return the physical destination that `to` names. Raises ConfigurationError."""
+        try:
+            return None if self.to is None else DestinationSettings.read().resolve(parse_destination(self.to))
+        except InvalidDestinationError as error:
+            raise ConfigurationError(str(error)) from error
+
+
+@dataclass(eq=False, slots=True)
+class _RunningAction:
+    """An action in progress. `results` maps each finished key to None on success, or to the reason for the failure."""
+
+    request: ActionRequest
+    by: str
+    total: int
+    results: dict[str, str | None] = field(default_factory=dict)
+
+    def collect(self, keys: Collection[MessageKey], results: Iterator[tuple[MessageKey, str | None]]) -> None:
+        """Record the results as they arrive. A key without a result was not found, or failed with the iterator's error."""
+        default_problem = ALREADY_HANDLED
+        try:
+            for key, problem in results:
+                self.results[str(key)] = problem
+        except JmsClientError as error:
+            default_problem = str(error)
+        for key in keys:
+            self.results.setdefault(str(key), default_problem)
 
 
 class ConsoleActions:
@@ -132,6 +160,7 @@ class ConsoleActions:
         self._processes = processes
         self._letters = letters
         self._steps: deque[tuple[str, TraceStep]] = deque(maxlen=MAX_LISTED_KEYS)
+        self._running: set[_RunningAction] = set()
         # Serializes retries and drops. One action would not find the messages that a concurrent action has received and not yet
         # settled.
         self._settle_lock = threading.Lock()
@@ -140,18 +169,26 @@ class ConsoleActions:
         """Perform an action on behalf of the user `by`. This may block for a long time.
 
         Returns:
-            The keys that succeeded (`done`), the keys that failed with their reasons (`refused`), whether everything succeeded
-                (`whole`), and a summary (`text`).
+            The keys that succeeded (`done`) and their number (`count`), the keys that failed with their reasons (`refused`),
+                whether everything succeeded (`whole`), and a summary (`text`).
         """
         worker_errors: list[str] = []
-        if request.act in ("retry", "drop"):
-            with self._settle_lock:
-                results = self._retry_or_drop(request, by)
-        else:
-            results = {key: self._perform_on_key(request, key, by, worker_errors) for key in dict.fromkeys(request.on)}
-        done = [key for key, problem in results.items() if problem is None]
-        refused = [(key, as_text(problem)) for key, problem in results.items() if problem is not None]
-        text = f"{_subject(request.act, done)}: {RESULT_TEXTS[request.act]}." if done else "Nothing was done."
+        action, target = _RunningAction(request, by, len(set(request.on))), request.target()
+        self._running.add(action)
+        try:
+            if request.act in ("retry", "drop"):
+                with self._settle_lock:
+                    self._retry_or_drop(action, target)
+            else:
+                parked = cache(self._parked_by_id)
+                for key in dict.fromkeys(request.on):
+                    action.results[key] = self._perform_on_key(action, key, parked, worker_errors)
+        finally:
+            self._running.remove(action)
+        done = [key for key, problem in action.results.items() if problem is None]
+        refused = [(key, as_text(with_display_names(problem))) for key, problem in action.results.items() if problem is not None]
+        outcome = RESULT_TEXTS[request.act] + ("" if target is None else f" for {short_name(target.address)}")
+        text = f"{_subject(request.act, done)}: {outcome}." if done else "Nothing was done."
         text += f" {len(refused):,} refused: {refused[0][1]}." if refused else ""
         text += f" Not applied everywhere: {as_text('; '.join(worker_errors))}." if worker_errors else ""
         if done:
@@ -159,10 +196,18 @@ class ConsoleActions:
             emit("console", "console_act", f"{by} on the console: {text}", act=request.act, by=by, count=len(done))
         return {
             "done": done[:MAX_LISTED_KEYS],
+            "count": len(done),
             "refused": refused[:MAX_LISTED_KEYS],
             "whole": bool(done) and not refused and not worker_errors,
             "text": text,
         }
+
+    def in_progress(self) -> list[Json]:
+        """Return the progress of the running actions."""
+        return [
+            {"act": action.request.act, "by": action.by, "done": len(action.results), "total": action.total}
+            for action in self._running.copy()
+        ]
 
     def steps_of(self, ids: Collection[str]) -> list[TraceStep]:
         """Return trace steps for this console's recent retries and drops of these messages.
@@ -171,11 +216,12 @@ class ConsoleActions:
         """
         return [step for id_, step in self._steps.copy() if id_ in ids]
 
-    def _perform_on_key(self, request: ActionRequest, key: str, by: str, worker_errors: list[str]) -> str | None:
+    def _perform_on_key(self, action: _RunningAction, key: str, parked: ParkedIndex, worker_errors: list[str]) -> str | None:
         """Perform the action on one key. Return None on success, or the reason for the failure."""
+        request, by = action.request, action.by
         try:
             if request.act == SEND_AGAIN:
-                self._send_again(MessageKey.parse(key), by)
+                _send_again(parked, MessageKey.parse(key), by)
             elif request.act in MESSAGE_ACTIONS:
                 self._decide(MessageKey.parse(key), request.act, by)
             elif request.act in TRIGGER_ACTIONS:
@@ -198,13 +244,12 @@ class ConsoleActions:
                 return
         raise IllegalStateError(ALREADY_HANDLED)
 
-    def _send_again(self, key: MessageKey, by: str) -> None:
-        for history in self._deployment.histories().values():
-            for parked in (*history.in_doubt(key.trigger), *history.decided(key.trigger, limit=NO_LIMIT)):
-                if (parked.id, parked.source) == (key.id, key.part):
-                    send_again(history, parked, by)
-                    return
-        raise IllegalStateError(ALREADY_HANDLED)
+    def _parked_by_id(self, trigger: str) -> dict[tuple[str, str], tuple[DocumentHistory, ParkedMessage]]:
+        return {
+            (parked.id, parked.source): (history, parked)
+            for history in self._deployment.histories().values()
+            for parked in (*history.in_doubt(trigger), *history.decided(trigger, limit=NO_LIMIT))
+        }
 
     def _pause_or_resume(self, action: str, destination: str) -> None:
         administration, (verb, _, kind) = self._deployment.connection().administration, action.partition("_")
@@ -221,20 +266,30 @@ class ConsoleActions:
             raise IllegalStateError(ALREADY_HANDLED)
         administration.recover_stuck(owner, holder.outcomes[0])
 
-    def _retry_or_drop(self, request: ActionRequest, by: str) -> dict[str, str | None]:
+    def _retry_or_drop(self, action: _RunningAction, target: Destination | None) -> None:
+        request, started = action.request, time.time()
         selected = {MessageKey.parse(key) for key in request.on}
+        if refused := {key for key in selected if key.kind == REFUSED}:
+            action.collect(refused, resolve_refusals(self._deployment, refused, retry=request.act == "retry", target=target))
+        if selected - refused or request.reason:
+            self._settle_dead_letters(action, selected - refused, target)
+        done = [MessageKey.parse(key).id for key, problem in action.results.items() if problem is None]
+        self._record(request.act, done, action.by, started)
+
+    def _settle_dead_letters(self, action: _RunningAction, selected: set[MessageKey], target: Destination | None) -> None:
+        request = action.request
         by_queue: dict[str, list[MessageKey]] = defaultdict(list)
         for group in self._letters.groups_with(selected, str(request.reason)):
             for letter in group.letters:
                 if letter.key in selected or (group.summary["reason"] == request.reason and letter.failed_at <= request.until):
                     by_queue[group.queue].append(letter.key)
-        results: dict[MessageKey, str | None] = dict.fromkeys(selected, ALREADY_HANDLED)
-        started = time.time()
+        every_key = selected.union(*by_queue.values())
+        action.total = len(action.results) + len(every_key)
+        retry_by = action.by if request.act == "retry" else None
         for queue, keys in by_queue.items():
-            results |= settle_dead_letters(self._deployment, queue, keys, retry_by=by if request.act == "retry" else None)
-        self._letters.remove({key for key, problem in results.items() if problem in (None, ALREADY_HANDLED)})
-        self._record(request.act, [key.id for key, problem in results.items() if problem is None], by, started)
-        return {str(key): problem for key, problem in results.items()}
+            action.collect(keys, settle_dead_letters(self._deployment, queue, keys, retry_by=retry_by, target=target))
+        action.collect(selected, iter(()))
+        self._letters.remove({key for key in every_key if action.results[str(key)] in (None, ALREADY_HANDLED)})
 
     def _record(self, action: str, ids: list[str], by: str, started: float) -> None:
         """Emit an event and store a timeline step for each retried or dropped message.
@@ -247,6 +302,12 @@ class ConsoleActions:
         )
         step = TraceStep(time=started, source="console", event=event, details={"by": by})
         self._steps.extend((id_, step) for id_ in ids)
+
+
+def _send_again(parked: ParkedIndex, key: MessageKey, by: str) -> None:
+    if (match := parked(key.trigger).get((key.id, key.part))) is None:
+        raise IllegalStateError(ALREADY_HANDLED)
+    send_again(*match, by)
 
 
 def _subject(action: str, done: list[str]) -> str:

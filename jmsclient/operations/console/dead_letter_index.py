@@ -7,10 +7,10 @@ request a scan that receives and requeues the messages.
 
 from __future__ import annotations
 
-import hashlib
 import math
 import threading
 import time
+from collections import Counter
 from collections.abc import Collection, Iterator
 from concurrent.futures import Future, wait
 from contextlib import suppress
@@ -27,11 +27,11 @@ from jmsclient.operations.browse import properties_of, valid_timestamp
 from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import DestinationMetrics
-from jmsclient.operations.console.keys import MessageKey
+from jmsclient.operations.console.keys import MessageKey, digest
 from jmsclient.operations.console.text import Json, as_text, short_name
 from jmsclient.operations.dead_letters import SEARCH_LIMIT, displayed_origin, failed_at, peek_messages
 from jmsclient.trigger.execution import dead_letters as names
-from jmsclient.trigger.execution.dead_letters import dead_letter_id
+from jmsclient.trigger.execution.dead_letters import MAX_ERROR_LENGTH, dead_letter_id
 
 MAX_LETTERS = 200_000
 MAX_REASONS = 200
@@ -48,12 +48,13 @@ _REASON_PROPERTIES = (names.TRIGGER, names.REASON, names.ERROR_TYPE, names.ERROR
 
 
 class ListedLetter(NamedTuple):
-    """A dead letter in the index. `message` is None if the full message is not cached."""
+    """A dead letter in the index. `text` is its error's text. `message` is None if the full message is not cached."""
 
     key: MessageKey
     message_id: str | None
     failed_at: float
     hint: str
+    text: str
     message: Message | None
 
 
@@ -66,7 +67,17 @@ class FailureGroup:
     letters: list[ListedLetter] = field(default_factory=list)
 
     def row(self) -> Json:
-        return self.summary | {"count": len(self.letters)}
+        """Describe the group by its current members. `text` is their most common error text, which `text_count` of them have."""
+        letters = self.letters.copy()
+        text, text_count = next(iter(Counter(letter.text for letter in letters).most_common(1)), ("", 0))
+        times = [letter.failed_at for letter in letters] or [0.0]
+        return self.summary | {
+            "count": len(letters),
+            "text": text,
+            "text_count": text_count,
+            "first": min(times),
+            "last": max(times),
+        }
 
 
 def identify(queue: str, message: Message) -> tuple[MessageKey, float]:
@@ -76,14 +87,18 @@ def identify(queue: str, message: Message) -> tuple[MessageKey, float]:
         id_, failure_time = (dead_letter_id(message) or (id_,))[0], valid_timestamp(failed_at(message)) or 0.0
         body = None if message.message_id else message.content.body()
     trigger = str(properties_of(message).get(names.TRIGGER, ""))[:500]
-    return MessageKey("dead", id_, trigger, _digest((queue, message.message_id, failure_time, body))), failure_time
+    return MessageKey("dead", id_, trigger, digest((queue, message.message_id, failure_time, body))), failure_time
 
 
 class DeadLetterIndex:
-    """The dead letters of all error queues. `largest_group` is the row of the largest group in the last complete scan."""
+    """The dead letters of all error queues.
+
+    `largest_group` is the row of the largest group in the last complete scan, and `first_failure` the earliest known failure time.
+    """
 
     def __init__(self, deployment: Deployment, destinations: DestinationMetrics, contents: ContentFormatter) -> None:
         self.largest_group: Json | None = None
+        self.first_failure: float | None = None
         self._deployment = deployment
         self._destinations = destinations
         self._contents = contents
@@ -158,7 +173,12 @@ class DeadLetterIndex:
         """Remove dead letters from the index after they have left their queue."""
         for group in self.groups(wait_for_scan=True):
             group.letters = [letter for letter in group.letters if letter.key not in keys]
-        self.largest_group = next(iter(self._rows()), None)
+        self._summarize()
+
+    def _summarize(self) -> None:
+        rows = self._rows()
+        self.largest_group = next(iter(rows), None)
+        self.first_failure = min((row["first"] for row in rows if row["first"]), default=None)
 
     def _browse_for(self, queue: str, letter: ListedLetter) -> Message | None:
         messages = self._messages(queue) if self._deployment.connection().capabilities.browse else ()
@@ -196,7 +216,7 @@ class DeadLetterIndex:
                     time.sleep(YIELD_SECONDS)
                 free_cache_bytes -= OVERHEAD_BYTES + (message.arrival.size if message.arrival else 0)
                 self._add(queue, message, cache_message=free_cache_bytes > 0)
-        self.largest_group = next(iter(self._rows()), None)
+        self._summarize()
 
     def _messages(self, queue: str) -> Iterator[Message]:
         return peek_messages(self._deployment.connection(), parse_destination(queue), SEARCH_LIMIT)
@@ -204,30 +224,20 @@ class DeadLetterIndex:
     def _add(self, queue: str, message: Message, *, cache_message: bool) -> None:
         properties, (key, failure_time) = properties_of(message), identify(queue, message)
         group_key = (queue, displayed_origin(message) or "", *(str(properties.get(name, "")) for name in _REASON_PROPERTIES))
-        group = self._groups.get(group_key) or self._groups.setdefault(
-            group_key, FailureGroup(queue, _group_summary(group_key, failure_time))
-        )
-        summary = group.summary
-        summary["first"], summary["last"] = min(summary["first"], failure_time), max(summary["last"], failure_time)
-        summary["text"] = as_text(properties.get(names.ERROR_TEXT, ""))
-        group.letters.append(
-            ListedLetter(key, message.message_id, failure_time, self._contents.hint(message), message if cache_message else None)
-        )
+        group = self._groups.get(group_key) or self._groups.setdefault(group_key, FailureGroup(queue, _group_summary(group_key)))
+        hint, text = self._contents.hint(message), as_text(properties.get(names.ERROR_TEXT, ""), MAX_ERROR_LENGTH)
+        if group.letters and group.letters[-1].text == text:
+            text = group.letters[-1].text  # equal texts share one string, because a group may have 200,000 of them
+        group.letters.append(ListedLetter(key, message.message_id, failure_time, hint, text, message if cache_message else None))
 
 
-def _group_summary(group_key: tuple[str, ...], failure_time: float) -> Json:
+def _group_summary(group_key: tuple[str, ...]) -> Json:
     queue, origin, trigger, reason, error, frames = map(as_text, group_key)
     return {
-        "reason": _digest(group_key),
+        "reason": digest(group_key),
         "error": error or reason.replace("_", " ") or "no reason given",
         "trigger": short_name(trigger),
         "destination": short_name(origin),
         "queue": short_name(queue),
         "traceback": frames.replace(" > ", "\n"),
-        "first": failure_time,
-        "last": failure_time,
     }
-
-
-def _digest(value: object) -> str:
-    return hashlib.blake2b(ascii(value).encode(), digest_size=8).hexdigest()

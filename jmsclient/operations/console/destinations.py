@@ -37,10 +37,12 @@ PAUSE_KINDS = ("consumption", "production", "insertion")
 _STATISTICS_FIELDS = (
     "messages_current",
     "messages_pending",
+    "messages_received",
     "consumers_current",
     "blocked_senders",
     *(f"{kind}_paused" for kind in PAUSE_KINDS),
 )
+_UNUSED = DestinationStatistics()
 _PENDING_KINDS = [field.name for field in fields(PendingByKind)]
 
 
@@ -177,6 +179,7 @@ class DestinationMetrics:
             "name": short_name(address),
             **{name: getattr(statistics, name, None) for name in _STATISTICS_FIELDS},
         }
+        row["exists"] = statistics is not _UNUSED
         row["role"] = "errors" if address in self.errors else "consumed" if address in self.consumed else "other"
         if statistics is None:
             return row | {"pending_by_kind": {}, "rate_in": None, "rate_out": None, "chart": None}
@@ -188,7 +191,7 @@ def _statistics(connection: Connection, address: str) -> DestinationStatistics:
     try:
         return connection.administration.statistics(address)
     except InvalidDestinationError:  # the destination has never been used, so it is empty
-        return DestinationStatistics()
+        return _UNUSED
 
 
 def _query_or_none(query: Callable[[], T]) -> T | None:

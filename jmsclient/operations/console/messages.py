@@ -21,10 +21,12 @@ from jmsclient.operations.console.actions import ConsoleActions
 from jmsclient.operations.console.contents import ContentFormatter
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex, FailureGroup, ListedLetter
 from jmsclient.operations.console.deployment import Deployment
-from jmsclient.operations.console.keys import MessageKey
+from jmsclient.operations.console.keys import MAX_LISTED_KEYS, MessageKey
+from jmsclient.operations.console.outbox import REFUSED, group_of, group_rows, reason_of, refusals_by_key
 from jmsclient.operations.console.overview import Overview
 from jmsclient.operations.console.text import Json, as_text, short_name
 from jmsclient.operations.console.timeline import state_of, timeline_of
+from jmsclient.operations.refused_messages import Refusal
 from jmsclient.operations.trace import Trace
 from jmsclient.trigger.execution.dead_letters import ERROR_TEXT
 from jmsclient.trigger.state.parked_sends import outgoing_of
@@ -74,8 +76,21 @@ class MessageViews:
         self._contents = contents
 
     def in_doubt(self, after: int) -> Json:
-        """Return the messages that wait for a decision, oldest first."""
-        return _page(self._parked_messages(), after, self._parked_row)
+        """Return the messages that wait for a decision, oldest first. The first page lists `keys` for a bulk decision."""
+        parked = self._parked_messages()
+        keys = [] if after else [str(_key_of(message)) for message in parked[:MAX_LISTED_KEYS]]
+        return _page(parked, after, self._parked_row) | {"keys": keys}
+
+    def outbox(self) -> Json:
+        """Return the groups of refused outbox messages."""
+        refusals = refusals_by_key(self._deployment)
+        rows = group_rows(refusals)
+        return {"items": rows, "complete": True, "read": len(refusals), "more": len(refusals) >= MAX_LISTED_KEYS}
+
+    def refused(self, reason: str, after: int) -> Json:
+        """Return the refused outbox messages of one group."""
+        members = [(key, refusal) for key, refusal in refusals_by_key(self._deployment).items() if group_of(refusal) == reason]
+        return _page(members, after, lambda member: self._refused_row(*member))
 
     def reasons(self, *, rescan: bool) -> Json:
         """Return the groups of dead letters.
@@ -93,10 +108,13 @@ class MessageViews:
         return _page(letters, after, _dead_letter_row)
 
     def find(self, text: str, after: int) -> Json:
-        """Find messages by their full id. Parked messages and dead letters also match a part of the id, or `NAME=VALUE`."""
+        """Find messages by their full id. Parked, dead and refused messages also match a part of the id, or `NAME=VALUE`."""
         trace, rows = Trace([text], ()), []
         with trace.querying("The history"):
             rows += [self._parked_row(item) for item in self._parked_messages() if self._matches(text, item.id, _message_of(item))]
+        with trace.querying("The outbox"):
+            refusals = refusals_by_key(self._deployment).items()
+            rows += [self._refused_row(key, refusal) for key, refusal in refusals if self._matches(text, key.id, refusal.message)]
         with trace.querying("The broker"):
             self.reasons(rescan=self._deployment.connection().capabilities.browse)
             letters = [item for group in self._letters.groups(wait_for_scan=True) for item in group.letters]
@@ -123,19 +141,25 @@ class MessageViews:
         if message and content:
             trace.add_sent(content["sent"], "the message", message.message_id)
         steps = trace.steps
+        if key.kind == REFUSED:  # the message's timestamp is the time at which it was stored
+            steps = [
+                replace(step, event="stored") if (step.event, step.source) == ("sent", "the message") else step for step in steps
+            ]
         if not any(step.event in ("put_back", "dropped") for step in steps):
             steps += self._actions.steps_of(trace.names)
         row = row or _row(key, state_of(steps), None, self._contents.hint(message) if message else "", None)
         return row | {"content": content, "steps": timeline_of(steps), "gaps": trace.gaps}
 
     def _stored_message(self, key: MessageKey) -> tuple[Json | None, Message | None]:
-        """Return the row and the content of a message that is still parked or still a dead letter."""
+        """Return the row and the content of a message that is still parked, a dead letter or refused."""
         if key.kind == "parked":
             for parked in self._parked_messages(key.trigger, decided=True):
                 if _key_of(parked) == key:
                     return self._parked_row(parked), _message_of(parked)
         elif key.kind == "dead" and (match := self._letters.find(key)):
             return _dead_letter_row(match[1]) | _failure_fields(*match), match[1].message
+        elif key.kind == REFUSED and (refusal := refusals_by_key(self._deployment).get(key)):
+            return self._refused_row(key, refusal), refusal.message
         return None, None
 
     def _query_sources(self, trace: Trace, *, include_broker: bool) -> None:
@@ -185,6 +209,12 @@ class MessageViews:
             row["outgoing"] = [as_text(short_name(destination.address)) for destination, _ in outgoing]
         return row
 
+    def _refused_row(self, key: MessageKey, refusal: Refusal) -> Json:
+        message = refusal.message
+        hint, message_id = (self._contents.hint(message), message.message_id) if message else ("", None)
+        details = {"text": reason_of(refusal), "destination": short_name(refusal.destination)}
+        return _row(key, REFUSED, refusal.stored_at, hint, message_id) | details
+
     def _matches(self, text: str, id_: str, message: Message | None) -> bool:
         name, equals, value = text.partition("=")
         if text.lower() in id_.lower():
@@ -205,7 +235,7 @@ def _row(key: MessageKey, state: str, since: float | None, hint: str, message_id
 
 
 def _dead_letter_row(letter: ListedLetter) -> Json:
-    return _row(letter.key, "dead_letter", letter.failed_at, letter.hint, letter.message_id)
+    return _row(letter.key, "dead_letter", letter.failed_at, letter.hint, letter.message_id) | {"text": letter.text}
 
 
 def _failure_fields(group: FailureGroup, letter: ListedLetter) -> Json:

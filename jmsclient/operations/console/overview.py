@@ -11,8 +11,9 @@ import time
 from collections.abc import Iterable, Sequence
 from dataclasses import asdict
 
+from jmsclient.destination import with_display_names
 from jmsclient.events import latest_warnings
-from jmsclient.history.outbox import APPLICATION
+from jmsclient.history.outbox import APPLICATION, OutboxQueue
 from jmsclient.operations.console.dead_letter_index import DeadLetterIndex
 from jmsclient.operations.console.deployment import Deployment
 from jmsclient.operations.console.destinations import DestinationMetrics
@@ -20,8 +21,9 @@ from jmsclient.operations.console.polled_query import PolledQuery
 from jmsclient.operations.console.problems import Problem, find_problems, headline_of
 from jmsclient.operations.console.process_snapshot import ProcessSnapshot
 from jmsclient.operations.console.processes import WorkerProcesses
-from jmsclient.operations.console.text import Json
+from jmsclient.operations.console.text import Json, short_name
 from jmsclient.operations.console.triggers import TriggerMetrics
+from jmsclient.operations.refused_messages import oldest_refusal_time
 
 REFRESH_TIMEOUT = 0.4
 """Seconds to wait for a refresh before the previous result is used."""
@@ -69,7 +71,12 @@ class Overview:
         view = {
             "at": time.time(),
             "name": self._deployment.name,
-            "counts": {"in_doubt": history.get("in_doubt"), "dead_letter": self._count_dead_letters(rows)},
+            "counts": {
+                "in_doubt": history.get("in_doubt"),
+                "dead_letter": self._count_dead_letters(rows),
+                "refused": None if isinstance(outbox, str) else sum(backlog["refused"] for backlog in outbox),
+            },
+            "dead_letters_since": self._letters.first_failure,
             "commonest_reason": self._letters.largest_group,
             "destinations": {
                 "total": total,
@@ -126,10 +133,11 @@ class Overview:
             problems = find_problems(view, destinations)
             start_times = self._first_seen = self._start_times(problems, view["at"])
         view["headline"], view["summary"] = headline_of(view, problems)
-        return view | {"problems": [asdict(item) | {"since": start_times[item.key]} for item in problems]}
+        rows = [asdict(item) | {"since": start_times[item.key], "since_known": bool(item.since)} for item in problems]
+        return view | {"problems": rows}
 
     def _start_times(self, problems: Sequence[Problem], now: float) -> dict[str, float]:
-        """Return the start time of each problem by its key."""
+        """Return the start time of each problem by its key, or else the time at which the console first saw the problem."""
         return {problem.key: problem.since or self._first_seen.get(problem.key) or now for problem in problems}
 
     def _local_warnings(self) -> list[tuple[float, str]]:
@@ -156,10 +164,22 @@ class Overview:
 
     def _query_outboxes(self) -> list[Json]:
         triggers = (APPLICATION, *self.triggers)
-        backlogs = [backlog for store in self._deployment.outboxes() for trigger in triggers for backlog in store.backlog(trigger)]
         # Remove duplicates, because two outbox stores may use the same tables.
-        unique = {(backlog.trigger, backlog.destination): backlog for backlog in backlogs}
-        return [asdict(unique[key]) for key in sorted(unique)]
+        unique = {
+            OutboxQueue(backlog.trigger, backlog.destination): (store, backlog)
+            for store in self._deployment.outboxes()
+            for trigger in triggers
+            for backlog in store.backlog(trigger)
+        }
+        return [
+            asdict(backlog)
+            | {
+                "name": short_name(queue.destination),
+                "trigger_name": short_name(queue.trigger),
+                "refused_since": oldest_refusal_time(store, queue) if backlog.refused else None,
+            }
+            for queue, (store, backlog) in sorted(unique.items())
+        ]
 
     def _query_histories(self) -> Json:
         items = []
@@ -193,5 +213,5 @@ def _recent_events(processes: Sequence[ProcessSnapshot], actions: Iterable[tuple
         lines += [(process.at - age, text) for age, text in process.status["warnings"]]
         if process.state == "dead":
             lines.append((process.at, f"Worker {process.name} died."))
-    newest = {text: at for at, text in sorted(lines)}
+    newest = {with_display_names(text): at for at, text in sorted(lines)}
     return [{"at": newest[text], "text": text} for text in sorted(newest, key=newest.__getitem__, reverse=True)[:MAX_LOG_LINES]]

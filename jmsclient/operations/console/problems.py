@@ -35,7 +35,7 @@ class Problem:
         go: The path of the view that the button opens.
         act: The action that the button performs.
         about: The key of the table row to mark.
-        since: The start time. Default: the time at which the console first saw the problem.
+        since: The start time, if it is known.
     """
 
     key: str
@@ -163,7 +163,7 @@ def _message_problems(overview: Json) -> Iterator[Problem]:
             text,
             "See why",
             ("dead-letters",),
-            since=top_reason and top_reason["first"],
+            since=overview.get("dead_letters_since"),
         )
 
 
@@ -172,8 +172,11 @@ def _outbox_problems(overview: Json) -> Iterator[Problem]:
     if (error := overview["outbox"]["error"]) and not overview["history"]["error"]:
         yield Problem("outbox", "wrong", "The outbox cannot be read", f"{error}.")
     if refused := sum(backlog["refused"] for backlog in items):
-        text = "Later messages with the same key are held. Run `jmsclient outbox list`, then `retry` or `drop`."
-        yield Problem("outbox:refused", "wrong", f"The broker refused {pluralize(refused, 'outbox message')}", text)
+        title, held = f"The broker refused {pluralize(refused, 'outbox message')}", sum(backlog["held"] for backlog in items)
+        text = "Refused messages are kept until you retry or drop them."
+        text += f" {pluralize(held, 'later message is', 'later messages are')} held behind them." if held else ""
+        since = min(filter(None, (backlog.get("refused_since") for backlog in items)), default=None)
+        yield Problem("outbox:refused", "wrong", title, text, "See why", ("outbox",), since=since)
     if (age := max((backlog["age"] for backlog in items), default=0.0)) > MAX_OUTBOX_AGE:
         text = "Check that a relay runs and that the destination accepts messages."
         yield Problem("outbox:late", "look", "Outbox messages have waited over a minute", text, since=overview["at"] - age)

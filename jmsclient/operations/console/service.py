@@ -52,11 +52,11 @@ class ConsoleService:
         return self._closed.is_set()
 
     def now(self, text: str = "") -> Json:
-        """Return the overview, with the destinations whose name contains `text`."""
+        """Return the overview, with the destinations whose name contains `text`, and the progress of running actions."""
         # Restart the sampler thread, which does not survive a fork by the web server.
         if not self._thread.is_alive() and not self.closed:
             self._thread = self._start_sampler()
-        return self._overview.now(text, self._actions.log.copy())
+        return self._overview.now(text, self._actions.log.copy()) | {"actions": self._actions.in_progress()}
 
     def holders(self, destination: str) -> Json:
         """Return the consumers that hold unacknowledged messages of a destination. Raises JmsClientError."""

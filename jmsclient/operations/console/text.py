@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import json
 from typing import Any
-from urllib.parse import unquote
 
+from jmsclient.destination import with_display_names
 from jmsclient.errors import printable
 
 Json = dict[str, Any]
@@ -26,8 +26,8 @@ def format_duration(seconds: float) -> str:
 
 
 def short_name(address: str) -> str:
-    """Return a queue address without its `queue:///` prefix. Other addresses and trigger names are only escaped."""
-    return printable(unquote(address.removeprefix("queue:///")) if address.startswith("queue:///") else address)
+    """Return a destination or trigger name for display, such as `orders` for `queue:///orders`."""
+    return printable(with_display_names(address))
 
 
 def process_name(owner: str) -> str:

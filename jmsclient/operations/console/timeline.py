@@ -12,6 +12,7 @@ from jmsclient.operations.trace import TraceStep
 MAX_STEPS = 200
 SENTENCES = {
     "sent": ("info", "Sent."),
+    "stored": ("info", "Stored in the outbox."),
     "buffered": ("info", "Delivered into the buffer of {where}."),
     "claimed": ("info", "Claimed, attempt {attempt}."),
     "new": ("info", "New: the handler of {where} started."),

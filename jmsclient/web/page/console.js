@@ -7,6 +7,7 @@ import { findView } from "./find.js";
 import { inDoubtView } from "./in-doubt.js";
 import { emptyState, loadingState } from "./lists.js";
 import { nowView } from "./now.js";
+import { outboxView } from "./outbox.js";
 import { load, openStream, refresh, unlock } from "./server.js";
 import { storeToken } from "./session.js";
 import { clearLists, hashFor, page, render, wideScreen } from "./state.js";
@@ -16,6 +17,7 @@ const VIEWS = {
 	now: ["Now", nowView],
 	"in-doubt": ["In Doubt", inDoubtView, "in_doubt"],
 	"dead-letters": ["Dead letters", deadLettersView, "dead_letter"],
+	outbox: ["Outbox", outboxView, "refused"],
 	find: ["Messages", findView],
 };
 

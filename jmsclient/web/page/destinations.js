@@ -19,32 +19,31 @@ const pauseSummary = (destination) =>
 		.filter(Boolean)
 		.join(", ");
 
+/** Each column's heading, its classes, the statistic that it needs from the broker, and its content. */
+const COLUMNS = [
+	["10 minutes", "chart", "messages_current", (item) => item.chart && sparkline(item.chart, item.name)],
+	["Waiting", "number main", null, (item) => number(item.messages_current)],
+	["In/s", "number wide", "messages_received", (item) => rate(item.rate_in)],
+	["Out/s", "number wide", "messages_received", (item) => rate(item.rate_out)],
+	["In flight", "number wide", "messages_pending", (item) => number(item.messages_pending)],
+	["In-flight detail", "kinds wide", "messages_pending", pendingSummary],
+];
+
 export function destinationsTable({ total, items, error }) {
+	// A destination that was never used has zeros for every statistic, so only the others show what the broker reports.
+	const measured = items.filter((item) => item.exists);
+	const columns = COLUMNS.filter(([, , statistic]) => !statistic || !measured.length || measured.some((item) => item[statistic] != null));
 	const rows = items.map((destination) =>
 		row(
 			`destination:${destination.key}`,
 			destination.name,
-			pauseSummary(destination) || h("span", { class: "narrow" }, `${number(destination.messages_pending)} in flight`),
-			[
-				cell(destination.chart && sparkline(destination.chart, destination.name), "chart"),
-				cell(number(destination.messages_current), "number main"),
-				cell(rate(destination.rate_in), "number wide"),
-				cell(rate(destination.rate_out), "number wide"),
-				cell(number(destination.messages_pending), "number wide"),
-				cell(pendingSummary(destination), "kinds wide"),
-			],
+			pauseSummary(destination) ||
+				(destination.messages_pending != null && h("span", { class: "narrow" }, `${number(destination.messages_pending)} in flight`)),
+			columns.map(([, kind, , content]) => cell(content(destination), kind)),
 			() => destinationDetails(destination),
 		),
 	);
-	const headings = [
-		["Destination"],
-		["10 minutes", "chart"],
-		["Waiting", "number"],
-		["In/s", "number wide"],
-		["Out/s", "number wide"],
-		["In flight", "number wide"],
-		["In-flight detail", "kinds wide"],
-	];
+	const headings = [["Destination"], ...columns.map(([heading, kind]) => [heading, kind])];
 	const section = table(
 		"Destinations",
 		"destinations",

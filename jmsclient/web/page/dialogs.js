@@ -44,13 +44,25 @@ export async function promptForToken(text) {
 	return token;
 }
 
+/** Return the destination that the user enters, or null on cancel. */
+export async function promptForDestination({ title, text }) {
+	const input = { id: "target", required: true, pattern: ".*\\S.*", autocomplete: "off", autocapitalize: "none", spellcheck: "false" };
+	const confirmed = await showDialog([
+		h("h2", { id: "asked" }, title),
+		h("p", null, text),
+		h("label", null, "Destination", h("input", { ...input, placeholder: "orders, or topic:///prices" })),
+		h("div", { class: "choice" }, button("Cancel", close), button("Retry", null, { type: "submit", class: "first" })),
+	]);
+	return confirmed ? $("target").value.trim() : null;
+}
+
 const KEYS = {
 	"/": "find a message",
 	"j k": "next, previous",
 	Enter: "open",
 	x: "select",
 	Escape: "back",
-	"1 2 3 4": "switch view",
+	"1 2 3 4 5": "switch view",
 	"?": "show shortcuts",
 };
 export const showHelp = () =>

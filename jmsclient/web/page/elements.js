@@ -91,10 +91,16 @@ const SHAPES = {
 	now: "M1.5 8.5h3l2-5.5 3 10 2-4.500h3",
 	"in-doubt": "M5.5 6a2.5 2.5 0 1 1 3.6 2.200c-.8.4-1.1.8-1.1 1.800M8 12.600v.2M14.5 8A6.5 6.5 0 1 1 8 1.5 6.5 6.5 0 0 1 14.5 8z",
 	"dead-letters": "M1.5 3.500h13v9h-13zM1.5 4l6.5 5 6.5-5",
+	outbox: "M1.5 9v4.500h13V9M8 10.500V2.500M5 5.500l3-3 3 3",
 	find: "M11.5 7A4.5 4.5 0 1 1 7 2.5 4.5 4.5 0 0 1 11.5 7zM10.3 10.300l4 4",
 };
 export const icon = (name) =>
 	h("svg", { class: `icon ${name}`, viewBox: "0 0 16 16", "aria-hidden": "true" }, h("path", { d: SHAPES[name] }));
+
+/** Let the long names in a text wrap after their separators, as in `PROD.PAYMENTS.` and `FAILED`, instead of within a word. */
+export const wrappable = (text) =>
+	text.split(/(\S{16,})/).map((part, index) => (index % 2 ? part.split(/(?<=[._/:,])(?=\p{L})/u).map(withBreakBefore) : part));
+const withBreakBefore = (part, index) => [index > 0 && h("wbr"), part];
 
 export const button = (label, onclick, attrs) => h("button", { type: "button", onclick, ...attrs }, label);
 export const $ = (id) => document.getElementById(id);

@@ -1,7 +1,7 @@
 /* Components for message lists and the details pane. A list is reloaded only at the user's request. */
 
 import { button, h, icon, memoize } from "./elements.js";
-import { loadMore, refresh } from "./server.js";
+import { loadMore, newMessageCount, refresh } from "./server.js";
 import { page, render } from "./state.js";
 import { dateTime, number } from "./words.js";
 
@@ -63,11 +63,11 @@ export const selectionBar = (...buttons) =>
 	);
 
 /** Return the refresh button, which shows the number of new messages. Rows are not added automatically, so they never shift. */
-export function refreshButton(name) {
-	const newCount = page.newCounts[name];
+export function refreshButton() {
+	const newCount = newMessageCount();
 	return button(newCount > 0 ? `${number(newCount)} new, show` : "Refresh", refresh, { class: newCount > 0 ? "" : "plain" });
 }
-export const listHeader = (title, name) => h("div", { class: "head" }, h("h1", null, title), refreshButton(name));
+export const listHeader = (title, ...buttons) => h("div", { class: "head" }, h("h1", null, title), buttons, refreshButton());
 export const splitView = (left, right, showDetails) =>
 	h(
 		"div",

@@ -1,7 +1,8 @@
 /* The details of one message: its state, actions, timeline and content. */
 
-import { button, h, icon } from "./elements.js";
+import { button, h, icon, wrappable } from "./elements.js";
 import { errorState, loadingState } from "./lists.js";
+import { repairButtons } from "./repairs.js";
 import { performAction } from "./server.js";
 import { page } from "./state.js";
 import { STATES, clockTime, duration, elapsed, pluralize } from "./words.js";
@@ -47,6 +48,7 @@ export function messageView(back) {
 	const facts = [
 		message.hint,
 		message.trigger && `Trigger ${message.trigger}`,
+		message.destination && `To ${message.destination}`,
 		message.copies && `${pluralize(message.copies, "more copy", "more copies")} received`,
 	];
 	return h(
@@ -61,8 +63,8 @@ export function messageView(back) {
 			message.since > 0 && message.state !== "decided" && ` for ${elapsed(message.since)}`,
 		),
 		h("h1", { class: "id" }, message.id),
-		h("p", { class: "facts" }, facts.filter(Boolean).join(" · ")),
-		message.text && h("p", { class: "lead" }, message.text),
+		h("p", { class: "facts" }, wrappable(facts.filter(Boolean).join(" · "))),
+		message.text && h("p", { class: "lead" }, wrappable(message.text)),
 		messageActions(message),
 		message.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, message.traceback)],
 		h("h2", null, "Timeline"),
@@ -82,7 +84,7 @@ function timelineStep(step, index, steps) {
 		h(
 			"div",
 			null,
-			step.text,
+			wrappable(step.text),
 			h("small", null, `${step.event}, ${step.by}`),
 			step.detail && h("details", null, h("summary", null, "Traceback"), h("pre", { tabindex: 0 }, step.detail)),
 		),
@@ -105,7 +107,7 @@ const fields = (pairs) =>
 	h(
 		"dl",
 		{ class: "fields" },
-		pairs.map(([name, value]) => h("div", null, h("dt", null, name), h("dd", null, value || "(empty)"))),
+		pairs.map(([name, value]) => h("div", null, h("dt", null, wrappable(name)), h("dd", null, value || "(empty)"))),
 	);
 
 const unconfirmed = (destinations) =>
@@ -135,17 +137,6 @@ function messageActions(message) {
 				decide.new([message.key], message.id),
 			),
 		);
-	if (message.state === "dead_letter")
-		return h(
-			"div",
-			{ class: "choice" },
-			button("Retry", () => performAction({ act: "retry", on: [message.key] }), { class: "first" }),
-			button("Drop", () =>
-				performAction(
-					{ act: "drop", on: [message.key] },
-					{ title: `Drop ${message.id}?`, yes: "Drop", text: "The message is deleted permanently." },
-				),
-			),
-		);
+	if (["dead_letter", "refused"].includes(message.state)) return repairButtons(message.state, { on: [message.key] }, message.id);
 	return null;
 }

@@ -1,11 +1,11 @@
 /* The overview. Problems are listed first, with the texts that the server provides. */
 
 import { destinationsTable } from "./destinations.js";
-import { button, h, icon } from "./elements.js";
+import { button, h, icon, wrappable } from "./elements.js";
 import { performAction } from "./server.js";
 import { hashFor, page } from "./state.js";
 import { triggersTable } from "./triggers.js";
-import { clockTime, duration, elapsed, elapsedElement } from "./words.js";
+import { clockTime, duration, elapsed, elapsedElement, number } from "./words.js";
 
 export function nowView() {
 	const { destinations, triggers, workers, headline, summary } = page.now;
@@ -47,18 +47,19 @@ function problemRow(problem) {
 				"strong",
 				null,
 				h("span", { class: "unseen" }, problem.resolved ? "Resolved: " : problem.level === "wrong" ? "Error: " : "Warning: "),
-				problem.title,
+				wrappable(problem.title),
 			),
-			h("p", null, problem.text),
+			h("p", null, wrappable(problem.text)),
 		),
-		h("span", { class: "since" }, elapsedElement(problem.since)),
+		h("span", { class: "since" }, !problem.since_known && h("small", null, "at least "), elapsedElement(problem.since)),
 		control,
 	);
 }
 
 const sideSection = (id, title, content) =>
 	h("section", { class: "part", key: id, "aria-labelledby": id }, h("h2", { id }, title), content);
-const metric = (key, name, note, value) => h("div", { key }, h("dt", null, name, h("small", null, note)), h("dd", null, value));
+const metric = (key, name, note, value) =>
+	h("div", { key }, h("dt", null, wrappable(name), h("small", null, wrappable(note))), h("dd", null, value));
 const listOrEmpty = (tag, kind, rows, emptyText) =>
 	rows.length ? h(tag, { class: kind }, rows) : h("p", { class: "none" }, emptyText);
 
@@ -83,16 +84,20 @@ function historySection({ items = [], error }) {
 
 function outboxSection({ items = [] } = {}) {
 	const rows = items.map((backlog) => {
-		const counts = ["waiting", "refused", "held"].filter((name) => backlog[name]).map((name) => `${backlog[name]} ${name}`);
-		const note = `from ${backlog.trigger || "application code"}${backlog.waiting ? `, oldest ${duration(backlog.age)}` : ""}`;
-		return metric(`${backlog.trigger} ${backlog.destination}`, backlog.destination, note, counts.join(", "));
+		const counts = ["waiting", "refused", "held"].filter((name) => backlog[name]).map((name) => `${number(backlog[name])} ${name}`);
+		const note = `from ${backlog.trigger_name || "application code"}${backlog.waiting ? `, oldest ${duration(backlog.age)}` : ""}`;
+		const lines = counts.map((count) => h("div", null, count));
+		return metric(`${backlog.trigger} ${backlog.destination}`, backlog.name, note, lines);
 	});
 	return rows.length > 0 && sideSection("outbox", "Outbox", listOrEmpty("dl", "figures", rows));
 }
 
-function logSection(log) {
-	const rows = log.map((entry) =>
-		h("li", { key: entry.text }, h("time", null, clockTime(entry.at).slice(0, 5)), h("span", null, entry.text)),
+/** Return an event as at most two lines, which open to its whole text. */
+const eventRow = (entry) =>
+	h(
+		"li",
+		{ key: entry.text },
+		h("time", null, clockTime(entry.at).slice(0, 5)),
+		h("details", null, h("summary", { title: entry.text }, wrappable(entry.text))),
 	);
-	return sideSection("log", "Recent events", listOrEmpty("ol", "log", rows, "No recent events."));
-}
+const logSection = (log) => sideSection("log", "Recent events", listOrEmpty("ol", "log", log.map(eventRow), "No recent events."));

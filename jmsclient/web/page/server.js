@@ -1,8 +1,10 @@
 /* Loads data from the server into `page`, and sends actions to the server. */
 
 import { confirmAction, showStatus } from "./dialogs.js";
+import { $ } from "./elements.js";
 import { get, post, signIn } from "./session.js";
-import { clearLists, page, render, wideScreen } from "./state.js";
+import { LISTS, clearLists, page, render, wideScreen } from "./state.js";
+import { number } from "./words.js";
 
 let stream = null;
 /** Open the overview's event stream, or close it while the tab is hidden, so that a background tab puts no load on the worker. */
@@ -41,13 +43,31 @@ function onOverview(overview) {
 		if (fresh && !previous.has(problem.key) && problem.level === "wrong") showStatus(`New: ${problem.title}.`);
 		page.problems.set(problem.key, { ...problem, fresh });
 	}
-	for (const name in page.newCounts)
-		page.newCounts[name] += Math.max(0, overview.counts[name] - (page.now?.counts[name] ?? Infinity));
-	const settled = Object.keys(page.newCounts).some((name) => overview.counts[name] < page.now?.counts[name]);
+	const settled = Object.values(LISTS).some(({ count }) => overview.counts[count] < page.now?.counts[count]);
 	Object.assign(page, { now: overview, updatedAt: Date.now() });
+	if (page.listed) page.listed.lowest = Math.min(page.listed.lowest, currentCount() ?? Infinity);
+	showProgress();
 	justSignedIn = false;
 	if (Date.now() > nextReloadAt && (settled || ["decided", "running", "waiting"].includes(page.message?.state))) reloadMessage();
 	render();
+}
+
+const currentCount = () => page.now?.counts[LISTS[page.path[0]]?.count];
+
+/** Remember the size of a list once it has been loaded completely. The broker may also count messages that it does not list. */
+function rememberListSize() {
+	const { reasons, list } = page;
+	const size = LISTS[page.path[0]]?.groups ? reasons?.complete && !reasons.more && reasons.read : list?.total;
+	if (!page.listed && Number.isInteger(size)) page.listed = { count: Math.max(size, currentCount() ?? 0), lowest: Infinity };
+}
+
+/** Return how many messages the list is known to lack. A count alone proves nothing, because it dips while the console reads a
+    queue, and may lag behind an action. */
+export function newMessageCount() {
+	if (!page.listed) return 0;
+	const { count, lowest } = page.listed;
+	const removed = [...page.removed.values()].reduce((sum, value) => sum + value, 0);
+	return Math.max(0, currentCount() - Math.max(count - removed, Math.min(count, lowest)));
 }
 
 let nextReloadAt = 0;
@@ -93,14 +113,15 @@ export async function load() {
 	const [view, first, second] = path;
 	const [, destination] = (view === "now" && first?.match(/^destination:(.*)/s)) || [];
 	loadSlot("holders", destination && "holders", { destination });
-	await loadSlot("reasons", view === "dead-letters" && "reasons");
+	await loadSlot("reasons", LISTS[view]?.groups);
 	if (path !== page.path) return;
 	loadMoreReasons();
 	const reason = openReason()?.reason;
-	const query = { "in-doubt": {}, "dead-letters": reason && { reason }, find: first && { q: first } }[view];
-	await loadSlot("list", query && view, query);
+	const query = { "in-doubt": {}, find: first && { q: first } }[view] ?? (reason && { reason });
+	await loadSlot("list", query && (LISTS[view]?.messages ?? view), query);
 	if (path !== page.path) return;
-	const items = view === "dead-letters" ? [] : (page.list?.items ?? []);
+	rememberListSize();
+	const items = LISTS[view]?.groups ? [] : (page.list?.items ?? []);
 	const key =
 		(view === "in-doubt" ? first : second) ??
 		(wideScreen.matches || (view === "find" && items.length === 1) ? items[0]?.key : null);
@@ -150,6 +171,7 @@ export async function performAction(action, confirmation) {
 	const name = JSON.stringify(action);
 	if (pendingActions.has(name) || (confirmation && !(await confirmAction(confirmation)))) return;
 	pendingActions.add(name);
+	const reason = action.reason ?? openReason()?.reason;
 	try {
 		showStatus("Working…");
 		const response = await post("act", action).catch(async (error) => {
@@ -157,7 +179,7 @@ export async function performAction(action, confirmation) {
 			if (await signIn("Your actions are recorded under the name of your token.")) return post("act", action);
 			throw Object.assign(error, { message: "This action requires a token." });
 		});
-		onActionDone(action, response);
+		onActionDone(action, response, reason);
 		return response;
 	} catch (error) {
 		showStatus(
@@ -169,12 +191,23 @@ export async function performAction(action, confirmation) {
 	}
 }
 
-function onActionDone(action, response) {
+/** Show the progress of the long actions while this page waits for one. */
+function showProgress() {
+	const running = (page.now.actions ?? []).filter((action) => action.total > 1);
+	const counts = running.map(({ done, total }) => `${number(done)} of ${number(total)}`).join(", ");
+	if (pendingActions.size && !$("ask").open) showStatus(`Working… ${counts}`);
+}
+
+/** Mark the handled messages. `reason` is the group that was open when the action began. */
+function onActionDone(action, response, reason) {
 	const outcome = { new: "runs again", duplicate: "marked done", send: "sends again", retry: "requeued", drop: "dropped" }[
 		action.act
 	];
 	if (outcome) for (const key of response.done) page.handled.set(key, outcome);
-	if (action.reason && response.whole) page.handled.set(action.reason, outcome);
+	if (outcome) page.removed.set(reason, (page.removed.get(reason) ?? 0) + response.count);
+	const group = page.reasons?.items?.find((item) => item.reason === reason);
+	if (group && ((action.reason && response.whole) || page.removed.get(reason) >= group.count)) page.handled.set(reason, outcome);
+	if (page.listed) page.listed.lowest = Infinity;
 	page.selected.clear();
 	showStatus(response.text, !response.whole);
 	reloadMessage();

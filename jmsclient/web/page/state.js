@@ -12,9 +12,17 @@ export const page = {
 	reasons: null,
 	message: null,
 	holders: null,
-	newCounts: { in_doubt: 0, dead_letter: 0 }, // the numbers of new messages since the lists were loaded
+	listed: null, // { count, lowest }: the size of the view's list when it was loaded, and the lowest count that the overview has shown
 	selected: new Set(),
 	handled: new Map(), // the outcome of each message or group that was acted on since the lists were loaded
+	removed: new Map(), // the number of those messages in each group, including the messages that are not loaded
+};
+
+/** For each view with a list: its count in the overview, and the endpoints of its groups and of its messages. */
+export const LISTS = {
+	"in-doubt": { count: "in_doubt", messages: "in-doubt" },
+	"dead-letters": { count: "dead_letter", groups: "reasons", messages: "dead-letters" },
+	outbox: { count: "refused", groups: "outbox", messages: "refused" },
 };
 
 export const render = () => dispatchEvent(new Event("render"));
@@ -22,7 +30,8 @@ export const hashFor = (...path) => "#/" + path.map(encodeURIComponent).join("/"
 export const wideScreen = matchMedia("(min-width: 900px)");
 
 export function clearLists() {
-	Object.assign(page, { list: null, reasons: null, message: null, newCounts: { in_doubt: 0, dead_letter: 0 } });
+	Object.assign(page, { list: null, reasons: null, message: null, listed: null });
 	page.handled.clear();
+	page.removed.clear();
 	page.selected.clear();
 }

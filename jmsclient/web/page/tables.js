@@ -1,6 +1,6 @@
 /* Components for the overview's tables and charts. */
 
-import { h, icon } from "./elements.js";
+import { h, icon, wrappable } from "./elements.js";
 import { hashFor, page, wideScreen } from "./state.js";
 import { number, rate } from "./words.js";
 
@@ -81,7 +81,11 @@ export function row(key, name, note, cells, details) {
 			h(
 				"th",
 				{ scope: "row" },
-				h("a", { href: open ? hashFor("now") : hashFor("now", key), "data-row": key, "aria-expanded": String(open) }, name),
+				h(
+					"a",
+					{ href: open ? hashFor("now") : hashFor("now", key), "data-row": key, "aria-expanded": String(open) },
+					wrappable(name),
+				),
 				problem && icon(problem.level),
 				h("small", null, note),
 			),

@@ -40,6 +40,7 @@ export const PENDING_KINDS = {
 export const STATES = {
 	in_doubt: ["look", "In Doubt"],
 	dead_letter: ["wrong", "Dead letter"],
+	refused: ["wrong", "Refused"],
 	decided: ["good", "Decided"],
 	completed: ["good", "Completed"],
 	dropped: ["good", "Dropped"],

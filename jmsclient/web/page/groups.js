@@ -1,0 +1,79 @@
+/* Components for the views that group stuck messages, so that a whole group shares one explanation and one set of buttons. */
+
+import { h, wrappable } from "./elements.js";
+import { listHeader, messageRows, splitView } from "./lists.js";
+import { messageView } from "./message.js";
+import { repairButtons } from "./repairs.js";
+import { openReason } from "./server.js";
+import { hashFor, page } from "./state.js";
+import { number, pluralize } from "./words.js";
+
+/** Return the groups of `page.reasons` beside the open group or message. `describe` returns a group's texts and its selection. */
+export function groupsView(title, state, describe) {
+	const { reasons, path } = page;
+	const open = openReason();
+	const note = reasons.complete ? reasons.more && "The list is truncated." : `Still loading: ${number(reasons.read)} so far.`;
+	return splitView(
+		[
+			listHeader(title),
+			h(
+				"ul",
+				{ class: "rows" },
+				reasons.items.map((group) => groupRow(group, describe(group), group === open)),
+			),
+			note && h("p", { class: "none next" }, note),
+		],
+		path[2] ? messageView(hashFor(path[0], path[1])) : open && groupDetails(open, describe(open), state),
+		path[2] || (path[1] && open),
+	);
+}
+
+/** Return the number of a group's messages that have not been retried or dropped from this page. */
+const remaining = (group) => (page.handled.has(group.reason) ? 0 : group.count - (page.removed.get(group.reason) ?? 0));
+
+const groupRow = (group, { heading, source }, open) =>
+	h(
+		"li",
+		{ key: group.reason, class: page.handled.has(group.reason) && "gone" },
+		h(
+			"a",
+			{ href: hashFor(page.path[0], group.reason), "data-row": group.reason, "aria-current": open && "true" },
+			h("span", { class: "what" }, wrappable(heading)),
+			h("span", { class: "count" }, page.handled.get(group.reason) ?? number(remaining(group))),
+			h("small", null, [source, hasTypicalText(group) && group.text].filter(Boolean).join(": ")),
+		),
+	);
+
+/** Return whether most of the group's messages have its `text`, so that the text can stand for the group. */
+const hasTypicalText = (group) => group.text_count * 2 > group.count;
+
+function groupDetails(group, { heading, facts, all }, state) {
+	const share = `${number(group.text_count)} of ${number(group.count)} have this text. The list shows the other texts.`;
+	const ownText = (message) => (message.text !== group.text || !hasTypicalText(group)) && message.text;
+	const count = remaining(group);
+	return h(
+		"article",
+		{ key: group.reason },
+		h("a", { class: "back", href: hashFor(page.path[0]) }, "All groups"),
+		h("h1", null, wrappable(heading)),
+		h("p", { class: "lead" }, hasTypicalText(group) ? wrappable(group.text) : "The texts differ. The list shows each."),
+		hasTypicalText(group) && group.text_count < group.count && h("p", { class: "facts" }, share),
+		h("p", { class: "facts" }, count ? wrappable(`${pluralize(count, "message")} ${facts}`) : "No messages remain."),
+		groupActions(state, all, count),
+		group.traceback && [h("h2", null, "Traceback"), h("pre", { tabindex: 0 }, group.traceback)],
+		h("h2", null, "Messages"),
+		messageRows(
+			(message) => hashFor(page.path[0], group.reason, message.key),
+			(message) => [ownText(message), message.hint].filter(Boolean).join(" · "),
+			true,
+		),
+	);
+}
+
+/** Return the buttons for the selected messages, or else for `all`, which selects the group's `count` listed messages. */
+function groupActions(state, all, count) {
+	const keys = [...page.selected];
+	if (keys.length) return repairButtons(state, { on: keys }, pluralize(keys.length, "selected message"), { bulk: true });
+	const name = count ? `all ${number(count)}` : "all";
+	return repairButtons(state, all, name, { bulk: true, disabled: !page.reasons.complete || !count });
+}

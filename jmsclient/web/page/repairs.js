@@ -1,0 +1,38 @@
+/* The buttons that retry, redirect and drop dead letters and refused outbox messages. */
+
+import { promptForDestination } from "./dialogs.js";
+import { button, h } from "./elements.js";
+import { performAction } from "./server.js";
+
+const CONSEQUENCES = {
+	dead_letter: {
+		retry: "The messages are requeued and processed again. Any that fail return here.",
+		redirect: "Each message goes to the destination that you name, instead of its original one.",
+		drop: "Dropped messages are deleted permanently.",
+	},
+	refused: {
+		retry: "The relay sends the messages again, followed by those held behind them. Any that the broker refuses return here.",
+		redirect: "The relay sends each message to the destination that you name. Those held behind it with the same destination follow.",
+		drop: "Dropped messages are deleted permanently. The relay then sends those held behind them.",
+	},
+};
+
+/** Return the buttons for the messages of `selection`, which have the given state. Retrying one message needs no confirmation. */
+export function repairButtons(state, selection, name, { bulk = false, disabled = false } = {}) {
+	const texts = CONSEQUENCES[state];
+	const label = (verb) => (bulk ? `${verb} ${name}` : verb);
+	const confirmation = (verb, text) => ({ title: `${verb} ${name}?`, yes: verb, text });
+	const retry = () => performAction({ act: "retry", ...selection }, bulk && confirmation("Retry", texts.retry));
+	const drop = () => performAction({ act: "drop", ...selection }, confirmation("Drop", texts.drop));
+	async function redirect() {
+		const to = await promptForDestination({ title: `Retry ${name} to another destination?`, text: texts.redirect });
+		if (to) performAction({ act: "retry", ...selection, to });
+	}
+	return h(
+		"div",
+		{ class: "choice" },
+		button(label("Retry"), retry, { class: "first", disabled }),
+		button("Retry to…", redirect, { disabled }),
+		button(label("Drop"), drop, { disabled }),
+	);
+}
